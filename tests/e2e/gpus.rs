@@ -2,12 +2,14 @@
 //! work.
 
 mod checks;
+mod cuda_start;
 mod doctor;
 mod drivers;
 mod faults;
 mod idle;
 mod limits;
 mod reuse;
+mod wheels;
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};

@@ -60,6 +60,10 @@ impl StageSecrets {
         out
     }
 
+    pub(crate) fn from_pairs(pairs: &[(String, String)]) -> Self {
+        Self { bytes: Self::encode(pairs) }
+    }
+
     /// Iterates over the `NAME=VALUE` pairs.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = &[u8]> {
         self.bytes.split(|b| *b == 0).filter(|p| p.contains(&b'='))

@@ -6,10 +6,11 @@ use std::time::SystemTime;
 
 use nix::fcntl::FlockArg;
 
-use super::build::failed;
+use super::build::COMPLETE;
+use super::cache::remove_environment;
+use super::files::scratch_dir;
 use super::key::is_key;
 use super::{EnvironmentCache, EnvironmentError};
-use crate::workspace::remove_all;
 
 /// The result of an eviction pass.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -57,10 +58,10 @@ impl EnvironmentCache {
     fn found(&self, bytes: impl Fn(&Path) -> u64) -> Vec<CachedEnvironment> {
         let Ok(entries) = std::fs::read_dir(&self.dir) else { return Vec::new() };
         let one = |entry: std::fs::DirEntry| {
-            let stamp = entry.path().join(".complete").metadata().and_then(|m| m.modified());
+            let stamp = entry.path().join(COMPLETE).metadata().and_then(|m| m.modified());
             let key = entry.file_name().to_string_lossy().into_owned();
             CachedEnvironment {
-                bytes: bytes(&entry.path()),
+                bytes: bytes(&entry.path()) + bytes(&scratch_dir(&entry.path())),
                 used: stamp.unwrap_or(SystemTime::UNIX_EPOCH),
                 in_use: !matches!(self.lock(&key, FlockArg::LockExclusiveNonblock), Ok(Some(_))),
                 key,
@@ -112,10 +113,7 @@ impl EnvironmentCache {
         let Ok(Some(lock)) = self.lock(key, FlockArg::LockExclusiveNonblock) else {
             return Ok(false);
         };
-        let path = self.dir.join(key);
-        // Remove the marker first, so that a partly removed environment does not look complete.
-        let _ = std::fs::remove_file(path.join(".complete"));
-        remove_all(&path).map_err(failed("remove", &path))?;
+        remove_environment(&self.dir.join(key))?;
         drop(lock);
         Ok(true)
     }

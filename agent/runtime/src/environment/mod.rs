@@ -1,20 +1,39 @@
 //! Python environments, built once per content key and shared read-only by all stages on a node.
 //!
-//! `DIR/KEY/` is a virtual environment. It is built in place because its scripts contain their own
+//! `DIR/KEY/` is a virtual environment or a conda environment. It is built in place because its scripts contain their own
 //! path, so it cannot be moved. Its `.complete` file marks it as fully built, and that file's
 //! modification time is the time of last use. Builders hold `DIR/KEY.lock` exclusively, and users
-//! hold it shared.
+//! hold it shared. `DIR/KEY.build/` has the temporary files of a build.
 
+mod activation;
 mod build;
+mod cache;
+mod conda;
+mod credentials;
+mod cuda;
 mod evict;
+mod files;
+mod indexes;
+mod install;
 mod key;
+mod pip_config;
+mod plan;
 mod scope;
+mod spec;
+mod step_runner;
 mod tool;
+mod variables;
 
-pub use build::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
+pub use activation::Activation;
+pub use cache::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
+pub use credentials::{BuildSecrets, is_installer_variable};
+pub use cuda::{CudaRequirement, required_cuda};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
-pub use key::EnvironmentSpec;
 pub use scope::{CacheScope, private_cache_variables};
+pub use spec::{
+    CondaPackages, EnvironmentSpec, LockedPackage, PackageIndex, UvSources, normalize_package_name,
+    requirement_name,
+};
 pub use tool::{PythonInterpreter, find_python};
 
 use std::io;
@@ -35,12 +54,38 @@ pub enum EnvironmentError {
         /// The interpreters that were tried.
         tried: String,
     },
-    /// The lock file requires uv, which is not installed.
+    /// The host lacks the requested version, and uv failed to download it.
     #[error(
-        "uv.lock requires `uv`, which is not on the stage user's PATH on this node: install it (`pip \
-         install uv`), or use a requirements file (`uv export -o requirements.txt`)"
+        "Python {wanted} is not on this node's PATH, and uv cannot download it; install it, or set \
+         UV_PYTHON_INSTALL_MIRROR for the agent:\n{tail}"
     )]
-    NoUv,
+    PythonDownload {
+        /// The requested version, or `3`.
+        wanted: String,
+        /// The tail of uv's output.
+        tail: String,
+    },
+    /// The environment requires uv, which is not installed.
+    #[error(
+        "{needed_by} requires `uv`, which is not on the stage user's PATH on this node: install it \
+         (`pip install uv`), or use a requirements file that names its indexes with `--extra-index-url`"
+    )]
+    NoUv {
+        /// The kind of file that requires uv.
+        needed_by: &'static str,
+    },
+    /// The environment requires micromamba, which is not installed.
+    #[error(
+        "a conda environment requires `micromamba`, which is not on the stage user's PATH on this \
+         node: install it, or use a requirements file or an `image:`"
+    )]
+    NoMicromamba,
+    /// The `pip:` section of a conda environment includes a project that only uv can install.
+    #[error(
+        "the `pip:` section includes a project with uv's indexes or sources, which pip ignores; list \
+         its dependencies there instead, with `--extra-index-url`"
+    )]
+    UvSourcesWithConda,
     /// uv could not read the lock file.
     #[error("`uv export` cannot read uv.lock: {0}")]
     Lock(String),
@@ -72,6 +117,18 @@ pub enum EnvironmentError {
         /// The underlying error.
         source: io::Error,
     },
+}
+
+impl EnvironmentError {
+    /// Appends the advice that `hint` finds for the output of a failed step.
+    fn with_hint(mut self, hint: impl FnOnce(&str) -> Option<String>) -> Self {
+        if let Self::Step { tail, .. } = &mut self
+            && let Some(hint) = hint(tail)
+        {
+            tail.extend(["\nhelp: ", &hint]);
+        }
+        self
+    }
 }
 
 impl From<StepError> for EnvironmentError {

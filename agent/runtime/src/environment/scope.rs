@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use super::variables::BuildVariables;
 use crate::workspace::host_environment;
 
 /// Separates the environments of untrusted code from all others.
@@ -18,14 +18,15 @@ pub struct CacheScope {
 impl CacheScope {
     /// Moves a build step's caches to the throwaway home. Also hides the agent's own variables,
     /// because packages can run code while they are installed.
-    pub(super) fn confine(&self, command: &mut Command) {
-        for (name, _) in std::env::vars_os() {
-            let is_passed = host_environment().iter().any(|(passed, _)| *passed == name);
-            if !is_passed && !name.to_string_lossy().starts_with("UV_") {
-                command.env_remove(name);
-            }
-        }
-        command.envs(private_cache_variables(&self.home)).current_dir(&self.home);
+    pub(super) fn confine(&self, variables: &mut BuildVariables) {
+        variables.0.retain(|name, _| {
+            let is_passed = host_environment().iter().any(|(passed, _)| passed == name);
+            let prefixes = ["PIP_", "UV_", "CONDA", "MAMBA_"];
+            is_passed || prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix))
+        });
+        variables.remove(&["MAMBA_ROOT_PREFIX"]);
+        variables.set("CONDA_PKGS_DIRS", self.home.join(".cache/conda"));
+        variables.0.extend(private_cache_variables(&self.home));
     }
 }
 

@@ -1,4 +1,4 @@
-//! Finds Python interpreters and uv on this host.
+//! Finds Python interpreters and installers on this host.
 
 use std::fs::File;
 use std::os::unix::process::CommandExt as _;
@@ -21,13 +21,14 @@ pub struct PythonInterpreter {
 /// Finds an interpreter for a version such as `3.11` or `3.11.7`, or the host's `python3` if
 /// `wanted` is `None`.
 pub fn find_python(wanted: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
-    find_python_for_user(wanted, None)
+    find_python_for_user(wanted, None, None)
 }
 
 /// Like `find_python`, but only among the interpreters that `user` can run. Root's own may be in a
-/// home directory that others cannot access.
+/// home directory that others cannot access. `search_path` replaces this process's `PATH`.
 pub(super) fn find_python_for_user(
     wanted: Option<&str>,
+    search_path: Option<&str>,
     user: Option<&UnixUser>,
 ) -> Result<PythonInterpreter, EnvironmentError> {
     let mut names: Vec<String> = Vec::new();
@@ -38,7 +39,7 @@ pub(super) fn find_python_for_user(
     names.extend(["python3".to_string(), "python".to_string()]);
     let mut tried = Vec::new();
     for name in names {
-        let Some(python) = ask(&name, user) else {
+        let Some(python) = ask(&name, search_path, user) else {
             tried.push(format!("{name}: none"));
             continue;
         };
@@ -56,11 +57,16 @@ fn matches_version(have: &str, wanted: &str) -> bool {
     have == wanted || have.strip_prefix(wanted).is_some_and(|rest| rest.starts_with('.'))
 }
 
-fn ask(name: &str, user: Option<&UnixUser>) -> Option<PythonInterpreter> {
+fn ask(
+    name: &str,
+    search_path: Option<&str>,
+    user: Option<&UnixUser>,
+) -> Option<PythonInterpreter> {
     const SCRIPT: &str =
         "import platform, sys; print(platform.python_version()); print(sys.executable)";
     let mut command = Command::new(name);
     command.args(["-I", "-c", SCRIPT]).stdin(Stdio::null()).stderr(Stdio::null());
+    command.envs(search_path.map(|path| ("PATH", path)));
     if let Some(user) = user {
         // Search `PATH` with that user's permissions.
         command.uid(user.uid).gid(user.gid).current_dir("/");
@@ -73,22 +79,29 @@ fn ask(name: &str, user: Option<&UnixUser>) -> Option<PythonInterpreter> {
     version.starts_with('3').then_some(PythonInterpreter { path, version })
 }
 
-/// Finds a `uv` on `PATH` that `user` can read. Root's own may be in a home directory that others
-/// cannot access.
-pub(super) fn find_uv(user: Option<&Account>) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    let reads = |uv: &Path| {
-        user.is_none_or(|user| user.reading(|| File::open(uv).is_ok()).unwrap_or(false))
+/// Finds a program on `search_path` that `user` can read. Root's own may be in a home directory that
+/// others cannot access.
+pub(super) fn find_program(
+    name: &str,
+    search_path: &str,
+    user: Option<&Account>,
+) -> Option<PathBuf> {
+    let reads = |path: &Path| {
+        user.is_none_or(|user| user.reading(|| File::open(path).is_ok()).unwrap_or(false))
     };
-    std::env::split_paths(&path).map(|d| d.join("uv")).find(|uv| is_executable(uv) && reads(uv))
+    let mut candidates = std::env::split_paths(search_path).map(|dir| dir.join(name));
+    let found = candidates.find(|path| is_executable(path) && reads(path))?;
+    // Builds have another working directory.
+    std::path::absolute(found).ok()
 }
 
 impl EnvironmentCache {
     /// Exports the `uv.lock` in `folder` as a requirements list with versions and hashes. Local
     /// projects appear as `-e ./PATH`. Nothing in the directory is executed or modified.
     pub fn export_uv_lock(&self, folder: &Path) -> Result<String, EnvironmentError> {
-        let builder = self.builder.as_ref();
-        let uv = find_uv(builder.map(|(builder, _)| builder)).ok_or(EnvironmentError::NoUv)?;
+        let builder = self.host.builder.as_ref();
+        let uv =
+            self.host.find_program("uv").ok_or(EnvironmentError::NoUv { needed_by: "uv.lock" })?;
         let mut export = Command::new(uv);
         export.args(["export", "--frozen", "--offline", "--quiet"]);
         // Ignore the project's configuration, which could make uv write to any directory on this

@@ -29,7 +29,7 @@ with zipfile.ZipFile(name, "w") as z:
 
 fn requirements(dir: &Path, text: &str) -> EnvironmentSpec {
     let text = format!("--no-index\n--find-links {}\n{text}\n", dir.display());
-    EnvironmentSpec { requirements: text.into_bytes(), ..EnvironmentSpec::default() }
+    EnvironmentSpec { requirements: text, ..EnvironmentSpec::default() }
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn f24_environment_is_not_rebuilt_concurrently_with_killed_agents_build() {
     // This branch runs when the test re-executes itself as the agent to be killed.
     if let Some(dir) = std::env::var_os("KILLED_BUILDER") {
         let dir = Path::new(&dir);
-        let text = std::fs::read(dir.join("requirements")).expect("the spec");
+        let text = std::fs::read_to_string(dir.join("requirements")).expect("the spec");
         let spec = EnvironmentSpec { requirements: text, ..EnvironmentSpec::default() };
         let _ = EnvironmentCache::new(dir.join("cache")).get(&spec, |_| ControlFlow::Continue(()));
         return;
@@ -167,7 +167,8 @@ fn f24_environment_is_not_rebuilt_concurrently_with_killed_agents_build() {
     builder.kill().expect("killed");
     builder.wait().expect("gone");
     let half = std::fs::read_dir(&cache).expect("listed").flatten().map(|e| e.path());
-    let half = half.into_iter().find(|path| path.is_dir()).expect("half an environment");
+    let half =
+        half.into_iter().find(|path| path.extension().is_none()).expect("half an environment");
     let made = || half.join("pyvenv.cfg").metadata().and_then(|file| file.modified()).ok();
     let (before, mut waited) = (made(), 0);
     assert!(before.is_some(), "the first build made none");
@@ -243,7 +244,7 @@ fn uv_lock_is_exported_as_stage_user_ignoring_local_config() {
         (cache.clone().with_build_user(builder.clone()), builder.is_some()),
     ] {
         let list = match cache.export_uv_lock(root.path()) {
-            Err(EnvironmentError::NoUv) if is_other_user => {
+            Err(EnvironmentError::NoUv { .. }) if is_other_user => {
                 return skip("no uv on the PATH that the user `nobody` can read");
             }
             list => list.expect("exported"),

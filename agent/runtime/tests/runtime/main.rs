@@ -8,6 +8,7 @@ mod escapes;
 mod exec;
 mod graceful_stop;
 mod hung_file_server;
+mod installers;
 mod isolation;
 mod keepers;
 mod output;

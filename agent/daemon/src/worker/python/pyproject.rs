@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use runyard_runtime::environment::normalize_package_name as normal;
 use serde::Deserialize;
+
+use super::snapshot_reader::lookup;
 
 /// The fields of the `[project]` table that determine what to install.
 #[derive(Debug, Deserialize)]
@@ -18,6 +21,9 @@ pub(super) struct Project {
     /// The files from which setuptools reads dynamic dependencies.
     #[serde(skip)]
     lists: Vec<String>,
+    /// Whether the file declares package indexes for Poetry.
+    #[serde(skip)]
+    pub(super) has_poetry_sources: bool,
 }
 
 impl Project {
@@ -27,20 +33,18 @@ impl Project {
             toml::from_str(text).map_err(|error| error.message().to_owned())?;
         let project = file
             .remove("project")
-            .ok_or("no `[project]` table; use a requirements file instead")?;
+            .ok_or("no `[project]` table; use a requirements file or poetry.lock instead")?;
         let mut project: Self =
             project.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
-        let mut at = file.get("tool");
-        for key in ["setuptools", "dynamic", "dependencies", "file"] {
-            at = at.and_then(|table| table.get(key));
-        }
-        project.lists = match at {
-            Some(toml::Value::String(one)) => vec![one.clone()],
-            Some(toml::Value::Array(all)) => {
-                all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect()
-            }
-            _ => Vec::new(),
-        };
+        project.has_poetry_sources = lookup(&file, &["tool", "poetry", "source"]).is_some();
+        project.lists =
+            match lookup(&file, &["tool", "setuptools", "dynamic", "dependencies", "file"]) {
+                Some(toml::Value::String(one)) => vec![one.clone()],
+                Some(toml::Value::Array(all)) => {
+                    all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect()
+                }
+                _ => Vec::new(),
+            };
         Ok(project)
     }
 
@@ -56,8 +60,11 @@ impl Project {
     }
 
     /// Returns the project's dependencies, including those of `extras`. Unknown extras are ignored,
-    /// as in pip.
-    pub(super) fn dependencies<'p>(&'p self, extras: &[&'p str]) -> Vec<&'p str> {
+    /// as in pip. Also returns the normalized names of all extras that this selects.
+    pub(super) fn dependencies<'p>(
+        &'p self,
+        extras: &[&'p str],
+    ) -> (Vec<&'p str>, BTreeSet<String>) {
         let mut all: Vec<&str> = self.dependencies.iter().map(String::as_str).collect();
         let (mut open, mut seen) = (extras.to_vec(), BTreeSet::new());
         open.reverse();
@@ -73,7 +80,7 @@ impl Project {
                 }
             }
         }
-        all
+        (all, seen)
     }
 
     /// Returns the extras of a requirement that refers to the project itself, such as
@@ -83,10 +90,4 @@ impl Project {
         let (extras, _) = rest.split_once(']')?;
         (normal(name) == normal(&self.name)).then(|| extras.split(',').map(str::trim).collect())
     }
-}
-
-/// Normalizes a package name, ignoring case and the kind and number of `-_.` separators.
-fn normal(name: &str) -> String {
-    let parts = name.trim().split(['-', '_', '.']).filter(|part| !part.is_empty());
-    parts.collect::<Vec<_>>().join("-").to_lowercase()
 }

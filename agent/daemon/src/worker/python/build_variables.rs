@@ -1,0 +1,30 @@
+//! Selects the stage's secrets and variables that its environment's build gets.
+//!
+//! A build gets only those that it uses. Packages can run code while they are installed, and a
+//! secret for something else, such as `HF_TOKEN`, must not cost the stage an environment of its own.
+
+use std::collections::BTreeMap;
+
+use runyard_proto::agent::WorkerSpec;
+use runyard_runtime::environment::{EnvironmentSpec, is_installer_variable};
+
+/// Returns the names of the secrets that the requirements refer to or that configure an installer.
+pub(super) fn secret_names(spec: &EnvironmentSpec, stage: &WorkerSpec) -> Vec<String> {
+    let referenced = spec.referenced_variables();
+    let is_used = |name: &&String| referenced.contains(name) || is_installer_variable(name);
+    stage.secrets.iter().filter(is_used).cloned().collect()
+}
+
+/// Returns the stage's `env:` entries that the requirements refer to, and the user names of indexes,
+/// which are often too short to be secrets.
+pub(super) fn plain_variables(
+    spec: &EnvironmentSpec,
+    stage: &WorkerSpec,
+) -> BTreeMap<String, String> {
+    let referenced = spec.referenced_variables();
+    let is_used = |name: &String| {
+        referenced.contains(name) || (is_installer_variable(name) && name.ends_with("_USERNAME"))
+    };
+    let used = stage.env.iter().filter(|(name, _)| is_used(name));
+    used.map(|(name, value)| (name.clone(), value.clone())).collect()
+}

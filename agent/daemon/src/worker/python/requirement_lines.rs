@@ -1,0 +1,71 @@
+//! The syntax of pip's requirements files, and the paths in them.
+
+/// Splits text into logical lines as pip does: joins lines that end in `\`, and drops comments and
+/// empty lines.
+pub(super) fn logical_lines(text: &str) -> Vec<String> {
+    let mut lines = vec![String::new()];
+    for line in text.lines() {
+        let last = lines.last_mut().expect("`lines` is never empty");
+        match line.strip_suffix('\\') {
+            Some(begun) => last.push_str(begun),
+            None => {
+                last.push_str(line);
+                lines.push(String::new());
+            }
+        }
+    }
+    let bare = |line: &String| without_comment(line).trim().to_owned();
+    lines.iter().map(bare).filter(|line| !line.is_empty()).collect()
+}
+
+fn without_comment(line: &str) -> &str {
+    let begins =
+        |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
+    line.match_indices('#').find(begins).map_or(line, |(at, _)| &line[..at])
+}
+
+/// Returns the value of an option that occupies a whole line.
+pub(super) fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l str> {
+    let by_long = line.strip_prefix(long).and_then(|rest| {
+        rest.starts_with(|c: char| c == '=' || c.is_whitespace()).then(|| &rest[1..])
+    });
+    let by_short = || line.strip_prefix(short).filter(|_| !line.starts_with("--"));
+    let value = by_long.or_else(by_short)?.trim();
+    Some(value.trim_matches(['"', '\'']))
+}
+
+/// Returns the directory and extras of a requirement that is a local path, such as `./libs/x[dev]`.
+pub(super) fn local(wanted: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
+    let wanted = wanted.split(';').next().unwrap_or_default().trim();
+    let is_place = (is_editable || wanted.starts_with('.') || wanted.contains('/'))
+        && !wanted.starts_with('-')
+        && !wanted.contains('@')
+        && !wanted.contains("://");
+    if !is_place {
+        return None;
+    }
+    let (place, extras) = wanted.split_once('[').unwrap_or((wanted, ""));
+    let extras = extras.trim_end_matches(']').split(',').map(str::trim);
+    Some((place, extras.filter(|extra| !extra.is_empty()).collect()))
+}
+
+pub(super) fn folder_of(path: &str) -> &str {
+    path.rsplit_once('/').map_or(".", |(folder, _)| folder)
+}
+
+/// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
+pub(super) fn within(folder: &str, path: &str) -> Result<String, String> {
+    let leaves = || format!("`{path}` is outside the code snapshot");
+    if path.starts_with('/') {
+        return Err(leaves());
+    }
+    let mut parts: Vec<&str> = Vec::new();
+    for part in folder.split('/').chain(path.split('/')) {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop().ok_or_else(leaves)?),
+            part => parts.push(part),
+        }
+    }
+    Ok(if parts.is_empty() { ".".to_owned() } else { parts.join("/") })
+}

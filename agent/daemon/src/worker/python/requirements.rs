@@ -1,0 +1,317 @@
+//! Resolves the requirements of a stage's Python environment: the requirements file that its code
+//! names, plus everything that file includes.
+//!
+//! An environment is built independently of any code snapshot and shared by all stages with the
+//! same requirements. Included files are therefore merged into one list, and a project in the
+//! snapshot itself (`-e .`) is not installed. Only its dependencies are, and the stage finds its
+//! packages through `PYTHONPATH`, which is essentially what an editable install does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use runyard_runtime::environment::{EnvironmentSpec, UvSources, requirement_name};
+use toml::{Table, Value};
+
+use super::pyproject::Project;
+use super::requirement_lines::{folder_of, local, logical_lines, option, within};
+use super::snapshot_reader::{SnapshotReader, text_of};
+use super::uv_settings::{DependencySource, UvSettings, is_outside_snapshot};
+
+/// Maximum number of files and projects in one stage's requirements, which bounds the recursion.
+const INCLUDES_MAX: usize = 256;
+
+/// The packages to install, and the additional directories to import from.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Requirements {
+    /// The environment, as far as the files describe it.
+    pub(super) spec: EnvironmentSpec,
+    /// Directories that contain packages, relative to the snapshot. `.` is its root.
+    pub(super) sources: Vec<String>,
+    /// The variables that a conda environment file sets.
+    pub(super) variables: BTreeMap<String, String>,
+    /// Describes what the files ask for but `spec` lacks, so that other packages may be installed.
+    pub(super) problems: Vec<String>,
+}
+
+/// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `work`. An error is a
+/// message that names the file.
+pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
+    let mut reader = RequirementsReader::new(work, ".");
+    match path.rsplit('/').next() {
+        Some("pyproject.toml") => {
+            reader.main_project = folder_of(path);
+            reader.project(folder_of(path), &[])?;
+        }
+        _ => reader.file(path, RequirementsKind::Requirements)?,
+    }
+    reader.finish()
+}
+
+/// Parses requirements that were sent inline with the stage. Included files are read from the
+/// snapshot.
+pub(super) fn of_text(work: &Path, text: &str) -> Result<Requirements, String> {
+    let mut reader = RequirementsReader::new(work, ".");
+    reader.add_lines(text, ".")?;
+    reader.finish()
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RequirementsKind {
+    Requirements,
+    Constraints,
+}
+
+/// Collects requirements from the files of a snapshot.
+pub(super) struct RequirementsReader<'a> {
+    pub(super) files: SnapshotReader<'a>,
+    pub(super) found: Requirements,
+    /// The files and projects already read, since includes may form cycles.
+    seen: BTreeSet<(RequirementsKind, String)>,
+    /// The directory that project paths are relative to.
+    base: &'a str,
+    /// The directory of the project whose indexes apply to all packages.
+    main_project: &'a str,
+    uv: UvSources,
+    /// The entries of `[tool.uv.sources]` for `uv.requirements`, and the indexes that they name.
+    uv_sources: Table,
+    uv_indexes: BTreeMap<String, Table>,
+}
+
+impl<'a> RequirementsReader<'a> {
+    /// Returns a reader that resolves project paths against the directory `base` of the snapshot.
+    pub(super) fn new(work: &'a Path, base: &'a str) -> Self {
+        Self {
+            files: SnapshotReader::new(work),
+            found: Requirements::default(),
+            seen: BTreeSet::new(),
+            base,
+            main_project: base,
+            uv: UvSources::default(),
+            uv_sources: Table::new(),
+            uv_indexes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<Requirements, String> {
+        if !self.uv.requirements.is_empty() {
+            let indexes: Vec<Table> = self.uv_indexes.into_values().collect();
+            let uv = BTreeMap::from([
+                ("index", Value::from(indexes)),
+                ("sources", self.uv_sources.into()),
+            ]);
+            let file = BTreeMap::from([("tool", BTreeMap::from([("uv", uv)]))]);
+            self.uv.tables = toml::to_string(&file).map_err(|error| error.to_string())?;
+        }
+        let UvSources { default_index, indexes, requirements, .. } = &self.uv;
+        if default_index.is_some() || !indexes.is_empty() || !requirements.is_empty() {
+            self.found.spec.uv = Some(self.uv);
+        }
+        Ok(self.found)
+    }
+
+    /// Adds requirements in pip's format, whose includes are relative to `folder`.
+    pub(super) fn add_lines(&mut self, text: &str, folder: &str) -> Result<(), String> {
+        self.lines(text, folder, RequirementsKind::Requirements)
+    }
+
+    /// Returns whether a file or project is read for the first time.
+    fn is_new(&mut self, kind: RequirementsKind, name: String) -> Result<bool, String> {
+        match self.seen.len() < INCLUDES_MAX {
+            true => Ok(self.seen.insert((kind, name))),
+            false => {
+                Err(format!("the requirements include more than {INCLUDES_MAX} files and projects"))
+            }
+        }
+    }
+
+    fn file(&mut self, path: &str, kind: RequirementsKind) -> Result<(), String> {
+        if !self.is_new(kind, path.to_owned())? {
+            return Ok(());
+        }
+        let text = self.files.text(path)?;
+        self.lines(&text, folder_of(path), kind)
+    }
+
+    /// Parses a requirements file located in `folder`. Includes are relative to that directory.
+    /// Project paths are relative to the snapshot, just as pip resolves them against its working
+    /// directory.
+    fn lines(&mut self, text: &str, folder: &str, kind: RequirementsKind) -> Result<(), String> {
+        for line in logical_lines(text) {
+            let included = option(&line, "-r", "--requirement").map(|file| (file, kind));
+            let included = included.or_else(|| {
+                option(&line, "-c", "--constraint")
+                    .map(|file| (file, RequirementsKind::Constraints))
+            });
+            if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
+                self.file(&within(folder, file)?, kind)?;
+                continue;
+            }
+            if let Some(place) = option(&line, "-f", "--find-links")
+                && !is_outside_snapshot(place)
+            {
+                return Err(format!(
+                    "`{line}`: cannot install package files from the code snapshot; publish them to an index"
+                ));
+            }
+            let editable = option(&line, "-e", "--editable");
+            let wanted = editable.unwrap_or(&line);
+            match local(wanted, editable.is_some()) {
+                Some((place, extras)) => self.project(&within(self.base, place)?, &extras)?,
+                // Drop `-e`: an editable checkout of a remote repository would be placed inside the
+                // environment.
+                None => self.push(wanted, kind),
+            }
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, line: &str, kind: RequirementsKind) {
+        let to = match kind {
+            RequirementsKind::Requirements => &mut self.found.spec.requirements,
+            RequirementsKind::Constraints => &mut self.found.spec.constraints,
+        };
+        to.push_str(line);
+        to.push('\n');
+    }
+
+    /// Adds a project from the snapshot: its dependencies, and its package directory to `sources`.
+    fn project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
+        if self.is_new(RequirementsKind::Requirements, format!("{folder}/{extras:?}"))? {
+            self.dependencies(folder, extras)?;
+        }
+        self.add_source(folder)
+    }
+
+    /// Makes the packages of the project in `folder` importable.
+    pub(super) fn add_source(&mut self, folder: &str) -> Result<(), String> {
+        let source = within(folder, "src")?;
+        let source =
+            if self.files.work.join(&source).is_dir() { source } else { within(folder, ".")? };
+        if !self.found.sources.contains(&source) {
+            self.found.sources.push(source);
+        }
+        Ok(())
+    }
+
+    fn dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
+        let file = within(folder, "pyproject.toml")?;
+        let lies_there = |name: &str| self.files.work.join(folder).join(name).exists();
+        if lies_there("pyproject.toml") {
+            let text = self.files.text(&file)?;
+            let project = Project::parse(&text).map_err(|why| format!("`{file}`: {why}"))?;
+            let lists = project.lists().map_err(|why| format!("`{file}`: {why}"))?;
+            for list in lists {
+                self.file(&within(folder, list)?, RequirementsKind::Requirements)?;
+            }
+            self.add_with_sources(folder, &project, extras)?;
+        } else if lies_there("setup.py") || lies_there("setup.cfg") {
+            self.check_legacy_project(folder)?;
+        } else {
+            return Err(format!(
+                "no Python project in `{folder}`: found neither pyproject.toml nor setup.py; package files \
+                 from the code snapshot cannot be installed"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Adds a project's dependencies, each from the source that its `[tool.uv]` names.
+    fn add_with_sources(
+        &mut self,
+        folder: &str,
+        project: &Project,
+        extras: &[&str],
+    ) -> Result<(), String> {
+        let settings = UvSettings::read(&mut self.files, folder)?;
+        let file = within(folder, "pyproject.toml")?;
+        if folder == self.main_project {
+            for url in settings.add_general_indexes(&mut self.uv) {
+                self.report_local_index(&url);
+            }
+        }
+        if project.has_poetry_sources {
+            self.found.problems.push(format!(
+                "`{file}` has Poetry's package sources, which apply only with `python: poetry.lock`"
+            ));
+        }
+        self.found.spec.no_build_isolation.extend(settings.no_build_isolation.iter().cloned());
+        let (lines, extras) = project.dependencies(extras);
+        for line in lines {
+            let name = requirement_name(line).unwrap_or_default();
+            let added = match settings.source(&mut self.files, (&name, line), &extras) {
+                Ok(DependencySource::Requirement(line)) => {
+                    self.push(&line, RequirementsKind::Requirements);
+                    Ok(())
+                }
+                Ok(DependencySource::Local(folder)) => {
+                    let extras =
+                        line.split(['[', ']']).nth(1).into_iter().flat_map(|it| it.split(','));
+                    self.project(&folder, &extras.map(str::trim).collect::<Vec<_>>())?;
+                    Ok(())
+                }
+                Ok(DependencySource::Uv(entries)) => {
+                    self.add_uv_source(&settings, (&name, line), entries)
+                }
+                Err(why) => Err(why),
+            };
+            if let Err(why) = added {
+                self.found.problems.push(format!(
+                    "`{file}`: cannot take `{name}` from its entry in `[tool.uv.sources]`: {why}; correct or remove the entry"
+                ));
+                self.push(line, RequirementsKind::Requirements);
+            }
+        }
+        Ok(())
+    }
+
+    fn add_uv_source(
+        &mut self,
+        settings: &UvSettings,
+        (name, requirement): (&str, &str),
+        entries: Vec<Table>,
+    ) -> Result<(), String> {
+        for index in entries.iter().filter_map(|entry| text_of(entry, "index")) {
+            let table = settings.explicit_index(index);
+            let table =
+                table.ok_or_else(|| format!("no `[[tool.uv.index]]` is named `{index}`"))?;
+            if !text_of(&table, "url").is_some_and(is_outside_snapshot) {
+                return Err(format!("the index `{index}` lies in the code snapshot"));
+            }
+            if *self.uv_indexes.entry(index.to_owned()).or_insert_with(|| table.clone()) != table {
+                return Err(format!("another project has a different index named `{index}`"));
+            }
+        }
+        let entries = Value::from(entries);
+        if *self.uv_sources.entry(name).or_insert_with(|| entries.clone()) != entries {
+            return Err("another project takes it from a different source".into());
+        }
+        self.uv.requirements.push(requirement.to_owned());
+        Ok(())
+    }
+
+    /// Records that an index is left out because it is a directory of the snapshot.
+    pub(super) fn report_local_index(&mut self, path: &str) {
+        let problem = format!(
+            "cannot install package files from `{path}` in the code snapshot; publish them to an index"
+        );
+        if !self.found.problems.contains(&problem) {
+            self.found.problems.push(problem);
+        }
+    }
+
+    /// Checks a project without `pyproject.toml`. Finding its dependencies would mean running its
+    /// code, so it is accepted only if it declares none. Many such projects list everything in the
+    /// requirements file.
+    fn check_legacy_project(&mut self, folder: &str) -> Result<(), String> {
+        for name in ["setup.py", "setup.cfg"] {
+            let file = within(folder, name)?;
+            if self.files.has(&file) && self.files.text(&file)?.contains("install_requires") {
+                return Err(format!(
+                    "`{file}` declares dependencies that cannot be read without running it; list them in \
+                     the requirements or in a pyproject.toml"
+                ));
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Reads the text and TOML files of a code snapshot that describe its environment.
+
+use std::path::Path;
+
+use toml::{Table, Value};
+
+use super::requirement_lines::within;
+use crate::worker::stage_files;
+
+/// Maximum total size in bytes of the files that are read for one stage.
+const BYTES_MAX: u64 = 16 << 20;
+
+/// Reads files of a snapshot, up to a total size. An error is a message that names the file.
+pub(super) struct SnapshotReader<'a> {
+    pub(super) work: &'a Path,
+    bytes_left: u64,
+}
+
+impl<'a> SnapshotReader<'a> {
+    pub(super) fn new(work: &'a Path) -> Self {
+        Self { work, bytes_left: BYTES_MAX }
+    }
+
+    pub(super) fn has(&self, path: &str) -> bool {
+        self.work.join(path).exists()
+    }
+
+    pub(super) fn text(&mut self, path: &str) -> Result<String, String> {
+        let bytes = stage_files::read(self.work, path, self.bytes_left)
+            .map_err(|why| format!("`{path}`: {why}"))?;
+        self.bytes_left -= bytes.len() as u64;
+        decode(&bytes).ok_or_else(|| format!("`{path}` is not UTF-8; save it in that encoding"))
+    }
+
+    pub(super) fn toml(&mut self, path: &str) -> Result<Table, String> {
+        toml::from_str(&self.text(path)?).map_err(|error| format!("`{path}`: {}", error.message()))
+    }
+
+    pub(super) fn optional_toml(&mut self, path: &str) -> Result<Option<Table>, String> {
+        self.has(path).then(|| self.toml(path)).transpose()
+    }
+
+    /// Returns the directories that a glob such as `libs/*` matches below `base`.
+    pub(super) fn folders(&self, base: &str, glob: &str) -> Vec<String> {
+        let mut found = vec![base.to_owned()];
+        for part in glob.split('/').filter(|part| !matches!(*part, "" | ".")) {
+            let Ok(pattern) = globset::Glob::new(part) else { return Vec::new() };
+            let pattern = pattern.compile_matcher();
+            let children = |folder: &String| -> Vec<String> {
+                let entries =
+                    std::fs::read_dir(self.work.join(folder)).into_iter().flatten().flatten();
+                let folders = entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()));
+                let names = folders.filter_map(|it| it.file_name().into_string().ok());
+                names
+                    .filter(|it| pattern.is_match(it))
+                    .filter_map(|it| within(folder, &it).ok())
+                    .collect()
+            };
+            found = found.iter().flat_map(children).collect();
+        }
+        found.sort();
+        found
+    }
+}
+
+/// Decodes UTF-8, or UTF-16 with a byte order mark, which PowerShell writes for `pip freeze >`.
+/// Normalizes the line ends.
+fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|pair| Some(unit(pair.try_into().ok()?)));
+        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+    };
+    let text = match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok()?.to_owned(),
+    };
+    (!text.contains('\0')).then(|| text.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// Returns the value at a path of keys.
+pub(super) fn lookup<'t>(table: &'t Table, keys: &[&str]) -> Option<&'t Value> {
+    let (first, rest) = keys.split_first()?;
+    rest.iter().try_fold(table.get(*first)?, |value, key| value.get(*key))
+}
+
+pub(super) fn text_of<'t>(table: &'t Table, key: &str) -> Option<&'t str> {
+    table.get(key)?.as_str()
+}
+
+/// Iterates over an array, or over a single value in its place.
+pub(super) fn items(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
+    match value {
+        Some(Value::Array(all)) => all.iter(),
+        Some(one) => std::slice::from_ref(one).iter(),
+        None => [].iter(),
+    }
+}
+
+pub(super) fn strings(value: Option<&Value>) -> impl Iterator<Item = &str> {
+    items(value).filter_map(Value::as_str)
+}

@@ -1,0 +1,68 @@
+//! Restores the index of each package in the export of a `uv.lock`, which names none.
+
+use std::path::Path;
+
+use runyard_runtime::environment::{LockedPackage, normalize_package_name, requirement_name};
+use toml::{Table, Value};
+
+use super::requirement_lines::{folder_of, local, logical_lines, option, within};
+use super::requirements::{Requirements, RequirementsReader};
+use super::snapshot_reader::{items, lookup, text_of};
+use super::uv_settings::{UvSettings, is_outside_snapshot};
+
+/// The registry that uv records if no index is configured. The node's default index replaces it.
+const PYPI: &str = "https://pypi.org/simple";
+
+/// Reads the lock file at `path` in the snapshot `work`, given the output of `uv export` for it.
+pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requirements, String> {
+    let folder = folder_of(path);
+    let mut reader = RequirementsReader::new(work, folder);
+    let lock = reader.files.toml(path)?;
+    let settings = UvSettings::read(&mut reader.files, folder)?;
+    for line in logical_lines(exported) {
+        let editable = option(&line, "-e", "--editable");
+        if let Some((place, _)) = local(editable.unwrap_or(&line), editable.is_some()) {
+            // The lock already pins the project's dependencies.
+            reader.add_source(&within(folder, place)?)?;
+            continue;
+        }
+        let mut registry = registry(&lock, &line)?.filter(|url| url.trim_end_matches('/') != PYPI);
+        if let Some(url) = registry.take_if(|url| !is_outside_snapshot(url)) {
+            reader.report_local_index(url);
+        }
+        let index = registry.map(|url| settings.index_at(url));
+        reader.found.spec.locked.push(LockedPackage { requirement: line, index });
+    }
+    reader.found.spec.no_build_isolation = settings.no_build_isolation;
+    reader.finish()
+}
+
+/// Returns the registry of the locked package that an exported line stands for.
+fn registry<'l>(lock: &'l Table, line: &str) -> Result<Option<&'l str>, String> {
+    let pin = line.split([' ', ';']).next().unwrap_or_default();
+    let Some((name, (_, version))) = requirement_name(pin).zip(pin.split_once("==")) else {
+        return Ok(None);
+    };
+    let is_it = |package: &&Table| {
+        text_of(package, "version") == Some(version)
+            && text_of(package, "name").is_some_and(|it| normalize_package_name(it) == name)
+    };
+    let mut packages: Vec<&Table> =
+        items(lock.get("package")).filter_map(Value::as_table).filter(is_it).collect();
+    if packages.len() > 1 {
+        // Different platforms take this version from different indexes. The hashes tell them apart.
+        let has_hashes = line.contains("--hash=");
+        packages.retain(|package| {
+            let files = items(package.get("wheels")).chain(package.get("sdist"));
+            let mut hashes = files.filter_map(|file| file.get("hash")?.as_str()).peekable();
+            hashes.peek().is_some() == has_hashes && hashes.all(|hash| line.contains(hash))
+        });
+        if packages.is_empty() || (packages.len() > 1 && !has_hashes) {
+            return Err(format!(
+                "`{pin}` is locked on several indexes without hashes that tell them apart; use \
+                 `python: pyproject.toml` instead"
+            ));
+        }
+    }
+    Ok(packages.first().and_then(|package| lookup(package, &["source", "registry"])?.as_str()))
+}

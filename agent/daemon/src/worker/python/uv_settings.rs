@@ -1,0 +1,213 @@
+//! Reads where a project takes its packages from: `[tool.uv]` in its `pyproject.toml` and in that of
+//! its workspace, and `uv.toml`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_runtime::environment::{PackageIndex, UvSources, normalize_package_name};
+use toml::{Table, Value};
+
+use super::requirement_lines::{folder_of, within};
+use super::snapshot_reader::{SnapshotReader, items, lookup, strings, text_of};
+
+/// The settings of uv that apply to one project.
+#[derive(Debug, Default)]
+pub(super) struct UvSettings {
+    /// The `[[tool.uv.index]]` tables in order of priority, including the older notations.
+    indexes: Vec<Table>,
+    /// The sources of each package, and the directory that their paths are relative to.
+    sources: BTreeMap<String, (String, Vec<Table>)>,
+    /// The directories of the workspace's members.
+    members: Vec<String>,
+    strategy: Option<String>,
+    pub(super) no_build_isolation: Vec<String>,
+}
+
+/// Where a dependency of a project comes from.
+pub(super) enum DependencySource {
+    /// This requirement says it all, for pip as well as for uv.
+    Requirement(String),
+    /// A project in this directory of the snapshot.
+    Local(String),
+    /// Only uv can apply these entries of `[tool.uv.sources]`.
+    Uv(Vec<Table>),
+}
+
+impl UvSettings {
+    /// Reads the settings for the project in `folder`.
+    pub(super) fn read(files: &mut SnapshotReader<'_>, folder: &str) -> Result<Self, String> {
+        let mut settings = Self::default();
+        let mut at = folder;
+        loop {
+            let project = files.optional_toml(&within(at, "pyproject.toml")?)?.unwrap_or_default();
+            let uv = lookup(&project, &["tool", "uv"]).and_then(Value::as_table);
+            let workspace = uv.and_then(|uv| uv.get("workspace")?.as_table());
+            if let Some(workspace) = workspace {
+                let folders = |key: &str| -> Vec<String> {
+                    strings(workspace.get(key)).flat_map(|glob| files.folders(at, glob)).collect()
+                };
+                let (mut members, excluded) = (folders("members"), folders("exclude"));
+                members.retain(|member| !excluded.contains(member));
+                members.push(at.to_owned());
+                if members.iter().any(|member| member == folder) {
+                    settings.members = members;
+                }
+            }
+            if at == folder || !settings.members.is_empty() {
+                let own_file = files.optional_toml(&within(at, "uv.toml")?)?;
+                own_file.iter().chain(uv).for_each(|table| settings.add(table, at));
+            }
+            if workspace.is_some() || at == "." {
+                return Ok(settings);
+            }
+            at = folder_of(at);
+        }
+    }
+
+    /// Adds a table of lower priority than those before it.
+    fn add(&mut self, uv: &Table, folder: &str) {
+        self.indexes.extend(items(uv.get("index")).filter_map(Value::as_table).cloned());
+        for (key, attribute) in [
+            ("extra-index-url", None),
+            ("find-links", Some(("format", Value::from("flat")))),
+            ("index-url", Some(("default", Value::from(true)))),
+        ] {
+            for url in strings(uv.get(key)) {
+                let entries = [("url", Value::from(url))].into_iter().chain(attribute.clone());
+                self.indexes.push(entries.map(|(key, value)| (key.to_owned(), value)).collect());
+            }
+        }
+        for (name, entries) in uv.get("sources").and_then(Value::as_table).into_iter().flatten() {
+            let entries = items(Some(entries)).filter_map(Value::as_table).cloned().collect();
+            self.sources
+                .entry(normalize_package_name(name))
+                .or_insert((folder.to_owned(), entries));
+        }
+        self.strategy =
+            self.strategy.take().or_else(|| text_of(uv, "index-strategy").map(str::to_owned));
+        self.no_build_isolation
+            .extend(strings(uv.get("no-build-isolation-package")).map(str::to_owned));
+    }
+
+    /// Returns the declared index at `url`, or an unnamed one.
+    pub(super) fn index_at(&self, url: &str) -> PackageIndex {
+        // A lock file has no logins.
+        fn bare(url: &str) -> &str {
+            let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
+            rest.rsplit('@').next().unwrap_or(rest).trim_end_matches('/')
+        }
+        let declared = self.indexes.iter().map(package_index).find(|it| bare(&it.url) == bare(url));
+        declared.unwrap_or_else(|| PackageIndex { url: url.into(), ..PackageIndex::default() })
+    }
+
+    /// Adds the indexes that apply to every package to `to`. Returns the URLs of those that lie in
+    /// the snapshot, which are left out.
+    pub(super) fn add_general_indexes(&self, to: &mut UvSources) -> Vec<String> {
+        let is_set =
+            |table: &Table, key: &str| table.get(key).and_then(Value::as_bool) == Some(true);
+        let mut local = Vec::new();
+        for table in self.indexes.iter().filter(|table| !is_set(table, "explicit")) {
+            let index = package_index(table);
+            if !is_outside_snapshot(&index.url) {
+                local.push(index.url);
+            } else if !is_set(table, "default") {
+                to.indexes.push(index);
+            } else if to.default_index.is_none() {
+                to.default_index = Some(index);
+            }
+        }
+        to.strategy.clone_from(&self.strategy);
+        local
+    }
+
+    /// Returns the table of the index `name`, as an index that only its own packages use.
+    pub(super) fn explicit_index(&self, name: &str) -> Option<Table> {
+        let mut table = self.indexes.iter().find(|it| text_of(it, "name") == Some(name))?.clone();
+        table.remove("default");
+        table.insert("explicit".into(), true.into());
+        Some(table)
+    }
+
+    /// Returns the source of the dependency `name`, which `requirement` asks for, if the project is
+    /// installed with `extras`.
+    pub(super) fn source(
+        &self,
+        files: &mut SnapshotReader<'_>,
+        (name, requirement): (&str, &str),
+        extras: &BTreeSet<String>,
+    ) -> Result<DependencySource, String> {
+        let unchanged = || Ok(DependencySource::Requirement(requirement.to_owned()));
+        let Some((folder, entries)) = self.sources.get(name) else { return unchanged() };
+        let applies = |entry: &&Table| {
+            let extra = text_of(entry, "extra").map(normalize_package_name);
+            !entry.contains_key("group") && extra.is_none_or(|extra| extras.contains(&extra))
+        };
+        let mut entries: Vec<Table> = entries.iter().filter(applies).cloned().collect();
+        for entry in &mut entries {
+            entry.remove("extra");
+        }
+        let is_local =
+            |entry: &Table| entry.contains_key("path") || entry.contains_key("workspace");
+        match entries.as_slice() {
+            [] => unchanged(),
+            [entry] if !entry.contains_key("marker") && !entry.contains_key("index") => {
+                if let Some(path) = text_of(entry, "path") {
+                    let folder = within(folder, path)?;
+                    return match files.has(&within(&folder, "pyproject.toml")?)
+                        || files.has(&within(&folder, "setup.py")?)
+                    {
+                        true => Ok(DependencySource::Local(folder)),
+                        false => {
+                            Err(format!("`{path}` is not a Python project in the code snapshot"))
+                        }
+                    };
+                }
+                if entry.contains_key("workspace") {
+                    return self.member(files, name).map(DependencySource::Local);
+                }
+                direct_requirement(name, requirement, entry).map(DependencySource::Requirement)
+            }
+            all if all.iter().any(is_local) => Err("a local project cannot have a `marker`".into()),
+            _ => Ok(DependencySource::Uv(entries)),
+        }
+    }
+
+    fn member(&self, files: &mut SnapshotReader<'_>, name: &str) -> Result<String, String> {
+        for folder in &self.members {
+            let project =
+                files.optional_toml(&within(folder, "pyproject.toml")?)?.unwrap_or_default();
+            let own = lookup(&project, &["project", "name"]).and_then(Value::as_str);
+            if own.is_some_and(|own| normalize_package_name(own) == name) {
+                return Ok(folder.clone());
+            }
+        }
+        Err("no member of the workspace in the code snapshot has this name".into())
+    }
+}
+
+/// Returns whether an index is a URL or a path on the node.
+pub(super) fn is_outside_snapshot(url: &str) -> bool {
+    url.contains("://") || url.starts_with(['/', '$'])
+}
+
+fn package_index(table: &Table) -> PackageIndex {
+    let text = |key| text_of(table, key).unwrap_or_default().to_owned();
+    PackageIndex { name: text("name"), url: text("url"), is_flat: text("format") == "flat" }
+}
+
+/// Converts a `git` or `url` source to `NAME[EXTRAS] @ URL ; MARKER`.
+fn direct_requirement(name: &str, requirement: &str, source: &Table) -> Result<String, String> {
+    let mut url = match (text_of(source, "git"), text_of(source, "url")) {
+        (Some(git), _) => {
+            let reference = ["rev", "tag", "branch"].iter().find_map(|key| text_of(source, key));
+            let reference = reference.map(|name| format!("@{name}")).unwrap_or_default();
+            format!("git+{}{reference}", git.trim_start_matches("git+"))
+        }
+        (None, Some(url)) => url.to_owned(),
+        (None, None) => return Err("it has no `index`, `git`, `url`, `path` or `workspace`".into()),
+    };
+    url.extend(text_of(source, "subdirectory").map(|path| format!("#subdirectory={path}")));
+    let (head, marker) = requirement.split_once(';').unwrap_or((requirement, ""));
+    let extras = head.find('[').and_then(|start| head.get(start..=head.find(']')?));
+    let marker = if marker.is_empty() { String::new() } else { format!(" ; {}", marker.trim()) };
+    Ok(format!("{name}{} @ {url}{marker}", extras.unwrap_or_default()))
+}

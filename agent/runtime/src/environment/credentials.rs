@@ -1,0 +1,209 @@
+//! Gives a stage's secrets to the installers, and keeps them out of output, argv and files.
+
+use std::fmt;
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+
+use super::files::{place, read_text};
+use super::spec::references;
+use super::variables::BuildVariables;
+use crate::secrets::{SecretMasker, StageSecrets};
+
+/// Prefixes of the variables that configure the installers.
+const INSTALLER_PREFIXES: [&str; 6] =
+    ["PIP_", "UV_", "POETRY_HTTP_BASIC_", "GIT_", "CONDA_", "MAMBA_"];
+/// Minimum length at which a URL's password is masked by itself. Shorter ones would match too much.
+const PASSWORD_MIN: usize = 8;
+
+/// The secrets that a build uses. The environment is then shared only within their project.
+#[derive(Clone)]
+pub struct BuildSecrets {
+    /// The project that owns the secrets.
+    pub project: String,
+    /// The names and values.
+    pub values: Vec<(String, String)>,
+}
+
+impl fmt::Debug for BuildSecrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "BuildSecrets({}, {})", self.project, self.values.len())
+    }
+}
+
+/// Returns whether a variable configures pip, uv, git or micromamba, judging by its name.
+pub fn is_installer_variable(name: &str) -> bool {
+    INSTALLER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// Masks a build's secrets in text.
+pub(super) struct TextMasker(Option<SecretMasker>);
+
+impl TextMasker {
+    /// Masks each secret, its percent-encoded form, and the password of each URL in it.
+    pub(super) fn new(secrets: Option<&BuildSecrets>) -> Self {
+        let mut forms = Vec::new();
+        for (_, value) in secrets.into_iter().flat_map(|secrets| &secrets.values) {
+            forms.extend([value.clone(), percent_encoded(value)]);
+            let passwords = logins(value).filter_map(|login| value[login].rsplit(':').next());
+            forms.extend(passwords.filter(|it| it.len() >= PASSWORD_MIN).map(str::to_owned));
+        }
+        let pairs: Vec<_> = forms.into_iter().map(|form| (String::new(), form)).collect();
+        Self(StageSecrets::from_pairs(&pairs).mask())
+    }
+
+    pub(super) fn mask(&mut self, text: &str) -> String {
+        let Some(masker) = &mut self.0 else { return text.to_owned() };
+        let mut bytes = masker.push(text.as_bytes());
+        bytes.extend(masker.finish());
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    /// Masks the secrets in the files below `folder` in which installers record a package's URL.
+    /// They omit a password there, but not a token in the path or query. Follows no symlink.
+    pub(super) fn scrub(&mut self, folder: &Path) -> io::Result<()> {
+        if self.0.is_none() {
+            return Ok(());
+        }
+        for entry in std::fs::read_dir(folder)? {
+            let entry = entry?;
+            let (path, kind) = (entry.path(), entry.file_type()?);
+            let is_record = path.ends_with("direct_url.json") || folder.ends_with("conda-meta");
+            if kind.is_dir() {
+                self.scrub(&path)?;
+            } else if kind.is_file() && is_record {
+                let text = read_text(&path)?;
+                let masked = self.mask(&text);
+                if masked != text {
+                    place(&path, masked.as_bytes())?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the position of the `USER:PASSWORD` of each URL in `text`.
+fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
+    text.match_indices("://").filter_map(|(at, _)| {
+        let authority = text[at + 3..].split(['/', '"', ' ', '\n']).next()?;
+        Some(at + 3..at + 3 + authority.rfind('@')?)
+    })
+}
+
+/// Removes the user and password from each URL in `text`.
+pub(super) fn without_logins(text: &str) -> String {
+    let (mut rest, mut copied) = (String::new(), 0);
+    for login in logins(text) {
+        rest.push_str(&text[copied..login.start]);
+        copied = login.end + 1;
+    }
+    rest + &text[copied..]
+}
+
+pub(super) fn percent_encoded(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
+
+fn percent_decoded(text: &str) -> String {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
+    for part in parts {
+        match part.get(..2).and_then(|digits| hex::decode(digits).ok()) {
+            Some(byte) => bytes.extend(byte.into_iter().chain(part[2..].bytes())),
+            None => bytes.extend("%".bytes().chain(part.bytes())),
+        }
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+/// Moves a login that contains a secret from a requirement's git URL to a credential helper in
+/// `variables`. The installers would pass the URL in git's argv, and the user's own helper could
+/// store the login.
+pub(super) fn hide_git_login(
+    requirement: &str,
+    secrets: &BuildSecrets,
+    variables: &mut BuildVariables,
+) -> String {
+    let is_secret = |name: &str| secrets.values.iter().any(|(secret, _)| secret == name);
+    let found = requirement.find("git+http").zip(logins(requirement).next());
+    let Some((start, login)) = found.filter(|(start, login)| {
+        *start < login.start && references(&requirement[login.clone()]).any(is_secret)
+    }) else {
+        return requirement.to_owned();
+    };
+    let rest = &requirement[login.end + 1..];
+    let location = rest.split(['@', '#', ' ', ';']).next().unwrap_or_default();
+    let url = variables.expand(&format!("{}{location}", &requirement[start + 4..login.start]));
+    let expanded = variables.expand(&requirement[login.clone()]);
+    let (user, password) = expanded.split_once(':').unwrap_or((&expanded, ""));
+
+    let first: u32 =
+        variables.get("GIT_CONFIG_COUNT").and_then(|n| n.parse::<u16>().ok()).map_or(0, u32::from);
+    let name = format!("RUNYARD_GIT_LOGIN_{first}");
+    let (user, password) = (percent_decoded(user), percent_decoded(password));
+    variables.set(&name, format!("username={user}\npassword={password}"));
+    // The empty value removes the helpers that were configured earlier.
+    let helpers = [String::new(), format!("!f() {{ printf '%s\\n' \"${name}\"; }}; f")];
+    for (number, helper) in (first..).zip(helpers) {
+        variables.set(format!("GIT_CONFIG_KEY_{number}"), format!("credential.{url}.helper"));
+        variables.set(format!("GIT_CONFIG_VALUE_{number}"), helper);
+    }
+    variables.set("GIT_CONFIG_COUNT", (first + 2).to_string());
+    format!("{}{rest}", &requirement[..login.start])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    fn secrets(value: &str) -> BuildSecrets {
+        BuildSecrets { project: "p".into(), values: vec![("T".into(), value.into())] }
+    }
+
+    #[test]
+    fn secret_is_masked_also_when_encoded_or_taken_out_of_its_url() {
+        let mut masker = TextMasker::new(Some(&secrets("a+b/cdefg")));
+        assert_eq!(masker.mask("x a+b/cdefg a%2Bb%2Fcdefg a+b"), "x *** *** a+b");
+        let mut masker = TextMasker::new(Some(&secrets("https://ci:password1@host/simple")));
+        assert_eq!(masker.mask("denied: password1"), "denied: ***");
+    }
+
+    #[test]
+    fn logins_are_removed_from_urls() {
+        let text = "http://u:p@a/x@y \"git+https://t@b\" http://c me@d";
+        assert_eq!(without_logins(text), "http://a/x@y \"git+https://b\" http://c me@d");
+    }
+
+    #[test]
+    fn git_gets_the_login_of_a_requirement_from_a_helper() {
+        if runyard_testkit::skip_without(&["git"]) {
+            return;
+        }
+        let mut variables = BuildVariables::of(&[("T", "se%40cret1")]);
+        let mut hide = |line| hide_git_login(line, &secrets("se%40cret1"), &mut variables);
+        let hidden = hide("a @ git+https://ci:${T}@host.invalid/o/a.git@main#subdirectory=x");
+        assert_eq!(hidden, "a @ git+https://host.invalid/o/a.git@main#subdirectory=x");
+        assert_eq!(hide("git+https://${T}@host.invalid/b"), "git+https://host.invalid/b");
+        assert_eq!(hide("git+https://me@host.invalid/c"), "git+https://me@host.invalid/c");
+        for (path, login) in [
+            ("o/a.git", "username=ci\npassword=se@cret1\n"),
+            ("b", "username=se@cret1\npassword=\n"),
+        ] {
+            let mut git = Command::new("git");
+            git.args(["credential", "fill"]).envs(&variables.0).env("GIT_TERMINAL_PROMPT", "0");
+            let mut git = git.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("git");
+            let request = format!("url=https://host.invalid/{path}\n");
+            git.stdin.take().expect("a pipe").write_all(request.as_bytes()).expect("written");
+            let answer = String::from_utf8(git.wait_with_output().expect("ends").stdout);
+            assert!(answer.as_ref().is_ok_and(|text| text.ends_with(login)), "{answer:?}");
+        }
+    }
+}

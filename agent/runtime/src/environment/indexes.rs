@@ -1,0 +1,292 @@
+//! Decides where packages come from, once for both installers.
+//!
+//! pip and uv disagree on whether a variable, a flag or a line of the requirements wins, and on how
+//! several indexes are searched. The settings are therefore merged here by pip's rules, and each
+//! installer is given the result.
+
+use super::credentials::{percent_encoded, without_logins};
+use super::pip_config::PipConfig;
+use super::variables::BuildVariables;
+use super::{EnvironmentSpec, PackageIndex};
+use crate::workspace::variable_name;
+
+/// uv's strategy that takes a package from the first index that has its name.
+const FIRST_INDEX: &str = "first-index";
+/// uv's strategy that takes the best version from any index, as pip does.
+const BEST_MATCH: &str = "unsafe-best-match";
+
+/// The places that one call of an installer takes packages from.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct IndexSettings {
+    /// `None` leaves the choice to the installer.
+    default: Option<String>,
+    extra: Vec<String>,
+    find_links: Vec<String>,
+    trusted_hosts: Vec<String>,
+    no_index: bool,
+    prereleases: bool,
+    /// uv's `--index-strategy`. `None` leaves the choice to uv.
+    strategy: Option<String>,
+}
+
+impl IndexSettings {
+    /// Merges the settings of the host and of `spec`. If the host configures both installers, the
+    /// one in use wins.
+    pub(super) fn new(
+        spec: &EnvironmentSpec,
+        (variables, pip): (&BuildVariables, &PipConfig),
+        uses_uv: bool,
+    ) -> Self {
+        let choose = |option: &str, names: &[&str]| {
+            let values = names.iter().filter_map(|name| variables.get(name));
+            let separator = if option == "find-links" { ',' } else { ' ' };
+            let words = values.flat_map(|value| value.split(separator)).filter(|it| !it.is_empty());
+            let of_uv: Vec<_> = words.map(|word| unnamed(word, variables)).collect();
+            let of_pip = pip.list(option);
+            if of_pip.is_empty() || (uses_uv && !of_uv.is_empty()) { of_uv } else { of_pip }
+        };
+        let mut settings = Self {
+            default: choose("index-url", &["UV_DEFAULT_INDEX", "UV_INDEX_URL"]).into_iter().next(),
+            extra: choose("extra-index-url", &["UV_INDEX", "UV_EXTRA_INDEX_URL"]),
+            find_links: choose("find-links", &["UV_FIND_LINKS"]),
+            trusted_hosts: choose("trusted-host", &["UV_INSECURE_HOST"]),
+            no_index: pip.flag("no-index"),
+            prereleases: pip.flag("pre"),
+            strategy: None,
+        };
+        // Indexes that were configured for uv keep its protection against dependency confusion.
+        if !settings.extra.is_empty() && settings.extra == pip.list("extra-index-url") {
+            settings.strategy = Some(BEST_MATCH.into());
+        }
+        if let Some(uv) = &spec.uv {
+            for index in uv.indexes.iter().rev() {
+                let url = settings.url_with_login(index, variables);
+                let list =
+                    if index.is_flat { &mut settings.find_links } else { &mut settings.extra };
+                list.insert(0, url);
+                settings.strategy = Some(FIRST_INDEX.into());
+            }
+            if let Some(index) = &uv.default_index {
+                settings.default = Some(settings.url_with_login(index, variables));
+            }
+        }
+        if let Some(index) = &spec.index {
+            settings.default = Some(variables.expand(index));
+        }
+        settings.add_options([&spec.constraints, &spec.requirements], variables);
+        let of_project = spec.uv.as_ref().and_then(|uv| uv.strategy.as_deref());
+        if let Some(strategy) = variables.get("UV_INDEX_STRATEGY").or(of_project) {
+            settings.strategy = Some(strategy.into());
+        }
+        settings
+    }
+
+    /// Applies the index options of requirements files.
+    fn add_options(&mut self, texts: [&String; 2], variables: &BuildVariables) {
+        let mut extra = Vec::new();
+        let lines = texts.into_iter().flat_map(|text| text.lines());
+        for (option, value) in lines.flat_map(|line| split_index_options(line).0) {
+            let value = variables.expand(value);
+            match option {
+                "--index-url" => (self.default, self.extra) = (Some(value), Vec::new()),
+                "--extra-index-url" => extra.push(value),
+                "--find-links" => self.find_links.push(value),
+                "--trusted-host" => self.trusted_hosts.push(value),
+                "--no-index" => self.no_index = true,
+                _ => self.prereleases = true,
+            }
+        }
+        if !extra.is_empty() {
+            self.extra.extend(extra);
+            self.strategy = Some(BEST_MATCH.into());
+        }
+    }
+
+    /// Returns the settings for packages that were locked on `index`. With `keep_others`, uv takes
+    /// the names that this index lacks, such as build dependencies, from the usual ones.
+    pub(super) fn for_locked(
+        &self,
+        index: &PackageIndex,
+        variables: &BuildVariables,
+        keep_others: bool,
+    ) -> Self {
+        let url = self.url_with_login(index, variables);
+        let mut settings = Self { strategy: Some(FIRST_INDEX.into()), ..self.clone() };
+        if index.is_flat {
+            settings.find_links.insert(0, url);
+            settings.no_index |= !keep_others;
+        } else if keep_others {
+            settings.extra.insert(0, url);
+        } else {
+            (settings.default, settings.extra) = (Some(url), Vec::new());
+        }
+        settings
+    }
+
+    /// Returns an index's URL with its login: from the variables for its name, or else from the
+    /// same URL in these settings.
+    fn url_with_login(&self, index: &PackageIndex, variables: &BuildVariables) -> String {
+        let url = variables.expand(&index.url);
+        let is_same = |known: &&String| {
+            without_logins(known).trim_end_matches('/') == url.trim_end_matches('/')
+        };
+        let known = || self.default.iter().chain(&self.extra).find(is_same).cloned();
+        with_named_login(&index.name, &url, variables).or_else(known).unwrap_or(url)
+    }
+
+    /// Passes the settings to uv, and returns the flags for those that have no variable.
+    pub(super) fn give_to_uv(&self, variables: &mut BuildVariables) -> &'static [&'static str] {
+        variables.remove(&["UV_INDEX_URL", "UV_EXTRA_INDEX_URL"]);
+        for (name, value) in [
+            ("UV_DEFAULT_INDEX", self.default.clone().unwrap_or_default()),
+            ("UV_INDEX", self.extra.join(" ")),
+            ("UV_FIND_LINKS", self.find_links.join(",")),
+            ("UV_INSECURE_HOST", self.trusted_hosts.join(" ")),
+            ("UV_INDEX_STRATEGY", self.strategy.clone().unwrap_or_default()),
+        ] {
+            match value.is_empty() {
+                true => variables.remove(&[name]),
+                false => variables.set(name, value),
+            }
+        }
+        if self.prereleases {
+            variables.set("UV_PRERELEASE", "allow");
+        }
+        if self.no_index { &["--no-index"] } else { &[] }
+    }
+
+    /// Passes the settings to pip, and returns the lines that must start its requirements file.
+    /// Only there does an index replace the extra ones of pip.conf. The lines refer to variables,
+    /// so that no credential is written to the file.
+    pub(super) fn give_to_pip(&self, variables: &mut BuildVariables) -> String {
+        let options = (self.default.iter().map(|url| ("--index-url", url)))
+            .chain(self.extra.iter().map(|url| ("--extra-index-url", url)))
+            .chain(self.find_links.iter().map(|url| ("--find-links", url)))
+            .chain(self.trusted_hosts.iter().map(|host| ("--trusted-host", host)));
+        let mut lines = String::new();
+        for (number, (option, value)) in options.enumerate() {
+            variables.set(format!("RUNYARD_INDEX_{number}"), value);
+            lines += &format!("{option} \"${{RUNYARD_INDEX_{number}}}\"\n");
+        }
+        lines += if self.no_index { "--no-index\n" } else { "" };
+        lines + if self.prereleases { "--pre\n" } else { "" }
+    }
+}
+
+/// Converts uv's `NAME=URL` to a URL with that index's login.
+fn unnamed(index: &str, variables: &BuildVariables) -> String {
+    match index.split_once('=').filter(|(name, _)| !name.contains([':', '/'])) {
+        Some((name, url)) => with_named_login(name, url, variables).unwrap_or_else(|| url.into()),
+        None => index.to_owned(),
+    }
+}
+
+/// Adds the login that uv's or Poetry's variables hold for the index `name`, if any.
+fn with_named_login(name: &str, url: &str, variables: &BuildVariables) -> Option<String> {
+    let part = |part: &str| {
+        let names = ["UV_INDEX", "POETRY_HTTP_BASIC"]
+            .map(|prefix| format!("{prefix}_{}_{part}", variable_name(name)));
+        names.iter().find_map(|name| variables.get(name)).map(percent_encoded)
+    };
+    let (scheme, rest) = url.split_once("://")?;
+    let (authority, _) = rest.split_once('/').unwrap_or((rest, ""));
+    let login = authority.rsplit_once('@').map(|(login, _)| login);
+    let password = part("PASSWORD");
+    let user = match part("USERNAME") {
+        Some(user) => user,
+        None if password.is_some() => login.unwrap_or_default().split(':').next()?.to_owned(),
+        None => return None,
+    };
+    let rest = &rest[login.map_or(0, |login| login.len() + 1)..];
+    Some(format!("{scheme}://{user}:{}@{rest}", password.unwrap_or_default()))
+}
+
+/// Splits a line of a requirements file into its index options, by their long names, and the rest.
+pub(super) fn split_index_options(line: &str) -> (Vec<(&'static str, &str)>, String) {
+    const WITH_VALUE: [(&str, &str); 4] = [
+        ("--index-url", "-i"),
+        ("--extra-index-url", "--extra-index-url"),
+        ("--find-links", "-f"),
+        ("--trusted-host", "--trusted-host"),
+    ];
+    if !line.starts_with('-') {
+        return (Vec::new(), line.to_owned());
+    }
+    let (mut options, mut rest) = (Vec::new(), Vec::new());
+    let mut quote = None;
+    let words = line.split(|c: char| {
+        if quote == Some(c) || (quote.is_none() && matches!(c, '"' | '\'')) {
+            quote = quote.xor(Some(c));
+        }
+        quote.is_none() && c.is_whitespace()
+    });
+    let mut words = words.filter(|word| !word.is_empty());
+    while let Some(word) = words.next() {
+        let attached = |(long, short): (&'static str, &str)| {
+            Some((long, word.strip_prefix(long).or_else(|| word.strip_prefix(short))?))
+        };
+        if let Some(flag) = ["--no-index", "--pre"].into_iter().find(|flag| *flag == word) {
+            options.push((flag, ""));
+        } else if let Some((option, value)) = WITH_VALUE.into_iter().find_map(attached) {
+            let value = if value.is_empty() { words.next().unwrap_or_default() } else { value };
+            options.push((option, value.trim_start_matches('=').trim_matches(['"', '\''])));
+        } else {
+            rest.push(word);
+        }
+    }
+    (options, rest.join(" "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(host: &[(&str, &str)], index: Option<&str>, list: &str) -> IndexSettings {
+        let mut variables = BuildVariables::of(host);
+        variables.set("PIP_CONFIG_FILE", "/dev/null");
+        let spec = EnvironmentSpec {
+            requirements: list.into(),
+            index: index.map(Into::into),
+            ..EnvironmentSpec::default()
+        };
+        IndexSettings::new(&spec, (&variables, &PipConfig::load(&variables, None)), true)
+    }
+
+    #[test]
+    fn list_overrides_stage_index_which_overrides_host() {
+        let host =
+            [("PIP_INDEX_URL", "http://host"), ("PIP_EXTRA_INDEX_URL", "http://more"), ("T", "t")];
+        assert_eq!(settings(&host, None, "a").default.as_deref(), Some("http://host"));
+        let staged = settings(&host, Some("http://stage"), "a");
+        assert_eq!((staged.default.as_deref(), staged.extra.len()), (Some("http://stage"), 1));
+        let listed = settings(&host, Some("http://stage"), "--pre -i http://${T}@list");
+        assert_eq!((listed.default.as_deref(), listed.extra.len()), (Some("http://t@list"), 0));
+        assert!(listed.prereleases);
+    }
+
+    #[test]
+    fn only_indexes_that_were_configured_for_pip_are_searched_as_by_pip() {
+        let strategy = |host, list| settings(host, None, list).strategy;
+        assert_eq!(strategy(&[], "--extra-index-url=http://a").as_deref(), Some(BEST_MATCH));
+        assert_eq!(
+            strategy(&[("PIP_EXTRA_INDEX_URL", "http://a")], "").as_deref(),
+            Some(BEST_MATCH)
+        );
+        assert_eq!(strategy(&[("UV_INDEX", "http://a")], ""), None);
+        let strict = [("UV_INDEX_STRATEGY", FIRST_INDEX)];
+        assert_eq!(strategy(&strict, "--extra-index-url http://a").as_deref(), Some(FIRST_INDEX));
+    }
+
+    #[test]
+    fn named_index_gets_its_login_from_variables() {
+        let host = [("UV_INDEX", "my-corp=http://ci@a/s"), ("UV_INDEX_MY_CORP_PASSWORD", "p/w")];
+        assert_eq!(settings(&host, None, "").extra, ["http://ci:p%2Fw@a/s"]);
+    }
+
+    #[test]
+    fn other_options_stay_in_the_list() {
+        let (options, rest) = split_index_options("--prefer-binary -f '/a b' -ihttp://x");
+        assert_eq!(options, [("--find-links", "/a b"), ("--index-url", "http://x")]);
+        assert_eq!(rest, "--prefer-binary");
+    }
+}

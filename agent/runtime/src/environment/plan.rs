@@ -1,0 +1,164 @@
+//! Chooses the tools and variables of a build on this host, which also determine its key.
+
+use std::path::PathBuf;
+
+use super::credentials::without_logins;
+use super::indexes::IndexSettings;
+use super::key::BuildConditions;
+use super::pip_config::{PipConfig, read_config};
+use super::tool::{PythonInterpreter, find_program, find_python_for_user};
+use super::variables::BuildVariables;
+use super::{BuildSecrets, CacheScope, EnvironmentError, EnvironmentSpec};
+use crate::account::Account;
+
+/// The host's variables, and the user and scope that builds run in.
+#[derive(Debug, Clone)]
+pub(super) struct BuildHost {
+    pub(super) variables: BuildVariables,
+    /// The build user and its home, if it is not this process's user.
+    pub(super) builder: Option<(Account, PathBuf)>,
+    pub(super) scope: Option<CacheScope>,
+    pub(super) secrets: Option<BuildSecrets>,
+}
+
+/// Where an environment's interpreter comes from.
+#[derive(Debug)]
+pub(super) enum InterpreterSource {
+    Host(PythonInterpreter),
+    /// uv downloads this version into the environment.
+    Download {
+        uv: PathBuf,
+        version: String,
+    },
+    /// It is one of the conda packages, if there is one at all.
+    Conda {
+        micromamba: PathBuf,
+    },
+}
+
+/// How an environment is built on this host.
+#[derive(Debug)]
+pub(super) struct BuildPlan {
+    pub(super) key: String,
+    pub(super) interpreter: InterpreterSource,
+    /// The uv that installs the requirements. `None` selects pip.
+    pub(super) uv: Option<PathBuf>,
+    /// The variables of the build, including the secrets.
+    pub(super) variables: BuildVariables,
+}
+
+impl BuildHost {
+    pub(super) fn account(&self) -> Option<&Account> {
+        self.builder.as_ref().map(|(account, _)| account)
+    }
+
+    pub(super) fn find_program(&self, name: &str) -> Option<PathBuf> {
+        find_program(name, self.variables.get("PATH")?, self.account())
+    }
+
+    /// Returns the plan for `spec`. Fails if the host lacks a tool.
+    pub(super) fn plan(&self, spec: &EnvironmentSpec) -> Result<BuildPlan, EnvironmentError> {
+        // conda's own tools install the `pip:` section with pip, which recognizes conda's packages.
+        let uv = self.find_program("uv").filter(|_| spec.conda.is_none());
+        if spec.uv.is_some() && uv.is_none() {
+            return Err(match spec.conda {
+                Some(_) => EnvironmentError::UvSourcesWithConda,
+                None => EnvironmentError::NoUv {
+                    needed_by: "a `pyproject.toml` with uv's indexes or sources",
+                },
+            });
+        }
+        let interpreter = self.interpreter(spec, uv.clone())?;
+        let mut variables = self.variables_without_secrets(spec);
+        let secret_names = |secrets: &BuildSecrets| {
+            let mut names: Vec<_> = secrets.values.iter().map(|(name, _)| name.clone()).collect();
+            names.sort();
+            (secrets.project.clone(), names)
+        };
+        let conditions = BuildConditions {
+            interpreter: match &interpreter {
+                InterpreterSource::Host(it) => format!("{} {}", it.version, it.path.display()),
+                _ => String::new(),
+            },
+            uses_uv: uv.is_some(),
+            host_settings: self.settings(spec, &variables, uv.is_some()),
+            builder: self.account().map(|account| account.user.uid),
+            scope: self.scope.as_ref().map(|scope| scope.name.clone()),
+            secrets: self.secrets.as_ref().map(secret_names),
+        };
+        for (name, value) in self.secrets.iter().flat_map(|secrets| &secrets.values) {
+            variables.set(name, value);
+        }
+        Ok(BuildPlan { key: conditions.key(spec), interpreter, uv, variables })
+    }
+
+    fn interpreter(
+        &self,
+        spec: &EnvironmentSpec,
+        uv: Option<PathBuf>,
+    ) -> Result<InterpreterSource, EnvironmentError> {
+        if spec.conda.is_some() {
+            let micromamba =
+                self.find_program("micromamba").ok_or(EnvironmentError::NoMicromamba)?;
+            return Ok(InterpreterSource::Conda { micromamba });
+        }
+        let (wanted, user) = (spec.python.as_deref(), self.account().map(|it| &it.user));
+        let found = find_python_for_user(wanted, self.variables.get("PATH"), user);
+        // uv would also accept a path or the name of another implementation.
+        let version = wanted.unwrap_or("3");
+        let is_number = version.chars().all(|c| c.is_ascii_digit() || c == '.');
+        match (found, uv.filter(|_| is_number)) {
+            (Err(_), Some(uv)) => Ok(InterpreterSource::Download { uv, version: version.into() }),
+            (found, _) => found.map(InterpreterSource::Host),
+        }
+    }
+
+    fn variables_without_secrets(&self, spec: &EnvironmentSpec) -> BuildVariables {
+        let mut variables = self.variables.clone();
+        variables.remove(&["PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV"]);
+        variables.remove(&["CONDA_PREFIX", "CONDA_DEFAULT_ENV", "CONDA_SHLVL"]);
+        if let Some((account, home)) = &self.builder {
+            variables.remove(&["XDG_CACHE_HOME", "MAMBA_ROOT_PREFIX"]);
+            variables.set("HOME", home);
+            variables.set("USER", &account.name);
+        }
+        if let Some(scope) = &self.scope {
+            scope.confine(&mut variables);
+        }
+        for (name, value) in &spec.variables {
+            variables.set(name, value);
+        }
+        for name in ["PYTHONUNBUFFERED", "PYTHONNOUSERSITE", "UV_NO_WRAP"] {
+            variables.set(name, "1");
+        }
+        variables.set("GIT_TERMINAL_PROMPT", "0");
+        variables
+    }
+
+    /// Describes the host's settings that select the packages of `spec`, without credentials.
+    fn settings(
+        &self,
+        spec: &EnvironmentSpec,
+        variables: &BuildVariables,
+        uses_uv: bool,
+    ) -> String {
+        let pip = PipConfig::load(variables, self.account());
+        let indexes = IndexSettings::new(spec, (variables, &pip), uses_uv);
+        let mut files = Vec::new();
+        if uses_uv {
+            files.push(Some("/etc/uv/uv.toml".into()));
+            files.push(variables.config_home().map(|dir| dir.join("uv/uv.toml")));
+            files.push(variables.get("UV_CONFIG_FILE").map(PathBuf::from));
+        }
+        if spec.conda.is_some() {
+            files.push(Some("/etc/conda/.condarc".into()));
+            files.extend([".condarc", ".mambarc"].map(|name| variables.in_home(name)));
+            files.push(variables.get("CONDARC").map(PathBuf::from));
+        }
+        let files: Vec<_> =
+            files.iter().flatten().map(|path| read_config(path, self.account())).collect();
+        let others = ["UV_CONSTRAINT", "UV_EXCLUDE_NEWER", "UV_TORCH_BACKEND", "CONDA_CHANNELS"];
+        let others = (others.map(|name| variables.get(name)), pip.get("constraint"));
+        without_logins(&variables.expand(&format!("{spec:?} {indexes:?} {files:?} {others:?}")))
+    }
+}

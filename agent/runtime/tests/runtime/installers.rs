@@ -1,0 +1,247 @@
+//! Tests that uv and pip install the same packages from loopback indexes, and conda environments.
+
+use std::ffi::OsString;
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::process::{Child, Command};
+
+use runyard_runtime::environment::{
+    BuildSecrets, BuiltEnvironment, CondaPackages, EnvironmentCache, EnvironmentSpec,
+    LockedPackage, PackageIndex, UvSources,
+};
+use runyard_testkit::skip_without;
+
+use crate::common::until;
+
+const PASSWORD: &str = "made-up-password";
+
+/// A host with only some tools on its `PATH`, and the indexes of `package_index.py`.
+struct IndexedHost {
+    root: tempfile::TempDir,
+    server: Child,
+    url: String,
+    variables: Vec<(OsString, OsString)>,
+}
+
+impl IndexedHost {
+    fn start(tools: &[&str]) -> Self {
+        let root = tempfile::tempdir().expect("a folder");
+        let port = root.path().join("port");
+        let mut server = Command::new("python3");
+        server.args(["-c", include_str!("package_index.py")]).arg(&port).arg(PASSWORD);
+        let server = server.spawn().expect("python3");
+        let mut host = Self { root, server, url: String::new(), variables: Vec::new() };
+        until("the index to listen", || port.exists());
+        host.url = format!("http://127.0.0.1:{}", std::fs::read_to_string(port).expect("a port"));
+        let bin = host.path("bin");
+        std::fs::create_dir(&bin).expect("created");
+        let python = runyard_runtime::environment::find_python(None).expect("python3").path;
+        std::os::unix::fs::symlink(python, bin.join("python3")).expect("linked");
+        let path = std::env::var_os("PATH").expect("a PATH");
+        for tool in tools {
+            let found =
+                std::env::split_paths(&path).map(|dir| dir.join(tool)).find(|it| it.exists());
+            std::os::unix::fs::symlink(found.expect("installed"), bin.join(tool)).expect("linked");
+        }
+        host.set("PATH", bin);
+        host.set("HOME", host.path(""));
+        host.set("PIP_INDEX_URL", host.index("main"));
+        host
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    fn index(&self, name: &str) -> String {
+        format!("{}/{name}/simple", self.url)
+    }
+
+    fn set(&mut self, name: &str, value: impl Into<OsString>) {
+        self.variables.push((name.into(), value.into()));
+    }
+
+    fn cache(&self) -> EnvironmentCache {
+        EnvironmentCache::new(self.path("cache")).with_host_variables(self.variables.clone())
+    }
+
+    /// Builds an environment, and returns the `VERSION@INDEX` of each module.
+    fn install(&self, spec: &EnvironmentSpec, modules: &str) -> String {
+        installed(&get(&self.cache(), spec).expect("built"), modules)
+    }
+}
+
+impl Drop for IndexedHost {
+    fn drop(&mut self) {
+        let _ = self.server.kill();
+        let _ = self.server.wait();
+    }
+}
+
+fn get(cache: &EnvironmentCache, spec: &EnvironmentSpec) -> Result<BuiltEnvironment, String> {
+    let log = |line: &str| {
+        assert!(!line.contains(PASSWORD), "{line}");
+        ControlFlow::Continue(())
+    };
+    cache.get(spec, log).map_err(|error| error.to_string())
+}
+
+fn installed(built: &BuiltEnvironment, modules: &str) -> String {
+    let script = "import pip, sys; print(*(__import__(name).ID for name in sys.argv[1:]), end='')";
+    let mut python = Command::new(built.path.join("bin/python"));
+    let output = python.args(["-c", script]).args(modules.split(' ')).output().expect("runs");
+    String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
+}
+
+fn list(requirements: impl Into<String>) -> EnvironmentSpec {
+    EnvironmentSpec { requirements: requirements.into(), ..EnvironmentSpec::default() }
+}
+
+fn check_index_precedence(mut host: IndexedHost) {
+    let cuda = host.index("cu126");
+    let staged = EnvironmentSpec { index: Some(cuda.clone()), ..list("torch") };
+    assert_eq!(host.install(&staged, "torch"), "2.9.0+cu126@cu126");
+    assert_eq!(
+        host.install(&list(format!("--index-url {cuda}\ntorch")), "torch"),
+        "2.9.0+cu126@cu126"
+    );
+    let extra = list(format!("--extra-index-url {cuda}\ntorch==2.9.0+cu126\nrequests>=2.32"));
+    assert_eq!(host.install(&extra, "torch requests"), "2.9.0+cu126@cu126 2.32.0@main");
+
+    let index = Some(PackageIndex { url: cuda.clone(), ..PackageIndex::default() });
+    let locked = vec![
+        LockedPackage { requirement: "torch==2.9.0+cu126".into(), index },
+        LockedPackage { requirement: "accelerate==1.0".into(), index: None },
+    ];
+    let locked = EnvironmentSpec { locked, ..list("") };
+    assert_eq!(host.install(&locked, "torch accelerate"), "2.9.0+cu126@cu126 1.0@main");
+
+    assert_eq!(host.install(&list("torch"), "torch"), "2.11.0@main");
+    std::fs::write(host.path("pip.conf"), format!("[global]\nindex-url = {cuda}\n"))
+        .expect("written");
+    host.set("PIP_CONFIG_FILE", host.path("pip.conf"));
+    host.set("PIP_INDEX_URL", "");
+    assert_eq!(host.install(&list("torch"), "torch"), "2.9.0+cu126@cu126");
+}
+
+fn check_builds_without_isolation(host: &IndexedHost) {
+    let error = get(&host.cache(), &list("flash-attn\ntorch")).expect_err("it needs torch");
+    assert!(
+        error.contains("imports `torch`") && error.contains("no-build-isolation: ["),
+        "{error}"
+    );
+    // The second build must not reuse the wheel of the first.
+    for torch in ["2.11.0", "2.9.0+cu126"] {
+        let text = format!("--extra-index-url {}\nflash-attn\ntorch=={torch}", host.index("cu126"));
+        let spec = EnvironmentSpec { no_build_isolation: vec!["Flash_Attn".into()], ..list(text) };
+        let found = host.install(&spec, "flash_attn einops");
+        assert!(
+            found.starts_with(&format!("1.0@{torch}@")) && found.ends_with(" 1.0@main"),
+            "{found}"
+        );
+    }
+}
+
+fn check_secrets(host: &IndexedHost) {
+    let private = host.index("private").replace("://", "://ci:${TOKEN}@");
+    let direct =
+        format!("einops @ {}/main/files/einops-1.0-py3-none-any.whl?t=${{TOKEN}}", host.url);
+    let spec = list(format!("--index-url {private}\ninhouse\n{direct}"));
+    let cache = |project: &str, value: &str| {
+        let values = vec![("TOKEN".into(), value.into())];
+        host.cache().with_secrets(Some(BuildSecrets { project: project.into(), values }))
+    };
+    let built = get(&cache("a", PASSWORD), &spec).expect("built");
+    assert_eq!(installed(&built, "inhouse einops"), "1.0@private 1.0@main");
+    let found = Command::new("grep").args(["-rl", PASSWORD]).arg(host.path("")).output();
+    assert_eq!(String::from_utf8_lossy(&found.expect("grep").stdout), "");
+    assert!(get(&cache("a", "rotated-password"), &spec).expect("found").cached);
+    let error = get(&cache("b", "wrong-password"), &spec).expect_err("another project");
+    assert!(!error.contains("wrong-password"), "{error}");
+    let error = get(&host.cache(), &spec).expect_err("no secret");
+    assert!(error.contains("`${TOKEN}` is not set"), "{error}");
+}
+
+#[test]
+fn uv_takes_packages_from_the_indexes_that_pip_would() {
+    if !skip_without(&["uv"]) {
+        check_index_precedence(IndexedHost::start(&["uv"]));
+    }
+}
+
+#[test]
+fn uv_builds_without_isolation_and_with_secrets() {
+    if !skip_without(&["uv"]) {
+        let host = IndexedHost::start(&["uv"]);
+        check_builds_without_isolation(&host);
+        check_secrets(&host);
+    }
+}
+
+#[test]
+#[ignore = "long: each environment takes pip several seconds"]
+fn pip_takes_packages_from_the_same_indexes() {
+    check_index_precedence(IndexedHost::start(&[]));
+}
+
+#[test]
+#[ignore = "long: each environment takes pip several seconds"]
+fn pip_builds_without_isolation_and_with_secrets() {
+    let host = IndexedHost::start(&[]);
+    check_builds_without_isolation(&host);
+    check_secrets(&host);
+}
+
+#[test]
+fn missing_installer_is_named() {
+    let host = IndexedHost::start(&[]);
+    let uv = EnvironmentSpec { uv: Some(UvSources::default()), ..list("") };
+    assert!(get(&host.cache(), &uv).expect_err("no uv").contains("requires `uv`"));
+    let conda = EnvironmentSpec { conda: Some(CondaPackages::default()), ..list("") };
+    assert!(get(&host.cache(), &conda).expect_err("none").contains("requires `micromamba`"));
+}
+
+#[test]
+fn uv_asks_its_mirror_for_a_missing_python() {
+    if skip_without(&["uv"]) {
+        return;
+    }
+    let mut host = IndexedHost::start(&["uv"]);
+    host.set("UV_PYTHON_INSTALL_MIRROR", host.url.clone());
+    let spec = EnvironmentSpec { python: Some("3.9.19".into()), ..list("") };
+    let error = get(&host.cache(), &spec).expect_err("the mirror is empty");
+    assert!(error.contains("cannot download it") && error.contains("cpython-3.9.19"), "{error}");
+    assert!(error.contains(&host.url), "{error}");
+}
+
+#[test]
+fn conda_environment_is_built_activated_and_evicted() {
+    if skip_without(&["micromamba", "bash"]) {
+        return;
+    }
+    let host = IndexedHost::start(&["micromamba"]);
+    let channels =
+        vec![host.url.replace("://", "://ci:${TOKEN}@") + "/private", "nodefaults".into()];
+    let spec = EnvironmentSpec {
+        conda: Some(CondaPackages { channels, packages: vec!["tool".into()] }),
+        ..list("")
+    };
+    let values = vec![("TOKEN".into(), PASSWORD.into())];
+    let cache = host.cache().with_secrets(Some(BuildSecrets { project: "a".into(), values }));
+    drop(get(&cache, &spec).expect("built"));
+    let built = get(&cache, &spec).expect("found");
+    assert!(built.cached);
+    let mut variables = Vec::new();
+    built.activation.apply(&mut variables, |_| false);
+    assert!(
+        variables.contains(&("CONDA_PREFIX".into(), built.path.clone().into())),
+        "{variables:?}"
+    );
+    assert!(
+        variables.contains(&("TOOL_HOME".into(), built.path.join("tool").into())),
+        "{variables:?}"
+    );
+    let key = built.key.clone();
+    drop(built);
+    until("the eviction", || cache.evict(0).keys == [key.clone()]);
+}
