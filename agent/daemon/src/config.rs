@@ -75,8 +75,8 @@ pub struct AgentConfig {
     pub until_ms: u64,
     /// Host directories under which `mount:` inputs are allowed.
     pub mounts: Vec<PathBuf>,
-    /// Size limit in bytes for the cache of inputs and code. Python environments have a separate
-    /// limit of the same size.
+    /// Size limit in bytes for the cache of inputs and code. Python environments and framework
+    /// caches share a separate limit of the same size.
     pub cache_bytes: u64,
     /// Code, inputs, environments and images are evicted after being unused for this long. `None`
     /// disables eviction by age.

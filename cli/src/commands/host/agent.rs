@@ -122,8 +122,8 @@ struct AgentRunArgs {
     /// A directory under which `mount:` inputs are allowed; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
     mounts: Vec<PathBuf>,
-    /// Size limit of the code and input cache; Python environments have a separate limit of the
-    /// same size
+    /// Size limit of the code and input cache; Python environments and framework caches share a
+    /// separate limit of the same size
     #[arg(long, value_name = "SIZE", value_parser = parse_size, default_value = "20GiB")]
     cache: ByteSize,
     /// Evict cached code, inputs, Python environments and stage images that have been unused for
