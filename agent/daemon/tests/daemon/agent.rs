@@ -13,7 +13,7 @@ use runyard_proto::agent::{Channel, Input, OutputSpec, Phase, WorkerReport, Work
 use tokio_util::sync::CancellationToken;
 
 fn output(name: &str, path: &str) -> OutputSpec {
-    OutputSpec { name: name.into(), path: path.into(), kind: "model".into() }
+    OutputSpec { name: name.into(), path: path.into(), kind: "model".into(), exclude: Vec::new() }
 }
 
 fn spec(worker: &mut runyard_proto::agent::DesiredWorker) -> &mut WorkerSpec {
