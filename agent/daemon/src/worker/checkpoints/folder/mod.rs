@@ -41,8 +41,8 @@ pub(super) struct RestoredSnapshot {
     manifest: FolderManifest,
 }
 
-/// Writes the snapshot whose parts are `roots` into the empty directory `folder`. `own` is the
-/// worker's directory.
+/// Writes the snapshot whose parts are `roots` into the directory `folder`. `own` is the worker's
+/// directory.
 pub(super) async fn restore(
     downloader: &Downloader,
     roots: Vec<Digest>,
@@ -52,8 +52,12 @@ pub(super) async fn restore(
     let Some(stored) = store::load(downloader, &roots, own).await? else {
         return Ok(RestoredSnapshot::default());
     };
+    let (place, manifest) = (folder.to_owned(), stored.manifest);
+    let clear = move || store::make_room(&place, &manifest).map(|()| manifest);
+    let manifest =
+        tokio::task::spawn_blocking(clear).await.map_err(|_| TransferError::Stopped)??;
     downloader.fetch_tree(&stored.tree, &RelPath::default(), folder).await?;
-    let (folder, manifest) = (folder.to_owned(), stored.manifest);
+    let folder = folder.to_owned();
     let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
     let manifest =
         tokio::task::spawn_blocking(finish).await.map_err(|_| TransferError::Stopped)??;

@@ -45,6 +45,8 @@ pub(super) struct ScannedEntry {
     pub(super) integrity: FileIntegrity,
     /// Whether the file or a directory above it was renamed after the file was written.
     pub(super) is_renamed: bool,
+    /// Whether a directory above the file was, which also vouches for the files beside it.
+    pub(super) is_dir_renamed: bool,
     /// When a scan first found this version closed, in Unix ms.
     pub(super) closed_ms: Option<u64>,
     /// Whether the stage went on running after it had closed this version.
@@ -117,7 +119,8 @@ impl FolderScanner {
                     let link = |to: RelPath| SavedLink { target: to.as_str().into(), modified_ns };
                     scan.links.insert(key, target.map(link));
                 } else if meta.is_file() {
-                    let entry = self.entry(&key, &meta, renamed_ns, scan.at_ms);
+                    let mut entry = self.entry(&key, &meta, renamed_ns, scan.at_ms);
+                    entry.is_dir_renamed |= dir_renamed_ns >= changed_ns(&meta);
                     if entry.closed_ms.is_none() && entry.role != FileRole::Log {
                         unchecked.push((path, meta));
                     }
@@ -153,6 +156,7 @@ impl FolderScanner {
                 is_open: false,
                 integrity: FileIntegrity::Unknown,
                 is_renamed,
+                is_dir_renamed: false,
                 closed_ms: None,
                 is_outlived: false,
             },
@@ -263,11 +267,15 @@ mod tests {
         fs::write(at(".new/state"), "1").expect("written");
         assert_eq!(scanner.scan(|| true).expect("a scan").files.len(), 1);
         fs::rename(at(".new"), at("step-1")).expect("renamed");
+        fs::create_dir(at("step-2")).expect("made");
+        fs::write(at("step-2/model.tmp"), "1").expect("written");
+        fs::rename(at("step-2/model.tmp"), at("step-2/model.pt")).expect("renamed");
         std::os::unix::fs::symlink(at("step-1"), at("latest")).expect("linked");
         std::os::unix::fs::symlink("../..", at("outside")).expect("linked");
         let scan = scanner.scan(|| true).expect("a scan");
         assert!(scan.files["last.pt"].is_open && !scan.files["last.pt"].is_renamed);
-        assert!(scan.files["step-1/state"].is_renamed);
+        assert!(scan.files["step-1/state"].is_renamed && scan.files["step-1/state"].is_dir_renamed);
+        assert!(!scan.files["step-2/model.pt"].is_dir_renamed);
         assert_eq!(scan.links["latest"].as_ref().map(|link| link.target.as_str()), Some("step-1"));
         assert_eq!(scan.links["outside"], None);
         drop(writer);

@@ -22,9 +22,16 @@ impl StateRules {
         let is_accelerate = |path: &str| {
             group_of(path).is_empty() && names::file_name(path).starts_with("random_states_")
         };
+        // If every checkpoint is named like an export, as below `final-run/`, none is one.
+        let outranks_exports = |path: &str| {
+            let is_named_final = group_of(path).is_empty()
+                && names::is_self_contained(path)
+                && names::is_export(path);
+            is_checkpoint(path) && !is_named_final
+        };
         Self {
             has_weights: weights().any(|(path, _)| !names::is_export(path) || is_checkpoint(path)),
-            ignores_exports: weights().any(|(path, _)| is_checkpoint(path))
+            ignores_exports: weights().any(|(path, _)| outranks_exports(path))
                 && !weights().any(|(path, _)| is_accelerate(path)),
         }
     }

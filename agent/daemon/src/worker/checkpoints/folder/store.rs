@@ -96,6 +96,17 @@ pub(super) async fn store(
     Ok(published)
 }
 
+/// Removes the files in `folder` that a snapshot replaces. There are some if the directory holds an
+/// input or the code.
+pub(super) fn make_room(folder: &Path, manifest: &FolderManifest) -> Result<(), TransferError> {
+    let Ok(root) = RootDir::open(folder) else { return Ok(()) };
+    for path in manifest.files.keys().chain(manifest.links.keys()) {
+        // Most do not exist. The download reports any that remains.
+        let _ = root.remove_file(&relative(path)?);
+    }
+    Ok(())
+}
+
 /// Creates the links of a downloaded snapshot and sets its modification times. Frameworks use them
 /// to find the newest checkpoint and to delete the oldest.
 pub(super) fn restore_metadata(
@@ -129,4 +140,30 @@ fn relative(path: &str) -> Result<RelPath, TransferError> {
 
 fn malformed(node: Digest) -> TransferError {
     TreeError::Malformed { node, why: "the checkpoint does not match its manifest" }.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::manifest::FileVersion;
+    use super::*;
+
+    #[test]
+    fn snapshot_replaces_an_input_but_nothing_behind_a_link() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |path: &str| dir.path().join(path);
+        for folder in ["ckpt", "host"] {
+            fs_err::create_dir(at(folder)).expect("made");
+        }
+        for file in ["ckpt/last.pt", "ckpt/other", "host/data"] {
+            fs_err::write(at(file), "old").expect("written");
+        }
+        std::os::unix::fs::symlink(at("host"), at("ckpt/mount")).expect("linked");
+        let version = FileVersion { size: 1, modified_ns: 1 };
+        let files = ["last.pt", "mount/data", "new/state"].map(|path| (path.to_owned(), version));
+        let manifest = FolderManifest { files: files.into(), ..Default::default() };
+        make_room(&at("ckpt"), &manifest).expect("cleared");
+        make_room(&at("missing"), &manifest).expect("nothing to clear");
+        assert!(!at("ckpt/last.pt").exists());
+        assert!(at("ckpt/other").exists() && at("host/data").exists());
+    }
 }

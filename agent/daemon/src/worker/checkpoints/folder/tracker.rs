@@ -126,7 +126,8 @@ impl FolderTracker {
             if self.seen.insert(path.to_owned(), entry.version).is_some() {
                 self.rewritten.insert(path.to_owned());
             }
-            let is_regular = is_state || entry.role == FileRole::Data;
+            // A model that every save writes belongs to it, although it makes no checkpoint alone.
+            let is_regular = is_state || entry.role == FileRole::Data || names::is_model_file(path);
             if is_regular && group_of(path).is_empty() && !names::is_best(path) {
                 let (shape, size, at_ms) =
                     (names::shape(path), entry.version.size, entry.written_ms);
@@ -241,7 +242,9 @@ impl FolderTracker {
                     && !(is_anew && self.saved.files.get(*path) == Some(&entry.version))
             });
             let written = files.map(|(path, entry)| (names::shape(path), entry.version.size));
-            (written.collect(), patterns.get(&shape).cloned().unwrap_or_default())
+            let mut expected = patterns.get(&shape).cloned().unwrap_or_default();
+            expected.retain(|(path, _)| !(is_anew && names::is_best(names::file_name(path))));
+            (written.collect(), expected)
         };
         let is_later = |(other, modified_ms): (&String, &u64)| {
             *modified_ms >= written_ms

@@ -58,6 +58,7 @@ impl Timeline {
             is_open: false,
             integrity: FileIntegrity::Unknown,
             is_renamed: false,
+            is_dir_renamed: false,
             closed_ms: None,
             is_outlived: false,
         };
@@ -296,7 +297,8 @@ fn lightning_link_is_never_saved_without_its_target() {
 #[test]
 fn renamed_and_marked_directories_are_saved_at_once_and_others_never() {
     let mut stage = Timeline::alone();
-    stage.write("step-1/state").is_renamed = true;
+    let entry = stage.write("step-1/state");
+    (entry.is_renamed, entry.is_dir_renamed) = (true, true);
     stage.wait(250);
     stage.write_all("step-2", &["state", ".done"], 0);
     stage.wait(250);
@@ -329,4 +331,49 @@ fn random_state_alone_is_a_part_only_on_a_secondary_node() {
         stage.wait(3_000);
         assert_eq!(stage.steps(), ["checkpoint-1", "checkpoint-2"][..steps]);
     }
+}
+
+#[test]
+fn file_renamed_within_a_step_directory_does_not_complete_it() {
+    let mut stage = Timeline::alone();
+    for (path, pause_ms) in
+        [("step-1/model.pt", 3_000), ("step-1/optim.pt", 11_000), ("step-2/model.pt", 30_000)]
+    {
+        stage.write(path).is_renamed = true;
+        stage.wait(pause_ms);
+    }
+    stage.kill();
+    assert_eq!(stage.steps(), ["step-1"]);
+    stage.assert_unmixed(&["step-1/model.pt", "step-1/optim.pt"]);
+}
+
+#[test]
+fn model_that_every_save_writes_last_is_awaited() {
+    let mut stage = Timeline::alone();
+    for _ in 0..3 {
+        stage.write_all("a", &["checkpoint.pt", "model.safetensors"], 750);
+    }
+    stage.wait(750);
+    assert_eq!(stage.snapshots.len(), 2);
+    stage.assert_unmixed(&["a/checkpoint.pt", "a/model.safetensors"]);
+}
+
+#[test]
+fn checkpoints_are_saved_even_if_all_are_named_final() {
+    for path in ["final-run/last.ckpt", "final_checkpoint.pt"] {
+        let mut stage = Timeline::alone();
+        stage.write(path);
+        stage.wait(2_000);
+        assert_eq!(stage.steps(), [names::file_name(path)]);
+    }
+}
+
+#[test]
+fn overwritten_numbered_directory_does_not_await_its_best_model() {
+    let mut stage = Timeline::alone();
+    stage.write_all("42", &["last.pt", "best.pt"], 0);
+    stage.wait(11_000);
+    stage.write("42/last.pt");
+    stage.wait(2_000);
+    assert_eq!(stage.snapshots.len(), 2);
 }

@@ -93,8 +93,8 @@ impl PendingSave<'_> {
         use CompletionEvidence::{Layout, Marker, Silence};
         let lacking = self.lacking();
         let is_repeat = !self.expected.is_empty() && lacking.is_none();
-        let is_renamed = self.changed.iter().all(|(_, entry)| entry.is_renamed);
-        let in_dir = self.changed.iter().all(|(path, _)| path.contains('/'));
+        let is_renamed = self.is_renamed();
+        let is_dir_renamed = self.changed.iter().all(|(_, entry)| entry.is_dir_renamed);
         let state = || self.changed.iter().filter(|(_, entry)| entry.role != FileRole::Note);
         // Lightning writes `last.ckpt` after the other checkpoint of the same step, if there is one.
         let ends_with_last = state()
@@ -110,10 +110,9 @@ impl PendingSave<'_> {
             Some(why) if !self.dir.is_empty() => return Err(why),
             _ if ends_with_last && self.dir.is_empty() => Layout { quiet_ms: COMPLETE_MS },
             Some(_) => Silence { quiet_ms: DOUBTFUL_MS },
-            None if is_renamed && (in_dir || state().count() == 1) => {
-                Layout { quiet_ms: TRAILING_MS }
-            }
+            None if is_dir_renamed => Layout { quiet_ms: TRAILING_MS },
             None if self.has(names::is_model_file) => Silence { quiet_ms: DOUBTFUL_MS },
+            None if is_renamed && state().count() == 1 => Layout { quiet_ms: TRAILING_MS },
             None if !self.dir.is_empty() => Silence { quiet_ms: UNKNOWN_DIR_MS },
             None if state().all(|(path, _)| names::is_self_contained(path)) => {
                 Layout { quiet_ms: TRAILING_MS }
@@ -136,6 +135,13 @@ impl PendingSave<'_> {
         })
     }
 
+    /// Returns whether the save was renamed into place. A file that is renamed within a step
+    /// directory says nothing about the files that are still to come.
+    fn is_renamed(&self) -> bool {
+        let is_loose = self.dir.is_empty();
+        self.changed.iter().all(|(_, it)| it.is_dir_renamed || (is_loose && it.is_renamed))
+    }
+
     fn has(&self, matches: impl Fn(&str) -> bool) -> bool {
         self.changed.iter().any(|(path, _)| matches(file_name(path)))
     }
@@ -154,10 +160,9 @@ impl PendingSave<'_> {
         if is_trainer && marker(self.dir, TRAINER_STATE).is_none() && !self.is_secondary_part() {
             return missing(TRAINER_STATE);
         }
-        let is_renamed = self.changed.iter().all(|(_, entry)| entry.is_renamed);
         if is_expected(DONE)
             && !self.written.iter().any(|(it, _)| file_name(it) == DONE)
-            && !is_renamed
+            && !self.is_renamed()
         {
             return missing(DONE);
         }
