@@ -166,10 +166,10 @@ fn a_container_gets_the_gpus_of_its_stage_by_cdi() {
     assert_eq!(over["state"], "succeeded", "{over}\n{log}");
     assert_eq!(log.matches("=given").count(), 1, "one of the two: {log}");
     assert!(log.contains("a node for GPU-"), "{log}");
-    // Root may be unable to raise the hard limit, and the container must start regardless.
-    let hard = Command::new("sh").args(["-c", "ulimit -l unlimited; ulimit -Hl"]).output();
-    let hard = String::from_utf8_lossy(&hard.expect("it runs").stdout).trim().to_owned();
-    assert!(log.contains(&format!("memlock {hard}.")), "{hard}: {log}");
+    // The container inherits the agent's limit, however low it is.
+    let own = Command::new("sh").args(["-c", "ulimit -l"]).output().expect("it runs").stdout;
+    let own = String::from_utf8_lossy(&own).trim().to_owned();
+    assert!(log.contains(&format!("memlock {own}.")), "{own}: {log}");
 }
 
 #[test]

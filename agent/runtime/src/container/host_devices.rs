@@ -35,8 +35,8 @@ pub(super) struct HostDevices {
     pub(super) rdma: Vec<PathBuf>,
     /// The InfiniBand device files that the user of a rootless engine may not open.
     pub(super) rdma_denied: Vec<PathBuf>,
-    /// This process's hard limit on locked memory in bytes, or `u64::MAX`.
-    pub(super) memlock_max: u64,
+    /// This process's limit on locked memory in bytes, or `u64::MAX`.
+    pub(super) memlock_bytes: u64,
     /// Whether the engine may exceed hard limits. A container that asks for more than the engine
     /// may grant does not start.
     pub(super) can_raise_limits: bool,
@@ -56,7 +56,7 @@ impl HostDevices {
             has_gpu_hook: find_on_path(GPU_HOOK).is_some(),
             rdma,
             rdma_denied,
-            memlock_max: getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(_, hard)| hard),
+            memlock_bytes: getrlimit(Resource::RLIMIT_MEMLOCK).map_or(0, |(soft, _)| soft),
             can_raise_limits: !engine.rootless
                 && root_can_raise_limits(&read("/proc/self/status"), &read("/proc/self/uid_map")),
         }

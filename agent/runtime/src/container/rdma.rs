@@ -25,21 +25,12 @@ impl ContainerEngine {
         if !options.is_empty() && !self.rootless {
             options.push("--cap-add=IPC_LOCK".to_owned());
         }
-        options.extend(self.memlock(host).map(|bytes| match bytes {
-            u64::MAX => "--ulimit=memlock=-1:-1".to_owned(),
-            bytes => format!("--ulimit=memlock={bytes}:{bytes}"),
-        }));
-        options
-    }
-
-    /// Returns the highest limit on locked memory that is safe to request. Returns `None` for a
-    /// daemon that cannot raise limits, since its own limit is unknown.
-    fn memlock(&self, host: &HostDevices) -> Option<u64> {
-        match self.kind {
-            _ if host.can_raise_limits => Some(u64::MAX),
-            EngineKind::Podman => Some(host.memlock_max),
-            EngineKind::Docker => None,
+        // Podman's containers inherit the agent's limit. Any `--ulimit` would make podman drop its
+        // configured defaults for the other limits, and can keep the container from starting.
+        if self.kind == EngineKind::Docker && host.can_raise_limits {
+            options.push("--ulimit=memlock=-1:-1".to_owned());
         }
+        options
     }
 
     /// Returns what keeps containers from using the host's InfiniBand adapters, if it has any.
@@ -50,11 +41,12 @@ impl ContainerEngine {
                 remedy: "give the agent's user read and write access to /dev/infiniband".into(),
             });
         }
-        let limit = match self.memlock(host) {
+        let limit = match self.kind {
             _ if host.rdma.is_empty() => return None,
-            Some(u64::MAX) => return None,
-            Some(bytes) => ByteSize(bytes).to_string(),
-            None => "the Docker daemon's limit".to_owned(),
+            EngineKind::Podman if host.memlock_bytes == u64::MAX => return None,
+            EngineKind::Podman => ByteSize(host.memlock_bytes).to_string(),
+            EngineKind::Docker if host.can_raise_limits => return None,
+            EngineKind::Docker => "the Docker daemon's limit".to_owned(),
         };
         Some(HostProblem {
             problem: format!("InfiniBand may fail in containers: locked memory is limited to {limit}"),
@@ -68,36 +60,35 @@ mod tests {
     use super::*;
 
     const DEVICE: &str = "--device=/dev/infiniband/uverbs0";
+    const IPC_LOCK: &str = "--cap-add=IPC_LOCK";
+    const UNLIMITED: &str = "--ulimit=memlock=-1:-1";
 
-    fn host(can_raise_limits: bool) -> HostDevices {
-        let rdma = vec!["/dev/infiniband/uverbs0".into()];
-        HostDevices { rdma, memlock_max: 65_536, can_raise_limits, ..HostDevices::default() }
-    }
-
-    #[test]
-    fn engine_running_as_root_passes_infiniband_with_unlimited_locked_memory() {
-        for kind in [EngineKind::Podman, EngineKind::Docker] {
-            let engine = ContainerEngine::fake_engine(kind);
-            let unlimited = "--ulimit=memlock=-1:-1";
-            assert_eq!(
-                engine.rdma_options(&host(true), true, false),
-                [DEVICE, "--cap-add=IPC_LOCK", unlimited]
-            );
-            assert_eq!(engine.rdma_options(&host(true), false, true), [unlimited]);
-            assert!(engine.rdma_options(&host(true), false, false).is_empty());
-            assert_eq!(engine.rdma_problem(&host(true)), None);
+    fn host(is_unlimited: bool) -> HostDevices {
+        HostDevices {
+            rdma: vec!["/dev/infiniband/uverbs0".into()],
+            memlock_bytes: if is_unlimited { u64::MAX } else { 65_536 },
+            can_raise_limits: is_unlimited,
+            ..HostDevices::default()
         }
     }
 
     #[test]
-    fn rootless_engine_stays_within_the_hard_limit_and_warns() {
-        let limited = [DEVICE, "--ulimit=memlock=65536:65536"];
-        for (kind, expected) in
-            [(EngineKind::Podman, &limited[..]), (EngineKind::Docker, &[DEVICE][..])]
-        {
+    fn engine_running_as_root_passes_infiniband_with_unlimited_locked_memory() {
+        let (host, docker) = (host(true), ContainerEngine::fake_engine(EngineKind::Docker));
+        assert_eq!(docker.rdma_options(&host, true, false), [DEVICE, IPC_LOCK, UNLIMITED]);
+        assert_eq!(docker.rdma_options(&host, false, true), [UNLIMITED]);
+        assert!(docker.rdma_options(&host, false, false).is_empty());
+        let podman = ContainerEngine::fake_engine(EngineKind::Podman);
+        assert_eq!(podman.rdma_options(&host, true, true), [DEVICE, IPC_LOCK]);
+        assert_eq!((docker.rdma_problem(&host), podman.rdma_problem(&host)), (None, None));
+    }
+
+    #[test]
+    fn rootless_engine_requests_no_higher_limit_and_warns() {
+        for kind in [EngineKind::Podman, EngineKind::Docker] {
             let mut engine = ContainerEngine::fake_engine(kind);
             engine.rootless = true;
-            assert_eq!(engine.rdma_options(&host(false), true, true), expected);
+            assert_eq!(engine.rdma_options(&host(false), true, true), [DEVICE]);
             let found = engine.rdma_problem(&host(false)).expect("a low limit");
             assert!(found.remedy.contains("LimitMEMLOCK"), "{found}");
             assert_eq!(engine.rdma_problem(&HostDevices::default()), None, "no InfiniBand");
