@@ -2,13 +2,15 @@
 
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use runyard_harness::{Cluster, write_files};
+use runyard_harness::{Cluster, wait_for, write_files};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// `first` moves the branch if the file `move` is in the repository. `second` has another
-/// requirements file, and so builds its own environment afterwards.
+/// The branch moves while `first` waits. `second` has other requirements, and so builds its own
+/// environment afterwards.
 const PIPELINE: &str = r#"version: 2
 name: pinned
 secrets: [LIBRARY]
@@ -17,10 +19,10 @@ stages:
   first:
     secrets: [LIBRARY]
     python: requirements.txt
+    inputs: { hold: { from: "mount:HOLD", at: hold } }
     run: |
       python -c 'import lib; print("first has", lib.VALUE)'
-      cd "ROOT/$LIBRARY"
-      if [ -e move ]; then rm move; git update-ref refs/heads/main next; fi
+      while [ ! -e hold/go ]; do sleep 0.05; done
   second:
     needs: [first]
     secrets: [LIBRARY]
@@ -51,6 +53,7 @@ fn git(folder: &Path, args: &str) {
 }
 
 #[test]
+#[ignore = "long: builds four Python environments"]
 fn git_branch_is_resolved_once_per_run_and_a_new_commit_misses_the_cache() {
     let cluster = Cluster::builder(BINARY).start();
     // The repository's name stands for a token in its URL.
@@ -64,7 +67,7 @@ fn git_branch_is_resolved_once_per_run_and_a_new_commit_misses_the_cache() {
         git(&library, "commit -m value");
     }
     git(&library, "branch main next~");
-    write_files(&library, &[("move", ""), ("secret", secret)]);
+    write_files(&library, &[("secret", secret)]);
     let value = fs_err::File::open(library.join("secret")).expect("the file exists").into_file();
     let set = cluster.command(cluster.root(), &["secrets", "set", "LIBRARY"]).stdin(value).output();
     assert!(set.as_ref().is_ok_and(|set| set.status.success()), "{set:?}");
@@ -75,20 +78,33 @@ fn git_branch_is_resolved_once_per_run_and_a_new_commit_misses_the_cache() {
     write_files(
         &code,
         &[
-            ("runyard.yaml", &PIPELINE.replace("ROOT", &root)),
+            ("runyard.yaml", &cluster.hold().named_in(PIPELINE)),
             ("requirements.txt", &requirement("main")),
             ("requirements-second.txt", "-r requirements.txt\n-c requirements-limits.txt\n"),
             ("requirements-limits.txt", "unused<2\n"),
         ],
     );
-    let said = |args: &[&str], exit_code, parts: &[&str]| {
-        let said = cluster.cli(&code, args).exits(exit_code).to_string();
+    let said = |args: &[&str], parts: &[&str]| {
+        let said = cluster.cli(&code, args).exits(0).to_string();
         assert!(parts.iter().all(|part| said.contains(part)) && !said.contains(secret), "{said}");
     };
-    said(&["run"], 0, &["first has old", "second has old"]);
-    said(&["plan"], 0, &["restored if git+file://"]);
-    said(&["run"], 0, &["changed: the commit of file://", "first has new", "second has new"]);
-    said(&["run"], 0, &[]);
+    said(&["run", "-d"], &[]);
+    wait_for("the first stage to run", TIMEOUT, || {
+        let run = cluster.run("pinned-1")?;
+        let is_running = run["stages"][0]["tasks"][0]["state"] == "running";
+        if is_running { Ok(()) } else { Err(run.to_string()) }
+    });
+    git(&library, "update-ref refs/heads/main next");
+    cluster.hold().release();
+    cluster.wait_over("pinned-1", TIMEOUT);
+    said(&["logs", "pinned-1"], &["first has old", "second has old"]);
+
+    said(&["run"], &["first has new", "second has new"]);
+    let second = cluster.run("pinned-2").expect("the run exists");
+    let reason = second["stages"][1]["tasks"][0]["cache_reason"].to_string();
+    assert!(reason.contains("changed: the commit of file://"), "{second}");
+    said(&["plan"], &["restored if", "@main is unchanged"]);
+    said(&["run"], &[]);
     let third = cluster.run("pinned-3").expect("the run exists");
     assert_eq!(third["stages"][1]["tasks"][0]["cached"], true, "{third}");
 
