@@ -105,8 +105,9 @@ pub fn code_files(
     project: &ProjectName,
     root: Digest,
     stage: &Stage,
+    pipeline_version: u32,
 ) -> Result<BTreeMap<String, String>, StoreError> {
-    Ok(code_files_in_listing(&listing(store, project, root)?, stage))
+    Ok(code_files_in_listing(&listing(store, project, root)?, stage, pipeline_version))
 }
 
 /// Lists the files of a code snapshot.
@@ -125,9 +126,16 @@ pub fn listing(
 }
 
 /// Like `code_files`, but takes a file listing, for a snapshot that is not in the store.
-pub fn code_files_in_listing(files: &[CodeFile], stage: &Stage) -> BTreeMap<String, String> {
+pub fn code_files_in_listing(
+    files: &[CodeFile],
+    stage: &Stage,
+    pipeline_version: u32,
+) -> BTreeMap<String, String> {
     let patterns = &stage.code;
     let requirements = stage_spec::python_environment(stage).map(|python| python.requirements_path);
+    // `uv.toml` selects package indexes. Version 1 keeps the keys that it has without the file.
+    let reads_uv_settings =
+        pipeline_version >= 2 && requirements.as_ref().is_some_and(|list| !list.is_empty());
     let mut builder = GlobSetBuilder::new();
     for pattern in patterns {
         // The pipeline file has been validated. A pattern that does not parse matches nothing.
@@ -148,6 +156,7 @@ pub fn code_files_in_listing(files: &[CodeFile], stage: &Stage) -> BTreeMap<Stri
             let of_pipeline = path == "runyard.yaml" || path.ends_with(".runyard.yaml");
             patterns.is_empty() && !of_pipeline
                 || set.is_match(path)
+                || reads_uv_settings && path.rsplit('/').next() == Some("uv.toml")
                 || requirements.as_deref().is_some_and(|list| may_affect_requirements(list, path))
         })
         .map(|file| {

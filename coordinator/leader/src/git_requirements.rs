@@ -4,9 +4,11 @@
 //! The search covers what the agent installs and no more, because a repository that cannot be
 //! reached fails the stage. Files that are missing or invalid are left for the agent to report.
 
+mod conda;
 mod pyproject;
 #[cfg(test)]
 mod tests;
+mod workspace;
 
 use std::collections::BTreeSet;
 
@@ -19,6 +21,7 @@ use runyard_state::State;
 use runyard_state::entity::Run;
 use runyard_types::{Digest, ProjectName};
 
+use self::workspace::UvWorkspaces;
 use crate::stage_spec;
 
 /// Maximum number of files read for one stage.
@@ -54,7 +57,8 @@ pub fn in_snapshot(
 ) -> Result<BTreeSet<String>, String> {
     let source = store.source(project);
     let (mut unreadable, mut bytes_left) = (None, BYTES_MAX);
-    let keys = of_stage(stage, &mut |path| {
+    let paths: Vec<&str> = files.iter().map(|file| file.path.as_str()).collect();
+    let keys = of_stage(stage, &paths, &mut |path| {
         let mut bytes = Vec::new();
         for id in &files.iter().find(|file| file.path == path)?.chunks {
             let Some(chunk) = Digest::parse(id).ok().and_then(|id| source.chunk(&id).ok()) else {
@@ -64,9 +68,22 @@ pub fn in_snapshot(
             bytes_left = bytes_left.checked_sub(chunk.len())?;
             bytes.extend_from_slice(&chunk);
         }
-        String::from_utf8(bytes).ok()
+        decode(&bytes)
     });
     unreadable.map_or(Ok(keys), Err)
+}
+
+/// Decodes what the agent accepts: UTF-8, or UTF-16 with a byte order mark.
+fn decode(bytes: &[u8]) -> Option<String> {
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = bytes.chunks(2).map(|pair| Some(unit(pair.try_into().ok()?)));
+        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => std::str::from_utf8(rest).ok().map(str::to_owned),
+    }
 }
 
 /// Returns a warning if a version 1 file has a requirement that follows a git branch or tag.
@@ -89,14 +106,19 @@ pub fn version_1_warning(
     })
 }
 
-/// Like [`in_snapshot`]. `read` returns the text of a file in the snapshot.
-fn of_stage(stage: &Stage, read: &mut dyn FnMut(&str) -> Option<String>) -> BTreeSet<String> {
+/// Like [`in_snapshot`]. `paths` lists the snapshot's files, and `read` returns the text of one.
+fn of_stage(
+    stage: &Stage,
+    paths: &[&str],
+    read: &mut dyn FnMut(&str) -> Option<String>,
+) -> BTreeSet<String> {
     let Some(path) = requirements_file(stage) else { return BTreeSet::new() };
     let is_conda = path.ends_with(".yml") || path.ends_with(".yaml");
     // pip resolves project paths against its working directory, which conda sets to the file's.
     let base = if is_conda { folder_of(&path) } else { "" };
     let mut open = vec![(joined("", &path), BTreeSet::new())];
     let (mut seen, mut keys) = (BTreeSet::new(), BTreeSet::new());
+    let mut workspaces = UvWorkspaces::new(paths);
     while let Some(file) = open.pop().filter(|_| seen.len() < FILES_MAX) {
         if !seen.insert(file.clone()) {
             continue;
@@ -104,8 +126,11 @@ fn of_stage(stage: &Stage, read: &mut dyn FnMut(&str) -> Option<String>) -> BTre
         let (path, extras) = file;
         let Some(mut text) = read(&path) else { continue };
         let (folder, mut base) = (folder_of(&path), base);
-        if path.rsplit('/').next() == Some("pyproject.toml") {
-            (text, base) = (pyproject::requirements(&text, extras), folder);
+        if is_conda && seen.len() == 1 {
+            text = conda::pip_requirements(&text);
+        } else if path.rsplit('/').next() == Some("pyproject.toml") {
+            let workspace = workspaces.of_project(folder, read);
+            (text, base) = (pyproject::requirements(folder, &text, extras, workspace), "");
         }
         let text = text.replace("\\\r\n", "").replace("\\\n", "");
         keys.extend(find(&text));
@@ -128,9 +153,7 @@ fn requirements_file(stage: &Stage) -> Option<String> {
 /// relative to `folder`, or the `pyproject.toml` of a local project, which is relative to `base`.
 fn referenced_file(line: &str, folder: &str, base: &str) -> Option<(String, BTreeSet<String>)> {
     let unquoted = |text: &str| text.trim().trim_matches(['"', '\'']).to_owned();
-    let line = line.split(" #").next()?.split(';').next()?.trim();
-    // A conda file has its requirements as the items of a list.
-    let line = unquoted(line.strip_prefix("- ").unwrap_or(line));
+    let line = unquoted(line.split(" #").next()?.split(';').next()?);
     let value = |options: &[&str]| {
         let value = options.iter().find_map(|option| line.strip_prefix(option))?;
         Some(unquoted(value.trim_start_matches('=')))

@@ -97,7 +97,7 @@ fn conda_and_poetry_files_count_as_code_despite_code_patterns() {
     for (keys, path) in NEW_KEYS.iter().zip(&paths[..2]) {
         let text = file(2, &format!("code: [train.py], {keys}"));
         let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
-        let files = code_files_in_listing(&listing, &pipeline.stages[0]);
+        let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
         assert_eq!(files.keys().collect::<Vec<_>>(), [*path, "pyproject.toml"]);
     }
 }
@@ -192,4 +192,15 @@ fn replicas_get_the_version_shell_and_commits_of_their_deploy_stage() {
     let spec = first_spec(&desired_set(&env.state, 1, 1, &node("n1")));
     assert_eq!((spec.pipeline_version, &*spec.shell), (2, "zsh"));
     assert_eq!(spec.python.expect("Python").git_commits["https://h/x@main"], "c0ffee");
+}
+
+#[test]
+fn uv_settings_count_as_code_from_version_2() {
+    let listing = [CodeFile { path: "uv.toml".into(), ..CodeFile::default() }];
+    for (version, count) in [(1, 0), (2, 1)] {
+        let text = file(version, "code: [train.py], python: pyproject.toml");
+        let pipeline = runyard_pipeline::parse("runyard.yaml", &text).expect("valid").pipeline;
+        let files = code_files_in_listing(&listing, &pipeline.stages[0], pipeline.version);
+        assert_eq!(files.len(), count);
+    }
 }

@@ -182,7 +182,11 @@ fn serving_files(
     let code = serving_code::find(&deploy.run, &roots, &paths, &read);
     let digests = |patterns: &[String]| {
         let stage = Stage { code: patterns.to_vec(), python: None, ..stage.clone() };
-        content_key::code_files_in_listing(&listing, &stage)
+        content_key::code_files_in_listing(
+            &listing,
+            &stage,
+            runyard_pipeline::Pipeline::LATEST_VERSION,
+        )
     };
     let mut files = digests(&[]);
     files.retain(|path, _| code.files.contains(path));

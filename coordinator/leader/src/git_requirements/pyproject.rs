@@ -4,14 +4,44 @@ use std::collections::BTreeSet;
 
 use toml::Value;
 
-/// Returns the project's dependencies and those of its `wanted` extras, one per line. A dependency
-/// that has an entry in `[tool.uv.sources]` is replaced by its git URL or its path.
-pub(super) fn requirements(text: &str, wanted: BTreeSet<String>) -> String {
-    let Ok(file) = toml::from_str::<toml::Table>(text).map(Value::Table) else {
-        return String::new();
-    };
-    let at = |keys: &[&str]| keys.iter().try_fold(&file, |table, key| table.get(key));
-    let own_name = at(&["project", "name"]).and_then(Value::as_str).map(normalized);
+use super::joined;
+
+/// What a project inherits from its uv workspace.
+pub(super) struct UvWorkspace {
+    /// The directory of the workspace's root project.
+    pub(super) folder: String,
+    /// That project's `[tool.uv.sources]`.
+    pub(super) sources: Option<Value>,
+    /// The directory and the normalized name of each member.
+    pub(super) members: Vec<(String, String)>,
+}
+
+pub(super) fn parse(text: &str) -> Option<Value> {
+    toml::from_str::<toml::Table>(text).ok().map(Value::Table)
+}
+
+/// Returns the value at a path of keys.
+pub(super) fn lookup<'a>(file: &'a Value, keys: &[&str]) -> Option<&'a Value> {
+    keys.iter().try_fold(file, |table, key| table.get(key))
+}
+
+/// Returns the project's normalized name.
+pub(super) fn project_name(file: &Value) -> Option<String> {
+    lookup(file, &["project", "name"])?.as_str().map(normalized)
+}
+
+/// Returns the dependencies of the project in `folder` and of its `wanted` extras, one per line. A
+/// dependency that has an entry in `[tool.uv.sources]`, of the project or else of its workspace, is
+/// replaced by its git URL or by its path from the root of the snapshot.
+pub(super) fn requirements(
+    folder: &str,
+    text: &str,
+    wanted: BTreeSet<String>,
+    workspace: Option<&UvWorkspace>,
+) -> String {
+    let Some(file) = parse(text) else { return String::new() };
+    let at = |keys: &[&str]| lookup(&file, keys);
+    let own_name = project_name(&file);
     let mut dependencies: Vec<&str> = strings(at(&["project", "dependencies"])).collect();
     let (mut open, mut seen) = (Vec::from_iter(wanted), BTreeSet::new());
     while let Some(extra) = open.pop() {
@@ -28,9 +58,21 @@ pub(super) fn requirements(text: &str, wanted: BTreeSet<String>) -> String {
     }
     let lists = strings(at(&["tool", "setuptools", "dynamic", "dependencies", "file"]));
     let mut lines: Vec<String> = lists.map(|file| format!("-r {file}")).collect();
+    let applies = |source: &&Value| {
+        let extra = source.get("extra").and_then(Value::as_str);
+        source.get("group").is_none() && extra.is_none_or(|name| seen.contains(&normalized(name)))
+    };
     for line in dependencies {
-        let sources = one_or_many(entry(at(&["tool", "uv", "sources"]), &package(line)));
-        let replaced: Vec<_> = sources.iter().filter_map(|one| source_line(one, line)).collect();
+        let name = package(line);
+        let own = entry(at(&["tool", "uv", "sources"]), &name).map(|found| (folder, found));
+        let found = own.or_else(|| {
+            let workspace = workspace?;
+            Some((workspace.folder.as_str(), entry(workspace.sources.as_ref(), &name)?))
+        });
+        let (base, sources) = found.unzip();
+        let replace = |source| source_line(source, line, base?, workspace);
+        let replaced: Vec<_> =
+            one_or_many(sources).iter().filter(applies).filter_map(replace).collect();
         lines.extend(if replaced.is_empty() { vec![line.to_owned()] } else { replaced });
     }
     lines.join("\n")
@@ -42,14 +84,26 @@ pub(super) fn extras(requirement: &str) -> impl Iterator<Item = String> {
     list.into_iter().flat_map(|(list, _)| list.split(',')).map(normalized)
 }
 
-/// Returns the requirement that a git or path source stands for.
-fn source_line(source: &Value, dependency: &str) -> Option<String> {
+/// Returns the requirement that a git, path or workspace source stands for. A path is relative to
+/// `base`.
+fn source_line(
+    source: &Value,
+    dependency: &str,
+    base: &str,
+    workspace: Option<&UvWorkspace>,
+) -> Option<String> {
     let text = |key: &str| source.get(key)?.as_str();
     if let Some(url) = text("git") {
         let name = ["rev", "tag", "branch"].into_iter().find_map(text).unwrap_or_default();
         return Some(format!("git+{}@{name}", url.trim_start_matches("git+")));
     }
-    Some(format!("-e {}[{}]", text("path")?, extras(dependency).collect::<Vec<_>>().join(",")))
+    let folder = if source.get("workspace").is_some() {
+        let wanted = package(dependency);
+        workspace?.members.iter().find(|(_, name)| *name == wanted)?.0.clone()
+    } else {
+        joined(base, text("path")?)
+    };
+    Some(format!("-e ./{folder}[{}]", extras(dependency).collect::<Vec<_>>().join(",")))
 }
 
 /// Returns the value of the key in `table` whose normalized form is `name`.
@@ -65,7 +119,7 @@ fn one_or_many(value: Option<&Value>) -> &[Value] {
     }
 }
 
-fn strings(value: Option<&Value>) -> impl Iterator<Item = &str> {
+pub(super) fn strings(value: Option<&Value>) -> impl Iterator<Item = &str> {
     one_or_many(value).iter().filter_map(Value::as_str)
 }
 

@@ -99,7 +99,7 @@ pub(crate) fn dry_run(
     let mut git = GitResolver::for_plan(files);
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
-        let mut code = Some(content_key::code_files_in_listing(files, stage));
+        let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
             let known = ResolveContext {
@@ -243,9 +243,10 @@ fn decide(
     if code.is_none() {
         *code = Some(match run.code_root {
             Some(root) => {
-                content_key::code_files(&ctx.store, &run.project, root, stage).map_err(|error| {
-                    (Cause::Error, format!("failed to read the code snapshot: {error}"))
-                })?
+                content_key::code_files(&ctx.store, &run.project, root, stage, run.pipeline.version)
+                    .map_err(|error| {
+                        (Cause::Error, format!("failed to read the code snapshot: {error}"))
+                    })?
             }
             None => BTreeMap::new(),
         });

@@ -44,7 +44,9 @@ pub(crate) fn param_usage(
     let counts: BTreeMap<&StageName, _> = pipeline
         .stages
         .iter()
-        .map(|stage| (&stage.name, content_key::code_files_in_listing(files, stage)))
+        .map(|stage| {
+            (&stage.name, content_key::code_files_in_listing(files, stage, pipeline.version))
+        })
         .collect();
     for file in files {
         let Some(text) = text(store, project, file) else { continue };

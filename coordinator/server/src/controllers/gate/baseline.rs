@@ -137,8 +137,10 @@ impl<'a> Evaluation<'a> {
     fn key(&self, tasks: &[&Task]) -> Result<Digest, String> {
         let Self { store, state, run, stage } = *self;
         let code = match run.code_root {
-            Some(root) => content_key::code_files(store, &run.project, root, stage)
-                .map_err(|error| format!("failed to read the code snapshot: {error}"))?,
+            Some(root) => {
+                content_key::code_files(store, &run.project, root, stage, run.pipeline.version)
+                    .map_err(|error| format!("failed to read the code snapshot: {error}"))?
+            }
             None => BTreeMap::new(),
         };
         let mut keys = Vec::new();

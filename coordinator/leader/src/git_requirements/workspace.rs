@@ -1,0 +1,81 @@
+//! Finds the uv workspace that a project belongs to, by the agent's rules.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
+use toml::Value;
+
+use super::pyproject::{UvWorkspace, lookup, parse, project_name, strings};
+use super::{FILES_MAX, folder_of, joined};
+
+/// The uv workspaces of a snapshot. Each is read at most once.
+pub(super) struct UvWorkspaces<'a> {
+    /// The directories that have a `pyproject.toml`.
+    projects: Vec<&'a str>,
+    /// The directories examined so far, each with the workspace that it is the root of.
+    roots: BTreeMap<String, Option<UvWorkspace>>,
+}
+
+impl<'a> UvWorkspaces<'a> {
+    pub(super) fn new(paths: &[&'a str]) -> Self {
+        let files =
+            paths.iter().copied().filter(|path| Path::new(path).ends_with("pyproject.toml"));
+        Self { projects: files.map(folder_of).take(FILES_MAX).collect(), roots: BTreeMap::new() }
+    }
+
+    /// Returns the nearest workspace at or above `folder`, if the project there is a member.
+    pub(super) fn of_project(
+        &mut self,
+        folder: &str,
+        read: &mut dyn FnMut(&str) -> Option<String>,
+    ) -> Option<&UvWorkspace> {
+        let mut at = folder;
+        loop {
+            if self.projects.contains(&at) {
+                let root = self.roots.entry(at.to_owned());
+                if root.or_insert_with(|| read_workspace(at, &self.projects, read)).is_some() {
+                    break;
+                }
+            }
+            if at.is_empty() {
+                return None;
+            }
+            at = folder_of(at);
+        }
+        let workspace = self.roots.get(at)?.as_ref()?;
+        workspace.members.iter().any(|(member, _)| member == folder).then_some(workspace)
+    }
+}
+
+/// Reads the workspace that the project in `root` declares, if it does.
+fn read_workspace(
+    root: &str,
+    projects: &[&str],
+    read: &mut dyn FnMut(&str) -> Option<String>,
+) -> Option<UvWorkspace> {
+    let mut project = |folder: &str| parse(&read(&joined(folder, "pyproject.toml"))?);
+    let file = project(root)?;
+    let table = lookup(&file, &["tool", "uv", "workspace"])?;
+    let (included, excluded) = (globs(table.get("members")), globs(table.get("exclude")));
+    let mut members = vec![(root.to_owned(), project_name(&file).unwrap_or_default())];
+    for &folder in projects.iter().filter(|folder| **folder != root) {
+        let Ok(below) = Path::new(folder).strip_prefix(root) else { continue };
+        if included.is_match(below) && !excluded.is_match(below) {
+            let name = project(folder).as_ref().and_then(project_name);
+            members.push((folder.to_owned(), name.unwrap_or_default()));
+        }
+    }
+    let sources = lookup(&file, &["tool", "uv", "sources"]).cloned();
+    Some(UvWorkspace { folder: root.to_owned(), sources, members })
+}
+
+fn globs(patterns: Option<&Value>) -> GlobSet {
+    let mut set = GlobSetBuilder::new();
+    for pattern in strings(patterns) {
+        if let Ok(glob) = GlobBuilder::new(&joined("", pattern)).literal_separator(true).build() {
+            set.add(glob);
+        }
+    }
+    set.build().unwrap_or_else(|_| GlobSet::empty())
+}
