@@ -109,6 +109,16 @@ fn code_lists_everything_except_the_scripts_of_other_stages() {
 }
 
 #[test]
+fn code_lists_symlinks_because_their_targets_can_change() {
+    let files = [("train.py", SAVE), ("eval.py", EVAL), ("conf/a.yaml", "")];
+    let dir = crate::tests::repository_with(&files);
+    std::os::unix::fs::symlink("conf/a.yaml", dir.path().join("config.yaml")).expect("links");
+    let text = crate::tests::written(dir.path()).text;
+    let code = text.lines().find(|line| line.trim_start().starts_with("code:"));
+    assert!(code.is_some_and(|line| line.contains("config.yaml")), "{text}");
+}
+
+#[test]
 fn code_is_omitted_if_training_may_use_the_other_scripts() {
     for train in [
         "from eval import score",

@@ -82,7 +82,8 @@ impl CodeIndex {
                 && !provided.iter().any(|outer| within(path, outer))
                 && (!is_tool_file(path) || references.has_file(path))
         };
-        let files = files.paths().map(|path| (path.to_owned(), is_shared(path))).collect();
+        let paths = files.paths().chain(files.copies.iter().map(String::as_str));
+        let files = paths.map(|path| (path.to_owned(), is_shared(path))).collect();
         Self { files, standalone }
     }
 

@@ -11,6 +11,8 @@ pub(crate) struct RepositoryFiles {
     paths: BTreeSet<String>,
     /// Symlinks that the code snapshot skips.
     pub(crate) links: Vec<String>,
+    /// The files that the code snapshot has in place of symlinks. They are not among `paths`.
+    pub(super) copies: Vec<String>,
 }
 
 /// Directories that may contain the repository's top-level modules.
@@ -23,13 +25,14 @@ impl RepositoryFiles {
         let skipped = listing.skipped.iter().filter(|skipped| skipped.why.contains("link"));
         Self {
             links: skipped.map(|skipped| skipped.path.clone()).collect(),
+            copies: listing.copies.iter().map(|copy| copy.at.to_string()).collect(),
             paths: listing.files.iter().map(|file| file.path.to_string()).collect(),
         }
     }
 
     #[cfg(test)]
     pub(crate) fn of<'a>(paths: impl IntoIterator<Item = &'a str>) -> Self {
-        Self { paths: paths.into_iter().map(str::to_owned).collect(), links: Vec::new() }
+        Self { paths: paths.into_iter().map(str::to_owned).collect(), ..Self::default() }
     }
 
     /// Returns all paths, sorted.
