@@ -26,6 +26,9 @@ fn version_1_warnings_are_printed_and_change_no_exit_code() {
             err(&output)
         );
     }
+    let document: Value = serde_json::from_str(&out(&home.run(&["validate", "--json"]))).unwrap();
+    assert_eq!(document["items"], json!([]));
+    assert_eq!(document["version_warnings"][0]["code"], "RY0601");
     assert!(!err(&home.run(&["shell"])).contains("RY0601"));
 }
 

@@ -88,6 +88,11 @@ impl PipelineFile {
         found: &[Diagnostic],
     ) -> Result<()> {
         diagnostics::print(env, format, &self.name(), &self.text, found)?;
+        self.reject_missing_files(found)
+    }
+
+    /// Fails if `found` has a missing file with error severity.
+    pub(crate) fn reject_missing_files(&self, found: &[Diagnostic]) -> Result<()> {
         let missing = found.iter().filter(|finding| finding.severity == Severity::Error).count();
         match missing {
             0 => Ok(()),

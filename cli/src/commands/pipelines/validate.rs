@@ -46,13 +46,23 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let strict_warnings = if args.strict { found.len() } else { 0 };
     let version_1_warnings = file.version_1_warnings();
     let next = if version_1_warnings.is_empty() { "plan" } else { "validate --upgrade" };
-    found.extend(version_1_warnings);
-    found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+    let file_warnings = found.len() + version_1_warnings.len();
 
     let passes = strict_warnings == 0 && found.iter().all(|d| d.severity != Severity::Error);
     match upgrade.filter(|_| passes) {
         Some(upgrade) => write_and_report(env, format, &file, &found, &upgrade)?,
-        None => file.report(env, format, &found)?,
+        // A field of their own, because programs take an empty `items` to mean a clean file.
+        None if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
+            let mut document = pipeline_file::json_list(&found);
+            document["version_warnings"] = serde_json::json!(version_1_warnings);
+            env.printer.data(format!("{document:#}\n").as_bytes())?;
+            file.reject_missing_files(&found)?;
+        }
+        None => {
+            found.extend(version_1_warnings);
+            found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+            file.report(env, format, &found)?;
+        }
     }
     // These concern the files next to the pipeline, which differ between checkouts, so they go to
     // stderr in every format.
@@ -66,7 +76,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .help("--strict treats warnings as errors"));
     }
     let stages = count(file.pipeline.stages.len() as u64, "stage");
-    let warnings = count((found.len() + about_snapshot.len()) as u64, "warning");
+    let warnings = count((file_warnings + about_snapshot.len()) as u64, "warning");
     env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
     env.printer.next(&file.next(next));
     Ok(ExitOutcome::OK)
