@@ -12,6 +12,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use crate::account::Account;
+use crate::environment::{git_login_variables, logins};
 use crate::step::{self, StepOutcome};
 
 #[cfg(test)]
@@ -87,7 +88,7 @@ impl GitRefQuery {
             }
         };
         let stdin = File::open("/dev/null").map_err(|error| self.error(&error.to_string()))?;
-        let outcome = step::run(self.command().arg(&url).args(&refs), &stdin, &mut read_line);
+        let outcome = step::run(self.command(&url).args(&refs), &stdin, &mut read_line);
         match outcome {
             Err(error) => {
                 Err(self.error(&format!("{error}: {}; install git on the node", error.source)))
@@ -109,8 +110,8 @@ impl GitRefQuery {
         }
     }
 
-    /// Returns `git ls-remote`, ready for the URL and the patterns.
-    fn command(&self) -> Command {
+    /// Returns `git ls-remote` for `url`, ready for the patterns.
+    fn command(&self, url: &str) -> Command {
         let mut command = Command::new("git");
         let is_inherited = |name: &str| {
             let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
@@ -135,11 +136,19 @@ impl GitRefQuery {
         if !self.is_trusted {
             command.env("HOME", "/nonexistent").env("GIT_SSH_COMMAND", "false");
         }
-        if !self.is_trusted || !self.secrets.is_empty() {
+        let has_secrets = !self.secrets.is_empty();
+        let mut url = url.to_owned();
+        let login = logins(&url).next().filter(|_| has_secrets && url.starts_with("http"));
+        if let Some(login) = login {
+            // Every user of the node can read a command line.
+            let login: String = url.drain(login.start..=login.end).collect();
+            let count = std::env::var("GIT_CONFIG_COUNT").ok().filter(|_| self.is_trusted);
+            command.envs(git_login_variables(&url, login.trim_end_matches('@'), count.as_deref()));
+        } else if !self.is_trusted || has_secrets {
             // A credential helper would offer its credentials, and store those in the URL.
             command.args(["-c", "credential.helper="]);
         }
-        command.args(["ls-remote", "--"]);
+        command.args(["ls-remote", "--", &url]);
         command
     }
 

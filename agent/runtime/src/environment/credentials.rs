@@ -84,7 +84,7 @@ impl TextMasker {
 }
 
 /// Returns the position of the `USER:PASSWORD` of each URL in `text`.
-fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
+pub(crate) fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
     text.match_indices("://").filter_map(|(at, _)| {
         let authority = text[at + 3..].split(['/', '"', ' ', '\n']).next()?;
         Some(at + 3..at + 3 + authority.rfind('@')?)
@@ -140,21 +140,32 @@ pub(super) fn hide_git_login(
     let location = rest.split(['@', '#', ' ', ';']).next().unwrap_or_default();
     let url = variables.expand(&format!("{}{location}", &requirement[start + 4..login.start]));
     let expanded = variables.expand(&requirement[login.clone()]);
-    let (user, password) = expanded.split_once(':').unwrap_or((&expanded, ""));
+    for (name, value) in git_login_variables(&url, &expanded, variables.get("GIT_CONFIG_COUNT")) {
+        variables.set(name, value);
+    }
+    format!("{}{rest}", &requirement[..login.start])
+}
 
-    let first: u32 =
-        variables.get("GIT_CONFIG_COUNT").and_then(|n| n.parse::<u16>().ok()).map_or(0, u32::from);
+/// Returns the variables with which git uses `login` (`USER:PASSWORD`) for `url`, and none of the
+/// user's credential helpers. `config_count` is the `GIT_CONFIG_COUNT` that git would get otherwise.
+pub(crate) fn git_login_variables(
+    url: &str,
+    login: &str,
+    config_count: Option<&str>,
+) -> Vec<(String, String)> {
+    let (user, password) = login.split_once(':').unwrap_or((login, ""));
+    let first: u32 = config_count.and_then(|n| n.parse::<u16>().ok()).map_or(0, u32::from);
     let name = format!("RUNYARD_GIT_LOGIN_{first}");
     let (user, password) = (percent_decoded(user), percent_decoded(password));
-    variables.set(&name, format!("username={user}\npassword={password}"));
+    let mut variables = vec![(name.clone(), format!("username={user}\npassword={password}"))];
     // The empty value removes the helpers that were configured earlier.
     let helpers = [String::new(), format!("!f() {{ printf '%s\\n' \"${name}\"; }}; f")];
     for (number, helper) in (first..).zip(helpers) {
-        variables.set(format!("GIT_CONFIG_KEY_{number}"), format!("credential.{url}.helper"));
-        variables.set(format!("GIT_CONFIG_VALUE_{number}"), helper);
+        variables.push((format!("GIT_CONFIG_KEY_{number}"), format!("credential.{url}.helper")));
+        variables.push((format!("GIT_CONFIG_VALUE_{number}"), helper));
     }
-    variables.set("GIT_CONFIG_COUNT", (first + 2).to_string());
-    format!("{}{rest}", &requirement[..login.start])
+    variables.push(("GIT_CONFIG_COUNT".into(), (first + 2).to_string()));
+    variables
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ mod variables;
 pub use activation::Activation;
 pub use cache::{BuiltEnvironment, EnvironmentCache, EnvironmentPin};
 pub use credentials::{BuildSecrets, is_installer_variable};
+pub(crate) use credentials::{git_login_variables, logins};
 pub use cuda::{CudaRequirement, required_cuda};
 pub use evict::{CachedEnvironment, EvictionSummary, bytes_on_disk};
 pub use scope::{CacheScope, private_cache_variables};

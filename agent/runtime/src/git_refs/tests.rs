@@ -1,3 +1,4 @@
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
 
@@ -79,4 +80,27 @@ fn silent_server_is_a_transient_timeout() {
     let query = GitRefQuery { timeout: Duration::from_millis(200), ..query(&url, "main") };
     let error = query.resolve(|| false).expect_err("no response");
     assert!(error.is_transient && error.message.contains("timed out"), "{error}");
+}
+
+#[test]
+fn login_reaches_the_server_but_not_the_command_line() {
+    let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let url = format!("http://ci:${{KEY}}@{}/x.git", server.local_addr().expect("an address"));
+    let secrets = vec![("KEY".into(), "hunter22".into())];
+    let query = GitRefQuery { secrets, ..query(&url, "main") };
+    let command = query.command(&query.expanded(&url));
+    assert!(command.get_args().all(|word| !word.to_string_lossy().contains("hunter22")));
+
+    let (sender, headers) = std::sync::mpsc::channel();
+    std::thread::spawn(move || {
+        for mut stream in server.incoming().take(2).flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            lines.take_while(|line| !line.is_empty()).for_each(|line| drop(sender.send(line)));
+            let response = "HTTP/1.1 401 No\r\nWWW-Authenticate: Basic realm=\"x\"\r\n\
+                Content-Length: 0\r\nConnection: close\r\n\r\n";
+            stream.write_all(response.as_bytes()).expect("git is listening");
+        }
+    });
+    query.resolve(|| false).expect_err("the server accepts no login");
+    assert!(headers.try_iter().any(|line| line == "Authorization: Basic Y2k6aHVudGVyMjI="));
 }
