@@ -4,14 +4,15 @@
 /// between them, so that `A100-80GB` matches `NVIDIA A100-SXM4-80GB`.
 ///
 /// A MIG instance is named after its GPU but is only a part of it, so it matches only if `wanted`
-/// has a word of its own part of the name, such as `MIG` or `3g.40gb`.
+/// has the word `MIG` or the instance's size, such as the `3g` of `3g.40gb`. Its memory does not count,
+/// because `A100-40GB` names a whole GPU.
 pub(crate) fn matches_words(wanted: &str, name: &str) -> bool {
     let (wanted, name) = (words(wanted), words(name));
     let mut rest = name.iter();
     let has_all = wanted.iter().all(|word| rest.any(|own| own == word));
-    let instance = name.iter().position(|word| word == "mig").map(|at| name.split_at(at));
-    let names_instance =
-        instance.is_none_or(|(gpu, _)| wanted.iter().any(|word| !gpu.contains(word)));
+    let instance = name.iter().position(|word| word == "mig").map(|at| &name[at..]);
+    let names_instance = instance
+        .is_none_or(|own| own.iter().any(|word| !word.ends_with("gb") && wanted.contains(word)));
     !wanted.is_empty() && has_all && names_instance
 }
 
@@ -38,6 +39,7 @@ mod tests {
             ("RTX 4090", "NVIDIA GeForce RTX 4090", true, true),
             ("4090", "NVIDIA GeForce RTX 4090", true, true),
             ("H100", INSTANCE, false, true),
+            ("A100-40GB", "NVIDIA A100-SXM4-80GB MIG 3g.40gb", false, false),
             ("H100 MIG", INSTANCE, true, false),
             ("3g.40gb", INSTANCE, true, true),
             (INSTANCE, INSTANCE, true, true),
