@@ -170,7 +170,9 @@ fn the_manual_lists_the_variables_that_the_code_reads_and_no_others() {
     for name in ["client", "devcluster", "errors", "init", "output"] {
         code.extend(variables(&format!("{root}/cli/{name}/src")));
     }
-    code.extend(variables(&format!("{root}/agent/devices/src")));
+    for folder in ["devices/src", "runtime/src/container"] {
+        code.extend(variables(&format!("{root}/agent/{folder}")));
+    }
     // Used only by tests, to fix the clock.
     code.remove("RUNYARD_NOW_MS");
     code.retain(|name| !of_stages.contains(name));
