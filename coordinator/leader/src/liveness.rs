@@ -43,7 +43,7 @@ pub fn monitor(live: &LeaderSoftState, state: &State, now: DurationMs) -> Vec<Co
     commands.extend(drain::evict(live, state, now));
     commands.extend(stop_timed_out_gangs(state, now));
     commands.extend(upgrade::advance(live, state, now));
-    commands.extend(gangs::stop_gang_survivors(state, now));
+    commands.extend(gangs::stop_gang_survivors(live, state, now));
     commands
 }
 

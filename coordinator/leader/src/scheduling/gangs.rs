@@ -10,10 +10,16 @@ use runyard_types::{AttemptKey, Cause, DurationMs};
 
 use super::demands::{demand, demands, owner_may_run_tasks};
 use super::placement::{OF_STAGE_MAX, cluster, give_back};
+use crate::old_agents::mark_old_agents;
+use crate::soft_state::LeaderSoftState;
 
 /// Stops the survivors of at most one gang, because two gangs might be counting on the same
 /// capacity.
-pub(crate) fn stop_gang_survivors(state: &State, now: DurationMs) -> Option<Command> {
+pub(crate) fn stop_gang_survivors(
+    live: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+) -> Option<Command> {
     let mut lost = state.replaceable.iter().filter_map(|(key, reason)| {
         let task = state.tasks.get(key).filter(|task| owner_may_run_tasks(state, &task.key))?;
         // Anything left of an older attempt has already been asked to stop.
@@ -21,7 +27,8 @@ pub(crate) fn stop_gang_survivors(state: &State, now: DurationMs) -> Option<Comm
         Some((task, rest, reason))
     });
     let first = lost.next()?;
-    let (nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
+    let (mut nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
+    mark_old_agents(live, &mut nodes);
     let limits =
         PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
     std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
@@ -71,12 +78,13 @@ mod tests {
 
     const GANG: &str = "version: 1\nname: gang\nstages:\n  a: { run: 'true', nodes: 2, resources: { cpu: 8 } }\n  b: { run: 'true', resources: { cpu: 8 } }\n";
 
-    fn lost() -> (StateFixture, AttemptKey) {
+    fn lost(pipeline: &str) -> (StateFixture, AttemptKey) {
         let mut env = StateFixture::new();
+        env.state.version = runyard_state::STATE_VERSION;
         for name in ["n1", "n2", "n3"] {
             env.node(name, &[]);
         }
-        env.submit(GANG);
+        env.submit(pipeline);
         env.queue("gang-1/a", Vec::new());
         env.queue("gang-1/b", Vec::new());
         let attempt = env.place("gang-1/a", &["n1", "n2"]);
@@ -89,17 +97,34 @@ mod tests {
 
     #[test]
     fn f27_lost_gang_survivors_are_stopped_only_when_replacement_gang_fits() {
-        let (mut env, other) = lost();
-        let now = env.state.clock.elapsed;
-        assert_eq!(stop_gang_survivors(&env.state, now), None, "n3 is taken: the rest may run on");
+        let (mut env, other) = lost(GANG);
+        let (live, now) = (LeaderSoftState::new(), env.state.clock.elapsed);
+        assert_eq!(
+            stop_gang_survivors(&live, &env.state, now),
+            None,
+            "n3 is taken: the rest may run on"
+        );
         env.finish(other, Outcome::Succeeded, 0, Default::default());
-        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&env.state, now) else {
+        let Some(Command::StopAttempt(stop)) = stop_gang_survivors(&live, &env.state, now) else {
             panic!("n2, which it has, and n3 would do");
         };
         assert_eq!(stop.attempt.to_string(), "gang-1/a.1");
         env.ok(Command::StopAttempt(stop));
         let ended = &env.state.tasks[&task("gang-1/a")];
         assert!(ended.attempts[0].outcome.is_some(), "nobody waits for n1 any more");
-        assert_eq!(stop_gang_survivors(&env.state, now), None);
+        assert_eq!(stop_gang_survivors(&live, &env.state, now), None);
+    }
+
+    #[test]
+    fn survivors_are_not_stopped_for_a_node_whose_agent_is_too_old() {
+        let (mut env, other) = lost(&GANG.replace("version: 1", "version: 2"));
+        env.finish(other, Outcome::Succeeded, 0, Default::default());
+        for new_pipelines in [false, true] {
+            let live = LeaderSoftState::new();
+            let can = crate::AgentCapabilities { new_pipelines, ..Default::default() };
+            live.open_session(&"n3".parse().expect("a name"), tokio::sync::mpsc::channel(1).0, can);
+            let stop = stop_gang_survivors(&live, &env.state, env.state.clock.elapsed);
+            assert_eq!(stop.is_some(), new_pipelines);
+        }
     }
 }
