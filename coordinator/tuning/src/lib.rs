@@ -1,12 +1,28 @@
-//! Pure samplers for hyperparameter search.
+//! The decisions of a hyperparameter sweep: which point to try, which trial to stop, and what the
+//! trials show.
 //!
-//! Invariant: the samplers use no clock, I/O or external randomness. A point is a function of the
-//! space, the seed and the trial number, so a sweep resumes with the same trials after a failover.
+//! Invariant: nothing here uses a clock, I/O or external randomness. A point is a function of the
+//! sweep's settings, the trial's number and the earlier trials. Logarithms may differ in the last
+//! bit between machines, so the leader samples, and proposes the resulting values.
 
-mod grid;
+mod axis;
+mod early_stop;
+mod importance;
+mod parzen;
 mod random;
+mod sampler;
+mod score;
+mod settings;
 mod space;
+mod tpe;
+mod trial;
 
-pub use grid::{GridError, GridSampler, POINTS_MAX};
-pub use random::RandomSampler;
-pub use space::{Dimension, HyperparamValue, Scale, SearchPoint, SearchSpace, SearchSpaceError};
+pub use early_stop::{rungs, should_stop};
+pub use importance::importance;
+pub use random::trial_seed;
+pub use sampler::Sampler;
+pub use score::{ConfirmedScore, confirmed_score};
+pub use settings::{
+    Distribution, EarlyStop, EarlyStopKind, SearchPoint, Tune, TuneMethod, TuneParameter,
+};
+pub use trial::{Trial, TrialOutcome};

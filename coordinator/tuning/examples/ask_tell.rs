@@ -1,0 +1,50 @@
+//! Gives `tuning_bench.py` access to the sampler and the stopping rule. It reads one JSON request
+//! per line, and writes one JSON response for each.
+
+use std::error::Error;
+use std::time::Instant;
+
+use runyard_tuning::{EarlyStop, Sampler, SearchPoint, Trial, TrialOutcome, Tune, should_stop};
+use serde::Deserialize;
+use serde_json::json;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Request {
+    /// Starts a new sweep.
+    Start(Tune),
+    /// Records the previous point's loss, if there is one, and asks for the next point.
+    Ask(Option<f64>),
+    ShouldStop {
+        rule: EarlyStop,
+        loss: f64,
+        others: Vec<f64>,
+    },
+}
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let (mut tune, mut trials) = (None, Vec::<Trial>::new());
+    for line in std::io::stdin().lines() {
+        let response = match serde_json::from_str(&line?)? {
+            Request::Start(settings) => {
+                (tune, trials) = (Some(settings), Vec::new());
+                json!(null)
+            }
+            Request::Ask(loss) => {
+                if let (Some(trial), Some(loss)) = (trials.last_mut(), loss) {
+                    trial.outcome = TrialOutcome::Complete { loss };
+                }
+                let started = Instant::now();
+                let sampler = Sampler::new(tune.as_ref().ok_or("no sweep was started")?);
+                let point: SearchPoint = sampler.suggest(&trials, 1).pop().ok_or("no point")?;
+                let response =
+                    json!({ "point": point, "seconds": started.elapsed().as_secs_f64() });
+                trials.push(Trial { point, outcome: TrialOutcome::Running });
+                response
+            }
+            Request::ShouldStop { rule, loss, others } => json!(should_stop(&rule, loss, &others)),
+        };
+        println!("{response}");
+    }
+    Ok(())
+}

@@ -1,0 +1,72 @@
+//! The multivariate tree-structured Parzen estimator (TPE), with a constant liar.
+//!
+//! It fits one density to the best trials and one to the others, draws candidates from the first,
+//! and takes the candidate at which their ratio is highest. Running trials count among the others,
+//! which keeps parallel trials apart. The constants were chosen with `tuning_bench.py`, on other
+//! seeds than it reports.
+
+use crate::parzen::{Bandwidth, ParzenEstimator};
+use crate::random::TrialRng;
+use crate::settings::SearchPoint;
+use crate::space::{Positions, SearchSpace};
+use crate::trial::{FAILED, Trial, TrialOutcome, ranked};
+
+/// The number of results that are needed before the first estimate.
+const STARTUP_TRIALS: usize = 10;
+/// The share of the results that count as good, and their maximum number.
+const GOOD_SHARE: f64 = 0.15;
+const GOOD_MAX: usize = 25;
+const CANDIDATES: usize = 24;
+/// The number of draws after which the search for untried candidates ends.
+const DRAWS_MAX: usize = 8 * CANDIDATES;
+
+/// Returns the most promising point for which `is_new` holds. Returns `None` if there are too few
+/// results, or no such point was found. `pending` are trials that are about to start.
+pub(crate) fn suggest(
+    space: &SearchSpace<'_>,
+    trials: &[Trial],
+    pending: &[Trial],
+    is_new: impl Fn(&SearchPoint) -> bool,
+    rng: &mut TrialRng,
+) -> Option<SearchPoint> {
+    let ranked = ranked(trials);
+    let scored = ranked.iter().filter(|(_, key)| *key != FAILED).count();
+    if ranked.len() < STARTUP_TRIALS || scored == 0 {
+        return None;
+    }
+    let results = ranked.len() as f64;
+    let good_count = ((results * GOOD_SHARE).ceil() as usize).min(GOOD_MAX).min(scored);
+    let (good, bad) = ranked.split_at(good_count);
+    let weights = (1..=good_count).rev().map(|place| place as f64 / good_count as f64);
+    let good: Vec<_> = weights.zip(good.iter().map(|(t, _)| space.positions(&t.point))).collect();
+    let running = trials.iter().chain(pending).filter(|t| t.outcome == TrialOutcome::Running);
+    let bad = bad.iter().map(|(trial, _)| *trial).chain(running);
+    let bad: Vec<_> = bad.map(|trial| (1.0, space.positions(&trial.point))).collect();
+
+    // Kernels narrow as the good trials agree, but only as fast as results accumulate. Otherwise
+    // the search would settle on the first valley that it finds.
+    let bandwidth = |axis: usize| Bandwidth {
+        sigma: (0.6 * deviation(&good, axis)).max(2.0 / results),
+        category_spread: 0.3 * (STARTUP_TRIALS as f64 / results).powf(0.3),
+    };
+    let good_density = ParzenEstimator::new(&space.axes, &good, 0.5, bandwidth);
+    let bad_density = ParzenEstimator::new(&space.axes, &bad, 1.0, bandwidth);
+
+    let draws = std::iter::repeat_with(|| {
+        let drawn = good_density.sample(rng);
+        space.point(&SearchPoint::new(), |axis| drawn[axis])
+    });
+    let scored = draws.take(DRAWS_MAX).filter(is_new).take(CANDIDATES).map(|point| {
+        let positions = space.positions(&point);
+        (good_density.density(&positions) / bad_density.density(&positions), point)
+    });
+    scored.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, point)| point)
+}
+
+/// Returns the weighted standard deviation of the trials' positions on an axis.
+fn deviation(trials: &[(f64, Positions)], axis: usize) -> f64 {
+    let known = || trials.iter().filter_map(|(weight, at)| Some((*weight, at[axis]?)));
+    let total = known().map(|(weight, _)| weight).sum::<f64>().max(f64::MIN_POSITIVE);
+    let mean = known().map(|(weight, at)| weight * at).sum::<f64>() / total;
+    (known().map(|(weight, at)| weight * (at - mean).powi(2)).sum::<f64>() / total).sqrt()
+}
