@@ -161,22 +161,36 @@ def compare_latency(tuner: Tuner) -> None:
     print(f"a suggestion after 1,000 trials of 10 parameters: ours {ours * 1e3:.1f} ms, Optuna {theirs * 1e3:.1f} ms")
 
 
-def learning_curves() -> list[list[float]]:
-    """Trains 243 configurations of an MLP on the digits, and returns the error after each of 27 epochs."""
+def grid_configurations() -> list[dict[str, Any]]:
+    axes: dict[str, list[Any]] = {
+        "hidden_layer_sizes": [(8,), (32,), (128,)],
+        "learning_rate_init": [1e-4, 1e-3, 1e-2],
+        "alpha": [1e-6, 1e-3, 1],
+        "batch_size": [32, 128, 512],
+        "activation": ["relu", "tanh", "logistic"],
+    }
+    return [dict(zip(axes, values, strict=True)) for values in itertools.product(*axes.values())]
+
+
+def random_configurations(seed: int) -> list[dict[str, Any]]:
+    rng = random.Random(seed)
+    return [
+        {
+            "hidden_layer_sizes": (round(2 ** rng.uniform(3, 7)),),
+            "learning_rate_init": 10 ** rng.uniform(-5, -0.5),
+            "alpha": 10 ** rng.uniform(-6, 0),
+            "batch_size": round(2 ** rng.uniform(5, 8)),
+        }
+        for _ in range(243)
+    ]
+
+
+def learning_curves(configurations: list[dict[str, Any]], seed: int) -> list[list[float]]:
+    """Trains an MLP on the digits in each configuration, and returns the error after each of 27 epochs."""
     pixels, digits = load_digits(return_X_y=True)
-    x, x_test, y, y_test = train_test_split(pixels / 16, digits, test_size=0.3, random_state=0)
-    rng = random.Random(0)
-    curves = []
-    for _ in range(243):
-        model = MLPClassifier(
-            hidden_layer_sizes=(round(2 ** rng.uniform(3, 7)),),
-            learning_rate_init=10 ** rng.uniform(-5, -0.5),
-            alpha=10 ** rng.uniform(-6, 0),
-            batch_size=round(2 ** rng.uniform(5, 8)),
-            random_state=0,
-        )
-        curves.append([1 - model.partial_fit(x, y, classes=np.arange(10)).score(x_test, y_test) for _ in range(27)])
-    return curves
+    x, x_test, y, y_test = train_test_split(pixels / 16, digits, test_size=0.3, random_state=seed)
+    models = (MLPClassifier(**configuration, random_state=0) for configuration in configurations)
+    return [[1 - m.partial_fit(x, y, classes=np.arange(10)).score(x_test, y_test) for _ in range(27)] for m in models]
 
 
 def epochs_until_good(tuner: Tuner | None, curves: list[list[float]], workers: int = 9) -> float:
@@ -203,10 +217,13 @@ def epochs_until_good(tuner: Tuner | None, curves: list[list[float]], workers: i
 
 
 def compare_asha(tuner: Tuner) -> None:
-    curves = learning_curves()
-    orders = [random.Random(seed).sample(curves, len(curves)) for seed in range(100)]
-    asha, plain = (statistics.median(epochs_until_good(t, order) for order in orders) for t in [tuner, None])
-    print(f"median epochs to a good configuration, 9 workers: ASHA {asha}, random search {plain}, {plain / asha:.1f}x")
+    print("median epochs to a good configuration, 9 workers: ASHA, random search, ratio")
+    tables = [("grid", grid_configurations(), 0), *((f"random {i}", random_configurations(i), i) for i in range(5))]
+    for name, configurations, split in tables:
+        curves = learning_curves(configurations, split)
+        orders = [random.Random(seed).sample(curves, len(curves)) for seed in range(100)]
+        asha, plain = (statistics.median(epochs_until_good(t, order) for order in orders) for t in [tuner, None])
+        print(f"{name:9} {asha:6.1f} {plain:6.1f} {plain / asha:4.1f}", flush=True)
 
 
 def main() -> None:
