@@ -26,10 +26,10 @@ pub fn gain(
 
 #[cfg(test)]
 mod tests {
-    use runyard_types::{CpuMilli, ProjectName, Resources};
+    use runyard_types::{CpuMilli, GpuRequest, GpuShare, ProjectName, Resources};
 
     use super::*;
-    use crate::Node;
+    use crate::{Device, DeviceShare, Node};
 
     fn fleet(used: u64) -> ClusterSnapshot {
         let node = Node { cpu: CpuMilli(2_000), cpu_used: CpuMilli(used), ..Node::default() };
@@ -52,5 +52,24 @@ mod tests {
         assert_eq!(gained(1_500, 500), [queue[2].key.clone()]);
         assert_eq!(gained(1_500, 1_400), [], "too little is gone");
         assert_eq!(gained(500, 0), [], "it has room as it is");
+    }
+
+    #[test]
+    fn released_share_is_a_gain_only_for_shares_that_then_fit() {
+        let shared = |thousandths| {
+            let shares = vec![DeviceShare { holder: "old-1/a.1:0".into(), thousandths }];
+            let mut fleet = fleet(0);
+            for node in fleet.nodes.values_mut() {
+                node.devices = vec![Device { shares: shares.clone(), ..Device::default() }];
+            }
+            fleet
+        };
+        let mut half = demand("a-1/half", 500);
+        let share = Some(GpuShare::Thousandths(500));
+        half.resources.gpu = GpuRequest { count: 1, share, ..GpuRequest::default() };
+        let queue = [half];
+        let gained = |then| gain(&shared(800), &shared(then), &queue, &PassOptions::default());
+        assert_eq!(gained(500), [queue[0].key.clone()]);
+        assert_eq!(gained(501), []);
     }
 }

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use runyard_types::{ByteSize, Constraints, NodeName};
+use runyard_types::{ByteSize, Constraints, GpuRequest, GpuShare, NodeName};
 
-use crate::constraints::{DeviceFilter, HostMismatch, accepts_mig};
+use crate::constraints::{DeviceFilter, HostMismatch};
+use crate::gpu_part::GpuPart;
 use crate::view::{ClusterView, DeviceState, NodeState};
 use crate::{Demand, reserve};
 
@@ -21,6 +22,8 @@ pub(crate) struct DemandShape<'a> {
     device_memory_max: Option<u64>,
     models: &'a [String],
     whole_words: bool,
+    share: Option<GpuShare>,
+    mig: Option<&'a str>,
     network: Option<&'a str>,
     mounts: &'a [String],
     container: bool,
@@ -45,6 +48,8 @@ impl<'a> DemandShape<'a> {
             device_memory_max: gpu.memory.max.map(ByteSize::get),
             models: &gpu.models,
             whole_words: gpu.whole_words,
+            share: gpu.share,
+            mig: gpu.mig.as_deref(),
             network: demand.network.as_deref(),
             mounts: &demand.mounts,
             container: demand.container,
@@ -63,6 +68,7 @@ impl<'a> DemandShape<'a> {
 #[derive(Clone)]
 pub(crate) struct DemandClass {
     pub(crate) devices: usize,
+    pub(crate) part: GpuPart,
     pub(crate) cpu: u64,
     pub(crate) memory: u64,
     pub(crate) gang: usize,
@@ -128,6 +134,7 @@ impl DemandClass {
         let lack_mounts = (0..view.nodes.len()).filter(|&number| !gives(&view.nodes[number]));
         let class = Self {
             devices: gpu.count as usize,
+            part: GpuPart::new(gpu, demand.fork, view),
             cpu: demand.resources.cpu.get(),
             memory: demand.resources.memory.get(),
             gang: demand.gang(),
@@ -147,7 +154,8 @@ impl DemandClass {
             },
             container: demand.container,
             fork: demand.fork,
-            needs_new_agent: demand.needs_new_agent,
+            // An old agent would not hold a worker to its share.
+            needs_new_agent: demand.needs_new_agent || gpu.share.is_some(),
             outlasts: view
                 .leaving
                 .iter()
@@ -176,7 +184,24 @@ impl DemandClass {
         self.models[device.kind]
             && self.versions[device.kind]
             && self.device_memory.contains(&device.memory)
-            && (!device.is_mig_instance || accepts_mig(self.devices))
+            && self.part.suits(device, self.devices)
+    }
+
+    /// Returns whether a worker takes a part of a device and leaves the rest to others.
+    pub(crate) fn is_share(&self) -> bool {
+        self.part.shared().is_some()
+    }
+
+    /// Returns the thousandths that a worker takes of a suitable device.
+    pub(crate) fn part_of(&self, device: &DeviceState<'_>) -> u32 {
+        self.part.of(device)
+    }
+
+    /// Returns the class with its request changed to a share of one GPU.
+    pub(crate) fn with_share(&self, view: &ClusterView<'_>, share: GpuShare) -> Self {
+        let gpu = GpuRequest { count: 1, share: Some(share), ..GpuRequest::default() };
+        let part = GpuPart::new(&gpu, self.fork, view);
+        Self { devices: 1, part, needs_new_agent: true, ..self.clone() }
     }
 
     /// Clears the nodes to avoid, and then the devices, if the task could not run anywhere else.

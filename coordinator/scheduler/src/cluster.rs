@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{Arch, ByteSize, CpuMilli, DeviceVersions, NodeName, ProjectName, Taint};
+use runyard_types::{
+    Arch, ByteSize, CpuMilli, DeviceVersions, NodeName, ProjectName, Resources, Taint,
+};
 
 /// The network of a node that has no network labels.
 pub const DEFAULT_NETWORK: &str = "default";
@@ -13,15 +15,26 @@ pub struct ClusterSnapshot {
     pub nodes: BTreeMap<NodeName, Node>,
     /// Quotas of the projects that have a GPU limit.
     pub gpu_quotas: BTreeMap<ProjectName, GpuQuota>,
+    /// The requests of the workers that hold GPUs. Together with the queue, they predict which
+    /// requests will come. This affects which node is chosen, never whether one fits.
+    pub running: Vec<RunningWorkers>,
 }
 
-/// A project's current GPU usage and its limit on concurrent GPUs, across all nodes.
+/// A number of running workers that made the same request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RunningWorkers {
+    pub resources: Resources,
+    pub count: usize,
+}
+
+/// A project's current GPU usage and its limit on concurrent GPUs, across all nodes. All
+/// amounts are in thousandths of a GPU.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct GpuQuota {
-    pub held: u32,
+    pub held: u64,
     /// The part of `held` used by deployment replicas, which do not finish and release their GPUs.
-    pub served: u32,
-    pub most: u32,
+    pub served: u64,
+    pub most: u64,
 }
 
 /// Whether new work may be placed on a node.
@@ -109,18 +122,28 @@ impl Node {
     }
 }
 
-/// A GPU, which is allocated to one worker at a time.
+/// A GPU or a MIG instance. It is allocated whole to one worker, or in shares to several.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Device {
     pub uuid: String,
     pub model: String,
     pub memory: ByteSize,
     pub versions: DeviceVersions,
-    /// The worker or attempt that holds the device until it is released, or `None` if unallocated.
+    /// The worker or attempt that holds the whole device until it is released.
     pub holder: Option<String>,
+    /// The workers that hold parts of the device. Empty if there is a `holder`.
+    pub shares: Vec<DeviceShare>,
     /// Why the device is unavailable even if no worker holds it: it is unhealthy, wedged or in use
     /// by a foreign process.
     pub withheld: Option<String>,
+}
+
+/// The part of a device that one worker holds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DeviceShare {
+    /// The name of the worker or attempt.
+    pub holder: String,
+    pub thousandths: u32,
 }
 
 impl Device {
@@ -129,8 +152,8 @@ impl Device {
         self.uuid.starts_with("MIG-")
     }
 
-    /// Returns whether the device can be allocated now.
+    /// Returns whether the whole device can be allocated now.
     pub fn is_free(&self) -> bool {
-        self.holder.is_none() && self.withheld.is_none()
+        self.holder.is_none() && self.shares.is_empty() && self.withheld.is_none()
     }
 }

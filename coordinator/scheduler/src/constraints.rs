@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{Arch, ByteSize, Constraints, DeviceVersions, Resources, Taint};
+use runyard_types::{
+    Arch, ByteSize, Constraints, DeviceVersions, GpuRequest, Resources, Taint, WHOLE_GPU,
+};
 
 use crate::{Device, Node};
 
@@ -35,7 +37,20 @@ impl<'a> DeviceFilter<'a> {
         self.model(&device.model)
             && self.memory(device.memory)
             && self.versions(&device.versions)
-            && (!device.is_mig_instance() || accepts_mig(self.resources.gpu.count as usize))
+            && holds_part(&self.resources.gpu, device)
+    }
+}
+
+/// Returns whether `device` can be taken in the form that `gpu` requests: whole, as a MIG instance
+/// of a profile, or as a share. A share needs a GPU that is large enough and is not a MIG instance.
+pub(crate) fn holds_part(gpu: &GpuRequest, device: &Device) -> bool {
+    match device.is_mig_instance() {
+        true => {
+            gpu.share.is_none()
+                && accepts_mig(gpu.count as usize)
+                && gpu.accepts_mig_profile(&device.model)
+        }
+        false => gpu.mig.is_none() && gpu.thousandths_of(device.memory) <= WHOLE_GPU,
     }
 }
 

@@ -7,7 +7,8 @@ use runyard_types::{NodeName, Resources};
 
 use crate::constraints::{DeviceFilter, HostAttributes, HostMismatch, accepts_mig, versions};
 use crate::explain::{NodeSummary, largest, suitable};
-use crate::format::{cpus, label, list};
+use crate::format::{cpus, label, list, share_of};
+use crate::part_feasibility::missing_part;
 use crate::{ClusterSnapshot, Device, Node};
 
 /// Maximum number of nodes listed by name, with their exclusion reasons, in an error.
@@ -21,6 +22,9 @@ pub enum Unschedulable {
     /// No node is large enough.
     #[error("no node has {wanted}; the largest has {largest}")]
     NoNode { wanted: String, largest: NodeSummary },
+    /// No device provides the requested share or MIG profile.
+    #[error("{cause}; {remedy}")]
+    NoGpuPart { cause: String, remedy: String },
     /// Some nodes are large enough, but another constraint excludes each of them.
     #[error("no node can run it: {0}")]
     Kept(NodeExclusions),
@@ -77,6 +81,9 @@ pub fn check_ever_schedulable(
     let wanted = nodes.max(1) as usize;
     let have = on.into_values().max().unwrap_or(0);
     if any == 0 {
+        if let Some((cause, remedy)) = missing_part(cluster, resources) {
+            return Err(Unschedulable::NoGpuPart { cause, remedy });
+        }
         Err(match kept(cluster, resources) {
             Some(kept) => Unschedulable::Kept(kept),
             None => Unschedulable::NoNode {
@@ -115,7 +122,12 @@ fn words(resources: &Resources) -> String {
         };
         let versions = resources.constraints.as_deref().map(versions).unwrap_or_default();
         let with = if versions.is_empty() { "" } else { " with " };
-        parts.push(format!("{} × {model}{memory}{with}{}", gpu.count, list(&versions)));
+        let devices = match (gpu.share, &gpu.mig) {
+            (Some(share), _) => share_of(share, &model),
+            (None, Some(profile)) => format!("a MIG instance {profile} of one {model}"),
+            (None, None) => format!("{} × {model}", gpu.count),
+        };
+        parts.push(format!("{devices}{memory}{with}{}", list(&versions)));
     }
     if resources.cpu.get() > 0 {
         parts.push(cpus(resources.cpu));

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use runyard_types::CpuMilli;
+use runyard_types::{CpuMilli, GpuMilli, GpuShare};
 
 /// Formats a CPU amount: `1 CPU`, `0.5 CPUs`, `8 CPUs`.
 pub(crate) fn cpus(cpu: CpuMilli) -> String {
@@ -12,6 +12,16 @@ pub(crate) fn cpus(cpu: CpuMilli) -> String {
 /// Formats a GPU count: `1 GPU`, `8 GPUs`.
 pub(crate) fn gpus(count: usize) -> String {
     format!("{count} GPU{}", if count == 1 { "" } else { "s" })
+}
+
+/// Formats thousandths of a GPU: `1 GPU`, `0.5 GPUs`, `8 GPUs`.
+pub(crate) fn gpu_amount(thousandths: u64) -> String {
+    format!("{} GPU{}", GpuMilli(thousandths), if thousandths == 1_000 { "" } else { "s" })
+}
+
+/// Formats a share of one device of `model`: `0.5 of one GPU`, `10 GB of one H100`.
+pub(crate) fn share_of(share: GpuShare, model: &str) -> String {
+    format!("{share} of one {model}")
 }
 
 /// Formats a label requirement: `disk=nvme or ssd`.

@@ -8,6 +8,7 @@
 //! Invariant: the scheduler uses no clock, I/O, randomness or hash order, so the same inputs give
 //! the same plan.
 
+mod allocate;
 mod candidates;
 mod capacity_gain;
 mod class;
@@ -17,7 +18,11 @@ mod demand;
 mod explain;
 mod feasibility;
 mod format;
+mod fragmentation;
+mod gpu_part;
+mod holders;
 mod node_groups;
+mod part_feasibility;
 mod pass;
 mod plan;
 mod predicate;
@@ -31,7 +36,8 @@ mod view;
 
 pub use capacity_gain::gain;
 pub use cluster::{
-    Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, GpuQuota, Node, WorkerAllocation,
+    Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,
+    RunningWorkers, WorkerAllocation,
 };
 pub use demand::{Demand, PassOptions};
 pub use explain::{Explanation, NodeSummary, explain};

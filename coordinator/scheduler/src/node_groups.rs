@@ -5,20 +5,25 @@
 //! node for every task. There are few groups, because a fleet has few machine types and best-fit
 //! placement leaves few nodes partly full.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_types::WHOLE_GPU;
 
 use crate::Availability;
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
-use crate::predicate::fits;
-use crate::score::{TypicalWorkload, cost};
-use crate::view::{ClusterView, DeviceOccupant, NodeState};
+use crate::fragmentation::FreeCapacity;
+use crate::predicate::{fits, joins_shared_device};
+use crate::score::{TypicalWorkload, cost_from};
+use crate::view::{ClusterView, NodeState};
 
 /// All the properties of a node that affect the placement of a class without node preferences. The
-/// free device count is the first sort key, so that a range query skips nodes with too few.
+/// room for devices is the first sort key, so that a range query skips nodes with too little.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct NodeShape {
-    free: usize,
+    /// The wholly free devices in thousandths or, if there are none, the largest free part of one.
+    room: u64,
     cpu: (u64, u64),
     memory: (u64, u64),
     networks: Vec<usize>,
@@ -26,9 +31,8 @@ struct NodeShape {
     refuses_forks: bool,
     has_old_agent: bool,
     terms: usize,
-    /// Each device's kind, memory, whether it is a MIG instance, and allocation state, in the order
-    /// in which devices are chosen.
-    devices: Vec<(usize, u64, bool, u8)>,
+    /// Each device's kind and free thousandths.
+    devices: Vec<(usize, u32)>,
 }
 
 impl NodeShape {
@@ -37,20 +41,16 @@ impl NodeShape {
         if *node.availability != Availability::Open || node.reserved > 0 {
             return None;
         }
-        let state = |holder| match holder {
-            DeviceOccupant::Nobody => 0,
-            DeviceOccupant::Worker(_) | DeviceOccupant::Demand(_) => 1,
-            DeviceOccupant::Withheld(_) => 2,
-        };
-        let devices: Vec<_> = node
-            .devices
-            .iter()
-            .map(|device| {
-                (device.kind, device.memory, device.is_mig_instance, state(device.holder))
-            })
-            .collect();
+        let mut devices: Vec<_> =
+            node.devices.iter().map(|device| (device.kind, device.free())).collect();
+        // The order breaks ties between devices, which matters only if their kinds differ.
+        if devices.windows(2).all(|pair| pair[0].0 == pair[1].0) {
+            devices.sort_unstable();
+        }
+        let parts = || devices.iter().map(|&(_, free)| u64::from(free));
+        let whole: u64 = parts().filter(|&free| free == u64::from(WHOLE_GPU)).sum();
         Some(Self {
-            free: devices.iter().filter(|(.., state)| *state == 0).count(),
+            room: whole.max(parts().max().unwrap_or(0)),
             cpu: (node.cpu, node.cpu_free),
             memory: (node.memory, node.memory_free),
             networks: node.networks.clone(),
@@ -63,11 +63,19 @@ impl NodeShape {
     }
 }
 
+/// The nodes of one shape.
+#[derive(Default)]
+struct NodeGroup {
+    numbers: BTreeSet<usize>,
+    /// The fragments of each of the nodes. The typical workload does not change during a pass.
+    fragments: OnceCell<i64>,
+}
+
 /// The open nodes, grouped by shape. The first use scans all nodes; later uses regroup only the
 /// nodes that have changed.
 #[derive(Default)]
 pub(crate) struct NodeGroups {
-    by_kind: BTreeMap<NodeShape, BTreeSet<usize>>,
+    by_kind: BTreeMap<NodeShape, NodeGroup>,
     /// The current shape of each node, by node index.
     kinds: Vec<Option<NodeShape>>,
     /// Number of entries of `ClusterView::touched` already processed.
@@ -97,7 +105,7 @@ impl NodeGroups {
     ) -> Option<Vec<usize>> {
         self.refresh(view);
         let enough = NodeShape {
-            free: class.devices,
+            room: class.devices as u64 * u64::from(class.part.smallest()),
             cpu: (0, 0),
             memory: (0, 0),
             networks: Vec::new(),
@@ -107,9 +115,20 @@ impl NodeGroups {
             terms: 0,
             devices: Vec::new(),
         };
-        let fitting = self.by_kind.range(enough..).filter_map(|(_, numbers)| {
-            let first = *numbers.first()?;
-            fits(view, first, class).then(|| (cost(view, first, class, typical), first, numbers))
+        let fitting = self.by_kind.range(enough..).filter_map(|(_, group)| {
+            let first = *group.numbers.first()?;
+            fits(view, first, class).then_some((first, group))
+        });
+        let mut fitting: Vec<_> = fitting.collect();
+        // Joining a shared device always costs less than opening one, so skip pricing the rest.
+        let joins = |(first, _): &(usize, _)| joins_shared_device(view, *first, class);
+        if class.gang == 1 && class.is_share() && fitting.iter().any(joins) {
+            fitting.retain(joins);
+        }
+        let fitting = fitting.into_iter().map(|(first, group)| {
+            let free = FreeCapacity::of(&view.nodes[first]);
+            let before = *group.fragments.get_or_init(|| typical.fragments(&free));
+            (cost_from(view, first, class, typical, free, before), first, &group.numbers)
         });
         if class.gang == 1 {
             return fitting.map(|(price, first, _)| (price, first)).min().map(|(_, n)| vec![n]);
@@ -141,7 +160,7 @@ impl NodeGroups {
             return;
         }
         if let Some(old) = self.kinds[number].take()
-            && let Some(numbers) = self.by_kind.get_mut(&old)
+            && let Some(NodeGroup { numbers, .. }) = self.by_kind.get_mut(&old)
         {
             numbers.remove(&number);
             if numbers.is_empty() {
@@ -149,7 +168,7 @@ impl NodeGroups {
             }
         }
         if let Some(kind) = &kind {
-            self.by_kind.entry(kind.clone()).or_default().insert(number);
+            self.by_kind.entry(kind.clone()).or_default().numbers.insert(number);
         }
         self.kinds[number] = kind;
     }

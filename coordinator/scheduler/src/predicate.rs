@@ -1,10 +1,13 @@
 //! The single predicate for whether a worker can run on a node. Placement uses it as a yes-or-no
 //! test, and `why` uses it to list every blocker.
 
+use runyard_types::{ByteSize, GpuShare, WHOLE_GPU};
+
 use crate::Availability;
 use crate::class::DemandClass;
-use crate::constraints::{HostMismatch, accepts_mig};
-use crate::view::{ClusterView, DeviceOccupant, NodeState};
+use crate::constraints::HostMismatch;
+use crate::gpu_part::GpuPart;
+use crate::view::{ClusterView, DeviceOccupant, DeviceState, NodeState};
 
 /// One reason why a worker cannot run on a node. The number is the amount that the node has, or has
 /// free.
@@ -18,6 +21,12 @@ pub(crate) enum Blocker {
     DeviceMemory(usize),
     /// Too few of the suitable devices are whole GPUs.
     MigInstances(usize),
+    /// None of the otherwise suitable devices is a MIG instance of the requested profile.
+    MigProfile,
+    /// All otherwise suitable devices are MIG instances, which cannot be shared.
+    ShareOfInstance,
+    /// The share exceeds each otherwise suitable GPU. Holds the memory of the largest.
+    ShareTooLarge(u64),
     Cpu(u64),
     Memory(u64),
     Network,
@@ -36,6 +45,9 @@ pub(crate) enum Blocker {
     Reserved,
     Avoided,
     DevicesBusy(usize),
+    /// No suitable GPU has the share free. Holds the largest free part in the unit of the request:
+    /// thousandths or bytes.
+    SharesBusy(u64),
     DevicesWithheld(usize),
     CpuBusy(u64),
     MemoryBusy(u64),
@@ -44,7 +56,10 @@ pub(crate) enum Blocker {
 impl Blocker {
     /// Returns whether the blocker is transient, meaning that it clears when running work finishes.
     pub(crate) fn passes(self) -> bool {
-        matches!(self, Self::DevicesBusy(_) | Self::CpuBusy(_) | Self::MemoryBusy(_))
+        matches!(
+            self,
+            Self::DevicesBusy(_) | Self::SharesBusy(_) | Self::CpuBusy(_) | Self::MemoryBusy(_)
+        )
     }
 }
 
@@ -53,6 +68,10 @@ pub(crate) fn fits(view: &ClusterView<'_>, number: usize, class: &DemandClass) -
     let node = &view.nodes[number];
     // Fast path for the most common blockers, which are also the cheapest to check.
     if node.cpu_free < class.cpu || node.memory_free < class.memory {
+        return false;
+    }
+    let least = class.part.smallest();
+    if node.devices.iter().filter(|device| device.free() >= least).count() < class.devices {
         return false;
     }
     let mut clear = true;
@@ -163,10 +182,14 @@ struct DeviceFilterCounts {
     /// Devices that meet all requirements.
     fit: usize,
     avoided: usize,
-    /// Devices that fit, are not avoided and are free.
+    /// Devices that fit, are not avoided and have room for the worker.
     free: usize,
-    /// Devices that fit, are not avoided and are allocated to a worker.
+    /// Devices that fit, are not avoided and lack room because of other workers.
     held: usize,
+    /// The memory of the largest GPU that failed only the last filter and is not a MIG instance.
+    largest_refused: Option<u64>,
+    /// The largest free part of the held devices, for [`Blocker::SharesBusy`].
+    largest_part: u64,
 }
 
 impl DeviceFilterCounts {
@@ -188,7 +211,9 @@ impl DeviceFilterCounts {
                 continue;
             }
             counts.memory += 1;
-            if device.is_mig_instance && !accepts_mig(class.devices) {
+            if !class.part.suits(device, class.devices) {
+                let memory = (!device.is_mig_instance).then_some(device.memory);
+                counts.largest_refused = counts.largest_refused.max(memory);
                 continue;
             }
             counts.fit += 1;
@@ -196,10 +221,13 @@ impl DeviceFilterCounts {
                 counts.avoided += 1;
                 continue;
             }
-            match device.holder {
-                DeviceOccupant::Nobody => counts.free += 1,
-                DeviceOccupant::Worker(_) | DeviceOccupant::Demand(_) => counts.held += 1,
-                DeviceOccupant::Withheld(_) => {}
+            if device.free() >= class.part_of(device) {
+                counts.free += 1;
+            } else if !matches!(device.holder, DeviceOccupant::Withheld(_)) {
+                counts.held += 1;
+                if let Some(share) = class.part.shared() {
+                    counts.largest_part = counts.largest_part.max(free_part(device, share));
+                }
             }
         }
         counts
@@ -217,7 +245,13 @@ impl DeviceFilterCounts {
         } else if self.memory < class.devices {
             Some(Blocker::DeviceMemory(self.memory))
         } else {
-            Some(Blocker::MigInstances(self.fit))
+            Some(match class.part {
+                GpuPart::Whole => Blocker::MigInstances(self.fit),
+                GpuPart::Instance(_) => Blocker::MigProfile,
+                GpuPart::Share { .. } => {
+                    self.largest_refused.map_or(Blocker::ShareOfInstance, Blocker::ShareTooLarge)
+                }
+            })
         }
     }
 
@@ -226,16 +260,68 @@ impl DeviceFilterCounts {
         if self.free >= class.devices || usable < class.devices {
             None
         } else if self.free + self.held >= class.devices {
-            Some(Blocker::DevicesBusy(self.free))
+            Some(match class.is_share() {
+                true => Blocker::SharesBusy(self.largest_part),
+                false => Blocker::DevicesBusy(self.free),
+            })
         } else {
             Some(Blocker::DevicesWithheld(self.free))
         }
     }
 }
 
-/// Chooses free devices on the node for a worker of `class`. Prefers the least memory that
-/// suffices, to leave large devices for tasks that need them. Returns fewer than requested if the
-/// worker does not fit.
+/// Returns the free part of `device` in the unit of `wanted`: thousandths or bytes.
+fn free_part(device: &DeviceState<'_>, wanted: GpuShare) -> u64 {
+    let free = device.free().min(WHOLE_GPU) as u16;
+    match wanted {
+        GpuShare::Thousandths(_) => u64::from(free),
+        GpuShare::Memory(_) => GpuShare::Thousandths(free).memory_of(ByteSize(device.memory)).get(),
+    }
+}
+
+/// Returns the indexes of the node's devices on which a worker of `class` would fit once
+/// `released(index)` thousandths of each are released.
+fn places_with_room(
+    node: &NodeState<'_>,
+    number: usize,
+    class: &DemandClass,
+    released: impl Fn(usize) -> u32,
+) -> impl Iterator<Item = usize> {
+    let devices = node.devices.iter().enumerate().filter(move |&(place, device)| {
+        device.free_after(released(place)) >= class.part_of(device)
+            && class.suits(device)
+            && !class.avoid_devices.contains(&(number, place))
+    });
+    devices.map(|(place, _)| place)
+}
+
+/// Counts the node's devices on which a worker of `class` would fit once `released(index)`
+/// thousandths of each are released.
+pub(crate) fn devices_with_room(
+    view: &ClusterView<'_>,
+    number: usize,
+    class: &DemandClass,
+    released: impl Fn(usize) -> u32,
+) -> usize {
+    places_with_room(&view.nodes[number], number, class, released).count()
+}
+
+/// Returns whether a worker of `class` fits on a device of the node that is already shared.
+pub(crate) fn joins_shared_device(
+    view: &ClusterView<'_>,
+    number: usize,
+    class: &DemandClass,
+) -> bool {
+    let node = &view.nodes[number];
+    places_with_room(node, number, class, |_| 0).any(|place| node.devices[place].used > 0)
+}
+
+/// Chooses devices on the node for a worker of `class`. Returns fewer than requested if the worker
+/// does not fit.
+///
+/// A share goes to the shared device that it leaves fullest, and to a free device only if no shared
+/// one has room. Among free devices, the least memory that suffices is preferred, to leave large
+/// devices for tasks that need them.
 pub(crate) fn choose_devices(
     view: &ClusterView<'_>,
     number: usize,
@@ -245,15 +331,12 @@ pub(crate) fn choose_devices(
         return Vec::new();
     }
     let node = &view.nodes[number];
-    let mut places: Vec<usize> = (0..node.devices.len())
-        .filter(|&place| {
-            let device = &node.devices[place];
-            device.holder == DeviceOccupant::Nobody
-                && class.suits(device)
-                && !class.avoid_devices.contains(&(number, place))
-        })
-        .collect();
-    places.sort_by_key(|&place| node.devices[place].memory);
+    let mut places: Vec<usize> = places_with_room(node, number, class, |_| 0).collect();
+    places.sort_by_key(|&place| {
+        let device = &node.devices[place];
+        let left = if device.used == 0 { WHOLE_GPU } else { device.free() - class.part_of(device) };
+        (left, device.memory)
+    });
     places.truncate(class.devices);
     places
 }

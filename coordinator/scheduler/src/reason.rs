@@ -3,20 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use runyard_types::{Arch, ByteSize, CpuMilli, NodeName, Taint};
+use runyard_types::{Arch, ByteSize, CpuMilli, GpuMilli, GpuShare, NodeName, Taint};
 
 use crate::Availability;
-use crate::class::DemandClass;
 use crate::constraints::versions;
-use crate::format::{cpus, gpus, label, list};
+use crate::format::{cpus, gpu_amount, gpus, label, list};
+use crate::holders::{add_holders, emptiest_shared};
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, first_blocker};
-use crate::view::DeviceOccupant;
 
 /// Maximum number of example nodes listed with a reason.
 const EXAMPLES_MAX: usize = 3;
-/// Maximum number of holders, or reasons for withheld devices, listed with a wait reason.
-const HOLDERS_MAX: usize = 8;
 
 /// Why a demand cannot be placed on some of the nodes. In variants about node resources, `most` is
 /// the largest amount that any of those nodes offers.
@@ -49,6 +46,18 @@ pub enum WaitReason {
     MigInstances {
         wanted: usize,
         most: usize,
+    },
+    /// The nodes have no suitable MIG instance of this profile. `others` are the profiles they have.
+    MigProfile {
+        wanted: String,
+        others: Vec<String>,
+    },
+    /// The suitable devices are MIG instances, which cannot be shared.
+    ShareOfInstance,
+    /// The share needs more memory than the suitable GPUs have.
+    ShareTooLarge {
+        wanted: GpuShare,
+        most: ByteSize,
     },
     Cpu {
         wanted: CpuMilli,
@@ -127,6 +136,18 @@ pub enum WaitReason {
         wanted: usize,
         most: usize,
     },
+    /// Too few devices are wholly free, and some of the others are held in shares. `part` is the
+    /// largest free part of those, in thousandths.
+    DevicesShared {
+        wanted: usize,
+        most: usize,
+        part: u32,
+    },
+    /// No suitable GPU has the share free. `most` is the largest free part, in the same unit.
+    SharesBusy {
+        wanted: GpuShare,
+        most: GpuShare,
+    },
     /// Devices are withheld from scheduling although no worker holds them.
     DevicesWithheld {
         wanted: usize,
@@ -141,11 +162,11 @@ pub enum WaitReason {
         wanted: ByteSize,
         most: ByteSize,
     },
-    /// The project would exceed its GPU quota.
+    /// The project would exceed its GPU quota. The amounts are in thousandths of a GPU.
     Quota {
-        wanted: u32,
-        held: u32,
-        most: u32,
+        wanted: u64,
+        held: u64,
+        most: u64,
     },
     /// The rest of the project's GPU quota is reserved for another of its tasks, which has waited
     /// long.
@@ -213,6 +234,16 @@ impl fmt::Display for WaitReason {
                 "at most {} besides MIG instances, which cannot be combined, {wanted} wanted",
                 gpus(*most)
             ),
+            Self::MigProfile { wanted, others } if others.is_empty() => {
+                write!(f, "no MIG instance {wanted}")
+            }
+            Self::MigProfile { wanted, others } => {
+                write!(f, "no suitable MIG instance {wanted} (found {})", list(others))
+            }
+            Self::ShareOfInstance => f.write_str("only MIG instances, which cannot be shared"),
+            Self::ShareTooLarge { wanted, most } => {
+                write!(f, "GPUs with at most {most} of memory, a share of {wanted} wanted")
+            }
             Self::Cpu { wanted, most } => write!(f, "at most {}, {wanted} wanted", cpus(*most)),
             Self::Memory { wanted, most } => write!(f, "at most {most} of memory, {wanted} wanted"),
             Self::Network { wanted } => write!(f, "not on network {wanted}"),
@@ -267,6 +298,18 @@ impl fmt::Display for WaitReason {
             Self::DevicesBusy { wanted, most } => {
                 write!(f, "GPUs busy ({}, {wanted} wanted)", free(most, *most == 0))
             }
+            Self::DevicesShared { wanted, most, part } => write!(
+                f,
+                "GPUs busy ({}, {wanted} wanted; the emptiest shared GPU has {} free)",
+                free(most, *most == 0),
+                GpuMilli(u64::from(*part))
+            ),
+            Self::SharesBusy { wanted, most: GpuShare::Thousandths(0) | GpuShare::Memory(ByteSize(0)) } => {
+                write!(f, "GPUs busy (none free, a share of {wanted} wanted)")
+            }
+            Self::SharesBusy { wanted, most } => {
+                write!(f, "GPUs busy (at most {most} free on one GPU, a share of {wanted} wanted)")
+            }
             Self::DevicesWithheld { wanted, most, why } => write!(
                 f,
                 "GPUs unavailable ({}): {}, {wanted} wanted",
@@ -280,13 +323,14 @@ impl fmt::Display for WaitReason {
                 write!(f, "memory in use ({}, {wanted} wanted)", free(most, most.get() == 0))
             }
             Self::Quota { wanted, most, .. } if wanted > most => {
-                write!(f, "project quota is {}, {wanted} wanted", gpus(*most as usize))
+                write!(f, "project quota is {}, {} wanted", gpu_amount(*most), GpuMilli(*wanted))
             }
             Self::Quota { held, most, .. } if held >= most => {
-                write!(f, "project quota of {} reached", gpus(*most as usize))
+                write!(f, "project quota of {} reached", gpu_amount(*most))
             }
             Self::Quota { wanted, held, most } => {
-                write!(f, "project uses {held} of its quota of {}, {wanted} wanted", gpus(*most as usize))
+                let (held, wanted) = (GpuMilli(*held), GpuMilli(*wanted));
+                write!(f, "project uses {held} of its quota of {}, {wanted} wanted", gpu_amount(*most))
             }
             Self::QuotaKept { task } => {
                 write!(f, "remaining GPU quota is reserved for long-waiting task {task}")
@@ -330,6 +374,8 @@ struct BlockedNodes {
     nodes: usize,
     examples: Vec<NodeName>,
     holders: BTreeSet<String>,
+    /// The largest free part of a shared device, if a request for whole devices waits for one.
+    part: Option<u32>,
     /// The index of the first such node.
     first: usize,
 }
@@ -388,6 +434,9 @@ pub(crate) fn count_reasons(
         if group.examples.len() < EXAMPLES_MAX {
             group.examples.push(node.name.clone());
         }
+        if matches!(blocker, Some(Blocker::DevicesBusy(_))) {
+            group.part = group.part.max(emptiest_shared(pass, number, class));
+        }
         add_holders(pass, number, class, blocker, &mut group.holders);
     }
     let fit = largest_gang(pass, unplaced);
@@ -398,7 +447,7 @@ pub(crate) fn count_reasons(
             nodes: group.nodes,
             examples: group.examples,
             holders: match blocker {
-                Some(Blocker::DevicesWithheld(_)) => Vec::new(),
+                Some(Blocker::DevicesWithheld(_) | Blocker::MigProfile) => Vec::new(),
                 _ => group.holders.into_iter().collect(),
             },
         })
@@ -410,6 +459,7 @@ fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
     match blocker {
         None => (0, 0),
         Some(Blocker::DevicesBusy(free)) => (1, free as u64),
+        Some(Blocker::SharesBusy(free)) => (1, free),
         Some(Blocker::DevicesWithheld(free)) => (2, free as u64),
         Some(Blocker::CpuBusy(free)) => (3, free),
         Some(Blocker::MemoryBusy(free)) => (4, free),
@@ -442,6 +492,9 @@ fn rank(blocker: Option<Blocker>, availability: &Availability) -> (u8, u64) {
         Some(Blocker::Fork) => (29, 0),
         Some(Blocker::OldAgent) => (30, 0),
         Some(Blocker::MigInstances(fit)) => (31, fit as u64),
+        Some(Blocker::MigProfile) => (32, 0),
+        Some(Blocker::ShareOfInstance) => (33, 0),
+        Some(Blocker::ShareTooLarge(has)) => (34, has),
     }
 }
 
@@ -458,6 +511,7 @@ fn reason(
     let resources = &demand.resources;
     let count = resources.gpu.count as usize;
     let most = usize::try_from(group.most).unwrap_or(usize::MAX);
+    let share = resources.gpu.share.unwrap_or(GpuShare::Thousandths(1_000));
     let Some(blocker) = blocker else {
         return WaitReason::GangIncomplete { wanted: demand.gang(), fit };
     };
@@ -488,6 +542,14 @@ fn reason(
         Blocker::Fork => WaitReason::Fork,
         Blocker::OldAgent => WaitReason::OldAgent,
         Blocker::MigInstances(_) => WaitReason::MigInstances { wanted: count, most },
+        Blocker::MigProfile => WaitReason::MigProfile {
+            wanted: resources.gpu.mig.clone().unwrap_or_default(),
+            others: group.holders.iter().cloned().collect(),
+        },
+        Blocker::ShareOfInstance => WaitReason::ShareOfInstance,
+        Blocker::ShareTooLarge(_) => {
+            WaitReason::ShareTooLarge { wanted: share, most: ByteSize(group.most) }
+        }
         Blocker::Arch => WaitReason::Arch {
             wanted: resources.constraints.as_ref().and_then(|constraints| constraints.arch),
         },
@@ -516,7 +578,17 @@ fn reason(
             }
         }
         Blocker::Avoided => WaitReason::Avoided,
-        Blocker::DevicesBusy(_) => WaitReason::DevicesBusy { wanted: count, most },
+        Blocker::DevicesBusy(_) => match group.part {
+            Some(part) => WaitReason::DevicesShared { wanted: count, most, part },
+            None => WaitReason::DevicesBusy { wanted: count, most },
+        },
+        Blocker::SharesBusy(_) => {
+            let most = match share {
+                GpuShare::Thousandths(_) => GpuShare::Thousandths(group.most as u16),
+                GpuShare::Memory(_) => GpuShare::Memory(ByteSize(group.most)),
+            };
+            WaitReason::SharesBusy { wanted: share, most }
+        }
         Blocker::DevicesWithheld(_) => {
             let why = group.holders.iter().cloned().collect();
             WaitReason::DevicesWithheld { wanted: count, most, why }
@@ -527,51 +599,6 @@ fn reason(
         Blocker::MemoryBusy(_) => {
             WaitReason::MemoryBusy { wanted: resources.memory, most: ByteSize(group.most) }
         }
-    }
-}
-
-/// Adds the holders of the missing resource on the node to `to`. For withheld devices, adds the
-/// reasons instead.
-fn add_holders(
-    pass: &SchedulingPass<'_>,
-    number: usize,
-    class: &DemandClass,
-    blocker: Option<Blocker>,
-    to: &mut BTreeSet<String>,
-) {
-    let node = &pass.view.nodes[number];
-    let mut add = |text: &dyn fmt::Display| {
-        if to.len() < HOLDERS_MAX {
-            to.insert(text.to_string());
-        }
-    };
-    match blocker {
-        Some(Blocker::DevicesBusy(_) | Blocker::DevicesWithheld(_)) => {
-            let busy = matches!(blocker, Some(Blocker::DevicesBusy(_)));
-            for device in node.devices.iter().filter(|device| class.suits(device)) {
-                match device.holder {
-                    DeviceOccupant::Worker(holder) if busy => add(&holder),
-                    DeviceOccupant::Demand(demand) if busy => add(&pass.queue[demand].key),
-                    DeviceOccupant::Withheld(why) if !busy => add(&why),
-                    DeviceOccupant::Nobody
-                    | DeviceOccupant::Worker(_)
-                    | DeviceOccupant::Demand(_)
-                    | DeviceOccupant::Withheld(_) => {}
-                }
-            }
-        }
-        Some(Blocker::CpuBusy(_) | Blocker::MemoryBusy(_)) => {
-            let cpu = matches!(blocker, Some(Blocker::CpuBusy(_)));
-            for tenant in node.tenants {
-                if if cpu { tenant.cpu.get() } else { tenant.memory.get() } > 0 {
-                    add(&tenant.name);
-                }
-            }
-            for &demand in &node.given_to {
-                add(&pass.queue[demand].key);
-            }
-        }
-        _ => {}
     }
 }
 

@@ -1,72 +1,32 @@
 //! Scores candidate placements. The lowest cost wins.
 //!
-//! The cost uses integers, so that all machines agree, and has three parts:
+//! The cost uses integers, so that all machines agree, and has four parts:
 //!
-//! * **Fragmentation**: how many devices, in thousandths, the placement makes unusable for the
-//!   typical demands of this queue. This is the gradient of expected fragmentation from Weng et
-//!   al., "Beware of Fragmentation", USENIX ATC 2023, restricted to whole devices.
+//! * **Packing**: a share opens a free GPU only if it fits on no GPU that is already shared.
+//! * **Fragmentation**: how much GPU capacity the placement makes unusable for the typical workload.
 //! * **Best fit**: the capacity left free on the node, in thousandths of the node.
 //! * **Data locality**: how much of the input is already in the node's cache.
 
-use crate::class::DemandClass;
-use crate::predicate::choose_devices;
-use crate::view::{ClusterView, DeviceOccupant, NodeState};
+use runyard_types::WHOLE_GPU;
 
-/// One device lost to fragmentation costs as much as the entire free capacity of four nodes.
-const FRAGMENT_WEIGHT: i64 = 4;
+use crate::class::DemandClass;
+use crate::fragmentation::FreeCapacity;
+pub(crate) use crate::fragmentation::TypicalWorkload;
+use crate::predicate::choose_devices;
+use crate::view::ClusterView;
+
+/// The cost of starting to share a free GPU. It exceeds the sum of all other parts.
+const OPEN_DEVICE_PENALTY: i64 = 1 << 40;
+/// One device lost to fragmentation costs as much as the entire free capacity of this many nodes,
+/// so best fit mostly breaks ties.
+const FRAGMENT_WEIGHT: i64 = 64;
+/// The weight for a task whose inputs are cached on some node. With the full weight, a hundredth of
+/// a device would outweigh downloading all inputs.
+const FRAGMENT_WEIGHT_WITH_INPUTS: i64 = 4;
 /// Having all inputs cached offsets half a node of free capacity.
 const BYTES_WEIGHT: i64 = 500;
 /// Keeps tasks that need no devices off nodes that have some, unless no other node fits.
 const DEVICE_NODE_PENALTY: i64 = 2_000;
-/// Number of most common classes that represent the typical workload.
-const TYPICAL_MAX: usize = 8;
-
-/// The most common classes that request devices, each with its share of the queue in thousandths.
-pub(crate) struct TypicalWorkload {
-    classes: Vec<(DemandClass, i64)>,
-}
-
-impl TypicalWorkload {
-    /// Builds the workload from `counted`, which yields each class and its number of demands in
-    /// order of first appearance.
-    pub(crate) fn new<'c>(counted: impl Iterator<Item = (&'c DemandClass, usize)>) -> Self {
-        let mut classes: Vec<_> = counted.filter(|(class, _)| class.devices > 0).collect();
-        classes.sort_by_key(|&(_, count)| std::cmp::Reverse(count));
-        classes.truncate(TYPICAL_MAX);
-        let total = classes.iter().map(|(_, count)| count).sum::<usize>().max(1) as i64;
-        let share =
-            |(class, count): (&DemandClass, usize)| (class.clone(), count as i64 * 1_000 / total);
-        Self { classes: classes.into_iter().map(share).collect() }
-    }
-
-    /// Returns how many of the node's free devices, in thousandths, the typical workload could not
-    /// use after `taken`, `cpu` and `memory` are allocated.
-    pub(crate) fn fragments(
-        &self,
-        node: &NodeState<'_>,
-        taken: &[usize],
-        cpu: u64,
-        memory: u64,
-    ) -> i64 {
-        let is_free = |place: usize| {
-            node.devices[place].holder == DeviceOccupant::Nobody && !taken.contains(&place)
-        };
-        let free = (0..node.devices.len()).filter(|&place| is_free(place)).count();
-        if free == 0 {
-            return 0;
-        }
-        let cpu_free = node.cpu_free.saturating_sub(cpu);
-        let memory_free = node.memory_free.saturating_sub(memory);
-        let hosts = |class: &DemandClass| {
-            let suitable =
-                node.devices.iter().enumerate().filter(|(_, device)| class.suits(device));
-            let fit = suitable.filter(|(place, _)| is_free(*place));
-            cpu_free >= class.cpu && memory_free >= class.memory && fit.count() >= class.devices
-        };
-        let lost = self.classes.iter().filter(|(class, _)| !hosts(class)).map(|(_, share)| share);
-        lost.sum::<i64>() * free as i64
-    }
-}
 
 /// Returns the cost of placing a worker of `class` on a node that it fits.
 pub(crate) fn cost(
@@ -75,25 +35,46 @@ pub(crate) fn cost(
     class: &DemandClass,
     typical: &TypicalWorkload,
 ) -> i64 {
+    let free = FreeCapacity::of(&view.nodes[number]);
+    let before = typical.fragments(&free);
+    cost_from(view, number, class, typical, free, before)
+}
+
+/// Returns [`cost`], given the node's `free` capacity and its fragments `before` the placement.
+pub(crate) fn cost_from(
+    view: &ClusterView<'_>,
+    number: usize,
+    class: &DemandClass,
+    typical: &TypicalWorkload,
+    mut free: FreeCapacity,
+    before: i64,
+) -> i64 {
     let node = &view.nodes[number];
-    let taken = choose_devices(view, number, class);
-    let fragments = typical.fragments(node, &taken, class.cpu, class.memory) - node.fragments;
+    free.cpu -= class.cpu;
+    free.memory -= class.memory;
+    let mut packing = 0;
+    for place in choose_devices(view, number, class) {
+        let device = &node.devices[place];
+        free.devices[place].1 -= class.part_of(device);
+        if class.is_share() && device.used == 0 {
+            packing = OPEN_DEVICE_PENALTY;
+        }
+    }
     let devices = match (class.devices, node.devices.len()) {
         (0, 0) => 0,
         (0, _) => DEVICE_NODE_PENALTY,
         (_, total) => {
-            let free = node.devices.iter().filter(|d| d.holder == DeviceOccupant::Nobody).count();
-            thousandths((free - taken.len()) as u64, total as u64)
+            let left = free.devices.iter().map(|&(_, part)| u64::from(part)).sum();
+            thousandths(left, total as u64 * u64::from(WHOLE_GPU))
         }
     };
-    let leftover = devices
-        + (thousandths(node.cpu_free - class.cpu, node.cpu)
-            + thousandths(node.memory_free - class.memory, node.memory))
-            / 2;
+    let leftover =
+        devices + (thousandths(free.cpu, node.cpu) + thousandths(free.memory, node.memory)) / 2;
     let most = class.bytes.values().copied().max().unwrap_or(0);
     let present = class.bytes.get(&number).copied().unwrap_or(0);
     let bytes = thousandths(present, most) * BYTES_WEIGHT / 1_000;
-    FRAGMENT_WEIGHT * fragments + leftover - bytes
+    let weight = if most == 0 { FRAGMENT_WEIGHT } else { FRAGMENT_WEIGHT_WITH_INPUTS };
+    packing + weight * (typical.fragments(&free) - before) / 1_000 + leftover - bytes
 }
 
 fn thousandths(part: u64, whole: u64) -> i64 {

@@ -3,10 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{DeviceVersions, NodeName};
+use runyard_types::{DeviceVersions, NodeName, WHOLE_GPU};
 
 use crate::constraints::HostAttributes;
-use crate::{Availability, ClusterSnapshot, Node, WorkerAllocation};
+use crate::{
+    Availability, ClusterSnapshot, Device, DeviceShare, Node, RunningWorkers, WorkerAllocation,
+};
 
 pub(crate) struct ClusterView<'a> {
     pub(crate) nodes: Vec<NodeState<'a>>,
@@ -15,9 +17,12 @@ pub(crate) struct ClusterView<'a> {
     /// Nodes with an upcoming maintenance window, as pairs of node index and milliseconds until it
     /// starts.
     pub(crate) closing: Vec<(usize, u64)>,
-    /// The distinct combinations of device model and versions. `DeviceState::kind` indexes this
-    /// list.
+    /// The model and versions of each distinct kind of device. `DeviceState::kind` indexes this
+    /// list. Devices of one kind also have equal memory, and are all MIG instances or none.
     pub(crate) kinds: Vec<(&'a str, &'a DeviceVersions)>,
+    /// One device of each kind, in the order of `kinds`.
+    pub(crate) examples: Vec<&'a Device>,
+    pub(crate) running: &'a [RunningWorkers],
     /// The distinct host attributes. `NodeState::terms` indexes this list.
     pub(crate) terms: Vec<HostAttributes<'a>>,
     /// The distinct network labels. `NodeState::networks` holds indexes into this list.
@@ -50,11 +55,11 @@ pub(crate) struct NodeState<'a> {
     pub(crate) promised: bool,
     /// The 1-based number of the first reservation that covers the node, or 0 if there is none.
     pub(crate) reserved: usize,
-    /// Free devices that the typical workload could not use, in thousandths. See `score`.
-    pub(crate) fragments: i64,
     /// Queue indexes of the demands that this pass placed on the node, which hold its CPU and
     /// memory.
     pub(crate) given_to: Vec<usize>,
+    /// The shares that this pass allocated on the node, as pairs of device index and queue index.
+    pub(crate) given_shares: Vec<(usize, usize)>,
 }
 
 pub(crate) struct DeviceState<'a> {
@@ -63,6 +68,53 @@ pub(crate) struct DeviceState<'a> {
     pub(crate) memory: u64,
     pub(crate) is_mig_instance: bool,
     pub(crate) holder: DeviceOccupant<'a>,
+    /// The allocated part in thousandths.
+    pub(crate) used: u32,
+    /// The shares that were allocated before this pass.
+    pub(crate) shares: &'a [DeviceShare],
+}
+
+impl<'a> DeviceState<'a> {
+    pub(crate) fn new(device: &'a Device, kind: usize) -> Self {
+        let shared =
+            device.shares.iter().fold(0_u32, |sum, one| sum.saturating_add(one.thousandths.max(1)));
+        let (holder, used) = match (&device.holder, &device.withheld) {
+            (Some(holder), _) => (DeviceOccupant::Worker(holder), WHOLE_GPU),
+            (None, Some(reason)) => (DeviceOccupant::Withheld(reason), shared),
+            (None, None) if shared > 0 => (DeviceOccupant::Shared, shared),
+            (None, None) => (DeviceOccupant::Nobody, 0),
+        };
+        Self {
+            uuid: &device.uuid,
+            kind,
+            memory: device.memory.get(),
+            is_mig_instance: device.is_mig_instance(),
+            holder,
+            used,
+            shares: &device.shares,
+        }
+    }
+
+    /// Returns the thousandths that can be allocated now.
+    pub(crate) fn free(&self) -> u32 {
+        self.free_after(0)
+    }
+
+    /// Returns the thousandths that could be allocated once `released` thousandths are released.
+    pub(crate) fn free_after(&self, released: u32) -> u32 {
+        match self.holder {
+            DeviceOccupant::Withheld(_) => 0,
+            _ => WHOLE_GPU.saturating_sub(self.used.saturating_sub(released)),
+        }
+    }
+
+    /// Releases the part that one worker holds.
+    pub(crate) fn release(&mut self, thousandths: u32) {
+        self.used = self.used.saturating_sub(thousandths);
+        if self.used == 0 && !matches!(self.holder, DeviceOccupant::Withheld(_)) {
+            self.holder = DeviceOccupant::Nobody;
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,12 +124,15 @@ pub(crate) enum DeviceOccupant<'a> {
     Worker(&'a str),
     /// Allocated in this pass to the demand at this queue index.
     Demand(usize),
+    /// Allocated in shares, before or in this pass. Some of the device may be free.
+    Shared,
     Withheld(&'a str),
 }
 
 impl<'a> ClusterView<'a> {
     pub(crate) fn new(cluster: &'a ClusterSnapshot) -> Self {
         let mut kinds = Interner::default();
+        let mut examples = Vec::new();
         let mut terms = Interner::default();
         let mut networks = Interner::default();
         let mut behind: BTreeMap<&str, usize> = BTreeMap::new();
@@ -88,16 +143,13 @@ impl<'a> ClusterView<'a> {
             .nodes
             .iter()
             .map(|(name, node)| {
-                let devices = node.devices.iter().map(|device| DeviceState {
-                    uuid: &device.uuid,
-                    kind: kinds.place((device.model.as_str(), &device.versions)),
-                    memory: device.memory.get(),
-                    is_mig_instance: device.is_mig_instance(),
-                    holder: match (&device.withheld, &device.holder) {
-                        (_, Some(holder)) => DeviceOccupant::Worker(holder),
-                        (Some(reason), None) => DeviceOccupant::Withheld(reason),
-                        (None, None) => DeviceOccupant::Nobody,
-                    },
+                let devices = node.devices.iter().map(|device| {
+                    let size = (device.memory, device.is_mig_instance());
+                    let kind = kinds.place((device.model.as_str(), &device.versions, size));
+                    if kind == examples.len() {
+                        examples.push(device);
+                    }
+                    DeviceState::new(device, kind)
                 });
                 let devices = devices.collect();
                 let mut on: Vec<usize> =
@@ -124,8 +176,8 @@ impl<'a> ClusterView<'a> {
                     tenants: &node.tenants,
                     promised: false,
                     reserved: 0,
-                    fragments: 0,
                     given_to: Vec::new(),
+                    given_shares: Vec::new(),
                 }
             })
             .collect();
@@ -137,7 +189,9 @@ impl<'a> ClusterView<'a> {
             nodes,
             leaving: times(|node| node.left_ms),
             closing: times(|node| node.closes_ms),
-            kinds: kinds.known,
+            kinds: kinds.known.into_iter().map(|(model, versions, _)| (model, versions)).collect(),
+            examples,
+            running: &cluster.running,
             terms: terms.known,
             networks: networks.known,
             touched: Vec::new(),

@@ -4,3 +4,5 @@ mod common;
 mod gpu_models;
 mod properties;
 mod scenarios;
+mod share_properties;
+mod shares;

@@ -1,0 +1,180 @@
+//! Estimates how much of a node's free GPU capacity the typical workload could not use.
+//!
+//! This is the expected fragmentation of Weng et al., "Beware of Fragmentation", USENIX ATC 2023.
+//! For one request, a node's free capacity is lost entirely if the request does not fit on the node.
+//! Otherwise the devices that are unsuitable or too full are lost. The paper looks only at the next
+//! worker. Here, capacity that further workers could not reach for lack of CPU or memory counts
+//! half, so a node's CPUs are spared before the last of them are at stake.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::RunningWorkers;
+use crate::class::DemandClass;
+use crate::constraints::DeviceFilter;
+use crate::view::{ClusterView, DeviceState, NodeState};
+
+/// Number of most common requests that represent the typical workload.
+const TYPICAL_MAX: usize = 64;
+
+/// The most common requests for devices among the waiting demands and the running workers.
+pub(crate) struct TypicalWorkload {
+    requests: Vec<RequestGroup>,
+    /// The sum of all `HostRequest::workers`.
+    workers: i64,
+}
+
+/// The typical requests that differ only in CPU and memory.
+struct RequestGroup {
+    devices: DeviceRequest,
+    hosts: Vec<HostRequest>,
+    /// The most CPU and the most memory in `hosts`, with the sum of their workers.
+    largest: HostRequest,
+}
+
+/// The devices that one worker requests.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DeviceRequest {
+    count: usize,
+    /// The thousandths taken of a device of each kind, or `None` if the kind is unsuitable.
+    thousandths: Vec<Option<u32>>,
+}
+
+/// The CPU and memory that some workers request along with their devices.
+#[derive(Default)]
+struct HostRequest {
+    cpu: u64,
+    memory: u64,
+    workers: i64,
+}
+
+/// The free capacity of a node.
+pub(crate) struct FreeCapacity {
+    pub(crate) cpu: u64,
+    pub(crate) memory: u64,
+    /// The kind and the free thousandths of each device.
+    pub(crate) devices: Vec<(usize, u32)>,
+}
+
+impl FreeCapacity {
+    pub(crate) fn of(node: &NodeState<'_>) -> Self {
+        let devices = node.devices.iter().map(|device| (device.kind, device.free())).collect();
+        Self { cpu: node.cpu_free, memory: node.memory_free, devices }
+    }
+}
+
+impl TypicalWorkload {
+    /// Builds the workload from the running workers and from `counted`, which yields each class of
+    /// waiting demands with its number of members.
+    pub(crate) fn new<'c>(
+        view: &ClusterView<'_>,
+        counted: impl Iterator<Item = (&'c DemandClass, usize)>,
+    ) -> Self {
+        let waiting = most_common(counted.filter(|(class, _)| class.devices > 0));
+        let waiting = waiting.into_iter().map(|(class, count)| {
+            ((DeviceRequest::of_class(view, class), class.cpu, class.memory), count)
+        });
+        let running = view.running.iter().filter(|one| one.resources.gpu.count > 0);
+        let running = most_common(running.map(|one| (one, one.count)));
+        let running = running.into_iter().map(|(one, count)| {
+            let (cpu, memory) = (one.resources.cpu.get(), one.resources.memory.get());
+            ((DeviceRequest::of_running(view, one), cpu, memory), count)
+        });
+        let mut counts = BTreeMap::new();
+        for (request, count) in waiting.chain(running) {
+            *counts.entry(request).or_insert(0) += count;
+        }
+        let mut requests: BTreeMap<_, Vec<HostRequest>> = BTreeMap::new();
+        let mut total = 0;
+        for ((devices, cpu, memory), count) in most_common(counts.into_iter()) {
+            let workers = count as i64;
+            total += workers;
+            requests.entry(devices).or_default().push(HostRequest { cpu, memory, workers });
+        }
+        let group = |(devices, hosts): (_, Vec<HostRequest>)| {
+            let largest = hosts.iter().fold(HostRequest::default(), |all, one| HostRequest {
+                cpu: all.cpu.max(one.cpu),
+                memory: all.memory.max(one.memory),
+                workers: all.workers + one.workers,
+            });
+            RequestGroup { devices, hosts, largest }
+        };
+        Self { requests: requests.into_iter().map(group).collect(), workers: total }
+    }
+
+    /// Returns the capacity that a typical request could not use, in millionths of a device.
+    pub(crate) fn fragments(&self, free: &FreeCapacity) -> i64 {
+        let total: i64 = free.devices.iter().map(|&(_, part)| i64::from(part)).sum();
+        if total == 0 || self.workers == 0 {
+            return 0;
+        }
+        let mut usable_halves = 0;
+        for RequestGroup { devices, hosts, largest } in &self.requests {
+            let Some((usable, per_worker)) = devices.usable(free) else { continue };
+            let slots = usable.div_ceil(per_worker);
+            // Fast path: CPU and memory limit no request of the group.
+            if largest.how_many(free, slots) == slots {
+                usable_halves += largest.workers * 2 * usable as i64;
+                continue;
+            }
+            for host in hosts {
+                if host.cpu <= free.cpu && host.memory <= free.memory {
+                    let reachable = usable.min(host.how_many(free, slots) * per_worker);
+                    usable_halves += host.workers * (usable + reachable) as i64;
+                }
+            }
+        }
+        total * 1_000 - usable_halves * 500 / self.workers
+    }
+}
+
+impl DeviceRequest {
+    fn of_class(view: &ClusterView<'_>, class: &DemandClass) -> Self {
+        let thousandths = view.examples.iter().enumerate().map(|(kind, device)| {
+            let device = DeviceState::new(device, kind);
+            class.suits(&device).then(|| class.part_of(&device))
+        });
+        Self { count: class.devices, thousandths: thousandths.collect() }
+    }
+
+    fn of_running(view: &ClusterView<'_>, running: &RunningWorkers) -> Self {
+        let (gpu, wanted) = (&running.resources.gpu, DeviceFilter::new(&running.resources));
+        let kinds = view.examples.iter();
+        let thousandths =
+            kinds.map(|device| wanted.suits(device).then(|| gpu.thousandths_of(device.memory)));
+        Self { count: gpu.count as usize, thousandths: thousandths.collect() }
+    }
+
+    /// Returns the free thousandths of the devices that have room for the request, and the
+    /// thousandths that one worker takes. Returns `None` if too few devices have room.
+    fn usable(&self, free: &FreeCapacity) -> Option<(u64, u64)> {
+        let (mut count, mut usable, mut largest) = (0, 0, 1);
+        for &(kind, part) in &free.devices {
+            if let Some(wanted) = self.thousandths[kind].filter(|&wanted| wanted <= part) {
+                count += 1;
+                usable += u64::from(part);
+                largest = largest.max(wanted);
+            }
+        }
+        (count >= self.count).then(|| (usable, u64::from(largest) * self.count as u64))
+    }
+}
+
+impl HostRequest {
+    /// Returns how many such workers the free CPU and memory could hold, up to `most`.
+    fn how_many(&self, free: &FreeCapacity, most: u64) -> u64 {
+        let limit = |most: u64, free: u64, each: u64| match each.saturating_mul(most) <= free {
+            true => most,
+            false => free / each,
+        };
+        limit(limit(most, free.cpu, self.cpu), free.memory, self.memory)
+    }
+}
+
+/// Returns the [`TYPICAL_MAX`] items with the highest counts. Ties keep their order.
+fn most_common<T>(counted: impl Iterator<Item = (T, usize)>) -> Vec<(T, usize)> {
+    let mut counted: Vec<_> = counted.collect();
+    counted.sort_by_key(|&(_, count)| Reverse(count));
+    counted.truncate(TYPICAL_MAX);
+    counted
+}
