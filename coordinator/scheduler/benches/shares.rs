@@ -1,0 +1,103 @@
+//! Benchmarks a scheduling pass over 1,000 nodes and 10,000 waiting tasks, most of which request
+//! shares of a GPU.
+//!
+//! * Full (under 10 ms): CPUs are free and GPUs have remainders, but no waiting task fits.
+//! * Steady (under 10 ms): as above, after the workers on eight nodes have finished.
+//! * Cold (under 200 ms): the fleet is empty and fills up in a single pass.
+
+use std::hint::black_box;
+use std::time::{Duration, Instant};
+
+use runyard_scheduler::{
+    ClusterSnapshot, Demand, Device, DeviceShare, Node, PassOptions, RunningWorkers, schedule,
+};
+use runyard_types::{
+    ByteSize, CpuMilli, GpuRequest, GpuShare, NodeName, ProjectName, Resources, TaskKey,
+};
+
+const NODES: usize = 1_000;
+const TASKS: usize = 10_000;
+const STEADY_MAX: Duration = Duration::from_millis(10);
+const COLD_MAX: Duration = Duration::from_millis(200);
+const RUNS: usize = 15;
+
+fn main() {
+    beside_limit("full, 24 shapes", &cluster(0), &queue(24), STEADY_MAX);
+    beside_limit("steady, one shape", &cluster(8), &queue(1), STEADY_MAX);
+    beside_limit("steady, 24 shapes", &cluster(8), &queue(24), STEADY_MAX);
+    beside_limit("cold, one shape", &cluster(NODES), &queue(1), COLD_MAX);
+    beside_limit("cold, 24 shapes", &cluster(NODES), &queue(24), COLD_MAX);
+
+    // Worst case for grouping demands into classes: every task has a different shape.
+    beside_limit("steady, 10,000 shapes", &cluster(8), &queue(TASKS), COLD_MAX);
+    beside_limit("cold, 10,000 shapes", &cluster(NODES), &queue(TASKS), COLD_MAX);
+}
+
+fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
+    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    let mut placed = 0;
+    let times = (0..RUNS).map(|_| {
+        let start = Instant::now();
+        placed = black_box(schedule(cluster, queue, &options)).placements.len();
+        start.elapsed()
+    });
+    let mut times: Vec<Duration> = times.collect();
+    times.sort();
+    let (min, median) = (times[0], times[RUNS / 2]);
+    println!(
+        "{what:<22} median {median:>9.2?}   min {min:>9.2?}   limit {limit:?}   {placed} placed"
+    );
+}
+
+/// Builds a fleet of two GPU models in which all but `empty` nodes have every GPU nearly full.
+fn cluster(empty: usize) -> ClusterSnapshot {
+    let nodes = (0..NODES).map(|n| {
+        let (count, model, memory) = match n % 2 {
+            0 => (8, "NVIDIA H100 80GB HBM3", 80),
+            _ => (4, "NVIDIA A100-SXM4-40GB", 40),
+        };
+        let devices = (0..count).map(|d| {
+            let held = [500, 410 + (n * 7 + d * 13) as u32 % 90].into_iter().filter(|_| n >= empty);
+            let share = |thousandths| DeviceShare { holder: format!("old-{n}/a.1:0"), thousandths };
+            Device {
+                uuid: format!("GPU-{n:04}-{d}"),
+                model: model.into(),
+                memory: ByteSize(memory << 30),
+                shares: held.map(share).collect(),
+                ..Device::default()
+            }
+        });
+        let (cpu, memory) = (CpuMilli(64_000), ByteSize(512 << 30));
+        let node = Node { cpu, memory, devices: devices.collect(), ..Node::default() };
+        (NodeName::new(&format!("node-{n:04}")).expect("a valid name"), node)
+    });
+    let running = (0..100).map(|shape| RunningWorkers { resources: resources(shape), count: 120 });
+    let running = running.filter(|_| empty < NODES).collect();
+    ClusterSnapshot { nodes: nodes.collect(), running, ..ClusterSnapshot::default() }
+}
+
+fn resources(shape: usize) -> Resources {
+    let (count, share) = match shape % 6 {
+        0 => (1, Some(GpuShare::Thousandths(500))),
+        1 => (1, Some(GpuShare::Thousandths(250))),
+        2 => (1, Some(GpuShare::Thousandths(700))),
+        3 => (1, Some(GpuShare::Memory(ByteSize(10 << 30)))),
+        4 => (1, None),
+        _ => (2, None),
+    };
+    Resources {
+        gpu: GpuRequest { count, share, ..GpuRequest::default() },
+        cpu: CpuMilli(1_000 + shape as u64),
+        memory: ByteSize(1 << 30),
+        ..Resources::default()
+    }
+}
+
+fn queue(shapes: usize) -> Vec<Demand> {
+    let project = ProjectName::default_project();
+    let demand = |t: usize| {
+        let key = TaskKey::parse(&project, &format!("sweep-1/train[{t}]")).expect("a valid key");
+        Demand { since_ms: t as u64, ..Demand::new(key, resources(t % shapes)) }
+    };
+    (0..TASKS).map(demand).collect()
+}
