@@ -6,6 +6,7 @@ mod codec;
 mod constraints;
 mod digest;
 mod gpu_model;
+mod gpu_share;
 mod ids;
 mod image;
 mod keys;
@@ -23,6 +24,7 @@ pub use constraints::{
     VersionRange,
 };
 pub use digest::{Digest, DigestError};
+pub use gpu_share::{GpuShare, WHOLE_GPU, mig_profile};
 pub use ids::{
     AliasName, DeploymentName, IdError, ModelName, Name, NodeName, PipelineName, ProjectName,
     StageName, Uid,

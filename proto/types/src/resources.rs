@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::gpu_share::{GpuShare, WHOLE_GPU, mig_profile};
 use crate::{ByteSize, Constraints, CpuMilli, Taint, gpu_model};
 
 /// Bounds on a device's memory.
@@ -11,7 +12,7 @@ pub struct DeviceMemory {
     pub max: Option<ByteSize>,
 }
 
-/// The whole GPUs requested for each worker.
+/// The GPUs, or the part of one, requested for each worker.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuRequest {
     /// Number of devices per node, or zero if none are needed.
@@ -24,16 +25,53 @@ pub struct GpuRequest {
     pub whole_words: bool,
     #[serde(default)]
     pub memory: DeviceMemory,
+    /// The part of a device to request instead of all of it. `count` is then 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<GpuShare>,
+    /// The profile of the MIG instance to request, such as `2g.20gb`. `count` is then 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mig: Option<String>,
 }
 
 impl GpuRequest {
     /// Returns whether a device with this model name is of an acceptable model. Case is ignored.
     pub fn accepts_model(&self, name: &str) -> bool {
         let matches = |wanted: &String| match self.whole_words {
+            true if self.mig.is_some()
+                && gpu_model::matches_words(&format!("{wanted} MIG"), name) =>
+            {
+                true
+            }
             true => gpu_model::matches_words(wanted, name),
             false => name.to_lowercase().contains(&wanted.to_lowercase()),
         };
         self.models.is_empty() || self.models.iter().any(matches)
+    }
+
+    /// Returns whether a device with this model name is a MIG instance of the requested profile.
+    /// Any device is accepted if no profile is requested.
+    pub fn accepts_mig_profile(&self, device_model: &str) -> bool {
+        self.mig.as_ref().is_none_or(|wanted| {
+            mig_profile(device_model).is_some_and(|own| own.eq_ignore_ascii_case(wanted))
+        })
+    }
+
+    /// Returns the thousandths that the request takes of each device with this much memory:
+    /// [`WHOLE_GPU`] without a share, and more than that if the share does not fit.
+    pub fn thousandths_of(&self, device_memory: ByteSize) -> u32 {
+        self.share.map_or(WHOLE_GPU, |share| share.thousandths_of(device_memory))
+    }
+
+    /// Replaces a share by a whole device that has at least the share's memory.
+    pub fn widen_to_whole_device(&mut self) {
+        if let Some(GpuShare::Memory(bytes)) = self.share.take() {
+            self.memory.min = self.memory.min.max(Some(bytes));
+        }
+    }
+
+    /// Returns whether a share or a MIG profile is requested.
+    pub fn is_partial(&self) -> bool {
+        self.share.is_some() || self.mig.is_some()
     }
 }
 

@@ -1,15 +1,16 @@
-//! Parses `resources:`: a worker's whole devices, CPUs and memory, and its host constraints.
+//! Parses `resources:`: a worker's devices, CPUs and memory, and its host constraints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{
-    Arch, ByteSize, Constraints, CpuMilli, DeviceMemory, GpuMilli, GpuRequest, Resources, Taint,
-    VersionRange,
+    Arch, ByteSize, Constraints, CpuMilli, DeviceMemory, GpuMilli, GpuRequest, GpuShare, Resources,
+    Taint, VersionRange,
 };
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::read::context::{MapShape, ReadContext};
+use crate::read::gpu_share;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of devices per worker.
@@ -23,8 +24,8 @@ pub(crate) const RESOURCES: MapShape = MapShape {
 
 pub(crate) const GPU: MapShape = MapShape {
     what: "`gpu`",
-    keys: &["any", "count", "memory", "driver", "cuda", "compute-capability"],
-    unbuilt: &[("mig", Code::DeviceShareNotBuilt), ("nvlink", Code::DeviceShareNotBuilt)],
+    keys: &["any", "count", "share", "mig", "memory", "driver", "cuda", "compute-capability"],
+    unbuilt: &[("nvlink", Code::DeviceShareNotBuilt)],
 };
 
 const ARCHS: &[(&str, Arch)] = &[
@@ -86,7 +87,7 @@ pub(crate) fn resources(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Dec
     Some(DeclaredResources { resources, names_cpu: fields.get("cpu").is_some() })
 }
 
-/// Parses `gpu:`, which is `2`, `H100`, `H100:4`, `24GB:2` or `{ any, count, memory, … }`. The
+/// Parses `gpu:`, which is `2`, `0.5`, `H100`, `H100:4`, `24GB:2` or `{ any, count, memory, … }`. The
 /// map's other keys are placement constraints.
 fn gpu(
     cx: &mut ReadContext<'_>,
@@ -95,17 +96,16 @@ fn gpu(
 ) -> Option<GpuRequest> {
     match &node.value {
         YamlValue::Map(_) => gpu_map(cx, node, constraints),
-        YamlValue::Number(text) => gpu_count(cx, node, text).map(plain),
+        YamlValue::Number(text) => gpu_amount(cx, node, text),
         YamlValue::Text(text) => {
             let text = text.trim();
             if text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c))
                 && text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b))
             {
-                return gpu_count(cx, node, text).map(plain);
+                return gpu_amount(cx, node, text);
             }
             let (kind, count) = text.split_once(':').unwrap_or((text, "1"));
-            let count = gpu_count(cx, node, count)?;
-            let request = GpuRequest { count, ..GpuRequest::default() };
+            let request = gpu_amount(cx, node, count)?;
             if kind.starts_with(|c: char| c.is_ascii_digit() || c == '.') {
                 return Some(GpuRequest { memory: memory(cx, node, kind)?, ..request });
             }
@@ -122,8 +122,8 @@ fn plain(count: u32) -> GpuRequest {
     GpuRequest { count, ..GpuRequest::default() }
 }
 
-/// Parses a count of whole devices. Fractional shares are reported as not implemented yet.
-fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u32> {
+/// Parses a number of whole devices, or a fraction of one.
+fn gpu_amount(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<GpuRequest> {
     let milli = match GpuMilli::parse(text) {
         Ok(milli) => milli.get(),
         Err(error) => {
@@ -136,12 +136,14 @@ fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u3
         cx.help("omit the key to request no devices");
         return None;
     }
+    if let Ok(thousandths @ ..1_000) = u16::try_from(milli) {
+        return Some(GpuRequest { share: Some(GpuShare::Thousandths(thousandths)), ..plain(1) });
+    }
     if !milli.is_multiple_of(1_000) {
-        cx.report_unimplemented(
-            Code::DeviceShareNotBuilt,
-            &node.span,
-            &format!("a share (`{}`)", shown(text)),
-        );
+        let message =
+            format!("`gpu` must be a whole number or below 1, but it is {}", GpuMilli(milli));
+        cx.error(Code::OutOfRange, &node.span, message);
+        cx.help(format!("request {} GPUs, or a part of one, such as `0.5`", milli.div_ceil(1_000)));
         return None;
     }
     let count = u32::try_from(milli / 1_000).ok().filter(|count| *count <= DEVICES_MAX);
@@ -149,7 +151,7 @@ fn gpu_count(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<u3
         let message = format!("`gpu` must be at most {DEVICES_MAX}, but it is {}", milli / 1_000);
         cx.error(Code::OutOfRange, &node.span, message);
     }
-    count
+    count.map(plain)
 }
 
 fn gpu_map(
@@ -180,12 +182,24 @@ fn gpu_map(
     if let Some(node) = fields.get("count")
         && let Some(text) = cx.text(node, "`count`")
     {
-        request.count = gpu_count(cx, node, text)?;
+        let amount = gpu_amount(cx, node, text)?;
+        if let Some(share) = amount.share {
+            cx.error(Code::OutOfRange, &node.span, "`count` must be a whole number");
+            cx.help(format!("use `share: {share}` for a part of a GPU"));
+            return None;
+        }
+        request.count = amount.count;
     }
     if let Some(node) = fields.get("memory")
         && let Some(text) = cx.filled(node, "`memory`")
     {
         request.memory = memory(cx, node, text)?;
+    }
+    if let Some(node) = fields.get("share") {
+        gpu_share::share(cx, node, &mut request)?;
+    }
+    if let Some(node) = fields.get("mig") {
+        gpu_share::mig(cx, node, &mut request)?;
     }
     Some(request)
 }
