@@ -9,6 +9,7 @@ mod faults;
 mod idle;
 mod limits;
 mod reuse;
+mod shares;
 mod wheels;
 
 use std::path::{Path, PathBuf};

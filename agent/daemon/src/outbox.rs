@@ -89,6 +89,11 @@ impl ReportOutbox {
         self.urgent.notify_one();
     }
 
+    /// Returns whether the worker is in the list of orphans.
+    pub(crate) fn is_orphan(&self, key: &WorkerKey) -> bool {
+        self.with(|inner| inner.orphans.contains(&key.to_string()))
+    }
+
     pub(crate) fn get(&self, key: &WorkerKey) -> Option<WorkerReport> {
         self.with(|inner| inner.reports.get(key).cloned())
     }

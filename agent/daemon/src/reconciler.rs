@@ -191,8 +191,9 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let since_ms = if began_ms > 0 { began_ms } else { runyard_runtime::clock::utc_ms() };
     let before = job.adopted().map(|adopted| adopted.uses).unwrap_or_default();
+    let share = spec.gpu_share.map(|share| share.thousandths);
     for uuid in &spec.devices {
-        ctx.devices.set_holder_at(uuid, Some(job.key.clone()), TimestampMs(since_ms), &before);
+        ctx.devices.hold(uuid, job.key.clone(), share, TimestampMs(since_ms), &before);
         ctx.registry.hold_device(uuid.clone(), &job.key);
     }
 }
@@ -201,7 +202,7 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
 /// restarted holds none, although its spec lists some.
 fn release_devices(ctx: &WorkerContext, key: &WorkerKey) {
     for uuid in ctx.registry.release_devices(key) {
-        ctx.devices.set_holder(&uuid, None);
+        ctx.devices.release(&uuid, key);
     }
 }
 

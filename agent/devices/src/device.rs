@@ -45,9 +45,12 @@ pub struct DeviceInfo {
     /// devices. Empty if the driver does not report them.
     #[serde(default)]
     pub files: Vec<PathBuf>,
-    /// The worker that holds the device, as set by the daemon through `set_holder`.
+    /// The worker that holds the device, or the oldest of `shares`, as set by the daemon.
     #[serde(skip)]
     pub held_by: Option<WorkerKey>,
+    /// The workers that hold a part of the device, oldest first.
+    #[serde(skip)]
+    pub shares: Vec<DeviceShare>,
     /// Whether the device can be offered, according to the rules in [`crate::health`].
     #[serde(skip)]
     pub health: HealthStatus,
@@ -58,10 +61,25 @@ pub struct DeviceInfo {
 }
 
 impl DeviceInfo {
+    /// Returns whether `worker` holds the device or a part of it.
+    pub fn is_held_by(&self, worker: &WorkerKey) -> bool {
+        self.held_by.as_ref() == Some(worker)
+            || self.shares.iter().any(|share| share.worker == *worker)
+    }
+
     /// Returns the UUID of the physical device, which is the parent's for a MIG instance.
     pub(crate) fn hardware(&self) -> &str {
         self.slice_of.as_deref().unwrap_or(&self.uuid)
     }
+}
+
+/// The part of a device that one worker holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeviceShare {
+    pub worker: WorkerKey,
+    pub thousandths: u32,
+    /// The device memory that the worker's processes use, if known.
+    pub memory_used: Option<ByteSize>,
 }
 
 /// Whether a device can be offered for scheduling.

@@ -13,9 +13,10 @@ use runyard_types::{ByteSize, TimestampMs, WorkerKey};
 use crate::check::DeviceChecker;
 use crate::driver::DriverClient;
 use crate::health::WorkloadImpact;
+use crate::holders::{DeviceHolder, SharedDeviceReading};
 use crate::kernel_log::{self, DeviceErrorCount, KernelLog};
 use crate::monitor::{self, DeviceSource, MonitorEvent};
-use crate::registry::{DeviceHolder, DeviceRegistry};
+use crate::registry::DeviceRegistry;
 use crate::simulated::SimulatedDevices;
 use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
 use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, device_files, self_test};
@@ -303,7 +304,8 @@ impl DeviceManager {
     /// test ends, and cancels it immediately if a worker is assigned the device. The device must
     /// otherwise be idle.
     pub fn check(&self, uuid: &str) {
-        let holder = || self.inner.lock().known.holders.get(uuid).map(|one| one.worker.clone());
+        let holder =
+            || self.inner.lock().known.holders.of(uuid).last().map(|one| one.worker.clone());
         let before = holder();
         if self.is_simulated(uuid) {
             return;
@@ -343,30 +345,41 @@ impl DeviceManager {
     /// Sets or clears the worker that holds a device. Simulated devices appear busy while held. An
     /// unknown UUID is remembered but not reported anywhere.
     pub fn set_holder(&self, uuid: &str, worker: Option<WorkerKey>) {
-        self.set_holder_at(uuid, worker, now(), &WorkerDeviceUsage::default());
+        match worker {
+            Some(worker) => self.hold(uuid, worker, None, now(), &WorkerDeviceUsage::default()),
+            None => self.inner.lock().known.holders.release(uuid, |_| true),
+        }
     }
 
-    /// Like `set_holder`, for a worker that has held the device from `since`, possibly before this
-    /// agent started. Faults from that time on are attributed to the worker. `before` is its
-    /// utilization so far, as recorded by an earlier agent.
-    pub fn set_holder_at(
+    /// Records that a worker has held a device, or `share` thousandths of it, from `since`, possibly
+    /// before this agent started. Faults from that time on are attributed to the worker. `before`
+    /// is its utilization so far, as recorded by an earlier agent. A repeated call changes nothing.
+    pub fn hold(
         &self,
         uuid: &str,
-        worker: Option<WorkerKey>,
+        worker: WorkerKey,
+        share: Option<u32>,
         since: TimestampMs,
         before: &WorkerDeviceUsage,
     ) {
-        let holders = &mut self.inner.lock().known.holders;
-        match worker {
-            None => drop(holders.remove(uuid)),
-            // Setting the same holder again keeps the original start time.
-            Some(worker) if holders.get(uuid).is_some_and(|holder| holder.worker == worker) => {}
-            Some(worker) => {
-                let usage =
-                    before.0.get(uuid).cloned().unwrap_or_else(|| UsageAccumulator::since(since));
-                drop(holders.insert(uuid.into(), DeviceHolder { worker, since, usage }))
-            }
-        }
+        let usage = before.0.get(uuid).cloned().unwrap_or_else(|| UsageAccumulator::since(since));
+        let holder = DeviceHolder { worker, since, share, memory_used: None, usage };
+        self.inner.lock().known.holders.hold(uuid, holder);
+    }
+
+    /// Ends a worker's hold on a device. Other workers keep their shares.
+    pub fn release(&self, uuid: &str, worker: &WorkerKey) {
+        self.inner.lock().known.holders.release(uuid, |holder| holder == worker);
+    }
+
+    /// Returns whether a worker other than `worker` holds a part of the device.
+    pub fn has_other_holder(&self, uuid: &str, worker: &WorkerKey) -> bool {
+        self.inner.lock().known.holders.of(uuid).iter().any(|holder| holder.worker != *worker)
+    }
+
+    /// Records who uses how much of a shared device.
+    pub fn record_shares(&self, uuid: &str, reading: SharedDeviceReading) {
+        self.inner.lock().known.holders.record(uuid, reading);
     }
 }
 
@@ -527,13 +540,8 @@ mod tests {
         let devices = DeviceManager::open(&simulated(1)).expect("opened");
         let uuid = devices.inventory()[0].uuid.clone();
         for since in [1_000, 9_000] {
-            devices.set_holder_at(
-                &uuid,
-                Some(worker()),
-                TimestampMs(since),
-                &WorkerDeviceUsage::default(),
-            );
+            devices.hold(&uuid, worker(), None, TimestampMs(since), &WorkerDeviceUsage::default());
         }
-        assert_eq!(devices.inner.lock().known.holders[&uuid].since, TimestampMs(1_000));
+        assert_eq!(devices.inner.lock().known.holders.of(&uuid)[0].since, TimestampMs(1_000));
     }
 }

@@ -16,6 +16,7 @@ mod driver;
 pub mod health;
 mod health_rules;
 mod helper;
+mod holders;
 mod kernel_log;
 mod legacy_nvml;
 mod monitor;
@@ -31,12 +32,13 @@ mod utilization;
 mod wrapping_counter;
 
 pub use check::DeviceCheck;
-pub use device::{DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};
+pub use device::{DeviceInfo, DeviceProcess, DeviceSample, DeviceShare, HealthStatus};
 pub use devices::{
     CUDA_LIB_VARIABLE, DeviceManager, DevicesConfig, DevicesError, FIRST_POLL_TIMEOUT,
     NVML_LIB_VARIABLE,
 };
 pub use helper::dispatch;
+pub use holders::SharedDeviceReading;
 pub use kernel_log::DeviceErrorCount;
 pub use usage::{DeviceUse, WorkerDeviceUsage};
 pub use utilization::UtilizationWindow;

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::CheckOutcome;
 use crate::health::{HealthAction, HealthRecord, HealthVerdict, Symptom, WorkloadImpact};
+use crate::holders::{DeviceHolder, DeviceHolders};
 use crate::kernel_log::LoggedXid;
 use crate::occupancy::DeviceOccupants;
-use crate::usage::{UsageAccumulator, WorkerDeviceUsage};
-use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, HealthStatus};
+use crate::usage::WorkerDeviceUsage;
+use crate::{DeviceCheck, DeviceInfo, DeviceProcess, DeviceSample, DeviceShare, HealthStatus};
 
 /// Number of polls after which a device seen only by an earlier agent is forgotten, unless it
 /// requires draining the host. A batch scheduler may give its next job different devices but the
@@ -26,17 +27,8 @@ const LOST_AFTER_MS: u64 = 10_000;
 /// Number of polls between writes of the records file when nothing else changes. This keeps the
 /// stored energy counters fresh, because the next agent uses them to detect a reset.
 const POLLS_PER_WRITE: u32 = 3_600;
-
-/// The worker that holds a device, with its start time and utilization.
-#[derive(Debug, Clone)]
-pub(crate) struct DeviceHolder {
-    pub(crate) worker: WorkerKey,
-    pub(crate) since: TimestampMs,
-    pub(crate) usage: UsageAccumulator,
-}
-
-/// The holder of each device, by UUID.
-pub(crate) type DeviceHolders = BTreeMap<String, DeviceHolder>;
+const SHARES_UNCHECKED: &str = "memory shares are not enforced, because the agent cannot attribute device \
+    memory to processes; if the agent runs in a container, give it the host's PID namespace";
 
 /// Everything that the agent knows about its devices.
 #[derive(Debug, Default)]
@@ -163,17 +155,15 @@ impl DeviceRegistry {
         for (info, sample) in found.iter().filter(|(info, _)| info.slice_of.is_none()) {
             self.records.entry(info.uuid.clone()).or_default().read(sample);
         }
-        for (uuid, holder) in &mut self.holders {
-            if let Some((_, sample)) = found.iter().find(|(info, _)| info.uuid == *uuid) {
-                holder.usage.add(sample);
-            }
+        for (info, sample) in &found {
+            self.holders.add_sample(info, sample);
         }
         let is_found = |uuid: &str| found.iter().any(|(info, _)| info.uuid == uuid);
         self.looks = self.looks.saturating_add(1);
         let is_as_before = found.is_empty()
             || found.iter().any(|(info, _)| self.earlier.contains_key(info.hardware()));
         let missing = std::mem::take(&mut self.devices).into_iter().filter(|(info, sample)| {
-            let is_ours = sample.at.get() > 0 || self.holders.contains_key(&info.uuid);
+            let is_ours = sample.at.get() > 0 || !self.holders.of(&info.uuid).is_empty();
             let drains = is_as_before && self.earlier.get(info.hardware()) == Some(&true);
             // If a missing MIG instance's parent is present, the device was repartitioned, so drop
             // the instance.
@@ -288,11 +278,17 @@ impl DeviceRegistry {
     /// Returns all devices, each with its holder and health status.
     pub(crate) fn inventory(&self) -> Vec<DeviceInfo> {
         let described = self.devices.iter().map(|(info, _)| {
-            let held_by = self.holders.get(&info.uuid).map(|holder| holder.worker.clone());
+            let holders = self.holders.of(&info.uuid);
+            let held_by = holders.first().map(|holder| holder.worker.clone());
+            let share = |holder: &DeviceHolder| {
+                let (worker, memory_used) = (holder.worker.clone(), holder.memory_used);
+                Some(DeviceShare { worker, thousandths: holder.share?, memory_used })
+            };
+            let shares = holders.iter().filter_map(share).collect();
             let verdict = self.records.get(info.hardware()).and_then(HealthRecord::verdict);
             let sign = verdict.as_ref().and_then(|verdict| verdict.sign.clone());
             let health = self.health(info, verdict, held_by.is_some());
-            DeviceInfo { held_by, health, sign, ..info.clone() }
+            DeviceInfo { held_by, shares, health, sign, ..info.clone() }
         });
         described.collect()
     }
@@ -303,7 +299,11 @@ impl DeviceRegistry {
         verdict: Option<HealthVerdict>,
         held: bool,
     ) -> HealthStatus {
-        let busy = if held { None } else { self.busy.get(&info.uuid).cloned() };
+        let shared = self.holders.reading(&info.uuid);
+        let busy = match held {
+            true => shared.and_then(|reading| reading.occupant.clone()),
+            false => self.busy.get(&info.uuid).cloned(),
+        };
         match (verdict, busy) {
             (Some(verdict), _) if verdict.action > HealthAction::Warn => {
                 HealthStatus::Faulty(verdict.reason)
@@ -318,6 +318,9 @@ impl DeviceRegistry {
             (Some(verdict), None) => HealthStatus::Warned(verdict.reason),
             (None, None) if info.memory.is_none() => {
                 HealthStatus::Warned("the driver does not report the memory size".into())
+            }
+            (None, None) if shared.is_some_and(|reading| reading.is_unchecked) => {
+                HealthStatus::Warned(SHARES_UNCHECKED.into())
             }
             (None, None) => HealthStatus::Ok,
         }
@@ -362,19 +365,20 @@ impl DeviceRegistry {
     /// Returns the most severe impact on `worker` of the symptoms seen since it acquired its
     /// devices.
     pub(crate) fn work(&self, worker: &WorkerKey) -> Option<(WorkloadImpact, String)> {
-        let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
-        let hits = held.filter_map(|(uuid, holder)| {
+        let hits = self.holders.held_by(worker).filter_map(|(uuid, holder)| {
             let (info, _) = self.devices.iter().find(|(info, _)| info.uuid == *uuid)?;
             let record = self.records.get(info.hardware())?;
             let (work, words) = record.work(holder.since, info.slice_of.is_some())?;
-            Some((work, format!("GPU {} ({uuid}): {words}", info.index)))
+            // The driver does not say which process on a device caused an error.
+            let shared = if holder.share.is_some() { ", shared with other tasks" } else { "" };
+            Some((work, format!("GPU {} ({uuid}{shared}): {words}", info.index)))
         });
         hits.max_by_key(|(work, _)| *work)
     }
 
     /// Returns the device utilization of `worker` so far.
     pub(crate) fn uses(&self, worker: &WorkerKey) -> WorkerDeviceUsage {
-        let held = self.holders.iter().filter(|(_, holder)| holder.worker == *worker);
+        let held = self.holders.held_by(worker);
         WorkerDeviceUsage(held.map(|(uuid, holder)| (uuid.clone(), holder.usage.clone())).collect())
     }
 

@@ -4,9 +4,9 @@
 //! a held device, memory fills within seconds and the temperature rises with a lag. A small ripple
 //! makes graphs look realistic.
 
-use runyard_types::{ByteSize, Digest, TimestampMs};
+use runyard_types::{ByteSize, Digest, TimestampMs, WHOLE_GPU};
 
-use crate::registry::DeviceHolders;
+use crate::holders::DeviceHolders;
 use crate::{DeviceInfo, DeviceSample};
 
 const MODEL: &str = "simulated-gpu";
@@ -66,8 +66,12 @@ impl SimulatedDevices {
                 simulated: true,
                 ..DeviceInfo::default()
             };
-            let held_ms = holders.get(&device.uuid).map(|h| at.get().saturating_sub(h.since.get()));
-            (info, device.sample(at, held_ms, self.memory))
+            let held_ms = holders.of(&device.uuid).first().map(|holder| at.since(holder.since).0);
+            // Workers fill only their shares of the memory.
+            let part =
+                held_ms.map_or(WHOLE_GPU, |_| holders.thousandths(&device.uuid).min(WHOLE_GPU));
+            let memory = ByteSize(self.memory.0 * u64::from(part) / u64::from(WHOLE_GPU));
+            (info, device.sample(at, held_ms, memory))
         });
         seen.collect()
     }
@@ -112,7 +116,7 @@ mod tests {
         assert_eq!(reading(5_000, None), reading(5_000, None));
         assert_ne!(reading(5_000, None), reading(6_000, None));
         assert_eq!(
-            one().look(TimestampMs(5_000), &DeviceHolders::new())[0].1,
+            one().look(TimestampMs(5_000), &DeviceHolders::default())[0].1,
             reading(5_000, None)
         );
     }

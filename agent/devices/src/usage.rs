@@ -70,9 +70,14 @@ impl UsageAccumulator {
         Self { since, ..Self::default() }
     }
 
+    /// Records the memory that the worker uses now.
+    pub(crate) fn add_memory(&mut self, used: Option<ByteSize>) {
+        self.memory_peak = self.memory_peak.max(used);
+    }
+
     /// Adds a sample. Samples must arrive in time order.
     pub(crate) fn add(&mut self, sample: &DeviceSample) {
-        self.memory_peak = self.memory_peak.max(sample.memory_used);
+        self.add_memory(sample.memory_used);
         let before = self.last.replace((sample.at, sample.energy_joules));
         let ms = sample.at.since(before.map_or(self.since, |(at, _)| at)).0;
         let is_gap = ms > GAP_MS_MAX;

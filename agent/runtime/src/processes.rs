@@ -129,6 +129,12 @@ pub(crate) fn began(pid: i32) -> Option<u64> {
     stat(pid).map(|stat| stat.began)
 }
 
+/// Returns the PID of a process's parent, which is 0 if it has none in this PID namespace. Returns
+/// `None` if there is no such process.
+pub(crate) fn parent(pid: i32) -> Option<i32> {
+    stat(pid).map(|stat| stat.parent)
+}
+
 /// Returns the oldest child of a process, if that child is still alive.
 pub(crate) fn first_child(of: i32) -> Option<i32> {
     let children = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));

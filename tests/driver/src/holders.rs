@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::{FakeGpu, GpuProcess};
 
-/// Device memory attributed to each process.
+/// Device memory attributed to a process, and the unit of the `N` in a file named `UUID@N`.
 const MEMORY_BYTES: u64 = 1 << 30;
 /// How long a scan of all processes is cached. Scans are expensive, and one reading queries each
 /// device several times.
@@ -24,9 +24,13 @@ pub(crate) fn add(gpu: &mut FakeGpu) {
         *last = Some((Instant::now(), look()));
     }
     let all = last.iter().flat_map(|(_, found)| found);
-    for (pid, _) in all.filter(|(_, name)| *name == gpu.uuid) {
-        gpu.processes.push(GpuProcess { pid: *pid, memory_bytes: Some(MEMORY_BYTES) });
-        gpu.memory_used_bytes += MEMORY_BYTES;
+    for (pid, name) in all {
+        let (uuid, units) = name.split_once('@').unwrap_or((name, "1"));
+        if uuid == gpu.uuid {
+            let memory_bytes = units.parse().ok().map(|units: u64| units * MEMORY_BYTES);
+            gpu.processes.push(GpuProcess { pid: *pid, memory_bytes });
+            gpu.memory_used_bytes += memory_bytes.unwrap_or(MEMORY_BYTES);
+        }
     }
 }
 

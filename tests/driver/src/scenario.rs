@@ -85,7 +85,7 @@ pub struct FakeGpu {
     pub processes: Vec<GpuProcess>,
     pub graphics_processes: Vec<GpuProcess>,
     /// Also report each process that has a file named after `uuid` open as a compute process using
-    /// 1 GiB.
+    /// 1 GiB. A file named `UUID@N` stands for `N` GiB, or for unreported memory if `N` is no number.
     pub by_file: bool,
     pub compute: ComputeBehavior,
 }

@@ -1,6 +1,8 @@
 //! Converts devices and their readings to protocol messages.
 
-use runyard_devices::{DeviceCheck, DeviceInfo, DeviceManager, DeviceSample, HealthStatus};
+use runyard_devices::{
+    DeviceCheck, DeviceInfo, DeviceManager, DeviceSample, DeviceShare, HealthStatus,
+};
 use runyard_proto::v1;
 use runyard_types::ByteSize;
 
@@ -51,6 +53,18 @@ fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
         vbios: info.vbios.clone().unwrap_or_default(),
         divided: info.divided,
         check: None,
+        shares: info.shares.iter().map(share).collect(),
+    }
+}
+
+/// Converts a share. The worker is named with its project, because workers of different projects
+/// can have the same key. The coordinator adds the memory limit.
+fn share(share: &DeviceShare) -> v1::DeviceShare {
+    v1::DeviceShare {
+        worker: format!("{}/{}", share.worker.attempt.task.project, share.worker),
+        thousandths: share.thousandths,
+        memory_bytes: 0,
+        memory_used_bytes: share.memory_used.map(ByteSize::get),
     }
 }
 

@@ -38,7 +38,7 @@ impl IdleDetector {
                 self.of.remove(&key);
                 continue;
             }
-            let own = |info: &&DeviceInfo| info.held_by.as_ref() == Some(&key);
+            let own = |info: &&DeviceInfo| info.is_held_by(&key);
             let seen = self.of.entry(key.clone()).or_default();
             let mut idle = Vec::new();
             for info in infos.iter().filter(own) {

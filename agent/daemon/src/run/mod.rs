@@ -207,6 +207,7 @@ fn start_session(
     let gpu_monitor =
         health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
     tasks.spawn("telemetry", gpu_monitor);
+    tasks.spawn("gpu-shares", worker::watch_gpu_shares(agent.worker_context(), gpus_rx.clone()));
     tasks.spawn("uses", agent.device_usage_recorder().run());
     let (pressure_tx, pressure) = watch::channel(NodePressure::default());
     let (disk_tx, disk_rx) = watch::channel(String::new());

@@ -9,7 +9,7 @@ use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
 use runyard_runtime::{ExitReason, kill_marked};
 
-use super::{WorkerContext, WorkerHandle};
+use super::{WorkerContext, WorkerHandle, gpu_share};
 use crate::fault::{WorkerFailure, blocking};
 use crate::gpus;
 
@@ -35,6 +35,7 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     if uuids.iter().all(|uuid| ctx.devices.is_simulated(uuid)) {
         return;
     }
+    let is_share = job.spec().gpu_share.is_some();
     let begun = Instant::now();
     refresh(&ctx.devices).await;
     let status = job.status(&ctx.paths).ok().flatten();
@@ -56,7 +57,10 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     }
     loop {
         let is_wedged = begun.elapsed() >= WEDGED_AFTER;
-        let left = uuids.iter().filter_map(|uuid| left_on(&ctx.devices, uuid, is_wedged));
+        let left = uuids.iter().filter_map(|uuid| match is_share {
+            true => gpu_share::own_processes_left(ctx, job, uuid),
+            false => left_on(&ctx.devices, uuid, is_wedged),
+        });
         let left: Vec<String> = left.collect();
         if left.is_empty() {
             break;
@@ -83,6 +87,10 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     // Run the self-test now, so that its outcome is reported with the result. A job that ran this
     // long can afford the wait.
     let Some(every) = ctx.config.gpu_checks else { return };
+    // A self-test needs an idle device.
+    if is_share && uuids.iter().any(|uuid| ctx.devices.has_other_holder(uuid, &job.key)) {
+        return;
+    }
     let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let spec = job.spec();
     let mut checked =

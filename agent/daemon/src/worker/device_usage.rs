@@ -84,6 +84,7 @@ pub(super) fn to_wire(
         memory_peak_bytes: one.memory_peak.map(|bytes| bytes.get()),
         energy_joules: one.energy_joules,
         slowed_ms: one.slowed.map(|slowed| slowed.0),
+        share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
     });
     told.collect()
 }

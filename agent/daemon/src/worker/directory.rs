@@ -6,6 +6,7 @@
 //! * `space/`: the workspace.
 //! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
 //!   container, and the marker of a checkpoint request.
+//! * `over-share`: why the agent stops the worker, if it exceeded its share of GPU memory.
 //! * `oom`: present if the container ran out of memory (containers only).
 
 use std::io::ErrorKind;
@@ -37,6 +38,7 @@ pub(super) const SAVE_REQUESTED: &str = "doors/save-requested";
 pub(super) const OOM: &str = "oom";
 const REPORT: &str = "report";
 const USES: &str = "uses";
+const OVER_SHARE: &str = "over-share";
 
 /// Takes a pooled directory for the worker. Also returns the fingerprint that later shows whether
 /// the workspace was modified. Returns `None` if the pool has none or `folder` already exists.
@@ -100,6 +102,16 @@ pub(super) fn save_device_usage(folder: &Path, uses: &WorkerDeviceUsage) -> std:
 pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
     let kept = fs::read(folder.join(USES)).ok();
     kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// Saves the reason for stopping a worker that exceeded its share of GPU memory.
+pub(super) fn save_over_share(folder: &Path, reason: &str) -> std::io::Result<()> {
+    replace(&folder.join(OVER_SHARE), reason.as_bytes())
+}
+
+/// Loads the reason that [`save_over_share`] saved, if any.
+pub(super) fn load_over_share(folder: &Path) -> Option<String> {
+    fs::read_to_string(folder.join(OVER_SHARE)).ok()
 }
 
 /// Returns the time since the last write to the worker's `folder` or its `shim` directory. That

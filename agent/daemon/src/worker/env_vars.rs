@@ -16,7 +16,7 @@ use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const GIVEN: [&str; 2] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_"];
+const GIVEN: [&str; 3] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_", "RUNYARD_TRIAL"];
 
 /// The properties of the node that the variables depend on.
 #[derive(Debug, Clone, Default)]
@@ -102,6 +102,10 @@ pub(super) fn variables(
     }
     if let Some(built) = &prepared.built {
         built.activation.apply(&mut env, |name| spec.env.contains_key(name));
+    }
+    if let Some(share) = &spec.gpu_share {
+        let limits = super::gpu_share::variables(share, |name| has(&env, name));
+        env.extend(limits.into_iter().map(|(name, value)| (name.into(), value.into())));
     }
     if !has(&env, "PYTHONUNBUFFERED") {
         env.push(("PYTHONUNBUFFERED".into(), "1".into()));

@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoints::CheckpointWatcher;
+use super::gpu_share::ShareState;
 use super::prepare::PreparedWorker;
 use super::watcher::WorkerEvents;
 use crate::state_dir::AgentPaths;
@@ -58,6 +59,7 @@ struct WorkerHandleState {
     environment: Option<(String, EnvironmentPin)>,
     /// The workspace's fingerprint, if it came from the pool.
     marks: Option<WorkspaceFingerprint>,
+    gpu_share: ShareState,
 }
 
 /// The state of a worker that an earlier agent process left.
@@ -135,6 +137,7 @@ impl WorkerHandle {
                 adopted: None,
                 environment: None,
                 marks: None,
+                gpu_share: ShareState::default(),
             }),
         }
     }
@@ -181,6 +184,10 @@ impl WorkerHandle {
     }
     pub(crate) fn take_workspace_fingerprint(&self) -> Option<WorkspaceFingerprint> {
         self.with(|inner| inner.marks.take())
+    }
+    /// Reads or changes what is known about the worker's share of a GPU.
+    pub(super) fn with_share<T>(&self, f: impl FnOnce(&mut ShareState) -> T) -> T {
+        self.with(|inner| f(&mut inner.gpu_share))
     }
     pub(crate) fn set_adopted(&self, adopted: AdoptedWorker) {
         self.with(|inner| inner.adopted = Some(adopted));

@@ -15,7 +15,7 @@ use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
     MetricsTracker, SERIES_BYTES_MAX, WorkerContext, WorkerHandle, checkpoints, container,
-    device_usage, directory, outcome, output_values, result_files, stage_files,
+    device_usage, directory, gpu_share, outcome, output_values, result_files, stage_files,
 };
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::mounts;
@@ -102,6 +102,7 @@ pub(super) fn merge(board: &mut WorkerReport, found: WorkerReport) {
     board.exit = found.exit;
     board.outputs = found.outputs;
     board.metrics = found.metrics;
+    board.rungs = found.rungs;
     board.values = found.values;
     board.summary = found.summary;
     board.warning = found.warning;
@@ -198,7 +199,13 @@ fn ended(
     report.log_end = status.log_end;
     report.started_ms = status.started_ms;
     let struck = ctx.devices.work(&job.key);
-    let ended = outcome::outcome(&status, spec, stopped);
+    let mut ended = outcome::outcome(&status, spec, stopped);
+    if !stopped {
+        ended = gpu_share::adjust_outcome(ended, &ctx.paths, job, status.ended_ms);
+    }
+    if let Some(warning) = gpu_share::unchecked_warning(job) {
+        warn(report, warning);
+    }
     if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)) = &struck {
         match ended {
             Outcome::Succeeded => warn(report, format!("verify this stage's results: {words}")),
@@ -219,14 +226,16 @@ async fn read_stage_files(
 ) -> Result<(), WorkerFailure> {
     let space = job.workspace(paths);
     let root = job.folder(paths).join("space");
+    let tracker = MetricsTracker::new(job.spec().rung_rule.as_ref());
     let told = blocking(move || {
         let [metrics, summaries, values] = stage_file_sizes(&space);
         let mut told = WorkerReport::default();
         let mut refused = None;
         if metrics > 0 {
-            match all_metrics(&root) {
+            match all_metrics(&root, tracker) {
                 Ok((metrics, bytes)) => {
                     told.metrics = metrics.last().clone();
+                    told.rungs = metrics.rungs().cloned();
                     told.metrics_end = bytes.min(SERIES_BYTES_MAX);
                     told.detail = metrics.complaint().unwrap_or_default();
                     if bytes > SERIES_BYTES_MAX {
@@ -261,6 +270,7 @@ async fn read_stage_files(
     });
     let (told, refused) = told.await?;
     report.metrics = told.metrics;
+    report.rungs = told.rungs;
     report.metrics_end = told.metrics_end;
     report.values = told.values;
     report.summary = told.summary;
@@ -274,10 +284,13 @@ fn stage_file_sizes(space: &Workspace) -> [u64; 3] {
     [size(space.metrics()), size(space.summary()), size(space.output())]
 }
 
-fn all_metrics(root: &std::path::Path) -> Result<(MetricsTracker, u64), String> {
+fn all_metrics(
+    root: &std::path::Path,
+    mut metrics: MetricsTracker,
+) -> Result<(MetricsTracker, u64), String> {
     use std::io::Read as _;
     let mut file = stage_files::open_stage_file(root, "run/metrics.jsonl")?;
-    let (mut metrics, mut bytes) = (MetricsTracker::default(), 0);
+    let mut bytes = 0;
     let mut buffer = vec![0; 256 << 10];
     loop {
         let got = file.read(&mut buffer).map_err(|error| error.to_string())?;

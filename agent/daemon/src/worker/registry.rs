@@ -1,4 +1,4 @@
-//! The set of workers on this node, and which of them holds each device.
+//! The set of workers on this node, and which of them hold devices.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ pub(crate) struct WorkerRegistry {
     /// The agent's stop token, and the parent of each worker's `cancel` token.
     stop: CancellationToken,
     jobs: Mutex<BTreeMap<WorkerKey, Arc<WorkerHandle>>>,
-    /// The worker that holds each device, by device UUID.
-    holders: Mutex<BTreeMap<String, WorkerKey>>,
+    /// The UUIDs of the devices that each worker holds, whole or in part.
+    holders: Mutex<BTreeMap<WorkerKey, BTreeSet<String>>>,
 }
 
 impl WorkerRegistry {
@@ -136,20 +136,18 @@ impl WorkerRegistry {
     /// Records that a worker holds a device.
     pub(crate) fn hold_device(&self, uuid: String, key: &WorkerKey) {
         let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        holders.insert(uuid, key.clone());
+        holders.entry(key.clone()).or_default().insert(uuid);
     }
 
     /// Returns the workers that hold devices.
     pub(crate) fn device_holders(&self) -> BTreeSet<WorkerKey> {
         let holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        holders.values().cloned().collect()
+        holders.keys().cloned().collect()
     }
 
     /// Removes the worker's hold on its devices and returns their UUIDs.
-    pub(crate) fn release_devices(&self, key: &WorkerKey) -> Vec<String> {
+    pub(crate) fn release_devices(&self, key: &WorkerKey) -> BTreeSet<String> {
         let mut holders = self.holders.lock().unwrap_or_else(PoisonError::into_inner);
-        let (held, rest) = std::mem::take(&mut *holders).into_iter().partition(|(_, by)| by == key);
-        *holders = rest;
-        BTreeMap::into_keys(held).collect()
+        holders.remove(key).unwrap_or_default()
     }
 }

@@ -78,7 +78,7 @@ impl WorkerDir {
 
     /// Returns the shim's PID if it still belongs to the shim. The start time is compared to detect
     /// PID reuse (F30).
-    pub(super) fn verified_shim_pid(&self) -> Result<Option<i32>, WorkerError> {
+    pub(crate) fn verified_shim_pid(&self) -> Result<Option<i32>, WorkerError> {
         let claim = self.claim()?.filter(|claim| claim.boot_id == boot_id());
         Ok(claim.and_then(|claim| {
             let pid = claim.pid.cast_signed();

@@ -1,0 +1,145 @@
+//! Attributes the processes on a shared device to its workers, and decides who exceeds a share.
+//!
+//! Invariant: no clock and no I/O.
+
+use std::collections::BTreeSet;
+
+use runyard_devices::DeviceProcess;
+use runyard_runtime::ProcessOwner;
+
+/// Consecutive samples above the share after which a worker is stopped. One sample may catch a
+/// brief peak.
+const OVER_SAMPLES: u32 = 2;
+/// Consecutive samples without attribution after which a share counts as unchecked. A process that
+/// has just exited spoils one or two.
+const UNCHECKED_SAMPLES: u32 = 5;
+
+/// What the agent has observed of one worker's share.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ShareState {
+    /// The worker's processes that the driver listed last. They stay attributed to the worker while
+    /// they exit, when they can no longer be identified.
+    pub(super) pids: BTreeSet<u32>,
+    over_samples: u32,
+    unknown_samples: u32,
+    /// Whether the share was unchecked at any time.
+    pub(super) was_unchecked: bool,
+    /// Whether this agent has begun to stop the worker.
+    pub(super) is_stopping: bool,
+    /// When others last left the worker less memory than its share, in Unix milliseconds.
+    pub(super) crowded_at_ms: Option<u64>,
+}
+
+impl ShareState {
+    /// Adds a sample in which the worker used `used` bytes, if that is known, of `limit`.
+    pub(super) fn add(&mut self, used: Option<u64>, limit: u64) {
+        match used.filter(|_| limit > 0) {
+            Some(used) => {
+                self.over_samples =
+                    if used > limit { self.over_samples.saturating_add(1) } else { 0 };
+                self.unknown_samples = 0;
+            }
+            None => self.unknown_samples = self.unknown_samples.saturating_add(1),
+        }
+        self.was_unchecked |= self.is_unchecked();
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.over_samples >= OVER_SAMPLES
+    }
+
+    pub(super) fn is_unchecked(&self) -> bool {
+        self.unknown_samples >= UNCHECKED_SAMPLES
+    }
+}
+
+/// The processes of one sample, by worker.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Attribution {
+    pub(super) pids: Vec<BTreeSet<u32>>,
+    /// The bytes that each worker uses, or `None` if that is uncertain.
+    pub(super) used: Option<Vec<u64>>,
+    /// A process that belongs to none of the workers.
+    pub(super) foreign: Option<u32>,
+}
+
+/// Attributes `processes` to the workers, whose processes in the previous sample were `known`.
+/// `owner` is asked about the others.
+pub(super) fn attribute(
+    processes: &[DeviceProcess],
+    known: &[BTreeSet<u32>],
+    owner: impl Fn(u32) -> ProcessOwner,
+) -> Attribution {
+    let (mut pids, mut used) = (vec![BTreeSet::new(); known.len()], vec![0_u64; known.len()]);
+    let (mut is_certain, mut foreign) = (true, None);
+    for process in processes {
+        let before = known.iter().position(|pids| pids.contains(&process.pid));
+        match before.map_or_else(|| owner(process.pid), ProcessOwner::Worker) {
+            ProcessOwner::Worker(at) => {
+                pids[at].insert(process.pid);
+                used[at] =
+                    used[at].saturating_add(process.memory_used.map_or(0, |bytes| bytes.get()));
+                is_certain &= process.memory_used.is_some();
+            }
+            ProcessOwner::Other | ProcessOwner::OtherUser => {
+                foreign = foreign.or(Some(process.pid))
+            }
+            // The driver's PIDs may be those of another namespace, and match others by accident.
+            ProcessOwner::Invisible => is_certain = false,
+        }
+    }
+    Attribution { pids, used: is_certain.then_some(used), foreign }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::ByteSize;
+
+    use super::*;
+
+    /// Attributes processes to two workers. PIDs 10-19 are the first's, 20-29 the second's and
+    /// 30-39 foreign. PID 99 was the second's in the previous sample.
+    fn attributed(processes: &[(u32, Option<u64>)]) -> Attribution {
+        let process = |(pid, bytes): &(u32, Option<u64>)| DeviceProcess {
+            pid: *pid,
+            memory_used: bytes.map(ByteSize),
+        };
+        let owner = |pid| match pid / 10 {
+            1 => ProcessOwner::Worker(0),
+            2 => ProcessOwner::Worker(1),
+            3 => ProcessOwner::Other,
+            _ => ProcessOwner::Invisible,
+        };
+        let processes: Vec<_> = processes.iter().map(process).collect();
+        attribute(&processes, &[BTreeSet::new(), BTreeSet::from([99])], owner)
+    }
+
+    #[test]
+    fn memory_is_summed_by_worker_and_foreign_memory_counts_for_none() {
+        let found =
+            attributed(&[(10, Some(3)), (11, Some(4)), (99, Some(5)), (30, None), (31, Some(70))]);
+        assert_eq!((found.used, found.foreign), (Some(vec![7, 5]), Some(30)));
+        assert_eq!(found.pids, [BTreeSet::from([10, 11]), BTreeSet::from([99])]);
+    }
+
+    #[test]
+    fn missing_memory_or_an_invisible_process_makes_the_sample_uncertain() {
+        for other in [(20, None), (50, Some(1))] {
+            let found = attributed(&[(10, Some(70)), other]);
+            assert_eq!((found.used, found.foreign), (None, None));
+        }
+    }
+
+    #[test]
+    fn share_is_exceeded_only_by_consecutive_samples_and_never_by_unknown_ones() {
+        let after = |samples: &[Option<u64>], limit| {
+            let mut state = ShareState::default();
+            samples.iter().for_each(|used| state.add(*used, limit));
+            (state.is_over(), state.was_unchecked)
+        };
+        assert_eq!(after(&[Some(41), Some(40), Some(41)], 40), (false, false));
+        assert_eq!(after(&[Some(41), None, Some(41)], 40), (true, false));
+        assert_eq!(after(&[None; 5], 40), (false, true));
+        assert_eq!(after(&[Some(41); 5], 0), (false, true), "the device's memory is unknown");
+    }
+}

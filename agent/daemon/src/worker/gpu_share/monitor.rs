@@ -1,0 +1,177 @@
+//! Checks each new sample of a shared device, and stops the workers that exceed their shares.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_devices::{DeviceInfo, DeviceSample, SharedDeviceReading};
+use runyard_proto::v1;
+use runyard_runtime::{ProcessOwner, WorkerDir, process_owner};
+use runyard_types::{ByteSize, TimestampMs};
+use tokio::sync::watch;
+
+use super::attribution::{Attribution, attribute};
+use super::outcome::over_share_message;
+use crate::worker::{WorkerContext, WorkerHandle, directory, stop};
+
+/// Maximum grace period of a worker over its share. Its neighbours may run out of memory meanwhile.
+const GRACE_MS_MAX: u64 = 2_000;
+
+/// Checks the shared devices whenever `readings` changes, until the agent stops.
+pub(crate) async fn watch_gpu_shares(
+    ctx: Arc<WorkerContext>,
+    mut readings: watch::Receiver<Vec<v1::Device>>,
+) {
+    let mut monitor = ShareMonitor::default();
+    while readings.changed().await.is_ok() {
+        if readings.borrow_and_update().iter().all(|device| device.shares.is_empty()) {
+            monitor = ShareMonitor::default();
+            continue;
+        }
+        let own = ctx.clone();
+        // Reading the environment of a process that is stuck in the kernel can block.
+        let checked = tokio::task::spawn_blocking(move || {
+            let over = monitor.check(&own);
+            (monitor, over)
+        });
+        let over;
+        // The task fails only by panicking, which is logged.
+        (monitor, over) = checked.await.unwrap_or_default();
+        for job in over {
+            let (paths, grace_ms) = (ctx.paths.clone(), job.spec().grace_ms.min(GRACE_MS_MAX));
+            ctx.tasks.spawn("over-share", async move { stop(&paths, &job, grace_ms).await });
+        }
+    }
+}
+
+/// The time of the last sample checked on each device, and the foreign process in it.
+#[derive(Debug, Default)]
+struct ShareMonitor(BTreeMap<String, (TimestampMs, Option<u32>)>);
+
+impl ShareMonitor {
+    /// Checks the new samples of shared devices, and returns the workers to stop.
+    fn check(&mut self, ctx: &WorkerContext) -> Vec<Arc<WorkerHandle>> {
+        let (infos, samples) = (ctx.devices.inventory(), ctx.devices.samples());
+        let mut over = Vec::new();
+        for info in infos.iter().filter(|info| !info.simulated && !info.shares.is_empty()) {
+            let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
+                continue;
+            };
+            let (at, foreign_before) = self.0.get(&info.uuid).copied().unwrap_or_default();
+            if sample.at == at {
+                continue;
+            }
+            let jobs: Vec<_> =
+                info.shares.iter().filter_map(|share| ctx.registry.get(&share.worker)).collect();
+            let found = attribute_sample(ctx, sample, &jobs);
+            self.0.insert(info.uuid.clone(), (sample.at, found.foreign));
+
+            let mut reading = SharedDeviceReading::default();
+            for (at, (job, pids)) in jobs.iter().zip(found.pids).enumerate() {
+                let used = found.used.as_ref().map(|used| used[at]);
+                if check_worker(ctx, (info, sample), job, pids, used) {
+                    over.push(job.clone());
+                }
+                reading.memory_used.extend(used.map(|used| (job.key.clone(), ByteSize(used))));
+                reading.is_unchecked |= job.with_share(|share| share.is_unchecked());
+            }
+            // One sample may catch a short-lived process.
+            let foreign = found.foreign.filter(|_| foreign_before.is_some());
+            // The cluster does not count an orphan's share, and would give it to another worker.
+            let orphan = jobs.iter().find(|job| ctx.outbox.is_orphan(&job.key));
+            reading.occupant = foreign
+                .map(|pid| format!("pid {pid}, which holds no share"))
+                .or_else(|| orphan.map(|_| "the share of an orphaned worker".to_owned()));
+            ctx.devices.record_shares(&info.uuid, reading);
+        }
+        over
+    }
+}
+
+/// Attributes the processes in `sample` to `jobs`.
+fn attribute_sample(
+    ctx: &WorkerContext,
+    sample: &DeviceSample,
+    jobs: &[Arc<WorkerHandle>],
+) -> Attribution {
+    let known: Vec<_> = jobs.iter().map(|job| job.with_share(|share| share.pids.clone())).collect();
+    let Some(processes) = sample.processes.as_deref() else {
+        return Attribution { pids: known, used: None, foreign: None };
+    };
+    // A worker that is still being prepared has no shim directory.
+    let shims =
+        jobs.iter().enumerate().filter_map(|(at, job)| Some((at, job.shim(&ctx.paths).ok()??)));
+    let (positions, shims): (Vec<usize>, Vec<WorkerDir>) = shims.unzip();
+    let has_container = jobs.iter().any(|job| !job.spec().image.is_empty());
+    let mut found = attribute(processes, &known, |pid| match process_owner(pid, &shims) {
+        ProcessOwner::Worker(at) => ProcessOwner::Worker(positions[at]),
+        ProcessOwner::OtherUser if has_container => ProcessOwner::Invisible,
+        other => other,
+    });
+    // The driver hides the processes if memory is in use although it lists none.
+    if processes.is_empty() && ctx.devices.left_on(&sample.uuid).is_some() {
+        found.used = None;
+    }
+    found
+}
+
+/// Records that a worker's processes `pids` used `used` bytes in a sample. Returns whether the
+/// worker must now be stopped.
+fn check_worker(
+    ctx: &WorkerContext,
+    (info, sample): (&DeviceInfo, &DeviceSample),
+    job: &WorkerHandle,
+    pids: BTreeSet<u32>,
+    used: Option<u64>,
+) -> bool {
+    let Some(share) = job.spec().gpu_share else { return false };
+    let free =
+        info.memory.zip(sample.memory_used).map(|(all, taken)| all.saturating_sub(taken).get());
+    // The driver keeps some memory for itself, so a full device alone leaves a little less.
+    let is_crowded =
+        |(used, free): (u64, u64)| used.saturating_add(free) < share.memory_bytes / 10 * 9;
+    let (is_over, is_stopping) = job.with_share(|state| {
+        state.pids = pids;
+        state.add(used, share.memory_bytes);
+        if used.zip(free).is_some_and(is_crowded) {
+            state.crowded_at_ms = Some(sample.at.get());
+        }
+        (state.is_over(), state.is_stopping)
+    });
+    if is_stopping || job.is_finished() {
+        return false;
+    }
+    let folder = job.folder(&ctx.paths);
+    match used.filter(|_| is_over) {
+        Some(used) => {
+            tracing::warn!(worker = %job.key, used, share = share.memory_bytes, "worker exceeded its GPU memory share");
+            if let Err(error) =
+                directory::save_over_share(&folder, &over_share_message(used, &share, info.index))
+            {
+                tracing::warn!(worker = %job.key, %error, "failed to record why the worker is stopped");
+            }
+        }
+        // An earlier agent decided to stop the worker, and may have exited before it could.
+        None if job.is_adopted() && directory::load_over_share(&folder).is_some() => {}
+        None => return false,
+    }
+    job.with_share(|state| state.is_stopping = true);
+    true
+}
+
+/// Describes the processes of an ended worker that the driver still lists on its shared device.
+/// Returns `None` if there are none. Its neighbours' processes, and memory without an owner, do
+/// not count. May block.
+pub(in crate::worker) fn own_processes_left(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    uuid: &str,
+) -> Option<String> {
+    let (processes, _) = ctx.devices.left_on(uuid)?;
+    let known = job.with_share(|share| share.pids.clone());
+    let shim = job.shim(&ctx.paths).ok().flatten();
+    let is_own = |pid: &u32| {
+        known.contains(pid) || process_owner(*pid, shim.as_slice()) == ProcessOwner::Worker(0)
+    };
+    let pid = processes.iter().map(|process| process.pid).find(is_own)?;
+    Some(format!("device {uuid} is still in use (pid {pid})"))
+}
