@@ -4,7 +4,8 @@
 use std::error::Error;
 use std::time::Instant;
 
-use runyard_tuning::{EarlyStop, Sampler, SearchPoint, Trial, TrialOutcome, Tune, should_stop};
+use runyard_pipeline::{EarlyStop, Goal, SearchPoint, Tune, TuneMethod, TuneMetric, TuneParameter};
+use runyard_tuning::{Sampler, Trial, TrialOutcome, should_stop};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -12,7 +13,11 @@ use serde_json::json;
 #[serde(rename_all = "snake_case")]
 enum Request {
     /// Starts a new sweep.
-    Start(Tune),
+    Start {
+        method: TuneMethod,
+        parameters: Vec<TuneParameter>,
+        seed: u64,
+    },
     /// Records the previous point's loss, if there is one, and asks for the next point.
     Ask(Option<f64>),
     ShouldStop {
@@ -26,8 +31,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut tune, mut trials) = (None, Vec::<Trial>::new());
     for line in std::io::stdin().lines() {
         let response = match serde_json::from_str(&line?)? {
-            Request::Start(settings) => {
-                (tune, trials) = (Some(settings), Vec::new());
+            Request::Start { method, parameters, seed } => {
+                (tune, trials) = (Some(sweep(method, parameters, seed)), Vec::new());
                 json!(null)
             }
             Request::Ask(loss) => {
@@ -47,4 +52,20 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("{response}");
     }
     Ok(())
+}
+
+/// Returns the settings of a sweep. The sampler reads only these three.
+fn sweep(method: TuneMethod, parameters: Vec<TuneParameter>, seed: u64) -> Tune {
+    Tune {
+        method,
+        parameters,
+        seed,
+        metric: TuneMetric { name: "loss".into(), goal: Goal::Min },
+        trials: Tune::TRIALS_MAX,
+        parallel: 1,
+        early_stop: None,
+        gpu_time_budget: None,
+        confirm: 0,
+        start_with: Vec::new(),
+    }
 }

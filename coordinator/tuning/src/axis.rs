@@ -3,9 +3,9 @@
 
 use std::f64::consts::SQRT_2;
 
+use runyard_pipeline::Distribution;
+use statrs::function::beta::checked_beta_reg;
 use statrs::function::erf::{erfc, erfc_inv};
-
-use crate::settings::Distribution;
 
 /// Keeps the positions of a normal distribution off the ends, where its values are infinite.
 const TAIL: f64 = 1e-9;
@@ -60,6 +60,9 @@ impl<'a> Axis<'a> {
                 let deviations = -SQRT_2 * erfc_inv(2.0 * position.clamp(TAIL, 1.0 - TAIL));
                 format_number(unscale(mu + sigma * deviations, log), step, (f64::MIN, f64::MAX))
             }
+            Distribution::Beta { a, b, step } => {
+                format_number(beta_quantile(a, b, position), step, (0.0, 1.0))
+            }
         }
     }
 
@@ -81,6 +84,7 @@ impl<'a> Axis<'a> {
             Distribution::Normal { mu, sigma, log, .. } => {
                 normal_cdf((scale(number(value)?, log) - mu) / sigma)
             }
+            Distribution::Beta { a, b, .. } => checked_beta_reg(a, b, number(value)?).ok()?,
         };
         (0.0..=1.0).contains(&position).then_some(position)
     }
@@ -97,7 +101,9 @@ impl<'a> Axis<'a> {
             Distribution::Uniform { min, max, log: false, step: Some(step) } => {
                 (step / (max - min)).min(1.0)
             }
-            Distribution::Uniform { .. } | Distribution::Normal { .. } => 0.0,
+            Distribution::Uniform { .. }
+            | Distribution::Normal { .. }
+            | Distribution::Beta { .. } => 0.0,
         }
     }
 
@@ -114,6 +120,19 @@ impl<'a> Axis<'a> {
 
 pub(crate) fn normal_cdf(deviations: f64) -> f64 {
     erfc(-deviations / SQRT_2) / 2.0
+}
+
+/// Inverts the beta distribution by bisection, which ends after a fixed number of steps.
+fn beta_quantile(a: f64, b: f64, position: f64) -> f64 {
+    let (mut low, mut high) = (0.0_f64, 1.0);
+    for _ in 0..50 {
+        let middle = low.midpoint(high);
+        match checked_beta_reg(a, b, middle).is_ok_and(|below| below < position) {
+            true => low = middle,
+            false => high = middle,
+        }
+    }
+    low.midpoint(high)
 }
 
 fn number(text: &str) -> Option<f64> {

@@ -1,6 +1,6 @@
 //! Decides whether a trial continues when it reaches a rung.
 
-use crate::settings::{EarlyStop, EarlyStopKind};
+use runyard_pipeline::{EarlyStop, EarlyStopKind};
 
 /// The maximum number of rungs, which bounds what the replicated state holds for a trial.
 const RUNGS_MAX: usize = 24;

@@ -3,9 +3,9 @@
 //! It fits the trials' ranks with a sum of one step function per hyperparameter. Ranks let crashed
 //! and stopped trials count, and keep one diverged loss from dominating. Interactions are not seen.
 
+use runyard_pipeline::Tune;
 use runyard_types::Name;
 
-use crate::settings::Tune;
 use crate::space::SearchSpace;
 use crate::trial::{Trial, ranked};
 

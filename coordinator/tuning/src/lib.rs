@@ -12,7 +12,6 @@ mod parzen;
 mod random;
 mod sampler;
 mod score;
-mod settings;
 mod space;
 mod tpe;
 mod trial;
@@ -22,7 +21,4 @@ pub use importance::importance;
 pub use random::trial_seed;
 pub use sampler::Sampler;
 pub use score::{ConfirmedScore, confirmed_score};
-pub use settings::{
-    Distribution, EarlyStop, EarlyStopKind, SearchPoint, Tune, TuneMethod, TuneParameter,
-};
 pub use trial::{Trial, TrialOutcome};

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use runyard_pipeline::{SearchPoint, Tune, TuneMethod};
+
 use crate::random::TrialRng;
-use crate::settings::{SearchPoint, Tune, TuneMethod};
 use crate::space::SearchSpace;
 use crate::tpe;
 use crate::trial::{Trial, TrialOutcome};

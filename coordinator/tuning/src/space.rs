@@ -1,7 +1,8 @@
 //! Converts between the points of a search space and their positions on its axes.
 
+use runyard_pipeline::{SearchPoint, TuneParameter};
+
 use crate::axis::Axis;
-use crate::settings::{SearchPoint, TuneParameter};
 
 /// A position on each axis; `None` for a hyperparameter that the point does not have.
 pub(crate) type Positions = Vec<Option<f64>>;

@@ -5,9 +5,10 @@
 //! which keeps parallel trials apart. The constants were chosen with `tuning_bench.py`, on other
 //! seeds than it reports.
 
+use runyard_pipeline::SearchPoint;
+
 use crate::parzen::{Bandwidth, ParzenEstimator};
 use crate::random::TrialRng;
-use crate::settings::SearchPoint;
 use crate::space::{Positions, SearchSpace};
 use crate::trial::{FAILED, Trial, TrialOutcome, ranked};
 

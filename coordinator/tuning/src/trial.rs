@@ -1,6 +1,6 @@
 //! What a sampler knows about a trial.
 
-use crate::settings::SearchPoint;
+use runyard_pipeline::SearchPoint;
 
 /// A trial's point and how it went.
 #[derive(Debug, Clone, PartialEq)]

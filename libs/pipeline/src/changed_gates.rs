@@ -12,8 +12,8 @@ impl Pipeline {
     /// Returns the gates that were added, removed or changed since `base`, sorted by name.
     ///
     /// A gate has also changed if the `if:` or `needs` of the gate or of a stage upstream differs,
-    /// or a parameter that such an `if:` reads, or the `results:`, `evaluates:` or matrix
-    /// values of its evaluation.
+    /// or a parameter or a sweep's metric that such an `if:` reads, or the `results:`, `evaluates:`
+    /// or matrix values of its evaluation.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
         let mut rerouted = BTreeSet::new();
@@ -38,6 +38,10 @@ impl Pipeline {
         let Some(old) = base.stage(stage.name.as_str()) else { return false };
         let condition = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok());
         let same_params = condition.iter().flat_map(Expr::references).all(|(reference, _)| {
+            if let Reference::BestValue { stage } = reference {
+                let [new, old] = [self, base].map(|pipeline| pipeline.stage(stage)?.tune.as_ref());
+                return new.map(|tune| &tune.metric) == old.map(|tune| &tune.metric);
+            }
             let Reference::Param(name) = reference else { return true };
             let [new, old] = [self, base].map(|pipeline| pipeline.params.get(name.as_str()));
             new.map(|param| &param.default) == old.map(|param| &param.default)

@@ -74,7 +74,8 @@ codes! {
         "The value is well formed but not allowed here. The error message gives the allowed values.";
     BadReference = "RY0114", "invalid reference",
         "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH` or \
-         `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`.";
+         `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`. For \
+         the outputs of a sweep, see RY0215.";
     BadGlob = "RY0115", "invalid glob pattern",
         "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory. \
          An output's `exclude` takes patterns as in `.gitignore`, relative to the output.\n\n\
@@ -129,7 +130,7 @@ codes! {
          `exclude` is applied.";
     RunTooLarge = "RY0207", "run too large",
         "A run is limited to 10,000 tasks across all stages. Each matrix counts as the product of its axis \
-         sizes before `exclude` is applied.";
+         sizes before `exclude` is applied, and each sweep as its trials and confirmation runs.";
     WrongStage = "RY0208", "wrong kind of stage",
         "A gate checks the results of an evaluation stage, and can only promote a model that this stage \
          evaluated. To compare with another model, the evaluation must declare its model under \
@@ -159,6 +160,15 @@ codes! {
          check. `wilson` and `clopper-pearson` test only `min` and `max`, and `newcombe` and `agresti-min` \
          only a `margin`. A quantile takes `order-statistics`, or `percentile` for a `margin` alone. Without \
          `method`, each condition gets one that fits.";
+    SweepTooLarge = "RY0214", "sweep too large",
+        "A sweep is limited to 4,096 trials, including its confirmation runs, and a grid to as many \
+         combinations. To search a larger grid, sample it with `method: sobol` or `tpe`. A sweep has at most \
+         128 hyperparameters, and one trial's names and values take at most 8 KiB.";
+    SweepReference = "RY0215", "invalid reference to a sweep",
+        "A stage with `tune:` has many trials, so a reference must choose among them. An input takes \
+         `search.best.OUTPUT`, `search.top(3).OUTPUT` or `search.top(3)`. An expression takes \
+         `search.best.value` or `search.best.params.NAME`. A gate compares and promotes one model, so it \
+         cannot take `top`.";
     ExpressionSyntax = "RY0301", "invalid expression",
         "Expressions are a small subset of CEL, such as `params.lr < 0.1 && git.branch == \"main\"` or \
          `train.metrics[\"val/acc\"] >= 0.9`. They also support `size`, `startsWith`, `endsWith`, \
@@ -166,7 +176,8 @@ codes! {
     UnknownName = "RY0302", "unknown name in an expression",
         "Expressions can refer to `params.NAME`, `git.branch`, `git.tag`, `git.commit`, `git.message`, \
          `git.author`, `matrix.AXIS` (in `env`), `STAGE.metrics[\"NAME\"]` and `STAGE.values.KEY`. Use \
-         `stages[\"NAME\"]` for a stage with a `-` in its name.\n\n`trigger.kind` is `push`, `pull_request`, \
+         `stages[\"NAME\"]` for a stage with a `-` in its name. A sweep has `STAGE.best.value` and \
+         `STAGE.best.params.NAME`, and its own `env` has its hyperparameters in `params`.\n\n`trigger.kind` is `push`, `pull_request`, \
          `schedule` or `manual`. For a pull request, `trigger.pull_request` is its number and \
          `trigger.base_branch` its base; otherwise they are 0 and empty. `concurrency.group` can use only \
          `params`, `git` and `trigger`.";
@@ -186,10 +197,18 @@ codes! {
         "A trigger's `params` set the parameters of its runs, as `runyard run -p` does. Each must be \
          declared under the top-level `params:` and satisfy its type and limits. Every trigger must set \
          the parameters that have no default.";
+    BadSearchSpace = "RY0308", "invalid search space",
+        "`tune.parameters` is written as in a W&B sweep file: `{ value: X }`, `{ values: [X, Y] }`, `{ min: \
+         X, max: Y }`, or a `distribution` with its own keys, such as `{ distribution: log_uniform_values, \
+         min: 1e-5, max: 1e-2 }`. `max` must be above `min`, and a log scale needs a `min` above 0. A grid \
+         takes only values, integers and `q_uniform`.\n\n`when: { optimizer: [sgd] }` makes a \
+         hyperparameter conditional. It and the points under `start-with` can name only values that the \
+         hyperparameters can have, and conditions cannot form a cycle.";
     UnusedParameter = "RY0501", "unused parameter",
         "No command, expression or `args:` in the file references the parameter. It is still part of the \
          cache key of every stage that could read `$RUNYARD_PARAM_NAME`, so changing it reruns those \
-         stages.";
+         stages.\n\nIn a sweep, a hyperparameter overrides the parameter of the same name. If a \
+         hyperparameter does not reach the program, all trials train with the same value.";
     TorchrunInRun = "RY0502", "`run` begins with torchrun",
         "Runyard starts the processes of a gang itself. With `launch: per-gpu`, each process gets `RANK`, \
          `WORLD_SIZE` and `LOCAL_RANK`. With `launch: torchrun`, Runyard runs torchrun with the gang's \
@@ -229,6 +248,10 @@ codes! {
     MetricSpelling = "RY0511", "possibly misspelled metric",
         "The name is one typo away from a metric that is computed from predictions. As written, it must be \
          a column of the results; otherwise the gate cannot test it.";
+    SuspiciousRange = "RY0512", "range may not be the one intended",
+        "As in W&B, two integer bounds give integers, so `{ min: 0, max: 1 }` is either 0 or 1; write `max: \
+         1.0` for the numbers in between. `log_uniform` takes natural logarithms, so `min: 1e-5, max: 1e-2` \
+         gives values from 1.00001 to 1.01; `log_uniform_values` takes the values themselves.";
     FailureIgnored = "RY0601", "version 1 ignores a failed command",
         "Version 1 runs `run:` with `/bin/sh -c`, so only the last command of the script or of a pipe decides \
          the result. A stage whose training crashed can succeed and be cached. Version 2 uses `bash -eo \
@@ -264,9 +287,9 @@ codes! {
     ConcurrencyNotBuilt = "RY0903", "`concurrency` is not supported by an older release",
         "This release supports `concurrency` and never reports this code. If you see it, upgrade the CLI \
          or coordinator that reported it.";
-    TuneNotBuilt = "RY0904", "`tune` is not implemented yet",
-        "The syntax is valid, but this release does not support sweeps. Use a `matrix` to run a fixed grid. \
-         The key is rejected rather than ignored.";
+    TuneNotBuilt = "RY0904", "`tune` is not supported by an older release",
+        "This release supports `tune` and never reports this code. If you see it, upgrade the CLI \
+         or coordinator that reported it.";
     LaunchNotBuilt = "RY0906", "this `launch` is not implemented yet",
         "`launch: none`, `launch: per-gpu` and `launch: torchrun` are supported. `per-gpu` sets torch's \
          environment variables in each process, so `torch.distributed.init_process_group()` works without \
@@ -279,10 +302,10 @@ codes! {
          `file:PATH`, or `mount:/PATH` for data on the host.";
     DatasetNotBuilt = "RY0908", "datasets are not implemented yet",
         "This release has no dataset registry for `dataset://`. Use `file:PATH` or `mount:/PATH`.";
-    DeviceShareNotBuilt = "RY0909", "fractional devices are not implemented yet",
-        "This release cannot schedule fractional devices (`0.5`) or MIG profiles, or require NVLink. \
-         Request whole devices: `1`, `H100:4`, `24GB:2` or `{ any: [H100, A100], count: 4, memory: 80GB.. \
-         }`.";
+    DeviceShareNotBuilt = "RY0909", "`nvlink` is not implemented yet",
+        "This release cannot require NVLink between a worker's GPUs. Label the nodes that have it, and \
+         select them with `resources: { labels: { nvlink: 'yes' } }`. If this code is reported for a share \
+         (`gpu: 0.5`) or for `mig`, upgrade the CLI or coordinator that reported it.";
     // RY0910 ("`checkpoint` is not built yet") is retired and must not be reused.
     AnchorNotBuilt = "RY0911", "`anchor` is not supported by an older release",
         "This release supports `anchor` and never reports this code. If you see it, upgrade the CLI \
@@ -297,8 +320,9 @@ codes! {
     ServingNotBuilt = "RY0915", "this serving option is not implemented yet",
         "Your own command serves the model over HTTP. There are no presets, `protocol` must be `http`, and \
          readiness is probed with a request to `path`. The key is rejected rather than ignored.";
-    SweepRefNotBuilt = "RY0916", "sweep references are not implemented yet",
-        "`sweep.best` and `sweep.top(n)` require `tune`, which this release does not support.";
+    SweepRefNotBuilt = "RY0916", "sweep references are not supported by an older release",
+        "This release supports `sweep.best` and `sweep.top(n)` and never reports this code. If you see it, \
+         upgrade the CLI or coordinator that reported it.";
     ParquetNotBuilt = "RY0917", "Parquet results are not supported by an older release",
         "This release reads Parquet and never reports this code. If you see it, upgrade the CLI \
          or coordinator that reported it.";

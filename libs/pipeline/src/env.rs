@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_types::Name;
 
-use crate::model::{Args, ParamType, ParamValue, Pipeline, Stage};
+use crate::model::{Args, ParamType, ParamValue, Pipeline, Stage, TuneParameter};
 
 /// Converts a name to upper case and replaces non-alphanumeric characters with `_`: `val-set`
 /// becomes `VAL_SET`.
@@ -36,18 +36,21 @@ pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, Strin
 
 /// Returns the stage's command with `params` appended as its `args:` and the file's version
 /// require. From version 2, `args: flags` passes a boolean as `--name` if it is true, and otherwise
-/// omits it.
+/// omits it. For a trial, `params` includes its hyperparameters.
 pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, String>) -> String {
     let run = stage.command().unwrap_or_default();
     let Some(args) = stage.args else { return run.to_owned() };
     let has_switches = pipeline.version >= 2 && args == Args::Flags;
     let mut command = run.trim_end().to_owned();
     for (name, value) in params {
-        let is_bool = pipeline.params.get(name).is_some_and(|param| param.kind == ParamType::Bool);
-        if !(has_switches && is_bool) {
-            command += &argument(args, name);
+        let tuned = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
+        let written = tuned.map_or(name.as_str(), TuneParameter::written_name);
+        let is_bool = pipeline.params.get(name).is_some_and(|param| param.kind == ParamType::Bool)
+            || tuned.is_some_and(|parameter| parameter.is_switch);
+        if !(has_switches && is_bool && matches!(value.as_str(), "true" | "false")) {
+            command += &argument(args, name, written);
         } else if value == "true" {
-            command += &format!(" --{name}");
+            command += &format!(" --{written}");
         }
     }
     command
@@ -59,18 +62,18 @@ pub fn command_with_args(run: &str, args: Option<Args>, params: &[Name]) -> Stri
     let Some(args) = args else { return run.to_owned() };
     let mut command = run.trim_end().to_owned();
     for name in params {
-        command += &argument(args, name);
+        command += &argument(args, name, name.as_str());
     }
     command
 }
 
 /// Formats a parameter as a reference to its environment variable, so that no value is ever parsed
 /// as shell code.
-fn argument(args: Args, name: &Name) -> String {
+fn argument(args: Args, name: &Name, written: &str) -> String {
     let variable = param_variable(name);
     match args {
-        Args::Flags => format!(" --{name} \"${variable}\""),
-        Args::Hydra => format!(" {name}=\"${variable}\""),
+        Args::Flags => format!(" --{written} \"${variable}\""),
+        Args::Hydra => format!(" {written}=\"${variable}\""),
     }
 }
 

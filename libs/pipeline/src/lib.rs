@@ -29,6 +29,7 @@ mod select;
 mod snapshot_paths;
 mod snapshot_warnings;
 mod upgrade;
+mod wandb;
 mod yaml;
 
 pub use codes::{Code, codes, explain};
@@ -40,11 +41,12 @@ pub use env::{
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
     Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy,
-    ErrorRows, Forks, Gate, Goal, Idle, IfNone, IfRunning, Inconclusive, Input, Matrix, Missed,
-    Missing, ModelAt, ModelRef, Notice, Notify, NotifyFormat, NotifyOn, OnFail, Output, Param,
-    ParamType, ParamValue, Pipeline, Priority, Promote, Protocol, PullRequestTrigger, PushTrigger,
-    Python, PythonSource, Ready, Results, Retry, RetryOn, Schedule, SecretName, SecretNameError,
-    Source, Stage, StageKind, Start, Triggers, WhenIdle,
+    Distribution, EarlyStop, EarlyStopKind, ErrorRows, Forks, Gate, Goal, Idle, IfNone, IfRunning,
+    Inconclusive, Input, Matrix, Missed, Missing, ModelAt, ModelRef, Notice, Notify, NotifyFormat,
+    NotifyOn, OnFail, Output, Param, ParamType, ParamValue, Pipeline, Priority, Promote, Protocol,
+    PullRequestTrigger, PushTrigger, Python, PythonSource, Ready, Results, Retry, RetryOn,
+    Schedule, SearchPoint, SecretName, SecretNameError, Source, Stage, StageKind, Start, StartWith,
+    Triggers, Tune, TuneMethod, TuneMetric, TuneParameter, WhenIdle,
 };
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
@@ -55,3 +57,4 @@ pub use select::{SelectError, Selection};
 pub use snapshot_paths::{fresh_paths, unmatched_code_patterns};
 pub use snapshot_warnings::snapshot_warnings;
 pub use upgrade::{ChangeTopic, StageChange, UpgradedFile, upgrade, version_1_warnings};
+pub use wandb::{WandbSweep, convert_wandb_sweep};

@@ -11,6 +11,7 @@ use schemars::{JsonSchema, Schema, transform};
 use serde_json::Value;
 
 use self::gate::{Gate, ResultsOr};
+use self::tune::Tune;
 
 /// Returns the JSON schema (draft 7) that `runyard schema` prints.
 pub fn schema() -> Value {
@@ -72,6 +73,7 @@ macro_rules! words {
 
 // Declared after the macros, which it uses.
 mod gate;
+mod tune;
 
 /// A name of 1 to 63 characters: a-z, 0-9, '.', '_' and '-'.
 #[derive(JsonSchema)]
@@ -116,8 +118,8 @@ either! {
     enum InputOr { Source(String), Input(Input), }
     /// A path relative to the working directory, or a map.
     enum OutputOr { Path(String), Output(Output), }
-    /// `1`, `H100:4`, `24GB:2`, or a map.
-    enum GpuOr { Count(u32), Text(String), Gpu(Gpu), }
+    /// `1`, `0.5`, `H100:4`, `24GB:2`, or a map.
+    enum GpuOr { Count(f64), Text(String), Gpu(Gpu), }
     /// The number of retries for both errors and failures, or a map.
     enum RetryOr { Max(u32), Retry(Retry), }
     /// The checkpoint directory, relative to the working directory, or a map.
@@ -350,6 +352,9 @@ describe! {
         network: Option<String>,
         /// Runs one task for each combination of the axis values.
         matrix: Option<Matrix>,
+        /// Makes the stage a hyperparameter sweep. Cannot be combined with `matrix`, `exclusive`,
+        /// `evaluates` or `results`.
+        tune: Option<Tune>,
         /// The retry policy. Default: infrastructure errors are retried 3 times, and failures are
         /// not retried.
         retry: Option<RetryOr>,
@@ -406,7 +411,8 @@ describe! {
         tolerations: Option<OneOrMany>,
     }
     struct Input {
-        /// The source: `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`.
+        /// The source: `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`. For a
+        /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`.
         from: String,
         /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
         /// the host path for a mount.
@@ -428,7 +434,7 @@ describe! {
         exclude: Option<OneOrMany>,
     }
     struct Resources {
-        /// The whole GPUs to request for each worker. Default: none.
+        /// The GPUs to request for each worker, or a part of one. Default: none.
         gpu: Option<GpuOr>,
         /// The number of CPUs to request, such as `8` or `0.5`. This is not a limit. Default: 1, or
         /// 0.1 per replica of a deployment.
@@ -448,6 +454,11 @@ describe! {
         any: Option<OneOrMany>,
         /// The number of GPUs for each worker, from 1 to 1024. Default: 1.
         count: Option<u32>,
+        /// A part of one GPU, which other tasks may use too: a fraction such as `0.25`, or device
+        /// memory such as `10GB`. Default: whole GPUs.
+        share: Option<Amount>,
+        /// The profile of an existing MIG instance to request, such as `2g.20gb`. Default: none.
+        mig: Option<String>,
         /// The memory range per GPU, such as `80GB..` or `24GB..48GB`. A single size is a minimum.
         /// Default: any.
         memory: Option<String>,

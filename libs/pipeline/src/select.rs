@@ -6,7 +6,7 @@ use runyard_types::StageName;
 
 use crate::diagnostic::{nearest, shown};
 use crate::expr::{Expr, Reference, Template};
-use crate::model::{Pipeline, Source, Stage, StageKind};
+use crate::model::{Pipeline, Stage, StageKind};
 
 /// The stages requested for a run. An empty selection means all stages.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -35,18 +35,14 @@ pub enum SelectError {
 
 /// Returns the stages whose outputs, results, metrics or values `stage` uses.
 fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
-    let mut from = BTreeSet::new();
-    for input in stage.inputs.values() {
-        if let Source::Output { stage, .. } = &input.source {
-            from.insert(stage.clone());
-        }
-    }
+    let mut from: BTreeSet<_> =
+        stage.inputs.values().filter_map(|input| input.source.stage()).cloned().collect();
     if let StageKind::Gate(gate) = &stage.kind {
         from.insert(gate.results.clone());
         from.extend(gate.promote.as_ref().map(|promote| promote.stage.clone()));
     }
     let mut name = |reference: &Reference| {
-        if let Reference::Metric { stage, .. } | Reference::StageValue { stage, .. } = reference {
+        if let Some(stage) = reference.stage() {
             from.extend(StageName::new(stage));
         }
     };

@@ -1,8 +1,9 @@
 //! Builders for search spaces, and a sweep that runs one trial at a time.
 
-use runyard_tuning::{
-    Distribution, Sampler, SearchPoint, Trial, TrialOutcome, Tune, TuneMethod, TuneParameter,
+use runyard_pipeline::{
+    Distribution, Goal, SearchPoint, Tune, TuneMethod, TuneMetric, TuneParameter,
 };
+use runyard_tuning::{Sampler, Trial, TrialOutcome};
 use runyard_types::Name;
 
 pub(crate) fn name(text: &str) -> Name {
@@ -21,10 +22,23 @@ pub(crate) fn values(values: &[&str]) -> Distribution {
 pub(crate) fn tune(method: TuneMethod, parameters: &[(&str, Distribution)]) -> Tune {
     let parameter = |(text, distribution): &(&str, Distribution)| TuneParameter {
         name: name(text),
+        argument: None,
+        is_switch: false,
         distribution: distribution.clone(),
         when: Default::default(),
     };
-    Tune { method, parameters: parameters.iter().map(parameter).collect(), seed: 1 }
+    Tune {
+        method,
+        parameters: parameters.iter().map(parameter).collect(),
+        seed: 1,
+        metric: TuneMetric { name: "loss".into(), goal: Goal::Min },
+        trials: Tune::TRIALS_MAX,
+        parallel: 1,
+        early_stop: None,
+        gpu_time_budget: None,
+        confirm: 0,
+        start_with: Vec::new(),
+    }
 }
 
 pub(crate) fn number(point: &SearchPoint, parameter: &str) -> f64 {

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use runyard_tuning::{Distribution, Sampler, SearchPoint, TuneMethod};
+use runyard_pipeline::{Distribution, SearchPoint, TuneMethod};
+use runyard_tuning::Sampler;
 
 use crate::common::{name, number, tune, uniform, values};
 
@@ -31,6 +32,7 @@ fn draws_follow_their_distribution() {
         (Distribution::Int { min: 1, max: 4 }, 2.0, 0.25),
         (Distribution::Normal { mu: 5.0, sigma: 2.0, log: false, step: None }, 7.0, 0.841),
         (Distribution::Normal { mu: 0.0, sigma: 1.0, log: true, step: None }, 1.0, 0.5),
+        (Distribution::Beta { a: 2.0, b: 1.0, step: None }, 0.5, 0.25),
         (weighted, 2.0, 0.7),
     ] {
         let share = share_below(distribution.clone(), limit);
@@ -47,6 +49,22 @@ fn steps_give_short_multiples_inside_the_range() {
     assert_eq!(stepped(0.0, 0.3, 0.1), ["0.0", "0.1", "0.2", "0.3"]);
     assert_eq!(stepped(10.0, 60.0, 16.0), ["16", "32", "48"]);
     assert_eq!(stepped(-1.0, 1.0, 1.0), ["-1", "0", "1"]);
+}
+
+#[test]
+fn sampler_and_pipeline_spell_a_value_the_same_way() {
+    for distribution in [
+        Distribution::Uniform { min: -0.3, max: 0.7, log: false, step: Some(0.1) },
+        Distribution::Uniform { min: 16.0, max: 256.0, log: true, step: Some(8.0) },
+        Distribution::Uniform { min: 1e-7, max: 1.0, log: true, step: None },
+        Distribution::Normal { mu: 0.0, sigma: 3.0, log: false, step: Some(2.0) },
+        Distribution::Beta { a: 0.01, b: 1_000.0, step: None },
+        Distribution::Beta { a: 2.0, b: 2.0, step: Some(0.25) },
+    ] {
+        for value in draws(distribution.clone(), 100) {
+            assert_eq!(distribution.find(&value), Some(value), "{distribution:?}");
+        }
+    }
 }
 
 #[test]

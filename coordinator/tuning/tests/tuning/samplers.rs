@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use runyard_tuning::{Distribution, Sampler, SearchPoint, Trial, TrialOutcome, Tune, TuneMethod};
+use runyard_pipeline::{Distribution, SearchPoint, Tune, TuneMethod};
+use runyard_tuning::{Sampler, Trial, TrialOutcome};
 
 use crate::common::{name, number, sweep, tune, uniform, values};
 

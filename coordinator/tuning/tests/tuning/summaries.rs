@@ -2,10 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use runyard_tuning::{
-    EarlyStop, EarlyStopKind, TuneMethod, confirmed_score, importance, rungs, should_stop,
-    trial_seed,
-};
+use runyard_pipeline::{EarlyStop, EarlyStopKind, TuneMethod};
+use runyard_tuning::{confirmed_score, importance, rungs, should_stop, trial_seed};
 
 use crate::common::{name, number, sweep, tune, uniform, values};
 

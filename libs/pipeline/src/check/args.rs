@@ -7,14 +7,16 @@ use crate::read::{PipelineDraft, ReadContext, StagePart};
 use crate::script::{args_obstacle, interpreter_name, is_shell, shebang};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
-    // Without parameters, nothing is appended.
-    let Some((param, _)) = draft.param_names.first().filter(|_| cx.version >= 2) else { return };
-    let variable = param_variable(param);
     for stage in draft.stages.iter().filter(|stage| stage.stage.args.is_some()) {
+        // Without parameters, nothing is appended. Version 1 accepts misplaced ones, except in a
+        // sweep, whose trials would all run with the same defaults.
+        let param = draft.param_names.first().filter(|_| cx.version >= 2).map(|(name, _)| name);
+        let param = stage.hyperparameters().next().map(|(name, _)| name).or(param);
+        let Some(variable) = param.map(param_variable) else { continue };
         let Some(run) = stage.stage.run.as_deref() else { continue };
         let name = &stage.stage.name;
         let interpreter = stage.stage.shell.as_deref().or(shebang(run)).map(interpreter_name);
-        if let Some(program) = interpreter.filter(|program| !is_shell(program)) {
+        if let Some(program) = interpreter.filter(|program| cx.version >= 2 && !is_shell(program)) {
             let message = format!(
                 "`args` needs a shell command, but stage `{name}` runs with `{}`",
                 shown(program)

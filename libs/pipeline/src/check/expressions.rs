@@ -10,7 +10,9 @@ use crate::codes::Code;
 use crate::diagnostic::shown;
 use crate::expr::{Expr, ExprError, ExprErrorKind, Reference, Template, Type};
 use crate::model::Param;
-use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart};
+use crate::read::{
+    LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart, TrialReference,
+};
 
 /// The fields of `git.` in expressions. All are empty outside a Git repository.
 pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message", "tag"];
@@ -19,11 +21,16 @@ pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message",
 const TRIGGER_NAMES: &[&str] = &["base_branch", "kind", "pull_request"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
-    let scope = ExprScope { params: &draft.params, names: &draft.param_names };
+    let sweeps = draft.stages.iter().filter(|stage| stage.is_sweep());
+    let sweeps: BTreeMap<_, _> =
+        sweeps.map(|stage| (stage.stage.name.clone(), hyperparameter_types(stage))).collect();
+    let scope =
+        ExprScope { params: &draft.params, names: &draft.param_names, sweeps: &sweeps, own: None };
     if let Some((concurrency, span)) = &draft.concurrency {
         group(cx, &scope, &concurrency.group, span);
     }
     for stage in &mut draft.stages {
+        let scope = ExprScope { own: sweeps.get(&stage.stage.name), ..scope };
         if let Some(text) = stage.stage.condition.clone() {
             let span = stage.spot(&StagePart::Condition);
             condition(cx, &scope, stage, &text, &span);
@@ -35,23 +42,49 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     }
 }
 
+/// Returns the type of each hyperparameter. That of a conditional one is unknown, because a trial
+/// that lacks it has the run's parameter or an empty string instead.
+fn hyperparameter_types(stage: &StageDraft) -> BTreeMap<Name, Type> {
+    let kind = |name: &Name| {
+        let parameter = stage.stage.tune.as_ref()?.parameter(name.as_str())?;
+        parameter.kind().filter(|_| parameter.when.is_empty()).map(Type::from)
+    };
+    stage
+        .hyperparameters()
+        .map(|(name, _)| (name.clone(), kind(name).unwrap_or(Type::Any)))
+        .collect()
+}
+
+#[derive(Clone, Copy)]
 struct ExprScope<'d> {
     params: &'d BTreeMap<Name, (Param, Range<usize>)>,
     names: &'d [(Name, Range<usize>)],
+    /// The hyperparameters of each sweep.
+    sweeps: &'d BTreeMap<StageName, BTreeMap<Name, Type>>,
+    /// The hyperparameters of the expression's own stage, which hide parameters of the same name.
+    own: Option<&'d BTreeMap<Name, Type>>,
 }
 
 impl ExprScope<'_> {
+    fn hyperparameter(&self, name: &str) -> Option<Type> {
+        self.own?.get(name).copied()
+    }
+
     fn type_of(&self, reference: &Reference) -> Type {
         match reference {
-            Reference::Param(name) => {
+            Reference::Param(name) => self.hyperparameter(name).unwrap_or_else(|| {
                 self.params.get(name.as_str()).map_or(Type::Any, |(param, _)| param.kind.into())
-            }
+            }),
             Reference::Trigger(name) if name == "pull_request" => Type::Int,
             Reference::Git(_)
             | Reference::Trigger(_)
             | Reference::Matrix(_)
             | Reference::StageValue { .. } => Type::String,
-            Reference::Metric { .. } => Type::Float,
+            Reference::Metric { .. } | Reference::BestValue { .. } => Type::Float,
+            Reference::BestParam { stage, name } => {
+                let sweep = self.sweeps.get(stage.as_str());
+                sweep.and_then(|types| types.get(name.as_str())).copied().unwrap_or(Type::Any)
+            }
         }
     }
 }
@@ -82,6 +115,12 @@ fn condition(
             let message = format!("`matrix.{}` is not available in `if`", shown(axis));
             cx.error(Code::UnknownName, &place, message);
             cx.help("a condition is evaluated once for the whole stage; use `exclude` to skip matrix combinations");
+        } else if let Reference::Param(name) = reference
+            && scope.hyperparameter(name).is_some()
+        {
+            let message = format!("the hyperparameter `{name}` is not available in `if`");
+            cx.error(Code::UnknownName, &place, message);
+            cx.help("a condition is evaluated once for the whole sweep; use `when` to skip combinations");
         } else {
             known(cx, scope, stage, reference, place);
         }
@@ -134,7 +173,11 @@ fn group(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, text: &str, span: &Ran
             Reference::Param(name) => known_param(cx, scope, name, &place),
             Reference::Git(name) => known_field(cx, "git", name, GIT_NAMES, &place),
             Reference::Trigger(name) => known_field(cx, "trigger", name, TRIGGER_NAMES, &place),
-            Reference::Matrix(_) | Reference::Metric { .. } | Reference::StageValue { .. } => {
+            Reference::Matrix(_)
+            | Reference::Metric { .. }
+            | Reference::StageValue { .. }
+            | Reference::BestParam { .. }
+            | Reference::BestValue { .. } => {
                 let name = shown(&reference.to_string());
                 cx.error(
                     Code::UnknownName,
@@ -210,23 +253,36 @@ fn known(
                 cx.suggest(axis, names());
             }
         }
-        Reference::Metric { stage: name, .. } | Reference::StageValue { stage: name, .. } => {
-            match StageName::new(name) {
-                Ok(to) => {
-                    let kind = LinkKind::Expression;
-                    stage.links.push(StageLink { to, output: None, span: place, kind });
-                }
-                Err(error) => cx.error(Code::BadName, &place, error.to_string()),
+        Reference::Metric { stage: name, .. }
+        | Reference::StageValue { stage: name, .. }
+        | Reference::BestParam { stage: name, .. }
+        | Reference::BestValue { stage: name } => match StageName::new(name) {
+            Ok(to) => {
+                let kind = LinkKind::Expression;
+                let trials = match reference {
+                    Reference::BestParam { name, .. } => {
+                        Some(TrialReference::BestParam(name.clone()))
+                    }
+                    Reference::BestValue { .. } => Some(TrialReference::BestValue),
+                    _ => None,
+                };
+                stage.links.push(StageLink { to, output: None, trials, span: place, kind });
             }
-        }
+            Err(error) => cx.error(Code::BadName, &place, error.to_string()),
+        },
     }
 }
 
 fn known_param(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, name: &str, place: &Range<usize>) {
-    let names = || scope.names.iter().map(|(name, _)| name.as_str());
+    let own = || scope.own.into_iter().flat_map(BTreeMap::keys);
+    let names = || scope.names.iter().map(|(name, _)| name).chain(own()).map(Name::as_str);
     if !names().any(|known| known == name) {
         cx.error(Code::UnknownName, place, format!("unknown parameter `{}`", shown(name)));
-        if !cx.suggest(name, names()) {
+        if let Some((sweep, _)) = scope.sweeps.iter().find(|(_, types)| types.contains_key(name)) {
+            cx.help(format!(
+                "only the trials of `{sweep}` have it; use `{sweep}.best.params.{name}`"
+            ));
+        } else if !cx.suggest(name, names()) {
             cx.help("declare it under `params:`");
         }
     }

@@ -3,7 +3,7 @@
 use super::{conditions, metrics};
 use crate::codes::Code;
 use crate::model::{Against, Check, Gate, IfNone, OnFail, Source, StageKind};
-use crate::read::{PipelineDraft, ReadContext, StageDraft, StagePart};
+use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft, StagePart};
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
@@ -90,7 +90,7 @@ fn absolute(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, against: 
 fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, gate: &Gate) {
     let Some(promote) = &gate.promote else { return };
     let is_it = |source: &Source| {
-        matches!(source, Source::Output { stage, output }
+        matches!(source, Source::Output { stage, output } | Source::BestTrial { stage, output }
             if *stage == promote.stage && *output == promote.output)
     };
     let evaluates = &judged.stage.evaluates;
@@ -101,8 +101,10 @@ fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, g
     if judged_it || judged.stage.inputs.len() < input_spots(judged) {
         return;
     }
+    let is_best = stage.links.iter().any(|l| l.kind == LinkKind::Promote && l.trials.is_some());
+    let best = if is_best { ".best" } else { "" };
     let message = format!(
-        "the gate promotes `{}.{}`, but `{}` does not evaluate it",
+        "the gate promotes `{}{best}.{}`, but `{}` does not evaluate it",
         promote.stage, promote.output, judged.stage.name
     );
     cx.error(Code::WrongStage, &stage.spot(&StagePart::Promote), message);

@@ -23,7 +23,9 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 }
                 continue;
             };
-            if let Some(output) = &link.output {
+            if super::sweeps::check_link(cx, link, target)
+                && let Some(output) = &link.output
+            {
                 check_output_declared(cx, target, output, &link.span);
             }
         }
@@ -36,9 +38,7 @@ fn check_output_declared(
     output: &Name,
     span: &std::ops::Range<usize>,
 ) {
-    // An output that failed to parse still counts as declared.
-    let spot = crate::read::StagePart::Output(output.clone());
-    if target.stage.outputs.contains_key(output) || target.spans.contains_key(&spot) {
+    if target.declares_output(output) {
         return;
     }
     let message = format!("stage `{}` has no output `{output}`", target.stage.name);

@@ -11,6 +11,7 @@ mod links;
 mod metrics;
 mod secrets;
 mod sizes;
+mod sweeps;
 mod variables;
 
 use runyard_types::PipelineName;
@@ -21,11 +22,13 @@ use crate::read::{PipelineDraft, ReadContext};
 /// Validates the draft from the first pass and builds the pipeline. Returns `None` if the graph has
 /// a cycle or the name is missing; the diagnostics give the reason.
 pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Option<Pipeline> {
+    sweeps::resolve(&mut draft);
     expressions::check(cx, &mut draft);
     links::check(cx, &draft);
     gates::check(cx, &draft);
     args::check(cx, &draft);
     collisions::check(cx, &draft);
+    sweeps::check(cx, &draft);
     secrets::check(cx, &draft);
     sizes::check(cx, &draft);
     variables::check(cx, &draft);

@@ -9,10 +9,11 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let mut largest = None;
     for stage in &draft.stages {
         let tasks = match &stage.stage.matrix {
-            None => Some(1),
+            None => Some(stage.stage.tune.as_ref().map_or(1, |t| u64::from(t.trials + t.confirm))),
             Some(matrix) => points_before_exclude(matrix),
         };
-        match tasks.filter(|tasks| *tasks <= STAGE_TASKS_MAX) {
+        // A sweep's own limit was checked when it was read.
+        match tasks.filter(|tasks| *tasks <= STAGE_TASKS_MAX || stage.stage.matrix.is_none()) {
             Some(tasks) => {
                 // Cannot overflow: there are at most 20,000 stages of 4,096 tasks.
                 total += tasks;
@@ -37,7 +38,8 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     }
     if let (true, Some((most, stage))) = (total > RUN_TASKS_MAX, largest) {
         let message = format!("the run has {total} tasks; the limit is {RUN_TASKS_MAX}");
-        cx.error(Code::RunTooLarge, &stage.spot(&StagePart::Matrix), message);
+        let part = if stage.is_sweep() { StagePart::Tune } else { StagePart::Matrix };
+        cx.error(Code::RunTooLarge, &stage.spot(&part), message);
         cx.note(format!("the largest stage, with {most} tasks"));
     }
 }

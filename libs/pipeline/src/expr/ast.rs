@@ -22,6 +22,23 @@ pub enum Reference {
     Metric { stage: String, name: String },
     /// `stage.values.KEY`, set by a `KEY=…` line in the stage's `$RUNYARD_OUTPUT`.
     StageValue { stage: String, key: String },
+    /// `stage.best.params.NAME`: a hyperparameter of a sweep's best trial.
+    BestParam { stage: String, name: String },
+    /// `stage.best.value`: the score of a sweep's best trial.
+    BestValue { stage: String },
+}
+
+impl Reference {
+    /// Returns the name of the stage that the value comes from, if it comes from one.
+    pub fn stage(&self) -> Option<&str> {
+        match self {
+            Self::Metric { stage, .. }
+            | Self::StageValue { stage, .. }
+            | Self::BestParam { stage, .. }
+            | Self::BestValue { stage } => Some(stage),
+            Self::Param(_) | Self::Git(_) | Self::Trigger(_) | Self::Matrix(_) => None,
+        }
+    }
 }
 
 impl fmt::Display for Reference {
@@ -33,6 +50,8 @@ impl fmt::Display for Reference {
             Self::Matrix(axis) => write!(f, "matrix.{axis}"),
             Self::Metric { stage, name } => write!(f, "{stage}.metrics[{name:?}]"),
             Self::StageValue { stage, key } => write!(f, "{stage}.values.{key}"),
+            Self::BestParam { stage, name } => write!(f, "{stage}.best.params.{name}"),
+            Self::BestValue { stage } => write!(f, "{stage}.best.value"),
         }
     }
 }

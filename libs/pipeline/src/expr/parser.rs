@@ -253,7 +253,7 @@ impl Parser {
     }
 
     /// Parses a reference: `params.x`, `git.x`, `trigger.x`, `matrix.x`, `stage.metrics["x"]`,
-    /// `stage.values.x` or `stages["s"].…`.
+    /// `stage.values.x`, `stage.best.…` or `stages["s"].…`.
     fn reference(&mut self, root: String, span: Range<usize>) -> Result<NodeId, ExprError> {
         let reference = match root.as_str() {
             "params" => Reference::Param(self.member("params.lr")?),
@@ -271,6 +271,7 @@ impl Parser {
                     "values" => {
                         Reference::StageValue { stage, key: self.member("train.values.k")? }
                     }
+                    "best" => self.best_trial(stage, span.start)?,
                     _ if is_trigger => Reference::Trigger(kind),
                     _ => {
                         let roots = ["params", "git", "trigger", "matrix", "stages"];
@@ -279,7 +280,7 @@ impl Parser {
                                 format!("unknown name `{stage}`; did you mean `{root}`?")
                             }
                             _ => format!(
-                                "`{stage}` has no field `{kind}`; expected `metrics` or `values`"
+                                "`{stage}` has no field `{kind}`; expected `metrics`, `values` or `best`"
                             ),
                         };
                         return Err(syntax(span.start..kind_end, message));
@@ -289,6 +290,20 @@ impl Parser {
         };
         let end = self.tokens[self.at - 1].1.end;
         self.ast.push(ExprNode::Name(reference), span.start..end)
+    }
+
+    /// Parses what follows `stage.best`.
+    fn best_trial(&mut self, stage: String, start: usize) -> Result<Reference, ExprError> {
+        let example = "search.best.params.lr";
+        match self.member(example)?.as_str() {
+            "value" => Ok(Reference::BestValue { stage }),
+            "params" => Ok(Reference::BestParam { stage, name: self.member(example)? }),
+            other => {
+                let message =
+                    format!("`best` has no field `{other}`; expected `value` or `params`");
+                Err(syntax(start..self.tokens[self.at - 1].1.end, message))
+            }
+        }
     }
 
     /// Parses a member access: `.name` or `["name"]`.

@@ -55,6 +55,24 @@ pub enum Source {
     },
     /// A registered model.
     Model(ModelRef),
+    /// An output of a sweep's best trial: `search.best.model`.
+    BestTrial { stage: StageName, output: Name },
+    /// The outputs of a sweep's best `count` trials, in one directory per rank: `1` for the best,
+    /// then `2` and so on. With `output`, each directory is that output (`search.top(3).model`).
+    /// Without it, each has one entry per output (`search.top(3)`).
+    TopTrials { stage: StageName, count: u32, output: Option<Name> },
+}
+
+impl Source {
+    /// Returns the stage of the same run that produces the content, if one does.
+    pub fn stage(&self) -> Option<&StageName> {
+        match self {
+            Self::Output { stage, .. }
+            | Self::BestTrial { stage, .. }
+            | Self::TopTrials { stage, .. } => Some(stage),
+            Self::File(_) | Self::Mount { .. } | Self::Model(_) => None,
+        }
+    }
 }
 
 impl fmt::Display for Source {
@@ -64,6 +82,11 @@ impl fmt::Display for Source {
             Self::File(path) => write!(f, "file:{path}"),
             Self::Mount { path, .. } => write!(f, "mount:{path}"),
             Self::Model(model) => write!(f, "model://{model}"),
+            Self::BestTrial { stage, output } => write!(f, "{stage}.best.{output}"),
+            Self::TopTrials { stage, count, output: None } => write!(f, "{stage}.top({count})"),
+            Self::TopTrials { stage, count, output: Some(output) } => {
+                write!(f, "{stage}.top({count}).{output}")
+            }
         }
     }
 }

@@ -135,7 +135,7 @@ pub enum Inconclusive {
 /// How a candidate that passes the gate is promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promote {
-    /// The stage that produces the model.
+    /// The stage that produces the model. If it is a sweep, its best trial does.
     pub stage: StageName,
     /// The output of that stage that becomes a new model version.
     pub output: Name,

@@ -9,9 +9,11 @@ mod idle;
 mod notify;
 mod param;
 mod pipeline;
+mod search_space;
 mod secret;
 mod stage;
 mod triggers;
+mod tune;
 
 pub use checkpoint::{Checkpoint, Notice};
 pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
@@ -23,6 +25,8 @@ pub use idle::{Idle, WhenIdle};
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
+pub(crate) use search_space::multiples;
+pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};
 pub use stage::{
     Args, ErrorRows, Matrix, Missing, Priority, Python, PythonSource, Results, Retry, RetryOn,
@@ -32,3 +36,4 @@ pub use triggers::{
     Concurrency, Forks, IfRunning, Missed, PullRequestTrigger, PushTrigger, Schedule, Start,
     Triggers,
 };
+pub use tune::{EarlyStop, EarlyStopKind, StartWith, Tune, TuneMethod, TuneMetric};

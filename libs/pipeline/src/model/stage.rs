@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Checkpoint, Deploy, Gate, Idle, Input, Output, SecretName};
+use crate::model::{Checkpoint, Deploy, Gate, Idle, Input, Output, SecretName, Tune};
 
 /// The kind of a stage, inferred from the keys that it has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -73,6 +73,9 @@ pub struct Stage {
     pub network: Option<String>,
     #[serde(default)]
     pub matrix: Option<Matrix>,
+    /// The settings of a sweep, whose tasks are its trials. Only on a task stage without `matrix`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tune: Option<Box<Tune>>,
     #[serde(default)]
     pub retry: Retry,
     /// The timeout for one attempt.

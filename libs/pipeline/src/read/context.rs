@@ -264,7 +264,7 @@ impl<'a> ReadContext<'a> {
     }
 
     /// Returns the entries of a map, reporting duplicate keys with both locations.
-    fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
+    pub(crate) fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
         let YamlValue::Map(entries) = &node.value else {
             self.report_wrong_type(node, what, "a map");
             return None;

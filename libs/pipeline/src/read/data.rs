@@ -12,6 +12,7 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::exclude;
 use crate::read::scalar::{host_path, relative_path};
+use crate::read::top_trials::{is_top_trials, top_trials};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const INPUT: MapShape =
@@ -99,9 +100,8 @@ fn source(
     if let Some(model) = text.strip_prefix("model://") {
         return model_ref(cx, node, model).map(Source::Model);
     }
-    if text.starts_with("sweep.") {
-        cx.report_unimplemented(Code::SweepRefNotBuilt, &node.span, &format!("`{}`", shown(text)));
-        return None;
+    if is_top_trials(text) {
+        return top_trials(cx, node, text, links);
     }
     let (stage, output) = output_ref(cx, node, LinkKind::Input, links)?;
     Some(Source::Output { stage, output })
@@ -135,6 +135,12 @@ pub(crate) fn output_ref(
     links: &mut Vec<StageLink>,
 ) -> Option<(StageName, Name)> {
     let text = cx.filled(node, "a reference")?;
+    if is_top_trials(text) {
+        let message = format!("`{}` holds several models, but one is needed here", shown(text));
+        cx.error(Code::SweepReference, &node.span, message);
+        cx.help("use `SWEEP.best.OUTPUT`, or combine the models in another stage");
+        return None;
+    }
     let parts = text.split_once('.').and_then(|(stage, output)| {
         let output = output.strip_prefix("outputs.").unwrap_or(output);
         Some((StageName::new(stage).ok()?, Name::new(output).ok()?))
@@ -146,7 +152,13 @@ pub(crate) fn output_ref(
         return None;
     };
     let span = node.span.clone();
-    links.push(StageLink { to: stage.clone(), output: Some(output.clone()), span, kind });
+    links.push(StageLink {
+        to: stage.clone(),
+        output: Some(output.clone()),
+        trials: None,
+        span,
+        kind,
+    });
     Some((stage, output))
 }
 

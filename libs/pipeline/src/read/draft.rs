@@ -44,6 +44,8 @@ pub(crate) enum StagePart {
     Args,
     Resources,
     Matrix,
+    Tune,
+    Hyperparameter(Name),
     GateResults,
     Against,
     Promote,
@@ -65,8 +67,19 @@ pub(crate) enum StagePart {
 pub(crate) struct StageLink {
     pub(crate) to: StageName,
     pub(crate) output: Option<Name>,
+    /// What the reference selects, if it treats the stage as a sweep.
+    pub(crate) trials: Option<TrialReference>,
     pub(crate) span: Range<usize>,
     pub(crate) kind: LinkKind,
+}
+
+/// What a reference takes from a sweep's trials.
+#[derive(Debug, Clone)]
+pub(crate) enum TrialReference {
+    BestOutput,
+    BestParam(String),
+    BestValue,
+    Top(u32),
 }
 
 /// The construct in which one stage refers to another.
@@ -93,6 +106,24 @@ impl LinkKind {
 }
 
 impl StageDraft {
+    /// Returns whether the stage has `tune:`, even an invalid one.
+    pub(crate) fn is_sweep(&self) -> bool {
+        self.spans.contains_key(&StagePart::Tune)
+    }
+
+    /// Returns whether the stage declares an output, even an invalid one.
+    pub(crate) fn declares_output(&self, name: &Name) -> bool {
+        self.spans.contains_key(&StagePart::Output(name.clone()))
+    }
+
+    /// Returns the name and span of each hyperparameter, including invalid ones.
+    pub(crate) fn hyperparameters(&self) -> impl Iterator<Item = (&Name, &Range<usize>)> {
+        self.spans.iter().filter_map(|(part, span)| match part {
+            StagePart::Hyperparameter(name) => Some((name, span)),
+            _ => None,
+        })
+    }
+
     /// Returns the span of a part, falling back to the span of the stage.
     pub(crate) fn spot(&self, spot: &StagePart) -> Range<usize> {
         self.spans.get(spot).unwrap_or(&self.span).clone()

@@ -45,7 +45,13 @@ pub(crate) fn gate(
         draft.spans.insert(StagePart::GateResults, node.span.clone());
         let to = cx.name(node, "`results`", StageName::new)?;
         let span = node.span.clone();
-        draft.links.push(StageLink { to: to.clone(), output: None, span, kind: LinkKind::Results });
+        draft.links.push(StageLink {
+            to: to.clone(),
+            output: None,
+            trials: None,
+            span,
+            kind: LinkKind::Results,
+        });
         Some(to)
     });
     let compared = fields.get("against").is_some();

@@ -10,6 +10,7 @@ mod draft;
 mod exclusive;
 mod gate;
 mod gate_check;
+mod gpu_share;
 mod idle;
 mod image;
 mod matrix;
@@ -25,13 +26,16 @@ mod scalar;
 mod secrets;
 mod shell;
 mod stage;
+mod top_trials;
 mod triggers;
+mod tune;
 
 pub(crate) use context::ReadContext;
-pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart};
+pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart, TrialReference};
 pub use gate_check::METHODS;
 pub(crate) use root::root;
 pub(crate) use scalar::parse_float;
+pub(crate) use tune::{json_text, tune};
 
 /// The shapes of all maps in a pipeline file, for the test that checks the JSON schema against the
 /// parser.
@@ -52,6 +56,11 @@ pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("Resources", &resources::RESOURCES),
     ("Gpu", &resources::GPU),
     ("Matrix", &matrix::MATRIX),
+    ("Tune", &tune::TUNE),
+    ("TuneMetric", &tune::METRIC),
+    ("Hyperparameter", &tune::HYPERPARAMETER),
+    ("EarlyStop", &tune::EARLY_STOP),
+    ("Budget", &tune::BUDGET),
     ("Retry", &stage::RETRY),
     ("Checkpoint", &checkpoint::CHECKPOINT),
     ("Idle", &idle::IDLE),

@@ -14,7 +14,7 @@ use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::resources::DeclaredResources;
 use crate::read::{
     checkpoint, data, deploy, exclusive, gate, idle, image, matrix, python, resources, results,
-    secrets, shell,
+    secrets, shell, tune,
 };
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -22,8 +22,6 @@ use crate::yaml::{MapEntry, YamlNode, YamlValue};
 const NODES_MAX: u32 = 4_096;
 /// Maximum number of retries per task.
 const RETRIES_MAX: u32 = 100;
-
-const STAGE_UNBUILT: &[(&str, Code)] = &[("tune", Code::TuneNotBuilt)];
 
 pub(crate) const STAGE: MapShape = MapShape {
     what: "a stage",
@@ -40,6 +38,7 @@ pub(crate) const STAGE: MapShape = MapShape {
         "launch",
         "network",
         "matrix",
+        "tune",
         "retry",
         "timeout",
         "cache",
@@ -61,7 +60,7 @@ pub(crate) const STAGE: MapShape = MapShape {
         "priority",
         "tolerations",
     ],
-    unbuilt: STAGE_UNBUILT,
+    unbuilt: &[],
 };
 
 pub(crate) const DEFAULTS: MapShape = MapShape {
@@ -83,7 +82,7 @@ pub(crate) const DEFAULTS: MapShape = MapShape {
         "priority",
         "tolerations",
     ],
-    unbuilt: STAGE_UNBUILT,
+    unbuilt: &[],
 };
 
 pub(crate) const RETRY: MapShape =
@@ -254,6 +253,7 @@ pub(crate) fn stage(
         idle::reject_idle_without_devices(cx, fields, stage);
         command(cx, fields, &mut draft);
         exclusive::exclusive(cx, fields, &mut draft.stage);
+        tune::sweep(cx, fields, &mut draft);
     }
     draft.stage.shell =
         shell::effective_shell(cx, fields, &draft.stage, own.shell, default.shell.as_ref());
@@ -276,6 +276,7 @@ fn empty(name: StageName) -> Stage {
         launch: Launch::None,
         network: None,
         matrix: None,
+        tune: None,
         retry: Retry::default(),
         timeout: None,
         cache: false,
@@ -299,7 +300,13 @@ fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft
     for item in cx.items(node, "`needs`") {
         if let Some(to) = cx.name(item, "`needs`", StageName::new) {
             let span = item.span.clone();
-            draft.links.push(StageLink { to, output: None, span, kind: LinkKind::Needs });
+            draft.links.push(StageLink {
+                to,
+                output: None,
+                trials: None,
+                span,
+                kind: LinkKind::Needs,
+            });
         }
     }
 }
@@ -375,6 +382,7 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
     let stage = &mut draft.stage;
     if let Some(node) = fields.get("nodes") {
         stage.nodes = cx.integer(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
+        super::gpu_share::reject_gang(cx, node, stage.nodes, &stage.resources.gpu);
     }
     if let Some(node) = fields.get("launch") {
         draft.spans.insert(StagePart::Launch, node.span.clone());

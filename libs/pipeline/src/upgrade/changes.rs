@@ -1,5 +1,7 @@
 //! Lists what behaves differently in each stage once its file has version 2.
 
+use std::collections::BTreeSet;
+
 use runyard_types::StageName;
 use serde::Serialize;
 
@@ -47,7 +49,10 @@ pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
             add(ChangeTopic::FreshPaths, message);
         }
         let booleans = pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
-        for (name, _) in booleans.filter(|_| stage.args == Some(Args::Flags)) {
+        let switches = stage.tune.iter().flat_map(|tune| &tune.parameters).filter(|p| p.is_switch);
+        let booleans: BTreeSet<_> =
+            booleans.map(|(name, _)| name).chain(switches.map(|switch| &switch.name)).collect();
+        for name in booleans.into_iter().filter(|_| stage.args == Some(Args::Flags)) {
             let message = format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
             add(ChangeTopic::Args, message);
         }

@@ -85,7 +85,9 @@ fn args(cx: &mut ReadContext<'_>, draft: &PipelineDraft, stage: &StageDraft) {
         cx.help("make `run` a single command with nothing after it, as version 2 requires");
     }
     let boolean = draft.params.iter().find(|(_, (param, _))| param.kind == ParamType::Bool);
-    if let (Args::Flags, Some((param, _))) = (args, boolean) {
+    let switch = stage.stage.tune.iter().flat_map(|tune| &tune.parameters).find(|p| p.is_switch);
+    let boolean = boolean.map(|(name, _)| name).or(switch.map(|switch| &switch.name));
+    if let (Args::Flags, Some(param)) = (args, boolean) {
         let message = format!(
             "stage `{name}` gets `--{param} true` or `--{param} false`, which a switch rejects and \
              `type=bool` always reads as true"

@@ -50,20 +50,13 @@ fn expression_error_underlines_the_offending_part() {
 
 #[test]
 fn unimplemented_features_get_a_not_built_diagnostic() {
-    insta::assert_snapshot!(shown(&with_task("tune: {}\nresources: { gpu: 0.5 }")), @r#"
-    error[RY0904]: `tune` is not implemented yet
-      --> runyard.yaml:6:5
+    insta::assert_snapshot!(shown(&with_task("inputs: { d: 'dataset://d@1' }")), @r#"
+    error[RY0908]: `dataset://` is not implemented yet
+      --> runyard.yaml:6:18
       |
-    6 |     tune: {}
-      |     ^^^^
-      = help: see `runyard explain RY0904` for alternatives
-
-    error[RY0909]: a share (`0.5`) is not implemented yet
-      --> runyard.yaml:7:23
-      |
-    7 |     resources: { gpu: 0.5 }
-      |                       ^^^
-      = help: see `runyard explain RY0909` for alternatives
+    6 |     inputs: { d: 'dataset://d@1' }
+      |                  ^^^^^^^^^^^^^^^
+      = help: see `runyard explain RY0908` for alternatives
     "#);
 }
 

@@ -9,7 +9,8 @@ const INTRODUCTION: &str = "\
 This page lists every key of `runyard.yaml`. For examples, see the
 [pipeline guide](../guide/pipeline.md). `runyard validate` checks a file, and `runyard schema` prints
 the JSON Schema for editors. Unknown keys are errors, except those that start with `x-`.
-[Pipeline file versions](pipeline-versions.md) lists the differences between versions 1 and 2.
+[Pipeline file versions](pipeline-versions.md) lists the differences between versions 1 and 2, and
+[Sweeps](tune.md) explains `tune`.
 ";
 const TOP_LEVEL: &str = "Top level";
 
@@ -63,6 +64,7 @@ fn key_table(root: &Value, object: &Value, sections: &mut Vec<String>) -> String
             default => format!("no, default `{default}`"),
         };
         let kind = cell(&types(root, schema, sections).join(" or "));
+        let kind = if kind.is_empty() { "any" } else { &kind };
         let description = cell(&descriptions(root, schema).join(" "));
         table += &format!("| `{key}` | {kind} | {required} | {description} |\n");
     }

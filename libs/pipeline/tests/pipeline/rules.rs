@@ -60,8 +60,6 @@ fn gpu_request_takes_whole_devices_in_four_notations() {
     let rest = task("resources: { cpu: 0.5, memory: 1.5GiB }").resources;
     assert_eq!((rest.cpu, rest.memory), (CpuMilli(500), ByteSize(1_610_612_736)));
     for (text, code) in [
-        ("0.5", "RY0909"),
-        ("{ mig: 2g.20gb }", "RY0909"),
         ("{ any: [H100], nvlink: true }", "RY0909"),
         ("{ any: ['a/b'] }", "RY0110"),
         ("{ memory: 80GB..40GB }", "RY0113"),
@@ -122,7 +120,7 @@ fn input_sources_are_parsed() {
         ("https://h/x", "RY0907"),
         ("hf://org/name@rev", "RY0907"),
         ("dataset://d@1", "RY0908"),
-        ("sweep.best.model", "RY0916"),
+        ("sweep.best.model", "RY0201"),
         ("file:/etc/passwd", "RY0111"),
         ("file:../x", "RY0111"),
         ("mount:data", "RY0111"),
@@ -257,7 +255,6 @@ fn retry_timeout_and_other_task_options_are_parsed() {
         ("resources: { gpu: 1 }\nidle: { after: 29s }", "RY0113"),
         ("resources: { gpu: 1 }\nidle: { below: 5 }", "RY0113"),
         ("resources: { gpu: 1 }\nidle: { below: 0% }", "RY0113"),
-        ("tune: {}", "RY0904"),
         ("lease: 5m", "RY0211"),
         ("exclusive: false\nlease: 5m", "RY0211"),
         ("exclusive: yes", "RY0106"),

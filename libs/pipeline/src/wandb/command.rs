@@ -1,0 +1,284 @@
+//! Converts a W&B sweep's `command` and its macros into a shell command.
+
+use super::parameters::ValueSpelling;
+use super::{ConversionRemarks, field};
+use crate::codes::Code;
+use crate::diagnostic::shown;
+use crate::env::param_variable;
+use crate::model::{Args, Tune, TuneParameter};
+use crate::read::ReadContext;
+use crate::script::args_obstacle;
+use crate::yaml::{MapEntry, YamlNode, YamlValue};
+
+/// The file that stands in for `${args_json_file}`.
+const JSON_FILE: &str = "trial-params.json";
+
+/// A macro that passes the hyperparameters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ArgsMacro {
+    /// `--name=value`.
+    Flags,
+    /// `--name value`.
+    NoEquals,
+    /// `--name=value`, and `--name` or nothing for a boolean.
+    NoBooleanFlags,
+    /// `name=value`.
+    NoHyphens,
+    Json,
+    JsonFile,
+}
+
+const MACROS: &[(&str, ArgsMacro)] = &[
+    ("${args}", ArgsMacro::Flags),
+    ("${args_no_equals}", ArgsMacro::NoEquals),
+    ("${args_no_boolean_flags}", ArgsMacro::NoBooleanFlags),
+    ("${args_no_hyphens}", ArgsMacro::NoHyphens),
+    ("${args_json}", ArgsMacro::Json),
+    ("${args_json_file}", ArgsMacro::JsonFile),
+];
+
+#[derive(Debug)]
+enum CommandPart {
+    /// A word of shell code.
+    Word(String),
+    Args(ArgsMacro),
+}
+
+/// A command in which only the hyperparameters remain to be filled in.
+#[derive(Debug)]
+pub(super) struct CommandTemplate(Vec<CommandPart>);
+
+impl CommandTemplate {
+    pub(super) fn read(
+        cx: &mut ReadContext<'_>,
+        top: &[MapEntry],
+        program: Option<&str>,
+        remarks: &mut ConversionRemarks,
+    ) -> Self {
+        let (words, span) = match field(top, "command") {
+            None if program.is_none() => return Self(Vec::new()),
+            None => (vec!["${interpreter}", "${program}", "${args}"], 0..0),
+            Some(YamlNode { value: YamlValue::List(items), span }) => {
+                let words = items.iter().filter_map(|item| match item.value {
+                    // W&B passes each item through Python's `str`.
+                    YamlValue::Bool(value) => Some(if value { "True" } else { "False" }),
+                    _ => cx.text(item, "an item of `command`"),
+                });
+                (words.collect(), span.clone())
+            }
+            Some(node) => {
+                cx.report_wrong_type(node, "`command`", "a list");
+                cx.help("write each word of the command as one item");
+                return Self(Vec::new());
+            }
+        };
+        let mut parts = Vec::new();
+        for (index, word) in words.iter().copied().enumerate() {
+            if let Some((_, args)) = MACROS.iter().find(|(name, _)| *name == word) {
+                parts.push(CommandPart::Args(*args));
+                continue;
+            }
+            let is_before_option =
+                words.get(index + 1).is_some_and(|w| w.contains('=') || w.starts_with('-'));
+            parts.push(CommandPart::Word(match (word, program) {
+                ("${env}", _) if !is_before_option => continue,
+                ("${env}", _) => "env".to_owned(),
+                ("${interpreter}", _) => "python3".to_owned(),
+                ("${program}", Some(program)) => quoted(program),
+                ("${program}", None) => {
+                    cx.error(
+                        Code::MissingKey,
+                        &span,
+                        "`command` uses `${program}`, but there is no `program`",
+                    );
+                    cx.help("add `program: train.py`");
+                    continue;
+                }
+                _ => literal(word, remarks),
+            }));
+        }
+        if program.is_some() && !words.iter().any(|w| *w == "${program}" || Some(*w) == program) {
+            remarks.notes.push("`program` is left out, because `command` does not use it".into());
+        }
+        Self(parts)
+    }
+
+    /// Returns the first Python file that the command names.
+    pub(super) fn script(&self) -> Option<&str> {
+        self.0.iter().find_map(|part| match part {
+            CommandPart::Word(word) if word.ends_with(".py") => Some(word.as_str()),
+            CommandPart::Word(_) | CommandPart::Args(_) => None,
+        })
+    }
+
+    fn macros(&self) -> impl Iterator<Item = ArgsMacro> {
+        self.0.iter().filter_map(|part| match part {
+            CommandPart::Args(args) => Some(*args),
+            CommandPart::Word(_) => None,
+        })
+    }
+
+    pub(super) fn spelling(&self) -> ValueSpelling {
+        match self.macros().next() {
+            Some(ArgsMacro::Flags | ArgsMacro::NoEquals | ArgsMacro::NoHyphens) => {
+                ValueSpelling::Python
+            }
+            Some(ArgsMacro::NoBooleanFlags) => ValueSpelling::Switches,
+            Some(ArgsMacro::Json | ArgsMacro::JsonFile) | None => ValueSpelling::Json,
+        }
+    }
+
+    /// Returns the pieces of `run:`, and `args:` if that passes exactly what the macro did.
+    /// `written` has the map of each hyperparameter.
+    pub(super) fn render(
+        &self,
+        tune: &Tune,
+        written: &[(String, &YamlNode)],
+        remarks: &mut ConversionRemarks,
+    ) -> (Vec<String>, Option<Args>) {
+        let macros: Vec<_> = self.macros().collect();
+        if macros.is_empty() && !self.0.is_empty() {
+            remarks.gaps.push(
+                "the command passes no hyperparameters: add `args: flags`, or read `$RUNYARD_PARAM_NAME`".into(),
+            );
+        } else if macros.len() > 1 {
+            remarks.gaps.push(
+                "the command has several `${args…}` macros: check the values in `run`".into(),
+            );
+        }
+        let mut run: Vec<String> = Vec::new();
+        let mut follows_word = false;
+        for (index, part) in self.0.iter().enumerate() {
+            match (part, run.last_mut()) {
+                (CommandPart::Word(word), Some(last)) if follows_word => {
+                    *last += &format!(" {word}")
+                }
+                (CommandPart::Word(word), _) => run.push(word.clone()),
+                (CommandPart::Args(args), _) => {
+                    let is_only_and_last = macros.len() == 1 && index + 1 == self.0.len();
+                    let appended = match args {
+                        ArgsMacro::NoEquals => Some(Args::Flags),
+                        ArgsMacro::NoHyphens => Some(Args::Hydra),
+                        _ => None,
+                    };
+                    if is_only_and_last
+                        && appended.is_some()
+                        && matches!(run.as_slice(), [words] if args_obstacle(words).is_none())
+                    {
+                        return (run, appended);
+                    }
+                    expand(*args, tune, written, &mut run, remarks);
+                }
+            }
+            follows_word = matches!(part, CommandPart::Word(_));
+        }
+        (run, None)
+    }
+}
+
+/// Adds the arguments that a macro stands for to `run`.
+fn expand(
+    args: ArgsMacro,
+    tune: &Tune,
+    written: &[(String, &YamlNode)],
+    run: &mut Vec<String>,
+    remarks: &mut ConversionRemarks,
+) {
+    if matches!(args, ArgsMacro::Json | ArgsMacro::JsonFile) {
+        let fields: Vec<_> =
+            tune.parameters.iter().map(|p| json_field(p, written, remarks)).collect();
+        let json = format!("\"{{{}}}\"", fields.join(", "));
+        if args == ArgsMacro::Json {
+            run.push(json);
+        } else {
+            run.insert(0, format!("printf %s {json} > {JSON_FILE} &&"));
+            run.push(JSON_FILE.to_owned());
+        }
+        return;
+    }
+    for parameter in &tune.parameters {
+        let name = parameter.written_name();
+        let value = format!("\"${}\"", param_variable(&parameter.name));
+        if args == ArgsMacro::NoBooleanFlags
+            && listed(parameter, written)
+                .iter()
+                .any(|v| matches!(v, YamlValue::Text(t) if t == "True" || t == "False"))
+        {
+            remarks.gaps.push(format!(
+                "`{name}` has values other than booleans, so it is never passed as a switch: check `run`"
+            ));
+        }
+        run.push(match args {
+            ArgsMacro::NoBooleanFlags if parameter.is_switch => {
+                format!("$(test {value} = false || echo --{name})")
+            }
+            ArgsMacro::NoEquals => format!("--{name} {value}"),
+            ArgsMacro::NoHyphens => format!("{name}={value}"),
+            _ => format!("--{name}={value}"),
+        });
+    }
+}
+
+/// Returns the values that a hyperparameter lists.
+fn listed<'n>(parameter: &TuneParameter, written: &[(String, &'n YamlNode)]) -> Vec<&'n YamlValue> {
+    let node = written.iter().find(|(name, _)| name == parameter.written_name()).map(|one| one.1);
+    let Some(YamlNode { value: YamlValue::Map(fields), .. }) = node else { return Vec::new() };
+    match field(fields, "values").map(|node| &node.value) {
+        Some(YamlValue::List(items)) => items.iter().map(|item| &item.value).collect(),
+        _ => field(fields, "value").map(|node| &node.value).into_iter().collect(),
+    }
+}
+
+/// Returns a field of a JSON object, for use inside a shell's double quotes.
+fn json_field(
+    parameter: &TuneParameter,
+    written: &[(String, &YamlNode)],
+    remarks: &mut ConversionRemarks,
+) -> String {
+    let (name, variable) = (parameter.written_name(), param_variable(&parameter.name));
+    let values = listed(parameter, written);
+    if !values.iter().any(|value| matches!(value, YamlValue::Text(_))) {
+        return format!("\\\"{name}\\\": ${variable}");
+    }
+    if !values.iter().all(|value| matches!(value, YamlValue::Text(t) if !t.contains(['"', '\\']))) {
+        remarks.gaps.push(format!(
+            "every value of `{name}` is put into the JSON as a string, without escaping: check `run`"
+        ));
+    }
+    format!("\\\"{name}\\\": \\\"${variable}\\\"")
+}
+
+/// Converts an item of the command that is not a known macro. It may contain `${envvar:NAME}`.
+fn literal(word: &str, remarks: &mut ConversionRemarks) -> String {
+    let (mut shell, mut rest) = (String::new(), word);
+    while let Some((before, after)) = rest.split_once("${envvar:")
+        && let Some((name, after)) = after.split_once('}')
+        && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
+    {
+        let before = if before.is_empty() { String::new() } else { quoted(before) };
+        shell += &format!("{before}\"${name}\"");
+        remarks
+            .gaps
+            .push(format!("the command reads `${name}`: set it under `env:` or `secrets:`"));
+        rest = after;
+    }
+    if rest.contains("${") {
+        remarks
+            .gaps
+            .push(format!("`{}` has no known macro, so it is passed as written", shown(word)));
+    }
+    if shell.is_empty() || !rest.is_empty() {
+        shell += &quoted(rest);
+    }
+    shell
+}
+
+/// Quotes a word for the shell. `${{` is split, because `run:` rejects it.
+fn quoted(word: &str) -> String {
+    let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./=:,+@%".contains(&b));
+    match is_plain && !word.is_empty() {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', "'\\''").replace("${{", "$''{{")),
+    }
+}

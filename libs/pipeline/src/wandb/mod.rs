@@ -1,0 +1,168 @@
+//! Converts a W&B sweep file into the command and the `tune:` block of a stage.
+//!
+//! The settings are rearranged as a YAML tree that keeps the W&B file's spans, and are checked by
+//! the reader of `tune:`. An error therefore points into the W&B file.
+
+mod command;
+mod parameters;
+mod settings;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use crate::codes::Code;
+use crate::diagnostic::{Diagnostic, SourceFile, shown};
+use crate::lookalikes;
+use crate::model::{Args, Distribution, TuneMethod, TuneParameter};
+use crate::read::{self, ReadContext};
+use crate::yaml::{self, MapEntry, YamlNode, YamlValue};
+
+/// The keys that are converted.
+const CONVERTED: &[&str] =
+    &["program", "command", "method", "metric", "parameters", "early_terminate", "run_cap"];
+/// The keys that only label a sweep in W&B.
+const LABELS: &[&str] = &["name", "description", "project", "entity", "kind", "apiVersion"];
+
+/// A W&B sweep, as the parts of a stage.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WandbSweep {
+    /// The training script, if the file names one.
+    pub program: Option<String>,
+    /// The shell command in pieces, to be joined with spaces. Empty if the file has none.
+    pub run: Vec<String>,
+    pub args: Option<Args>,
+    /// The lines of the value of `tune:`, without indentation.
+    pub tune: Vec<String>,
+    /// What could not be carried over or must be checked, each with its remedy.
+    pub gaps: Vec<String>,
+    /// Differences that need no action.
+    pub notes: Vec<String>,
+}
+
+/// What a conversion tells the user.
+#[derive(Debug, Default)]
+struct ConversionRemarks {
+    gaps: Vec<String>,
+    notes: Vec<String>,
+}
+
+/// Converts the text of a W&B sweep file. `file_name` is used only in diagnostics.
+///
+/// # Errors
+/// Returns all diagnostics if the file is invalid, or describes a sweep that `tune:` would reject.
+pub fn convert_wandb_sweep(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
+    convert_as_typed(file_name, source).map_err(|found| {
+        let diagnose = |text: &str| convert_as_typed(file_name, text).err().unwrap_or_default();
+        let causes = lookalikes::blame(file_name, source, &found, diagnose);
+        if causes.is_empty() { found } else { causes }
+    })
+}
+
+fn convert_as_typed(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
+    let mut cx = ReadContext::new(SourceFile::new(file_name, source));
+    let sweep = match yaml::read(source) {
+        Ok(root) => convert(&mut cx, &root),
+        Err(error) => {
+            cx.error(error.code, &error.span, error.message);
+            None
+        }
+    };
+    let Some(mut sweep) = sweep.filter(|_| !cx.has_errors()) else { return Err(cx.finish()) };
+    for warning in cx.finish() {
+        sweep.gaps.push(format!("{}: {}", warning.message, warning.help.unwrap_or_default()));
+    }
+    Ok(sweep)
+}
+
+fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
+    let top = cx.entries(root, "a W&B sweep file")?;
+    let mut remarks = ConversionRemarks::default();
+    let Some(written) = field(top, "parameters") else {
+        cx.error(Code::MissingKey, &root.span, "the file has no `parameters` at its top level");
+        cx.help("pass the file that you would give to `wandb sweep`");
+        return None;
+    };
+    for entry in top.iter().filter(|entry| !CONVERTED.contains(&entry.key.as_str())) {
+        let key = shown(&entry.key);
+        match LABELS.contains(&entry.key.as_str()) {
+            true => {
+                remarks.notes.push(format!("`{key}` only labels the sweep in W&B, and is left out"))
+            }
+            false => remarks
+                .gaps
+                .push(format!("`{key}` was not carried over: check whether you need it")),
+        }
+    }
+    let program = field(top, "program").and_then(|node| cx.filled(node, "`program`"));
+    let template = command::CommandTemplate::read(cx, top, program, &mut remarks);
+    let program = program.or_else(|| template.script()).map(str::to_owned);
+    let mut tune = settings::settings(cx, top, &root.span, &mut remarks);
+    let parameters = parameters::respelled(cx.source.text, written, template.spelling());
+    tune.push(entry("parameters", &written.span, parameters.value.clone()));
+    let node = YamlNode { span: root.span.clone(), value: YamlValue::Map(tune.clone()) };
+    let checked = read::tune(cx, &node, false, &mut BTreeMap::new())?;
+
+    let is_stepped = |p: &&TuneParameter| matches!(p.distribution, Distribution::Uniform { .. });
+    if let Some(stepped) = checked.parameters.iter().find(is_stepped)
+        && checked.method == TuneMethod::Grid
+    {
+        remarks.gaps.push(format!(
+            "the grid tries each multiple of `q` in the range of `{}`, whereas W&B steps from `min` and \
+             omits `max`: list its `values` if that matters",
+            stepped.written_name()
+        ));
+    }
+    if checked.parameters.iter().any(|parameter| !parameter.when.is_empty()) {
+        cx.error(Code::UnknownKey, &written.span, "`when` is not a key of a W&B sweep");
+        cx.help("remove it, and add it to the generated pipeline");
+    }
+    let flat = parameters::flattened(&parameters, &mut remarks);
+    let (run, args) = template.render(&checked, &flat, &mut remarks);
+    let settings = tune.iter().filter(|entry| entry.key != "parameters");
+    let mut lines: Vec<_> = settings.map(|entry| line(&entry.key, &entry.node)).collect();
+    lines.push("parameters:".to_owned());
+    lines.extend(flat.iter().map(|(name, node)| format!("  {}", line(name, node))));
+    Some(WandbSweep { program, run, args, tune: lines, gaps: remarks.gaps, notes: remarks.notes })
+}
+
+/// Returns the value of a key, treating an empty value as absent.
+fn field<'n>(entries: &'n [MapEntry], key: &str) -> Option<&'n YamlNode> {
+    let node = entries.iter().find(|entry| entry.key == key).map(|entry| &entry.node);
+    node.filter(|node| !matches!(node.value, YamlValue::Null))
+}
+
+/// Builds a map entry that diagnostics attribute to `span`.
+fn entry(key: &str, span: &Range<usize>, value: YamlValue) -> MapEntry {
+    let node = YamlNode { span: span.clone(), value };
+    MapEntry { key: key.to_owned(), key_span: span.clone(), node }
+}
+
+fn line(key: &str, node: &YamlNode) -> String {
+    format!("{}: {}", string(key), flow(node))
+}
+
+/// Formats a node as YAML on one line.
+fn flow(node: &YamlNode) -> String {
+    match &node.value {
+        YamlValue::Null => "null".to_owned(),
+        YamlValue::Bool(value) => value.to_string(),
+        YamlValue::Number(text) => text.clone(),
+        YamlValue::Text(text) => string(text),
+        YamlValue::List(items) => {
+            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
+        }
+        YamlValue::Map(entries) => {
+            let entries: Vec<_> =
+                entries.iter().map(|entry| line(&entry.key, &entry.node)).collect();
+            format!("{{ {} }}", entries.join(", "))
+        }
+    }
+}
+
+/// Formats a string without quotes if YAML reads it back as that string.
+fn string(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
+        && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b))
+        && !["true", "false", "null"].contains(&text.to_ascii_lowercase().as_str());
+    if is_plain { text.to_owned() } else { serde_json::Value::from(text).to_string() }
+}
