@@ -9,6 +9,8 @@ mod yaml;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use runyard_pipeline::WandbSweep;
+
 pub(super) use dvc::compose as from_dvc;
 
 use crate::gap::PipelineGap;
@@ -32,13 +34,36 @@ pub(crate) struct GeneratedPipeline {
 pub(super) fn compose(repository: &Repository, name: &str, root: &Path) -> GeneratedPipeline {
     let mut plan = stages::PipelineComposer::new(repository, name, root);
     plan.all();
+    assemble(plan, repository, name, false)
+}
+
+/// Generates a pipeline file whose only stage is a sweep of `repository.train`.
+pub(super) fn from_wandb(
+    sweep: &WandbSweep,
+    repository: &Repository,
+    name: &str,
+    root: &Path,
+) -> GeneratedPipeline {
+    let mut plan = stages::PipelineComposer::new(repository, name, root);
+    plan.sweep(sweep);
+    assemble(plan, repository, name, true)
+}
+
+/// Puts the header before the generated stages.
+fn assemble(
+    mut plan: stages::PipelineComposer<'_>,
+    repository: &Repository,
+    name: &str,
+    is_sweep: bool,
+) -> GeneratedPipeline {
     let mut gaps = std::mem::take(&mut plan.pipeline_gaps);
     let header = PipelineHeader {
         repository,
         name,
         uploads: plan.uploads(),
         params: plan.params(),
-        needs_python: repository.train.is_some(),
+        needs_python: is_sweep || repository.train.is_some(),
+        has_triggers: !is_sweep,
     };
     let text = header.text(&mut gaps) + &plan.text();
     gaps.append(&mut plan.stage_gaps);
@@ -58,6 +83,8 @@ struct PipelineHeader<'a> {
     uploads: &'a BTreeSet<String>,
     params: &'a [ScriptOption],
     needs_python: bool,
+    /// False for a sweep, which is too costly to run on every push.
+    has_triggers: bool,
 }
 
 impl PipelineHeader<'_> {
@@ -81,7 +108,9 @@ impl PipelineHeader<'_> {
             text.push('\n');
             text.extend(gaps.iter().map(|gap| gap.comment(0)));
         }
-        text.push_str(&triggers::block(self.repository, self.uploads, self.params));
+        if self.has_triggers {
+            text.push_str(&triggers::block(self.repository, self.uploads, self.params));
+        }
         text.push_str(&yaml::params(self.params));
         if let Some(python) = &environment.file {
             text.push_str(&format!(

@@ -23,6 +23,8 @@ mod subcommands;
 
 use std::path::Path;
 
+use runyard_pipeline::WandbSweep;
+
 pub use gap::PipelineGap;
 pub use ignore::NAME as IGNORE_FILE_NAME;
 pub use repository::DataPath;
@@ -67,6 +69,26 @@ pub fn generate(root: &Path, name: &str) -> GeneratedPipeline {
             compose::compose(&repository, name, root)
         }
     };
+    with_findings(root, repository, composed)
+}
+
+/// Generates a pipeline called `name` that runs a W&B sweep in the repository at the absolute path
+/// `root`.
+pub fn generate_from_wandb(root: &Path, name: &str, sweep: &WandbSweep) -> GeneratedPipeline {
+    let mut repository = repository::list(root);
+    if let Some(program) = &sweep.program {
+        repository.use_training_script(root, program);
+    }
+    let composed = compose::from_wandb(sweep, &repository, name, root);
+    with_findings(root, repository, composed)
+}
+
+/// Adds the ignore file, and the scripts and data that the analysis found.
+fn with_findings(
+    root: &Path,
+    repository: repository::Repository,
+    composed: compose::GeneratedPipeline,
+) -> GeneratedPipeline {
     let ignore_text = ignore::text(root, &repository, &composed.text);
     let scripts = repository
         .scripts()
@@ -94,3 +116,5 @@ mod gap_tests;
 mod tests;
 #[cfg(test)]
 mod trigger_tests;
+#[cfg(test)]
+mod wandb_tests;

@@ -102,6 +102,21 @@ impl Repository {
         let (eval, serve) = (find(ScriptPurpose::Eval), find(ScriptPurpose::Serve));
         (self.prepare, self.train, self.eval, self.serve) = (prepare, train, eval, serve);
         self.undecided = undecided;
+        self.find_data(root);
+    }
+
+    /// Analyses the file at `path` as the training script, if there is one, and finds its data.
+    pub(super) fn use_training_script(&mut self, root: &Path, path: &str) {
+        let path = path.trim_start_matches("./");
+        let Some(text) = self.files.has(path).then(|| read_text(root, path)).flatten() else {
+            return;
+        };
+        let search = ScriptFinder::new(root, &self.files, &self.environment);
+        self.train = Some(Script::read(&search, path, text, String::new(), None, &[], false));
+        self.find_data(root);
+    }
+
+    fn find_data(&mut self, root: &Path) {
         let ignored = self.in_git.then_some(self.ignored.as_slice());
         self.data = data::find(root, ignored, &self.files.links, self);
         self.scattered = data::scattered(&mut self.data);

@@ -88,8 +88,14 @@ fn render(
     }
     let uploads: BTreeSet<String> = enabled().flat_map(|stage| stage.uploads.clone()).collect();
     let needs_python = enabled().any(|stage| stage.uses_python);
-    let header =
-        PipelineHeader { repository, name, uploads: &uploads, params: &params, needs_python };
+    let header = PipelineHeader {
+        repository,
+        name,
+        uploads: &uploads,
+        params: &params,
+        needs_python,
+        has_triggers: true,
+    };
     let mut text = header.text(&mut gaps);
     let mut starts = Vec::new();
     for (index, stage) in stages.iter().enumerate() {

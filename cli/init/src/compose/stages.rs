@@ -6,6 +6,7 @@ mod metric;
 mod model_dir;
 mod release;
 mod results;
+mod sweep;
 mod train;
 
 use std::collections::BTreeSet;

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use runyard_client::{CommandContext, files};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_init::PipelineGap;
-use runyard_output::{count, plain};
+use runyard_output::{OutputFormat, count, plain};
+use runyard_pipeline::WandbSweep;
 
-use super::pipeline_file::DEFAULT_NAME;
+use super::pipeline_file::{DEFAULT_NAME, DiagnosticFormat, print_errors};
 use crate::commands::runs::run::pipeline_name_for_dir;
 
 /// Arguments of `runyard init`.
@@ -19,6 +20,9 @@ pub(crate) struct Args {
     /// Name of the pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
+    /// Convert this W&B sweep file instead of searching for scripts
+    #[arg(long, value_name = "FILE")]
+    from_wandb: Option<PathBuf>,
     /// Overwrite an existing runyard.yaml
     #[arg(long)]
     force: bool,
@@ -48,7 +52,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         )
         .help("use --force to overwrite it, or --dry-run to print the generated file"));
     }
-    let generated = runyard_init::generate(&root, &name);
+    let generated = match &args.from_wandb {
+        Some(path) => runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?),
+        None => runyard_init::generate(&root, &name),
+    };
     check(&generated.text)?;
     let is_complete = generated.gaps.is_empty();
     if args.dry_run && !env.printer.is_structured_format() {
@@ -104,6 +111,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
     env.printer.next("fill in the gaps, then: runyard validate && runyard run");
     Ok(if args.strict { ExitOutcome::of(CliErrorKind::Usage) } else { ExitOutcome::OK })
+}
+
+/// Reads and converts a W&B sweep file. Its errors are printed and fail the command.
+fn wandb_sweep(env: &CommandContext, path: &Path) -> Result<WandbSweep> {
+    let (name, text) = (path.display().to_string(), files::read_text(path)?);
+    runyard_pipeline::convert_wandb_sweep(&name, &text).or_else(|found| {
+        let format = match env.printer.format {
+            Some(OutputFormat::Json) => DiagnosticFormat::Json,
+            _ => DiagnosticFormat::Human,
+        };
+        let errors = print_errors(env, format, &name, &text, &found)?;
+        Err(CliError::usage(format!("cannot convert `{name}`, which has {errors}"))
+            .help("correct the file and try again; nothing was written"))
+    })
 }
 
 /// Validates the generated file. A failure is a bug in Runyard, and is reported as an internal
