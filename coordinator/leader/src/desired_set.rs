@@ -130,7 +130,7 @@ fn desired_worker(
         let node = state.nodes.get(&worker.node).filter(|_| is_gang);
         node.map_or("127.0.0.1", |node| node.address_in_network(task.network.as_deref())).to_owned()
     };
-    let spec = match &key.attempt.task.parent {
+    let mut spec = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let run = state.run(&key.attempt.task.project, run)?;
             stage_spec(run, task, attempt, key)?
@@ -140,6 +140,7 @@ fn desired_worker(
             replica_spec(deployment, deployment.revision(*revision)?, task, attempt, key)
         }
     };
+    spec.gpu_share = gpu_share(state, task, worker);
     Some(wire::DesiredWorker {
         project: key.attempt.task.project.to_string(),
         key: key.to_string(),
@@ -157,6 +158,15 @@ fn desired_worker(
     })
 }
 
+/// Returns the worker's part of its device, and the device memory that it may use.
+fn gpu_share(state: &State, task: &Task, worker: &Worker) -> Option<wire::GpuShare> {
+    let (thousandths, share) = worker.share.zip(task.resources.gpu.share)?;
+    let mut devices = state.nodes.get(&worker.node).into_iter().flat_map(|node| &node.devices);
+    let device = devices.find(|device| worker.devices.contains(&device.uuid));
+    let memory = share.memory_of(device.map(|device| device.memory).unwrap_or_default());
+    Some(wire::GpuShare { thousandths, memory_bytes: memory.get() })
+}
+
 fn common(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpec {
     let devices = attempt
         .workers
@@ -168,7 +178,7 @@ fn common(task: &Task, attempt: &Attempt, key: &WorkerKey) -> wire::WorkerSpec {
         attempt: key.attempt.to_string(),
         rank: key.rank,
         nnodes: attempt.workers.len() as u32,
-        env: task.env.clone(),
+        env: (*task.env).clone(),
         resources: Some(convert::resources(&task.resources)),
         devices,
         grace_ms: STAGE_GRACE.0,
@@ -189,10 +199,12 @@ fn stage_spec(
         return None;
     }
     let mut spec = common(task, attempt, key);
-    for (name, value) in stage_spec::visible_params(run, stage) {
+    for (name, value) in stage_spec::task_params(run, stage, task) {
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
-    for (axis, value) in task.values_in.iter() {
+    spec.env.extend(stage_spec::trial_variables(task));
+    spec.rung_rule = stage_spec::rung_rule(stage, task);
+    for (axis, value) in stage_spec::matrix_values(task) {
         spec.env.insert(
             format!("RUNYARD_MATRIX_{}", runyard_pipeline::variable_suffix(axis)),
             value.to_owned(),
@@ -202,7 +214,7 @@ fn stage_spec(
     spec.stage = stage.name.to_string();
     spec.cache_scope = forks::cache_scope(run);
     spec.per_gpu = stage.launch == Launch::PerGpu;
-    spec.command = stage_spec::command(run, stage);
+    spec.command = stage_spec::command(run, stage, task);
     spec.pipeline_version = stage_spec::pipeline_version(run, stage);
     spec.shell = stage.shell.clone().unwrap_or_default();
     if spec.pipeline_version >= 2 {

@@ -1,6 +1,7 @@
 //! Memory-efficient types for entities that exist in large numbers: rarely used fields take one
 //! pointer, and small maps need no tree.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Deref, DerefMut};
 
@@ -11,6 +12,20 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub trait DefaultRef: Default + PartialEq + 'static {
     /// Returns a reference to a value equal to `Default::default()`.
     fn plain() -> &'static Self;
+}
+
+impl DefaultRef for String {
+    fn plain() -> &'static Self {
+        static EMPTY: String = String::new();
+        &EMPTY
+    }
+}
+
+impl DefaultRef for BTreeMap<String, String> {
+    fn plain() -> &'static Self {
+        static EMPTY: BTreeMap<String, String> = BTreeMap::new();
+        &EMPTY
+    }
 }
 
 /// A value that is usually the default and then needs no allocation. It dereferences and serializes
@@ -134,8 +149,6 @@ impl<'de> Visitor<'de> for CompactMapVisitor {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use runyard_types::{decode, encode};
 
     use super::*;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WorkerKey};
+use runyard_types::{AttemptKey, NodeName, Parent, TaskKey, WHOLE_GPU, WorkerKey};
 
 use crate::apply::{check_groups, check_task_count_invariant, check_users};
 use crate::entity::{
@@ -11,6 +11,7 @@ use crate::entity::{
     VersionStatus, WorkerPhase,
 };
 use crate::state::State;
+use crate::sweep_invariants::check_sweeps;
 
 /// A description of a violated invariant.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,13 +30,14 @@ pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     check_aliases(state, &mut found);
     check_archives(state, &mut found);
     check_groups(state, |what| found.push(StateViolation(what)));
+    check_sweeps(state, |what| found.push(StateViolation(what)));
     check_users(state, |what| found.push(StateViolation(what)));
     check_task_count_invariant(state, |what| found.push(StateViolation(what)));
     found
 }
 
 /// Checks that the devices, CPU and memory recorded as allocated on each node match its unreleased
-/// workers, and that no device is held twice.
+/// workers, and that no device is allocated beyond its whole.
 fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
     let mut used: BTreeMap<NodeName, AllocatedResources> = BTreeMap::new();
     let mut workers: BTreeMap<NodeName, BTreeSet<WorkerKey>> = BTreeMap::new();
@@ -55,11 +57,22 @@ fn check_allocations(state: &State, found: &mut Vec<StateViolation>) {
                     held.memory.0 += task.resources.memory.0;
                 }
                 for uuid in &worker.devices {
-                    if let Some(other) = held.devices.insert(uuid.clone(), key.clone()) {
-                        found.push(StateViolation(format!(
-                            "device {uuid} is held by both {other} and {key}"
-                        )));
+                    let taken: u32 = held.holders(uuid).map(|(_, share)| share).sum();
+                    if taken + worker.share.unwrap_or(WHOLE_GPU) > WHOLE_GPU {
+                        found.push(StateViolation(match held.holders(uuid).next() {
+                            Some((other, _)) => {
+                                format!("device {uuid} is held by both {other} and {key}")
+                            }
+                            None => format!("{key} holds more than all of device {uuid}"),
+                        }));
                     }
+                    held.hold_device(uuid, &key, worker.share);
+                }
+                if worker.share.is_some() != task.resources.gpu.share.is_some() {
+                    found.push(StateViolation(format!(
+                        "{key} holds the share {:?}, but requests {:?}",
+                        worker.share, task.resources.gpu.share
+                    )));
                 }
                 workers.entry(worker.node.clone()).or_default().insert(key);
             }
@@ -276,7 +289,7 @@ fn check_runs(state: &State, found: &mut Vec<StateViolation>) {
                 ..StageProgress::default()
             };
             for task in state.stage_tasks(project, name, stage) {
-                *actual.slot(task.state) += 1;
+                *actual.slot(task.state, task.trial().is_some()) += 1;
                 let over = task.attempts.iter().filter(|attempt| attempt.outcome.is_some());
                 over.for_each(|attempt| actual.spent += attempt.spent(state.clock.wall));
                 counted.insert(&task.key);

@@ -21,6 +21,8 @@ pub fn stage_uses_new_features(pipeline: &Pipeline, stage: &Stage) -> bool {
     });
     pipeline.version > 1
         || has_new_python
+        || stage.tune.is_some()
+        || stage.resources.gpu.is_partial()
         || stage.outputs.values().any(|output| !output.exclude.is_empty())
 }
 
@@ -42,6 +44,6 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
 impl RevisionSpec {
     /// Returns whether the revision comes from a stage for which [`stage_uses_new_features`] holds.
     pub fn uses_new_features(&self) -> bool {
-        self.pipeline_version != 0
+        self.pipeline_version != 0 || self.resources.gpu.is_partial()
     }
 }

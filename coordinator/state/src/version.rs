@@ -68,6 +68,14 @@ pub(crate) const V3: u32 = 3;
 ///   output `exclude`. Tasks and revisions record the commits of git requirements, and revisions
 ///   their file's version and shell. Stored trees can have symbolic links.
 /// * When a checkpoint is lost, the work that only it held counts as lost.
+/// * Stages and replicas can request a share of a GPU or a MIG profile. Several workers can then
+///   hold one device, and their device time and cost are in proportion.
+/// * Projects have a fair-share weight, and the usage of ended attempts is recorded by project and
+///   user.
+/// * Stages can be sweeps, whose trials the leader adds and stops. Results hold rung values, and
+///   model versions the hyperparameter values of their trial.
+/// * A queued task can preempt work of its own priority class: attempts that borrowed its reserved
+///   resources, and the sweep trials of other users.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -84,6 +92,7 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::SetQuota(set) if set.quota.weight.is_some() => V4,
             Self::SetQuota(set) if set.quota.stored.is_some() || set.quota.gpus.is_some() => V3,
             Self::Once(once) => once.command.since(),
             Self::ReportWorkers(report) if report.items.iter().any(|(_, step)| is_idle(step)) => V3,
@@ -191,10 +200,19 @@ impl State {
             return Ok(());
         }
         let what = match command {
+            Command::SubmitRun(run) if run.pipeline.stages.iter().any(|it| it.tune.is_some()) => {
+                "a stage with `tune:`"
+            }
             Command::SubmitRun(run) if run.pipeline.version > 1 => "a version 2 pipeline file",
+            Command::SubmitRun(run)
+                if run.pipeline.stages.iter().any(|stage| stage.resources.gpu.is_partial()) =>
+            {
+                "a stage with a GPU share or a MIG profile"
+            }
             Command::SubmitRun(run) if has_v4_stage(&run.pipeline) => {
                 "a stage with `conda`, poetry.lock, `no-build-isolation` or `exclude`"
             }
+            Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
             _ => "this",
         };
         Err(CommandError::precondition(format!(
@@ -245,6 +263,11 @@ impl State {
     /// Returns whether stages may run in containers and nodes report their container runtime.
     pub fn supports_container_stages(&self) -> bool {
         self.version >= V3
+    }
+
+    /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
+    pub fn preempts_within_class(&self) -> bool {
+        self.version >= V4
     }
 
     /// Returns whether attempts can be evicted.
@@ -333,6 +356,11 @@ impl State {
 
     /// Returns whether all coordinators can read trees that have symbolic links.
     pub fn supports_links(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether the usage of ended attempts is recorded for fair share and reports.
+    pub fn records_usage(&self) -> bool {
         self.version >= V4
     }
 

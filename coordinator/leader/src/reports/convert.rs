@@ -7,8 +7,8 @@ use runyard_proto::{agent as wire, v1};
 use runyard_state::entity::{NodeReachability, OutputRoot, TaskResult};
 use runyard_state::{NodeHello, State};
 use runyard_types::{
-    ByteSize, Cause, CpuMilli, Digest, DurationMs, ExitReport, NodeName, Outcome, ProjectName,
-    Resources, TimestampMs, WorkerKey,
+    ByteSize, Cause, CpuMilli, Digest, DurationMs, ExitReport, GpuShare, NodeName, Outcome,
+    ProjectName, Resources, TimestampMs, WorkerKey,
 };
 use tonic::Status;
 
@@ -19,7 +19,8 @@ pub fn worker_key(project: &str, key: &str) -> Result<WorkerKey, Status> {
     WorkerKey::parse(&project, key).map_err(|e| Status::invalid_argument(e.to_string()))
 }
 
-pub(crate) fn resources(resources: &Resources) -> v1::Resources {
+/// Converts a worker's resource request to its message.
+pub fn resources(resources: &Resources) -> v1::Resources {
     v1::Resources {
         gpu_count: resources.gpu.count,
         gpu_models: resources.gpu.models.clone(),
@@ -27,6 +28,15 @@ pub(crate) fn resources(resources: &Resources) -> v1::Resources {
         gpu_memory_bytes_max: resources.gpu.memory.max.map_or(0, ByteSize::get),
         cpu_milli: resources.cpu.get(),
         memory_bytes: resources.memory.get(),
+        gpu_share_thousandths: match resources.gpu.share {
+            Some(GpuShare::Thousandths(thousandths)) => Some(thousandths.into()),
+            Some(GpuShare::Memory(_)) | None => None,
+        },
+        gpu_share_bytes: match resources.gpu.share {
+            Some(GpuShare::Memory(bytes)) => Some(bytes.get()),
+            Some(GpuShare::Thousandths(_)) | None => None,
+        },
+        gpu_mig: resources.gpu.mig.clone(),
     }
 }
 
@@ -158,6 +168,8 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
             Ok((output.name.clone(), root))
         })
         .collect::<Result<_, Status>>()?;
+    // No stopping rule has more rungs, as each is at least twice the one before.
+    const RUNGS_MAX: usize = 64;
     Ok(TaskResult {
         outputs,
         metrics: report.metrics.clone(),
@@ -165,5 +177,10 @@ pub(crate) fn task_result(report: &wire::WorkerReport) -> Result<TaskResult, Sta
         summary: report.summary.clone(),
         warning: size_limits::reason(&report.warning),
         mounts_unsure: report.mounts_unsure.iter().cloned().collect(),
+        rungs: report.rungs.as_ref().map(|rungs| {
+            let values = rungs.values.iter().take(RUNGS_MAX).map(|(step, value)| (*step, *value));
+            let metric = size_limits::reason(&rungs.metric);
+            Box::new(runyard_state::entity::MetricRungs { metric, values: values.collect() })
+        }),
     })
 }

@@ -1,14 +1,15 @@
 //! Converts the task queue into scheduler demands.
 
+use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_pipeline::Stage;
-use runyard_scheduler::Demand;
-use runyard_state::entity::{ResolvedSource, Task};
-use runyard_state::{State, needs_new_agent};
-use runyard_types::{DurationMs, Parent, STAGE_GRACE, TaskKey};
+use runyard_scheduler::{Demand, Interruption, time_limit_ms};
+use runyard_state::entity::{ResolvedSource, Task, TaskState};
+use runyard_state::{State, is_trial, needs_new_agent};
+use runyard_types::{DurationMs, Parent, TaskKey};
 
 use super::failed_placements::failed_placements;
 use crate::forks::is_fork_task;
@@ -16,9 +17,6 @@ use crate::permissions::check_owner_may_submit;
 
 /// Maximum number of tasks considered in one pass. Considering more would only delay the result.
 const DEMANDS_MAX: usize = 4_096;
-/// Allowance for preparing a task's environment and inputs, because its timeout starts only once it
-/// runs.
-const BEGINS_MS: u64 = 60_000;
 
 /// Assumed duration of a stage that has no timeout and has not run before.
 ///
@@ -45,20 +43,36 @@ type ReadyTask<'a> = (usize, &'a Arc<Task>);
 /// Returns the tasks that may be placed at `now`, at most `of_stage_max` per stage. A stage's tasks
 /// are usually alike, so the result for the first ones applies to the rest.
 pub(crate) fn demands(state: &State, now: DurationMs, of_stage_max: usize) -> DemandQueue {
-    gather(state, now, of_stage_max, None)
+    demands_including(state, now, of_stage_max, &[])
+}
+
+/// Like [`demands`], but no limit omits those of the `wanted` tasks that may be placed.
+pub(super) fn demands_including(
+    state: &State,
+    now: DurationMs,
+    of_stage_max: usize,
+    wanted: &[&TaskKey],
+) -> DemandQueue {
+    gather(state, now, of_stage_max, DEMANDS_MAX, wanted)
+}
+
+/// Returns all tasks that may be placed at `now`, however many they are.
+pub(super) fn whole_queue(state: &State, now: DurationMs) -> Vec<Demand> {
+    gather(state, now, usize::MAX, usize::MAX, &[]).list
 }
 
 /// Returns the whole queue as one pass would consider it, always including `task` if it may be
 /// placed now.
 pub fn queue_including_task(state: &State, now: DurationMs, task: &TaskKey) -> Vec<Demand> {
-    gather(state, now, usize::MAX, Some(task)).list
+    demands_including(state, now, usize::MAX, &[task]).list
 }
 
 fn gather(
     state: &State,
     now: DurationMs,
     of_stage_max: usize,
-    wanted: Option<&TaskKey>,
+    most: usize,
+    wanted: &[&TaskKey],
 ) -> DemandQueue {
     let mut found = DemandQueue::default();
     let mut next: Option<u64> = None;
@@ -75,7 +89,12 @@ fn gather(
         for key in state.queued.range(key..=last.clone()) {
             if taken >= of_stage_max {
                 found.cut = true;
-                break;
+                if !wanted.iter().any(|one| (key..=&last).contains(one)) {
+                    break;
+                }
+                if !wanted.contains(&key) {
+                    continue;
+                }
             }
             let Some(task) = state.tasks.get(key) else { continue };
             if task.not_before > now {
@@ -103,9 +122,9 @@ fn gather(
     });
     ready.extend(lost.map(|task| (0, task)));
     ready.sort_by_key(urgency);
-    if ready.len() > DEMANDS_MAX {
+    if ready.len() > most {
         found.cut = true;
-        ready = share(ready, DEMANDS_MAX, now, wanted);
+        ready = share(alternate_owners(state, ready), most, now, wanted);
     }
     found.list = ready.into_iter().map(|(_, task)| demand(state, task)).collect();
     // Set durations only when they matter, because the scheduler cannot treat tasks with different
@@ -125,6 +144,7 @@ fn gather(
             let Some(room) = state.rooms.get(&demand.key) else { continue };
             demand.promised.clone_from(&room.nodes);
             demand.is_made_room = state.is_preemption_in_progress(room);
+            demand.has_borrowers = !room.borrowers.is_empty();
         }
     }
     found.next = next.map(Duration::from_millis);
@@ -135,16 +155,31 @@ fn urgency((_, task): &ReadyTask<'_>) -> impl Ord + use<> {
     (std::cmp::Reverse(task.priority), task.queued_at)
 }
 
-/// Selects `most` tasks from `ready`, which is sorted by urgency.
+/// Reorders `ready` so that every user's most urgent task comes before anybody's second, and so on.
+/// A limit on the queue then cannot hide one user behind another's backlog.
+fn alternate_owners<'a>(state: &State, ready: Vec<ReadyTask<'a>>) -> Vec<ReadyTask<'a>> {
+    let mut counts = BTreeMap::new();
+    let mut numbered = Vec::with_capacity(ready.len());
+    let is_same_run = |a: &TaskKey, b: &TaskKey| a.project == b.project && a.run() == b.run();
+    for tasks in ready.chunk_by(|(_, a), (_, b)| is_same_run(&a.key, &b.key)) {
+        let count: &mut usize = counts.entry(state.usage_account(&tasks[0].1.key)).or_default();
+        numbered.extend((*count..).zip(tasks.iter().copied()));
+        *count += tasks.len();
+    }
+    numbered.sort_by_key(|&(number, _)| number);
+    numbered.into_iter().map(|(_, task)| task).collect()
+}
+
+/// Selects `most` tasks from `ready`, and sorts them by urgency.
 ///
-/// Half of the slots go to the most urgent tasks, and the rest to the first tasks of the other
+/// Half of the slots go to the first tasks of `ready`, and the rest to the first tasks of the other
 /// stages, so that no stage starves behind tasks that do not fit. If there are more stages than
-/// slots, they take turns. `wanted` is always included.
+/// slots, they take turns. The `wanted` tasks are always included.
 fn share<'a>(
     mut ready: Vec<ReadyTask<'a>>,
     most: usize,
     now: DurationMs,
-    wanted: Option<&TaskKey>,
+    wanted: &[&TaskKey],
 ) -> Vec<ReadyTask<'a>> {
     let mut rest = ready.split_off(most / 2);
     let places = most - ready.len();
@@ -155,8 +190,10 @@ fn share<'a>(
         // skipped.
         rest[..firsts].rotate_left((now.0 % firsts as u64) as usize);
     }
-    if let Some(at) = rest.iter().position(|(_, task)| Some(&task.key) == wanted) {
-        rest[..=at].rotate_right(1);
+    for key in wanted {
+        if let Some(at) = rest.iter().position(|(_, task)| task.key == **key) {
+            rest[..=at].rotate_right(1);
+        }
     }
     ready.extend(rest.into_iter().take(places));
     ready.sort_by_key(urgency);
@@ -197,11 +234,19 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     if let Some(arch) = task.inputs.iter().find_map(|input| input.arch) {
         resources.constrain(|constraints| constraints.arch = constraints.arch.or(Some(arch)));
     }
+    let stage = stage_of(state, &task.key);
     Demand {
-        priority: task.priority,
+        priority: task.queue_class(),
+        owner: state.usage_account(&task.key).1,
+        own_priority: task.priority,
+        time_limit_ms: stage.and_then(lasts_ms),
+        interruption: stage.map_or(Interruption::Forbidden, interruption),
+        is_trial: is_trial(state, task),
+        // The replacement of a lost attempt is not queued, and so cannot preempt.
+        lends_reservation: state.preempts_within_class() && task.state == TaskState::Queued,
         since_ms: task.queued_at.map_or(0, |at| at.0),
         nodes: task.nodes,
-        network: task.network.clone(),
+        network: task.network.as_deref().map(str::to_owned),
         mounts: mounts.collect(),
         container: task.image().is_some(),
         fork: is_fork_task(state, &task.key),
@@ -211,10 +256,18 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     }
 }
 
+pub(super) fn interruption(stage: &Stage) -> Interruption {
+    match (stage.lease, &stage.checkpoint) {
+        (Some(_), _) => Interruption::Forbidden,
+        (None, None) => Interruption::Restarts,
+        (None, Some(_)) => Interruption::Resumes,
+    }
+}
+
 /// Returns the longest time that a task can take until it is killed, or `None` if the stage has no
 /// timeout.
 pub fn lasts_ms(stage: &Stage) -> Option<u64> {
-    stage.timeout.map(|timeout| timeout.0.saturating_add(STAGE_GRACE.0).saturating_add(BEGINS_MS))
+    stage.timeout.map(time_limit_ms)
 }
 
 /// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as
@@ -241,7 +294,7 @@ fn took_ms(state: &State, key: &TaskKey) -> Option<u64> {
     took.next()
 }
 
-fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
+pub(super) fn stage_of<'a>(state: &'a State, key: &TaskKey) -> Option<&'a Stage> {
     // A reference task is defined by another stage than the one in its key.
     let stage = state.tasks.get(key)?.stage.as_ref()?;
     state.run(&key.project, key.run()?)?.pipeline.stage(stage.as_str())
@@ -256,6 +309,25 @@ mod tests {
     use super::*;
 
     #[test]
+    fn limit_on_the_queue_hides_neither_a_newcomer_nor_a_reserved_task() {
+        let mut env = StateFixture::new();
+        let stages: String = (10..40).map(|n| format!("  s{n}: {{ run: x }}\n")).collect();
+        env.submit(&format!("version: 1\nname: many\nstages:\n{stages}"));
+        (10..40).for_each(|number| env.queue(&format!("many-1/s{number}"), Vec::new()));
+        env.crowd();
+        let project = "other".parse().expect("a name");
+        env.submit_to(&project, "version: 1\nname: late\nstages: { a: { run: x } }\n");
+        let late = TaskKey::parse(&project, "late-1/a").expect("a key");
+        env.queue_task(late.clone(), Vec::new());
+        let reserved = runyard_test_state::task("crowd-1/a[4000]");
+        for ms in 0..8 {
+            let list = gather(&env.state, DurationMs(ms), 2, 8, &[&reserved]).list;
+            let has = |key: &TaskKey| list.iter().any(|demand| demand.key == *key);
+            assert!(has(&late) && has(&reserved) && list.len() == 8, "{list:?}");
+        }
+    }
+
+    #[test]
     fn oversized_queue_keeps_most_urgent_stages_and_rotates_the_rest() {
         const MOST: usize = 8;
         let mut env = StateFixture::new();
@@ -266,7 +338,7 @@ mod tests {
         }
         let all: Vec<ReadyTask<'_>> = env.state.tasks.values().map(|task| (0, task)).collect();
         let at = |ms, wanted: Option<&TaskKey>| {
-            let taken = share(all.clone(), MOST, DurationMs(ms), wanted);
+            let taken = share(all.clone(), MOST, DurationMs(ms), wanted.as_slice());
             assert!(taken.len() == MOST && taken.is_sorted_by_key(urgency), "{taken:?}");
             taken.into_iter().map(|(_, task)| task.key.clone()).collect::<Vec<_>>()
         };

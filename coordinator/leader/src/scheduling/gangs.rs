@@ -3,13 +3,14 @@
 //! The surviving workers keep their allocations and may keep running. They are stopped only when a
 //! replacement gang could be placed, counting the capacity that they would free.
 
-use runyard_scheduler::{Availability, ClusterSnapshot, PassOptions, schedule};
+use runyard_scheduler::{Availability, ClusterSnapshot, schedule};
 use runyard_state::entity::{Attempt, Task, WorkerPhase};
 use runyard_state::{Command, State, StopAttempt};
-use runyard_types::{AttemptKey, Cause, DurationMs};
+use runyard_types::{AttemptKey, Cause, DurationMs, WorkerKey};
 
 use super::demands::{demand, demands, owner_may_run_tasks};
-use super::placement::{OF_STAGE_MAX, cluster, give_back};
+use super::placement::{OF_STAGE_MAX, cluster, give_back, pass_options, release_devices};
+use super::sharing::add_sharing;
 use crate::old_agents::mark_old_agents;
 use crate::soft_state::LeaderSoftState;
 
@@ -29,8 +30,8 @@ pub(crate) fn stop_gang_survivors(
     let first = lost.next()?;
     let (mut nodes, queue) = (cluster(state), demands(state, now, OF_STAGE_MAX).list);
     mark_old_agents(live, &mut nodes);
-    let limits =
-        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
+    add_sharing(live, state, now, &mut nodes);
+    let limits = pass_options(state, now);
     std::iter::once(first).chain(lost).find_map(|(task, rest, reason)| {
         // Tasks ahead of the gang in the queue are placed first.
         let queue: Vec<_> = queue.iter().cloned().chain([demand(state, task)]).collect();
@@ -50,18 +51,15 @@ pub(crate) fn stop_gang_survivors(
 /// Returns the cluster as it would be if the attempt released its resources on reachable nodes.
 fn without(nodes: &ClusterSnapshot, task: &Task, attempt: &Attempt) -> ClusterSnapshot {
     let mut nodes = nodes.clone();
-    for worker in &attempt.workers {
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    for (rank, worker) in (0..).zip(&attempt.workers) {
         let holds = worker.phase != WorkerPhase::Released && worker.wedged.is_none();
         let Some(node) = nodes.nodes.get_mut(&worker.node).filter(|_| holds) else { continue };
         node.cpu_used = node.cpu_used.saturating_sub(task.resources.cpu);
         node.memory_used = node.memory_used.saturating_sub(task.resources.memory);
-        for device in &mut node.devices {
-            if worker.devices.contains(&device.uuid) {
-                device.holder = None;
-            }
-        }
+        release_devices(node, &WorkerKey { attempt: key.clone(), rank }, worker);
         if node.availability != Availability::Lost {
-            give_back(nodes.gpu_quotas.get_mut(&task.key.project), worker.devices.len());
+            give_back(nodes.gpu_quotas.get_mut(&task.key.project), worker.gpu_thousandths());
         }
     }
     nodes

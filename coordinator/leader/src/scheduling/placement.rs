@@ -1,18 +1,21 @@
 //! Computes placements for queued tasks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use runyard_scheduler::{
-    Availability, ClusterSnapshot, Demand, Device, GpuQuota, Node, PassOptions, schedule,
+    Availability, ClusterSnapshot, Demand, Device, DeviceShare, GpuQuota, Node, PassOptions,
+    QueueMemory, Reservation, SchedulingPlan, schedule,
 };
 use runyard_state::entity::{self, Attempt, Eligibility, Liveness};
-use runyard_state::{Command, Placement, State, WorkerPlacement};
+use runyard_state::{Command, LendReservation, Placement, State, WorkerPlacement};
 use runyard_types::{Arch, DurationMs, NodeName, ProjectName, TaskKey, WorkerKey};
 
-use super::demands::demands;
+use super::demands::demands_including;
 use super::preempt::{self, INTERVAL};
 use super::prefetch::{self, TIMEOUT};
+use super::running_workers::running_workers;
+use super::sharing::add_sharing;
 use crate::old_agents::mark_old_agents;
 use crate::requeue::Requeue;
 use crate::soft_state::LeaderSoftState;
@@ -37,23 +40,27 @@ pub fn place(
 ) -> (Vec<Vec<Command>>, Requeue) {
     let waits = state.nodes.values().any(|node| !node.next.is_empty());
     if state.queued.is_empty() && state.replaceable.is_empty() && !waits {
+        live.set_queue_memory(QueueMemory::default());
         return (Vec::new(), Requeue::Idle);
     }
     let of_stage = OF_STAGE_MAX.min(OF_STAGE_NODE * (state.nodes.size() + 1));
-    let mut found = demands(state, now, of_stage);
-    let fleet = present(live, state);
-    let mut placements = placements(state, &fleet, now, &found.list);
+    let fleet = present(live, state, now);
+    let reserved: Vec<&TaskKey> =
+        fleet.sharing.memory.reserved_tasks().chain(state.rooms.keys()).collect();
+    let mut found = demands_including(state, now, of_stage, &reserved);
+    let (mut placements, mut plan) = placements(state, &fleet, now, &found.list);
     if placements.is_empty() && found.cut {
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
         if live.is_due("the whole queue", FULL_SCAN_INTERVAL) {
-            found = demands(state, now, usize::MAX);
-            placements = self::placements(state, &fleet, now, &found.list);
+            found = demands_including(state, now, usize::MAX, &reserved);
+            (placements, plan) = self::placements(state, &fleet, now, &found.list);
         } else {
             found.next =
                 Some(found.next.map_or(FULL_SCAN_INTERVAL, |next| next.min(FULL_SCAN_INTERVAL)));
         }
     }
+    live.set_queue_memory(plan.memory);
     let mut again = None;
     let mut rooms = Vec::new();
     if !found.list.is_empty() {
@@ -67,7 +74,7 @@ pub fn place(
     }
     let overdue = prefetch::overdue(state, now);
     let mut entries: Vec<Vec<Command>> =
-        placements.chunks(BATCH).map(|batch| vec![Command::Place(batch.to_vec())]).collect();
+        placements.chunks(BATCH).map(|batch| placing(state, batch, &plan.reservations)).collect();
     entries.extend([overdue, rooms].into_iter().filter(|commands| !commands.is_empty()));
     let look = waits.then_some(TIMEOUT);
     (
@@ -82,23 +89,42 @@ pub fn place(
     )
 }
 
-/// Returns placements for `demands`, in order: first the tasks that fit, then the tasks that are
-/// prefetched behind other attempts.
+/// Returns the commands of one log entry: the placements, and which of them borrow reserved resources.
+fn placing(state: &State, batch: &[Placement], reservations: &[Reservation]) -> Vec<Command> {
+    let loans = reservations.iter().filter_map(|reservation| {
+        let placed = batch.iter().filter(|one| reservation.borrowers.contains(&one.task));
+        let borrowers: BTreeSet<_> = placed
+            .filter_map(|one| Some(state.next_attempt(state.tasks.get(&one.task)?)))
+            .collect();
+        let task = (!borrowers.is_empty()).then(|| reservation.task.clone())?;
+        Some(Command::LendReservation(LendReservation { task, borrowers }))
+    });
+    std::iter::once(Command::Place(batch.to_vec())).chain(loans).collect()
+}
+
+/// Returns the options of a pass at `now` that needs no wait reasons.
+pub(super) fn pass_options(state: &State, now: DurationMs) -> PassOptions {
+    PassOptions { now_ms: preempt::wall(state, now).0, reasons: false, ..PassOptions::default() }
+}
+
+/// Returns placements for `demands`, and the rest of the plan. The tasks that fit come first, then
+/// the tasks that are prefetched behind other attempts.
 fn placements(
     state: &State,
     fleet: &ClusterSnapshot,
     now: DurationMs,
     demands: &[Demand],
-) -> Vec<Placement> {
+) -> (Vec<Placement>, SchedulingPlan) {
     if demands.is_empty() {
-        return Vec::new();
+        return Default::default();
     }
-    let limits =
-        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
-    let plan = schedule(fleet, demands, &limits);
-    let reserved: Vec<NodeName> = plan.reservations.into_iter().flat_map(|one| one.nodes).collect();
-    let mut placements: Vec<Placement> = plan
-        .placements
+    let mut plan = schedule(fleet, demands, &pass_options(state, now));
+    // Other reservations need no protection from prefetching, which stops at the first waiting task
+    // that cannot be prefetched itself.
+    let being_freed = demands.iter().filter(|demand| demand.is_made_room);
+    let reserved: Vec<NodeName> =
+        being_freed.flat_map(|one| one.promised.iter().cloned()).collect();
+    let mut placements: Vec<Placement> = std::mem::take(&mut plan.placements)
         .into_iter()
         .map(|placement| Placement {
             task: placement.task,
@@ -113,14 +139,15 @@ fn placements(
     let waiting = plan.waiting.iter().map(|waiting| &waiting.task);
     let behind = prefetch::behind(state, now, &placements, waiting, &reserved);
     placements.extend(behind);
-    placements
+    (placements, plan)
 }
 
 /// Returns the cluster with the nodes that have no session with this leader marked unreachable.
 /// After a failover the state briefly lists every node as ready, and a task placed on a dead node
 /// would be stuck for minutes.
-fn present(live: &LeaderSoftState, state: &State) -> ClusterSnapshot {
+pub(super) fn present(live: &LeaderSoftState, state: &State, now: DurationMs) -> ClusterSnapshot {
     let mut fleet = cluster(state);
+    add_sharing(live, state, now, &mut fleet);
     mark_old_agents(live, &mut fleet);
     for name in live.absent(state.nodes.keys()) {
         if let Some(node) = fleet.nodes.get_mut(name)
@@ -139,6 +166,7 @@ pub fn emptied(mut fleet: ClusterSnapshot) -> ClusterSnapshot {
         node.memory_used = Default::default();
         for device in &mut node.devices {
             device.holder = None;
+            device.shares.clear();
         }
     }
     fleet.gpu_quotas.values_mut().for_each(|quota| (quota.held, quota.served) = (0, 0));
@@ -161,19 +189,30 @@ pub(crate) fn without(
             }
             entry.cpu_used = entry.cpu_used.saturating_sub(task.resources.cpu);
             entry.memory_used = entry.memory_used.saturating_sub(task.resources.memory);
-            for device in &mut entry.devices {
-                if node.used.devices.get(&device.uuid) == Some(worker) {
-                    device.holder = None;
-                }
-            }
+            let Some(own) = attempt.workers.get(worker.rank as usize) else { continue };
+            release_devices(entry, worker, own);
             // GPUs on lost nodes do not count against the quota.
             if node.liveness != Liveness::Lost {
-                let own = node.used.devices.values().filter(|holder| *holder == worker);
-                give_back(fleet.gpu_quotas.get_mut(&task.key.project), own.count());
+                give_back(fleet.gpu_quotas.get_mut(&task.key.project), own.gpu_thousandths());
             }
         }
     }
     fleet
+}
+
+/// Frees the devices or the share of the worker `key` in the scheduler's view of its node.
+pub(super) fn release_devices(node: &mut Node, key: &WorkerKey, worker: &entity::Worker) {
+    for device in node.devices.iter_mut().filter(|device| worker.devices.contains(&device.uuid)) {
+        let Some(thousandths) = worker.share else {
+            device.holder = None;
+            continue;
+        };
+        // Remove only one: workers of different projects can have the same name.
+        let own = DeviceShare { holder: key.to_string(), thousandths };
+        if let Some(at) = device.shares.iter().position(|share| *share == own) {
+            device.shares.remove(at);
+        }
+    }
 }
 
 /// Returns the scheduler's view of a node's devices. A wedged worker's devices are withheld,
@@ -185,21 +224,26 @@ pub fn devices(
     wedged: impl Fn(&WorkerKey) -> String,
 ) -> Vec<Device> {
     let one = |device: &entity::NodeDevice| {
-        let worker = node.used.devices.get(&device.uuid);
-        let is_wedged = worker.is_some_and(|worker| node.wedged.contains_key(worker));
+        let is_wedged = |worker: &&WorkerKey| node.wedged.contains_key(*worker);
+        let holder = node.used.devices.get(&device.uuid).filter(|worker| !is_wedged(worker));
+        let shares = node.used.sharers(&device.uuid).filter(|(worker, _)| !is_wedged(worker));
+        let stuck = node.used.holders(&device.uuid).map(|(worker, _)| worker).find(is_wedged);
         Device {
             uuid: device.uuid.clone(),
             model: device.model.clone(),
             memory: device.memory,
-            holder: worker.filter(|_| !is_wedged).map(&name),
-            withheld: device.withheld().or_else(|| worker.filter(|_| is_wedged).map(&wedged)),
+            holder: holder.map(&name),
+            shares: shares
+                .map(|(worker, thousandths)| DeviceShare { holder: name(worker), thousandths })
+                .collect(),
+            withheld: device.withheld().or_else(|| stuck.map(&wedged)),
             versions: device.versions,
         }
     };
     node.devices.iter().map(one).collect()
 }
 
-/// Returns the scheduler's view of the cluster.
+/// Returns the scheduler's view of the cluster. The order of a queue also needs [`add_sharing`].
 pub fn cluster(state: &State) -> ClusterSnapshot {
     let nodes = state
         .nodes
@@ -247,7 +291,12 @@ pub fn cluster(state: &State) -> ClusterSnapshot {
             (node.name.clone(), entry)
         })
         .collect();
-    ClusterSnapshot { nodes, gpu_quotas: gpu_quotas(state) }
+    ClusterSnapshot {
+        nodes,
+        gpu_quotas: gpu_quotas(state),
+        running: running_workers(state),
+        sharing: Default::default(),
+    }
 }
 
 /// Returns, for each network that a gang might request, the reason why no gang can include this
@@ -275,21 +324,21 @@ fn gpu_quotas(state: &State) -> BTreeMap<ProjectName, GpuQuota> {
     if quotas.peek().is_none() {
         return BTreeMap::new();
     }
-    let (held, served) = (state.gpus_held(), state.replica_gpus_by_project());
-    let count = |gpus: &BTreeMap<&ProjectName, u32>, project: &ProjectName| {
+    let (held, served) = (state.gpu_thousandths_held(), state.replica_gpu_thousandths());
+    let count = |gpus: &BTreeMap<&ProjectName, u64>, project: &ProjectName| {
         gpus.get(project).copied().unwrap_or(0)
     };
     quotas
         .map(|(project, most)| {
             let (held, served) = (count(&held, project), count(&served, project));
-            (project.clone(), GpuQuota { held, served, most })
+            (project.clone(), GpuQuota { held, served, most: u64::from(most) * 1_000 })
         })
         .collect()
 }
 
-/// Subtracts `gpus` from a project's quota usage.
-pub(super) fn give_back(quota: Option<&mut GpuQuota>, gpus: usize) {
+/// Subtracts `thousandths` of a GPU from a project's quota usage.
+pub(super) fn give_back(quota: Option<&mut GpuQuota>, thousandths: u64) {
     if let Some(quota) = quota {
-        quota.held = quota.held.saturating_sub(gpus as u32);
+        quota.held = quota.held.saturating_sub(thousandths);
     }
 }

@@ -203,14 +203,15 @@ fn replica(key: TaskKey, spec: &RevisionSpec) -> Task {
         // The scheduler infers from the image input that the replica needs a node with Podman or
         // Docker.
         inputs: spec.image.iter().map(|image| ResolvedInput::image(image.clone(), image)).collect(),
-        env: spec.env.clone(),
+        env: spec.env.clone().into(),
         variant: None,
         cached: false,
-        cache_reason: String::new(),
+        cache_reason: Default::default(),
         result: Default::default(),
         reason: String::new(),
         gate: None,
         revision: None,
         earlier: None,
+        sweep_role: None,
     }
 }

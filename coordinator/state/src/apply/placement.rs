@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_planted::{Bug, planted};
-use runyard_types::{AttemptKey, WorkerKey};
+use runyard_types::{AttemptKey, GpuMilli, GpuRequest, WHOLE_GPU, WorkerKey};
 
 use super::checkpoint::newest_checkpoint;
 use crate::command::{Placement, WorkerPlacement};
 use crate::entity::{
-    Attempt, CheckpointProgress, Eligibility, Liveness, SealProgress, TaskState, Worker,
-    WorkerPhase,
+    Attempt, CheckpointProgress, Eligibility, Liveness, Node, NodeDevice, SealProgress, Task,
+    TaskState, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -42,7 +42,9 @@ impl State {
         let key = self.next_attempt(known);
         let point = newest_checkpoint(known);
         let from = point.as_ref().map(|point| point.step.clone()).unwrap_or_default();
-        let hour_costs = self.hour_costs(&placement.workers);
+        let shares: Vec<_> =
+            placement.workers.iter().map(|worker| self.share_of(known, worker)).collect();
+        let hour_costs = self.hour_costs(&placement.workers, &shares);
         let begins = |point| {
             Box::new(CheckpointProgress { from: Some(point), ..CheckpointProgress::default() })
         };
@@ -53,9 +55,11 @@ impl State {
             workers: placement
                 .workers
                 .iter()
-                .map(|worker| Worker {
+                .zip(&shares)
+                .map(|(worker, share)| Worker {
                     node: worker.node.clone(),
                     devices: worker.devices.clone(),
+                    share: *share,
                     phase: WorkerPhase::Placed,
                     port: 0,
                     wedged: None,
@@ -83,7 +87,7 @@ impl State {
             hour_costs,
             progress: point.map(begins),
         });
-        for (rank, worker) in placement.workers.iter().enumerate() {
+        for (rank, (worker, share)) in placement.workers.iter().zip(shares).enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             let node = self.node_mut(&worker.node)?;
             match &placement.after {
@@ -94,7 +98,7 @@ impl State {
                 }
             }
             for uuid in &worker.devices {
-                node.used.devices.insert(uuid.clone(), worker_key.clone());
+                node.used.hold_device(uuid, &worker_key, share);
             }
             node.workers.insert(worker_key);
         }
@@ -115,19 +119,33 @@ impl State {
         Ok(key)
     }
 
+    /// Returns the thousandths that a worker of `task` takes of its device, if it requests a share.
+    fn share_of(&self, task: &Task, worker: &WorkerPlacement) -> Option<u32> {
+        let share = task.resources.gpu.share?;
+        let mut devices = self.nodes.get(&worker.node)?.devices.iter();
+        let device = devices.find(|device| worker.devices.contains(&device.uuid))?;
+        Some(share.thousandths_of(device.memory))
+    }
+
     /// Returns the hourly cost of the workers' devices, for nodes that have a price. Later price
     /// changes do not affect the attempt.
-    fn hour_costs(&self, workers: &[WorkerPlacement]) -> BTreeMap<String, u64> {
+    fn hour_costs(
+        &self,
+        workers: &[WorkerPlacement],
+        shares: &[Option<u32>],
+    ) -> BTreeMap<String, u64> {
         let mut costs = BTreeMap::new();
         if !self.records_device_costs() {
             return costs;
         }
-        for worker in workers {
+        for (worker, share) in workers.iter().zip(shares) {
             let devices = worker.devices.len() as u64;
             let price = self.nodes.get(&worker.node).and_then(|node| node.price());
             if let Some(price) = price.filter(|price| price.micros > 0 && devices > 0) {
                 let sum: &mut u64 = costs.entry(price.currency).or_default();
-                *sum = sum.saturating_add(price.micros.saturating_mul(devices));
+                let whole = price.micros.saturating_mul(devices);
+                let part = |share| whole.saturating_mul(u64::from(share)) / u64::from(WHOLE_GPU);
+                *sum = sum.saturating_add(share.map_or(whole, part));
             }
         }
         costs
@@ -180,8 +198,8 @@ impl State {
 
     fn check_worker(
         &self,
-        task: &crate::entity::Task,
-        node: &Arc<crate::entity::Node>,
+        task: &Task,
+        node: &Arc<Node>,
         worker: &WorkerPlacement,
         behind: bool,
     ) -> Result<(), CommandError> {
@@ -247,6 +265,9 @@ impl State {
                     "device {name}/{uuid} is held by {holder}"
                 )));
             }
+            if !planted(Bug::DoublePlacement) {
+                check_device_share(node, device, &task.resources.gpu)?;
+            }
             if !seen.insert(uuid) {
                 return Err(CommandError::precondition(format!(
                     "device {name}/{uuid} is listed twice"
@@ -255,4 +276,25 @@ impl State {
         }
         Ok(())
     }
+}
+
+/// Checks that the shares already on `device` leave enough for `request`. A request for a whole
+/// device takes all thousandths, so it fits only where there is no share.
+fn check_device_share(
+    node: &Node,
+    device: &NodeDevice,
+    request: &GpuRequest,
+) -> Result<(), CommandError> {
+    let held: u32 = node.used.sharers(&device.uuid).map(|(_, share)| share).sum();
+    let (free, wanted) = (WHOLE_GPU.saturating_sub(held), request.thousandths_of(device.memory));
+    if wanted <= free {
+        return Ok(());
+    }
+    Err(CommandError::precondition(format!(
+        "device {}/{} has {} free, and {} is needed",
+        node.name,
+        device.uuid,
+        GpuMilli(free.into()),
+        GpuMilli(wanted.into())
+    )))
 }

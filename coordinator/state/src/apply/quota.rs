@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use runyard_types::{ByteSize, Parent, ProjectName, TaskKey};
 
 use crate::command::{RecordStorageUsage, SetQuota};
-use crate::entity::{Liveness, Quota, User};
+use crate::entity::{Liveness, PROJECT_WEIGHT_MAX, Quota, User};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -14,31 +14,37 @@ use crate::state::{ApplyContext, CommandReply, State};
 const NAMED_MAX: usize = 3;
 
 impl State {
+    /// Returns the project's fair-share weight, which is at least 1.
+    pub fn project_weight(&self, project: &ProjectName) -> u32 {
+        self.quotas.get(project).and_then(|quota| quota.weight).unwrap_or(1)
+    }
+
     /// Returns the numbers of unfinished runs and unfinished tasks of `project`.
     pub fn held_by(&self, project: &ProjectName) -> (u32, u32) {
         let runs = self.live_runs.get(project).copied().unwrap_or(0);
         (runs, self.project_tasks.get(project).copied().unwrap_or(0))
     }
 
-    /// Returns the number of GPUs held by each project, including all gang workers and deployment
-    /// replicas. Excludes GPUs on lost nodes, whose work may be placed elsewhere, and GPUs held by
-    /// unkillable processes.
-    pub fn gpus_held(&self) -> BTreeMap<&ProjectName, u32> {
+    /// Returns the thousandths of a GPU held by each project, including all gang workers and
+    /// deployment replicas. Excludes GPUs on lost nodes, whose work may be placed elsewhere, and GPUs
+    /// held by unkillable processes.
+    pub fn gpu_thousandths_held(&self) -> BTreeMap<&ProjectName, u64> {
         self.gpus_of(|_| true)
     }
 
-    /// Returns the number of GPUs held by each project's deployment replicas, which do not finish
-    /// on their own.
-    pub fn replica_gpus_by_project(&self) -> BTreeMap<&ProjectName, u32> {
+    /// Returns the thousandths of a GPU held by each project's deployment replicas, which do not
+    /// finish on their own.
+    pub fn replica_gpu_thousandths(&self) -> BTreeMap<&ProjectName, u64> {
         self.gpus_of(|task| matches!(task.parent, Parent::Revision { .. }))
     }
 
-    fn gpus_of(&self, counts: impl Fn(&TaskKey) -> bool) -> BTreeMap<&ProjectName, u32> {
+    fn gpus_of(&self, counts: impl Fn(&TaskKey) -> bool) -> BTreeMap<&ProjectName, u64> {
         let mut held = BTreeMap::new();
         for node in self.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
-            for worker in node.used.devices.values() {
+            for (worker, thousandths) in node.used.gpu_holdings() {
                 if !node.wedged.contains_key(worker) && counts(&worker.attempt.task) {
-                    *held.entry(&worker.attempt.task.project).or_insert(0) += 1;
+                    *held.entry(&worker.attempt.task.project).or_insert(0) +=
+                        u64::from(thousandths);
                 }
             }
         }
@@ -67,11 +73,16 @@ impl State {
         command: SetQuota,
     ) -> Result<CommandReply, CommandError> {
         let SetQuota { project, quota, principal } = command;
+        if let Some(weight) = quota.weight.filter(|it| !(1..=PROJECT_WEIGHT_MAX).contains(it)) {
+            return Err(CommandError::precondition(format!(
+                "a weight must be from 1 to {PROJECT_WEIGHT_MAX}, not {weight}"
+            )));
+        }
         if self.quotas.get(&project).copied().unwrap_or_default() == quota {
             return Ok(CommandReply::Done);
         }
-        let Quota { runs, tasks, stored, gpus } = quota;
-        let kind = EventKind::QuotaSet { runs, tasks, stored, gpus, principal };
+        let Quota { runs, tasks, stored, gpus, weight } = quota;
+        let kind = EventKind::QuotaSet { runs, tasks, stored, gpus, weight, principal };
         self.emit(ctx, Some(&project), kind);
         // Clear the flag, so that reaching the new quota emits an event again.
         self.full.remove_mut(&project);

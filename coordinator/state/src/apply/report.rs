@@ -142,7 +142,7 @@ impl State {
             let node = self.node_mut(&name)?;
             node.wedged.remove(key);
             if node.workers.remove(key) {
-                node.used.devices.retain(|_, holder| holder != key);
+                node.used.release_devices(key);
                 if !self.hand_over(&name, &key.attempt) {
                     let node = self.node_mut(&name)?;
                     node.used.cpu.0 -= resources.cpu.0;

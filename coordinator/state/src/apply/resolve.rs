@@ -59,7 +59,8 @@ impl State {
                 )));
             }
         }
-        let leaders = matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
+        let leaders = task.sweep().is_some()
+            || matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
         let fits = match &resolution {
             Resolution::Queue { .. } | Resolution::Restore { .. } => !leaders,
             Resolution::Begin { .. } => leaders,
@@ -75,13 +76,13 @@ impl State {
         match resolution {
             Resolution::Queue { content_key, inputs, env, reason } => {
                 let task = self.task_mut(key)?;
-                if !is_alike(&task.inputs, &inputs) || task.env != env {
+                if !is_alike(&task.inputs, &inputs) || *task.env != env {
                     discard_checkpoints(task);
                 }
                 task.content_key = content_key;
                 task.inputs = inputs;
-                task.env = env;
-                task.cache_reason.clone_from(&reason);
+                task.env = env.into();
+                task.cache_reason = reason.into();
                 self.transition_task(ctx, key, TaskState::Queued, "");
             }
             Resolution::Restore { content_key, inputs, result, reason } => {
@@ -90,7 +91,7 @@ impl State {
                 task.inputs = inputs;
                 task.result = result.into();
                 task.cached = true;
-                task.cache_reason.clone_from(&reason);
+                task.cache_reason = reason.clone().into();
                 self.emit(
                     ctx,
                     Some(&key.project),

@@ -30,15 +30,21 @@ impl State {
         {
             return Err(CommandError::not_found("stage", format!("{name}/{stage}")));
         }
+        // A sweep reruns its own trials.
         let picked = |task: &crate::entity::Task| {
-            matches!(
-                task.state,
-                TaskState::Failed | TaskState::Error | TaskState::Cancelled | TaskState::Skipped
-            ) && match (stage, &task.stage) {
-                (None, _) => true,
-                (Some(only), Some(own)) => own == only || needs(&run.pipeline, own, only),
-                (Some(_), None) => false,
-            }
+            task.trial().is_none()
+                && matches!(
+                    task.state,
+                    TaskState::Failed
+                        | TaskState::Error
+                        | TaskState::Cancelled
+                        | TaskState::Skipped
+                )
+                && match (stage, &task.stage) {
+                    (None, _) => true,
+                    (Some(only), Some(own)) => own == only || needs(&run.pipeline, own, only),
+                    (Some(_), None) => false,
+                }
         };
         let mut keys: BTreeSet<TaskKey> = run
             .stages
@@ -50,17 +56,30 @@ impl State {
         let again: Vec<StageName> =
             keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
         let again = again.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
-        keys.extend(again.map(|task| task.key.clone()));
+        keys.extend(again.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
         if keys.is_empty() {
             return Err(CommandError::precondition(format!(
                 "run {name} has nothing to retry: all its tasks succeeded"
             )));
         }
+        self.reopen_run(ctx, &run, &keys, principal)?;
+        Ok(CommandReply::Tasks(keys.into_iter().collect()))
+    }
+
+    /// Makes the finished `run` live again, with the tasks `keys` waiting.
+    pub(super) fn reopen_run(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        keys: &BTreeSet<TaskKey>,
+        principal: &str,
+    ) -> Result<(), CommandError> {
+        let (project, name) = (&run.project, &run.name);
         self.check_not_superseded(project, name, &run.policy)?;
         self.check_room(project, keys.len() as u32)?;
-        self.join_groups(&run);
+        self.join_groups(run);
         self.update_unfinished_run_count(project, true);
-        let retried_by = self.records_retrying_user().then(|| principal.clone());
+        let retried_by = self.records_retrying_user().then(|| principal.to_owned());
         let entity = self.run_mut(project, name)?;
         entity.retried_by = retried_by;
         entity.state = RunState::Queued;
@@ -70,27 +89,12 @@ impl State {
         entity.retries = entity.retries.saturating_add(1);
         let kind = EventKind::RunRetried {
             run: name.clone(),
-            principal: principal.clone(),
+            principal: principal.to_owned(),
             tasks: keys.len() as u32,
         };
         self.emit(ctx, Some(project), kind);
-        let tells_reruns = self.tells_reruns();
-        for key in &keys {
-            let waits = self.lease_of(key).is_some();
-            let task = self.task_mut(key)?;
-            task.failures = 0;
-            task.errors = 0;
-            if !waits {
-                task.not_before = DurationMs::ZERO;
-            }
-            task.gate = None;
-            task.revision = None;
-            // Clear the previous result so that it is not mistaken for the retry's. The earlier
-            // attempt and its log remain.
-            task.result = Default::default();
-            task.cached &= !tells_reruns;
-            task.cache_reason.clear();
-            self.transition_task(ctx, key, TaskState::Waiting, "");
+        for key in keys {
+            self.reset_task(ctx, key)?;
         }
         let entity =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
@@ -104,7 +108,32 @@ impl State {
                 self.resolvable.insert_mut((project.clone(), name.clone(), stage.clone()));
             }
         }
-        Ok(CommandReply::Tasks(keys.into_iter().collect()))
+        Ok(())
+    }
+
+    /// Makes a finished task wait again. The caller marks its stage as resolvable.
+    pub(super) fn reset_task(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &TaskKey,
+    ) -> Result<(), CommandError> {
+        let (tells_reruns, waits) = (self.tells_reruns(), self.lease_of(key).is_some());
+        self.reset_sweep(key);
+        let task = self.task_mut(key)?;
+        task.failures = 0;
+        task.errors = 0;
+        if !waits {
+            task.not_before = DurationMs::ZERO;
+        }
+        task.gate = None;
+        task.revision = None;
+        // Clear the previous result so that it is not mistaken for the retry's. The earlier
+        // attempt and its log remain.
+        task.result = Default::default();
+        task.cached &= !tells_reruns;
+        task.cache_reason = Default::default();
+        self.transition_task(ctx, key, TaskState::Waiting, "");
+        Ok(())
     }
 
     /// Returns the stages to rerun before retrying a deploy stage. If a gate of this run moved the
@@ -143,7 +172,7 @@ impl State {
 }
 
 /// Returns whether `stage` depends on `other`, directly or transitively.
-fn needs(
+pub(super) fn needs(
     pipeline: &runyard_pipeline::Pipeline,
     stage: &runyard_types::StageName,
     other: &runyard_types::StageName,

@@ -8,7 +8,7 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{DurationMs, Parent, ProjectName, RunName, TaskKey, TimestampMs, Uid};
 
 use crate::command::SubmitRun;
-use crate::entity::{Run, RunState, StageProgress, Task, TaskState};
+use crate::entity::{Run, RunState, StageProgress, Sweep, SweepRole, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State, SubmissionRecord};
@@ -55,7 +55,15 @@ impl State {
             SubmissionRecord { request: command.idempotency.request, run: name.clone(), until },
         );
 
-        let pipeline = Arc::new(command.pipeline);
+        let mut pipeline = command.pipeline;
+        // Shares are not isolated from each other, so untrusted code gets a device of its own.
+        if command.policy.is_fork() {
+            pipeline
+                .stages
+                .iter_mut()
+                .for_each(|stage| stage.resources.gpu.widen_to_whole_device());
+        }
+        let pipeline = Arc::new(pipeline);
         let mut stages = BTreeMap::new();
         for (stage, points) in pipeline.stages.iter().zip(points) {
             let mut waiting = 0;
@@ -242,7 +250,7 @@ fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), Comm
     Ok((count, all))
 }
 
-/// Creates the tasks of a stage, one for each point of its matrix.
+/// Creates the tasks of a stage, one for each point of its matrix. A sweep gets its sweep task.
 pub(super) fn new_tasks<'a>(
     project: &'a runyard_types::ProjectName,
     run: &'a RunName,
@@ -267,7 +275,7 @@ pub(super) fn new_tasks<'a>(
         state: TaskState::Waiting,
         resources: stage.resources.clone(),
         nodes: stage.nodes.max(1),
-        network: stage.network.clone(),
+        network: stage.network.as_deref().map(Box::from),
         priority: priority.saturating_add(stage_priority(stage)),
         attempts: Vec::new(),
         failures: 0,
@@ -277,15 +285,17 @@ pub(super) fn new_tasks<'a>(
         ended_at: None,
         content_key: None,
         inputs: Vec::new(),
-        env: BTreeMap::new(),
+        env: Default::default(),
         variant: None,
         cached: false,
-        cache_reason: String::new(),
+        cache_reason: Default::default(),
         result: Default::default(),
         reason: String::new(),
         gate: None,
         revision: None,
         earlier: None,
+        sweep_role: (stage.tune.as_deref())
+            .map(|tune| Box::new(SweepRole::Sweep(Box::new(Sweep::new(tune))))),
     })
 }
 

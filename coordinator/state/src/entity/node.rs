@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::{
     AttemptKey, ByteSize, CpuMilli, DeviceVersions, Digest, DurationMs, NodeName, PRICE_LABEL,
-    Price, Taint, TimestampMs, WorkerKey,
+    Price, Taint, TimestampMs, WHOLE_GPU, WorkerKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -182,8 +182,49 @@ impl NodeReachability {
 pub struct AllocatedResources {
     pub cpu: CpuMilli,
     pub memory: ByteSize,
-    /// The worker that holds each device, by UUID.
+    /// The worker that holds each whole device, by UUID.
     pub devices: BTreeMap<String, WorkerKey>,
+    /// The workers that share each device, by UUID, and the thousandths of each. No device is in
+    /// both maps, and no entry is empty.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shares: BTreeMap<String, BTreeMap<WorkerKey, u32>>,
+}
+
+impl AllocatedResources {
+    /// Returns the workers that share the device `uuid`, with their thousandths.
+    pub fn sharers(&self, uuid: &str) -> impl Iterator<Item = (&WorkerKey, u32)> + use<'_> {
+        self.shares.get(uuid).into_iter().flatten().map(|(worker, share)| (worker, *share))
+    }
+
+    /// Returns the workers that hold all or a part of the device `uuid`, with their thousandths.
+    pub fn holders(&self, uuid: &str) -> impl Iterator<Item = (&WorkerKey, u32)> + use<'_> {
+        let whole = self.devices.get(uuid).map(|worker| (worker, WHOLE_GPU));
+        whole.into_iter().chain(self.sharers(uuid))
+    }
+
+    /// Returns a worker and its thousandths for each whole device and each share that is held.
+    pub fn gpu_holdings(&self) -> impl Iterator<Item = (&WorkerKey, u32)> {
+        let shares = self.shares.values().flatten().map(|(worker, share)| (worker, *share));
+        self.devices.values().map(|worker| (worker, WHOLE_GPU)).chain(shares)
+    }
+
+    /// Records that `worker` holds the device `uuid`, or `share` thousandths of it.
+    pub(crate) fn hold_device(&mut self, uuid: &str, worker: &WorkerKey, share: Option<u32>) {
+        let (uuid, worker) = (uuid.to_owned(), worker.clone());
+        match share {
+            Some(share) => _ = self.shares.entry(uuid).or_default().insert(worker, share),
+            None => _ = self.devices.insert(uuid, worker),
+        }
+    }
+
+    /// Frees the devices and the share of `worker`.
+    pub(crate) fn release_devices(&mut self, worker: &WorkerKey) {
+        self.devices.retain(|_, holder| holder != worker);
+        self.shares.retain(|_, sharers| {
+            sharers.remove(worker);
+            !sharers.is_empty()
+        });
+    }
 }
 
 /// A device of a node.

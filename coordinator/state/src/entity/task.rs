@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointProgress;
 use super::run::ResourceUsage;
+use super::sweep::{MetricRungs, SweepRole};
 use crate::clock::StateClock;
 use crate::compact_serde::is_default;
 use crate::compact_types::{BoxedDefault, CompactMap, DefaultRef};
@@ -29,7 +30,7 @@ pub struct Task {
     /// Matrix label such as `seed=0,suite=ood`; empty without a matrix.
     #[serde(default, skip_serializing_if = "is_default")]
     pub label: String,
-    /// The matrix values of this task.
+    /// The matrix values of this task, or the hyperparameter values of a trial.
     #[serde(default, skip_serializing_if = "is_default")]
     pub values_in: CompactMap,
     pub state: TaskState,
@@ -38,7 +39,7 @@ pub struct Task {
     #[serde(default, skip_serializing_if = "is_default")]
     pub nodes: u32,
     #[serde(default, skip_serializing_if = "is_default")]
-    pub network: Option<String>,
+    pub network: Option<Box<str>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -62,7 +63,7 @@ pub struct Task {
     pub inputs: Vec<ResolvedInput>,
     /// The stage's environment variables, with `${{ }}` expressions expanded.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub env: BTreeMap<String, String>,
+    pub env: BoxedDefault<BTreeMap<String, String>>,
     /// The name of an input and the model to substitute for it, if a gate added this task to
     /// evaluate the champion or the anchor.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -72,7 +73,7 @@ pub struct Task {
     pub cached: bool,
     /// Why the task was restored from the cache, or why it had to run.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub cache_reason: String,
+    pub cache_reason: BoxedDefault<String>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub result: BoxedDefault<TaskResult>,
     /// Why the task ended as it did, or what it is waiting for.
@@ -87,6 +88,9 @@ pub struct Task {
     /// often.
     #[serde(default, skip_serializing_if = "is_default")]
     pub earlier: Option<Box<ArchivedAttempts>>,
+    /// Set for the tasks of a stage with `tune:`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sweep_role: Option<Box<SweepRole>>,
 }
 
 /// Locates a task's oldest attempts in its project's archive.
@@ -162,6 +166,9 @@ pub struct TaskResult {
     /// cache lookup and the end of the task or were not checked again.
     #[serde(default)]
     pub mounts_unsure: BTreeSet<String>,
+    /// For a trial of a sweep with early stopping, its values at the rungs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rungs: Option<Box<MetricRungs>>,
 }
 
 impl DefaultRef for TaskResult {
@@ -173,6 +180,7 @@ impl DefaultRef for TaskResult {
             summary: String::new(),
             warning: String::new(),
             mounts_unsure: BTreeSet::new(),
+            rungs: None,
         };
         &NOTHING
     }
@@ -266,7 +274,8 @@ pub enum TaskState {
     Waiting,
     /// Ready to be placed.
     Queued,
-    /// An attempt is live, a gate is being decided, or a deployment is rolling out.
+    /// An attempt is live, a gate is being decided, a sweep is running, or a deployment is rolling
+    /// out.
     Active,
     Succeeded,
     Failed,
@@ -386,10 +395,11 @@ impl Attempt {
     /// known only after the end.
     pub fn spent(&self, now: TimestampMs) -> ResourceUsage {
         let end = self.ended_at.unwrap_or(now);
-        let devices: u64 = self.workers.iter().map(|worker| worker.devices.len() as u64).sum();
+        let thousandths: u64 = self.workers.iter().map(Worker::gpu_thousandths).sum();
         let ran_ms = end.since(self.started_at.unwrap_or(end)).0;
         ResourceUsage {
-            device_ms: ran_ms * devices,
+            device_ms: u64::try_from(u128::from(ran_ms) * u128::from(thousandths) / 1_000)
+                .unwrap_or(u64::MAX),
             cpu_ms: self.exit.as_ref().map_or(0, |exit| exit.cpu.0),
             energy_joules: self
                 .used
@@ -444,7 +454,7 @@ pub struct StopRequest {
     /// example, it had not started yet). A stage that saves checkpoints may save one first.
     #[serde(default)]
     pub given_back: bool,
-    /// Whether the attempt is being preempted by a higher-priority task.
+    /// Whether the attempt is being preempted by a waiting task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub preempted: bool,
 }
@@ -455,6 +465,9 @@ pub struct Worker {
     pub node: NodeName,
     /// Device UUIDs.
     pub devices: Vec<String>,
+    /// The thousandths that the worker holds of its one device, or `None` for whole devices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<u32>,
     pub phase: WorkerPhase,
     /// The port of a replica's server, or of the gang's rendezvous on rank 0.
     pub port: u16,
@@ -465,6 +478,13 @@ pub struct Worker {
     pub idle: Option<String>,
     pub log: SealProgress,
     pub metrics: SealProgress,
+}
+
+impl Worker {
+    /// Returns the thousandths of a GPU that the worker holds, summed over its devices.
+    pub fn gpu_thousandths(&self) -> u64 {
+        self.devices.len() as u64 * u64::from(self.share.unwrap_or(runyard_types::WHOLE_GPU))
+    }
 }
 
 /// The lifecycle phase of a worker, which only moves forward.

@@ -44,7 +44,7 @@ fn change(change: RepositoryChange) -> Command {
 }
 
 /// Returns a cluster with one node and the repository.
-fn connected() -> TestEnv {
+pub(crate) fn connected() -> TestEnv {
     let mut env = TestEnv::with_nodes(1, 4);
     env.finalize();
     env.ok(change(RepositoryChange::Add(settings())));
@@ -78,7 +78,7 @@ fn pull(commit: &str, change: impl FnOnce(&mut PullRequestOrigin)) -> RunPolicy 
     triggered("refs/pull/7/head", commit, TriggerEvent::PullRequest(origin))
 }
 
-fn fork(commit: &str) -> RunPolicy {
+pub(crate) fn fork(commit: &str) -> RunPolicy {
     pull(commit, |origin| (origin.fork, origin.approval) = (true, Approval::Pending))
 }
 
