@@ -15,6 +15,7 @@ mod progress;
 mod progress_choice;
 mod screen;
 mod stage_summary;
+mod sweep_summary;
 mod table;
 mod template;
 mod units;
@@ -34,10 +35,12 @@ pub use runyard_text::{
     Sanitiser, TailScreen, code_block, escape_markdown, join_lines, plain, shorten,
 };
 pub use screen::Screen;
-pub use stage_summary::{remains, waits};
+pub use stage_summary::{remains, stage_span, waits};
+pub use sweep_summary::{best_trial_facts, sweep_words};
 pub use table::{Cell, Column, Table};
 pub use units::{
-    age, bytes, count, cpus, duration, energy, format_money, minute, number, percent, time,
+    age, bytes, count, cpus, duration, energy, format_money, gpu_amount, minute, number, percent,
+    time,
 };
 pub use view::{FormatParser, OutputFormat, Printable, json_of};
 pub use wrap::{fitted, wrap_text};

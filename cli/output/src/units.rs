@@ -43,6 +43,11 @@ pub fn cpus(milli: u64) -> String {
     CpuMilli(milli).to_string()
 }
 
+/// Formats thousandths of a GPU as a decimal: `0.25`.
+pub fn gpu_amount(thousandths: u64) -> String {
+    runyard_types::GpuMilli(thousandths).to_string()
+}
+
 /// Formats energy in J, kJ or kWh.
 pub fn energy(joules: f64) -> String {
     const KWH: f64 = 3_600_000.0;

@@ -467,24 +467,35 @@ fn warned(node: &v1::Node) -> Option<String> {
 
 /// Formats allocated and total devices, as in `1/2`. Empty if the node has none.
 fn held(devices: &[v1::Device]) -> String {
-    let held = devices.iter().filter(|device| !device.held_by.is_empty()).count();
+    let held = runyard_output::gpu_amount(devices.iter().map(held_thousandths).sum());
     if devices.is_empty() { String::new() } else { format!("{held}/{}", devices.len()) }
+}
+
+/// Returns how much of a device is allocated, in thousandths.
+pub(crate) fn held_thousandths(device: &v1::Device) -> u64 {
+    match device.shares.as_slice() {
+        [] if device.held_by.is_empty() => 0,
+        [] => 1_000,
+        shares => shares.iter().map(|share| u64::from(share.thousandths)).sum(),
+    }
 }
 
 /// Formats allocated and total GPUs per model, as in `1/2 H100 80GB HBM3`. Simulated GPUs are
 /// marked.
 fn gpus(devices: &[v1::Device]) -> String {
-    let mut models: std::collections::BTreeMap<String, (usize, usize)> = Default::default();
+    let mut models: std::collections::BTreeMap<String, (u64, usize)> = Default::default();
     for device in devices {
         let simulated = device.simulated && !device.model.contains("simulated");
         let name = device.model.trim_start_matches("NVIDIA ");
         let model = format!("{name}{}", if simulated { " (simulated)" } else { "" });
         let (held, all) = models.entry(model).or_default();
-        *held += usize::from(!device.held_by.is_empty());
+        *held += held_thousandths(device);
         *all += 1;
     }
-    let parts: Vec<String> =
-        models.iter().map(|(model, (held, all))| format!("{held}/{all} {model}")).collect();
+    let parts: Vec<String> = models
+        .iter()
+        .map(|(model, (held, all))| format!("{}/{all} {model}", runyard_output::gpu_amount(*held)))
+        .collect();
     parts.join(", ")
 }
 

@@ -1,4 +1,4 @@
-//! `runyard quota`: shows and sets per-project resource limits.
+//! `runyard quota`: shows and sets per-project resource limits and fair-share weights.
 
 use std::str::FromStr;
 
@@ -19,14 +19,14 @@ pub(crate) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum QuotaCommand {
-    /// List each project's usage and limits
+    /// List each project's usage, limits and weight
     Ls,
-    /// Set a project's limits; work that it already has continues
+    /// Set a project's limits or weight; work that it already has continues
     Set {
         /// Project name
         project: String,
         /// Maximum number of unfinished runs; `none` removes the limit
-        #[arg(long, value_name = "N", required_unless_present_any = ["tasks", "gpus", "stored"])]
+        #[arg(long, value_name = "N", required_unless_present_any = ["tasks", "gpus", "stored", "weight"])]
         runs: Option<QuotaLimit>,
         /// Maximum number of unfinished tasks, including waiting ones; `none` removes the limit
         #[arg(long, value_name = "N")]
@@ -39,6 +39,10 @@ enum QuotaCommand {
         /// limit. Running work can always store its logs and results
         #[arg(long, value_name = "SIZE")]
         stored: Option<QuotaLimit<ByteSize>>,
+        /// Fair-share weight, from 1 (the default) to 10000. When projects compete, one with weight
+        /// 2 gets twice the GPU time of one with weight 1
+        #[arg(long, value_name = "N")]
+        weight: Option<u32>,
     },
 }
 
@@ -81,7 +85,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let answer = read.await?;
             IndexedList { index: answer.index, items: answer.items }
         }
-        QuotaCommand::Set { project, runs, tasks, gpus, stored } => {
+        QuotaCommand::Set { project, runs, tasks, gpus, stored, weight } => {
             if project.is_empty() {
                 return Err(CliError::usage("a project name is required"));
             }
@@ -96,6 +100,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 unlimited_stored: stored == Some(QuotaLimit(None)),
                 gpus: gpus.and_then(|bound| bound.0),
                 unlimited_gpus: is_unbound(gpus),
+                weight,
             };
             let client = env.client().await?;
             let quota = client
@@ -104,6 +109,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.set_quota(request).await }
                 })
                 .await?;
+            // An older coordinator ignores the field.
+            if weight.is_some() && quota.weight == 0 {
+                let message = "the weight was not set: the coordinator is too old for fair share";
+                return Err(CliError::usage(message)
+                    .help("upgrade the coordinators and run `runyard cluster finalize`"));
+            }
             IndexedList { index: 0, items: vec![quota] }
         }
     };
@@ -115,12 +126,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Returns a warning if a quota is set for a project that has never been used, since its name may
 /// be a typo. This is not an error, because scripts set quotas before a project's first use.
 fn slip(quota: &v1::Quota) -> Option<String> {
-    let v1::Quota { name, runs, tasks, gpus, stored_bytes, is_new, .. } = quota;
-    let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some();
+    let v1::Quota { name, runs, tasks, gpus, stored_bytes, weight, is_new, .. } = quota;
+    let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some() || *weight > 1;
     (*is_new && is_bound).then(|| {
         format!(
             "the quota is set, but project {name} has never had any runs, users or stored data; if the name \
-             is a typo, set each limit to `none` to remove the quota"
+             is a typo, set each limit to `none` and the weight to 1 to remove the quota"
         )
     })
 }
@@ -143,6 +154,7 @@ impl ListItem for v1::Quota {
             Column::new("MOST GPUS"),
             Column::new("STORED"),
             Column::new("MOST STORED"),
+            Column::new("WEIGHT"),
         ];
         let mut table = Table::new(columns, "No project has any usage or a quota.");
         let most = |bound: Option<u32>| bound.map_or_else(|| "-".to_owned(), |n| n.to_string());
@@ -160,10 +172,14 @@ impl ListItem for v1::Quota {
                 Cell::new(most(quota.runs)),
                 Cell::new(quota.tasks_used),
                 Cell::new(most(quota.tasks)),
-                Cell::new(quota.gpus_used),
+                match quota.gpu_thousandths_used {
+                    0 => Cell::new(quota.gpus_used),
+                    exact => Cell::new(runyard_output::gpu_amount(exact)),
+                },
                 Cell::new(most(quota.gpus)),
                 stored,
                 Cell::new(quota.stored_bytes.map_or_else(|| "-".to_owned(), bytes)),
+                Cell::new(most(Some(quota.weight).filter(|weight| *weight > 0))),
             ]);
         }
         table

@@ -16,6 +16,7 @@ fn answer() -> v1::MetricsResponse {
         series: vec![v1::Series {
             task: "digits-1/train".into(),
             name: "loss".into(),
+            label: String::new(),
             points: vec![point(0, 2.0), point(1, f64::NAN), point(2, 0.5)],
         }],
         devices: vec![v1::DeviceSeries {
@@ -34,6 +35,7 @@ fn answer() -> v1::MetricsResponse {
             memory_peak_bytes: Some(40_000_000_000),
             energy_joules: Some(4_000_000.0),
             slowed_ms: Some(0),
+            share_thousandths: None,
         }],
     }
 }
@@ -56,6 +58,18 @@ fn metrics_csv_has_one_row_per_point() {
         "task,metric,step,at_ms,value\ndigits-1/train,loss,0,1000,2\n\
          digits-1/train,loss,1,1001,NaN\ndigits-1/train,loss,2,1002,0.5\n"
     );
+}
+
+#[test]
+fn matrix_tasks_and_trials_are_labelled_with_their_values() {
+    let mut answer = answer();
+    answer.series[0].label = "lr=0.1,seed=2".into();
+    let table = MetricsView { answer: answer.clone(), csv: false }.table(&look()).render(&look());
+    assert!(table.contains("digits-1/train lr=0.1,seed=2  loss"), "{table}");
+    let csv = MetricsView { answer, csv: true }.table(&look()).csv();
+    let start =
+        "task,metric,step,at_ms,value,label\ndigits-1/train,loss,0,1000,2,\"lr=0.1,seed=2\"\n";
+    assert!(csv.starts_with(start), "{csv}");
 }
 
 #[test]

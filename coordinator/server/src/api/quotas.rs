@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_proto::v1::{ListQuotasResponse, Quota, SetQuotaRequest};
-use runyard_state::entity::{self, Grants};
+use runyard_state::entity::{self, Grants, PROJECT_WEIGHT_MAX};
 use runyard_state::{Command, SetQuota, State};
 use runyard_types::{ByteSize, ProjectName};
 use tonic::Status;
@@ -14,16 +14,17 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-/// Returns a project's quota and usage. `gpus_held` has the GPU usage of all projects.
+/// Returns a project's quota and usage. `gpus_held` has each project's thousandths of a GPU.
 fn shown(
     ctx: &ServerContext,
     state: &State,
-    gpus_held: &BTreeMap<&ProjectName, u32>,
+    gpus_held: &BTreeMap<&ProjectName, u64>,
     project: &ProjectName,
 ) -> Quota {
     let quota = state.quotas.get(project).copied().unwrap_or_default();
-    let entity::Quota { runs, tasks, stored, gpus } = quota;
+    let entity::Quota { runs, tasks, stored, gpus, weight: _ } = quota;
     let (runs_used, tasks_used) = state.held_by(project);
+    let thousandths = gpus_held.get(project).copied().unwrap_or(0);
     Quota {
         name: project.to_string(),
         runs,
@@ -33,8 +34,10 @@ fn shown(
         stored_bytes: stored.map(ByteSize::get),
         stored_bytes_used: ctx.store.stored_bytes(project),
         gpus,
-        gpus_used: gpus_held.get(project).copied().unwrap_or(0),
+        gpus_used: u32::try_from(thousandths.div_ceil(1_000)).unwrap_or(u32::MAX),
+        gpu_thousandths_used: thousandths,
         is_new: false,
+        weight: state.project_weight(project),
     }
 }
 
@@ -48,7 +51,7 @@ pub(super) async fn list(
     let held = view.state.holders();
     let all: BTreeSet<&ProjectName> = view.state.quotas.keys().chain(held).collect();
     let seen = all.into_iter().filter(|project| grants.role_in(Some(project)).is_some());
-    let gpus_held = view.state.gpus_held();
+    let gpus_held = view.state.gpu_thousandths_held();
     let items = seen.map(|project| shown(ctx, &view.state, &gpus_held, project)).collect();
     Ok(ListQuotasResponse { index: view.index, items })
 }
@@ -61,6 +64,12 @@ pub(super) async fn set(
     if request.name.is_empty() {
         return Err(Status::invalid_argument("a quota requires a project name"));
     }
+    if let Some(weight) = request.weight.filter(|it| !(1..=PROJECT_WEIGHT_MAX).contains(it)) {
+        return Err(Status::invalid_argument(format!(
+            "a weight must be from 1 to {PROJECT_WEIGHT_MAX}, not {weight}; to keep a project off the \
+             GPUs, set its GPU quota to 0"
+        )));
+    }
     let project = names::project(&request.name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let before = view.state.quotas.get(&project).copied().unwrap_or_default();
@@ -72,6 +81,8 @@ pub(super) async fn set(
             false => request.stored_bytes.map(ByteSize).or(before.stored),
         },
         gpus: if request.unlimited_gpus { None } else { request.gpus.or(before.gpus) },
+        // The default is not stored, so that setting it again removes the quota.
+        weight: request.weight.or(before.weight).filter(|weight| *weight != 1),
     };
     let command = SetQuota { project: project.clone(), quota, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetQuota(command)).await?;
@@ -79,7 +90,7 @@ pub(super) async fn set(
     // A quota may be set before its project exists, so flag an unknown project instead of rejecting
     // it.
     let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
-    Ok(Quota { is_new, ..shown(ctx, &view.state, &view.state.gpus_held(), &project) })
+    Ok(Quota { is_new, ..shown(ctx, &view.state, &view.state.gpu_thousandths_held(), &project) })
 }
 
 #[cfg(test)]
@@ -109,5 +120,27 @@ mod tests {
         let vision = "vision".parse().expect("a name");
         stage.ctx.store.put_blob(&vision, "code").expect("written");
         assert!(!set("vision").await.is_new);
+    }
+
+    #[tokio::test]
+    async fn weight_and_limits_are_set_independently() {
+        let stage = TestServer::new().await;
+        let principal = "ada".to_owned();
+        stage.propose(Command::SetVersion(SetVersion { version: STATE_VERSION, principal })).await;
+        let service = FleetService::new(stage.ctx.clone());
+        let set = async |gpus, weight| {
+            let request = SetQuotaRequest { name: "a".into(), gpus, weight, ..Default::default() };
+            let quota = service.set_quota(stage.request(request)).await;
+            quota
+                .map(|quota| (quota.get_ref().gpus, quota.get_ref().weight))
+                .map_err(|it| it.code())
+        };
+        assert_eq!(set(Some(8), None).await, Ok((Some(8), 1)));
+        assert_eq!(set(None, Some(3)).await, Ok((Some(8), 3)));
+        assert_eq!(set(Some(4), None).await, Ok((Some(4), 3)), "as an older client sends it");
+        for weight in [0, PROJECT_WEIGHT_MAX + 1] {
+            assert_eq!(set(Some(2), Some(weight)).await, Err(tonic::Code::InvalidArgument));
+        }
+        assert_eq!(set(None, Some(1)).await, Ok((Some(4), 1)));
     }
 }

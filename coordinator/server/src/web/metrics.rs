@@ -322,7 +322,7 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
         "unhealthy"
     } else if node.liveness != Liveness::Ready {
         "unreachable"
-    } else if node.used.devices.contains_key(&device.uuid) {
+    } else if node.used.holders(&device.uuid).next().is_some() {
         "allocated"
     } else if device.busy.is_some() {
         "busy"
@@ -333,32 +333,55 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
     }
 }
 
-/// Adds an info metric for joining devices to runs, instead of putting run labels on every series.
+/// Adds metrics for joining devices to runs, instead of putting run labels on every series. Shares
+/// have a family of their own, because a join on the info metric needs one series per device.
 fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
     let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
     for node in state.nodes.values() {
         for device in &node.devices {
             let Some(holder) = node.used.devices.get(&device.uuid) else { continue };
-            let task = &holder.attempt.task;
-            let run = task.run().and_then(|run| state.run(&task.project, run));
-            let name = run.map_or_else(|| task.parent.to_string(), |run| run.name.to_string());
-            let stage = match &task.parent {
-                runyard_types::Parent::Stage { stage, .. } => stage.as_str(),
-                runyard_types::Parent::Revision { .. } => "",
-            };
-            family.sample(
-                &[
-                    ("node", node.name.as_str()),
-                    ("gpu", &device.index.to_string()),
-                    ("uuid", &device.uuid),
-                    ("project", task.project.as_str()),
-                    ("pipeline", run.map_or("", |run| run.name.pipeline.as_str())),
-                    ("run", &name),
-                    ("stage", stage),
-                    ("user", run.map_or("", |run| &run.principal)),
-                ],
-                1.0,
-            );
+            let labels = allocation_labels(state, node, device, holder);
+            family.sample(&labels.each_ref().map(|(name, value)| (*name, value.as_str())), 1.0);
         }
     }
+    // Tasks of one stage have the same labels, so their shares of a device are summed.
+    let mut shares: BTreeMap<_, u32> = BTreeMap::new();
+    for node in state.nodes.values() {
+        for device in &node.devices {
+            for (worker, thousandths) in node.used.sharers(&device.uuid) {
+                *shares.entry(allocation_labels(state, node, device, worker)).or_default() +=
+                    thousandths;
+            }
+        }
+    }
+    let help = "The part of a shared device that a stage holds, from 0 to 1.";
+    let mut family = all.gauge("runyard_gpu_share_ratio", help);
+    for (labels, thousandths) in shares {
+        let labels = labels.each_ref().map(|(name, value)| (*name, value.as_str()));
+        family.sample(&labels, f64::from(thousandths) / 1_000.0);
+    }
+}
+
+fn allocation_labels(
+    state: &Truth,
+    node: &Node,
+    device: &NodeDevice,
+    holder: &WorkerKey,
+) -> [(&'static str, String); 8] {
+    let task = &holder.attempt.task;
+    let run = task.run().and_then(|run| state.run(&task.project, run));
+    let stage = match &task.parent {
+        runyard_types::Parent::Stage { stage, .. } => stage.to_string(),
+        runyard_types::Parent::Revision { .. } => String::new(),
+    };
+    [
+        ("node", node.name.to_string()),
+        ("gpu", device.index.to_string()),
+        ("uuid", device.uuid.clone()),
+        ("project", task.project.to_string()),
+        ("pipeline", run.map(|run| run.name.pipeline.to_string()).unwrap_or_default()),
+        ("run", run.map_or_else(|| task.parent.to_string(), |run| run.name.to_string())),
+        ("stage", stage),
+        ("user", run.map(|run| run.principal.clone()).unwrap_or_default()),
+    ]
 }

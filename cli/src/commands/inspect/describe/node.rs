@@ -2,15 +2,15 @@
 
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, glyph, json_of, minute,
-    percent, plain, wrap_text,
+    Cell, Column, Printable, RenderOptions, Table, Tone, age, bytes, cpus, glyph, gpu_amount,
+    json_of, minute, percent, plain, wrap_text,
 };
 use runyard_proto::v1;
 use runyard_types::DurationMs;
 use serde_json::Value;
 
 use super::fields;
-use crate::commands::admin::nodes::node_label_strings;
+use crate::commands::admin::nodes::{held_thousandths, node_label_strings};
 
 /// Printable details of one node.
 #[derive(Debug)]
@@ -56,6 +56,28 @@ fn ways(device: &v1::Device, all: &[v1::Device]) -> String {
         format!("{index}:{}", if is_linked { "NV" } else { way.as_str() })
     };
     device.topology.iter().map(way).collect::<Vec<_>>().join(" ")
+}
+
+/// Summarizes how much of a shared device is allocated. The shares are listed below the table.
+fn shared(device: &v1::Device, busy: &str) -> String {
+    let shares = runyard_output::count(device.shares.len() as u64, "share");
+    let busy = if busy.is_empty() { String::new() } else { format!(", busy ({busy})") };
+    format!("{} in {shares}{busy}", gpu_amount(held_thousandths(device)))
+}
+
+/// Describes each share of a device: its worker, its size and its memory use.
+fn shares(device: &v1::Device) -> impl Iterator<Item = String> {
+    device.shares.iter().map(|share| {
+        let used = share.memory_used_bytes.map(|used| format!(", uses {}", bytes(used)));
+        format!(
+            "GPU {}: {} holds {} ({}){}",
+            device.index,
+            share.worker,
+            gpu_amount(share.thousandths.into()),
+            bytes(share.memory_bytes),
+            used.unwrap_or_default()
+        )
+    })
 }
 
 /// Formats a device's total memory, if its driver reports it.
@@ -112,7 +134,8 @@ impl Printable for NodeView {
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),
                     ("", busy) => Cell::new(format!("busy ({busy})")),
-                    (worker, _) => Cell::new(worker),
+                    (worker, _) if device.shares.is_empty() => Cell::new(worker),
+                    (_, busy) => Cell::new(shared(device, busy)),
                 },
                 Cell::new(device.check.as_ref().map(|one| checked(one, look)).unwrap_or_default()),
                 Cell::new(ways(device, &self.0.devices)),
@@ -225,7 +248,8 @@ impl Printable for NodeView {
         let devices = self.table(look).render(look);
         let gap = if devices.is_empty() { "" } else { "\n" };
         Some(format!(
-            "{head}{gap}{devices}{}{}{}",
+            "{head}{gap}{devices}{}{}{}{}",
+            list("shares", &node.devices.iter().flat_map(shares).collect::<Vec<_>>()),
             list("problems", &wrong),
             list("workers", &workers),
             list("orphans (kept until you stop them)", &node.orphans)

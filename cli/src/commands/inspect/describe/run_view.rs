@@ -1,5 +1,7 @@
 //! Detail view of a run, or of one of its stages or tasks.
 
+use std::borrow::Cow;
+
 use runyard_client::RunTarget;
 use runyard_errors::{CliError, Result};
 use runyard_output::{
@@ -9,6 +11,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
+use super::sweep::{listed_tasks, sweep_details};
 use super::{fields, git_line, trigger_facts};
 
 /// Maximum number of tasks per stage that are shown in detail.
@@ -45,7 +48,9 @@ impl RunView {
             }
             stage.tasks.retain(|task| target.covers(&task.key));
         }
-        run.stages.retain(|stage| !stage.tasks.is_empty());
+        // A sweep has no tasks until it starts.
+        let is_named_sweep = |stage: &v1::Stage| stage.sweep.is_some() && stage.name == target.rest;
+        run.stages.retain(|stage| !stage.tasks.is_empty() || is_named_sweep(stage));
         match run.stages.is_empty() {
             true => Err(CliError::not_found(format!("`{}` not found", target.key()))
                 .help(format!("`runyard describe {}` shows its stages", target.run))),
@@ -55,6 +60,21 @@ impl RunView {
 
     fn tasks(&self) -> impl Iterator<Item = (&v1::Stage, &v1::Task)> {
         self.run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)))
+    }
+
+    /// Returns whether a stage is a sweep that is shown as a whole, rather than by one of its trials.
+    fn is_whole_sweep(&self, stage: &v1::Stage) -> bool {
+        stage.sweep.is_some() && (self.part.is_empty() || self.part == stage.name)
+    }
+
+    fn rows(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
+        self.run.stages.iter().flat_map(|stage| {
+            let tasks = match self.is_whole_sweep(stage) {
+                true => listed_tasks(&self.run, stage),
+                false => stage.tasks.iter().map(Cow::Borrowed).collect(),
+            };
+            tasks.into_iter().map(move |task| (stage, task))
+        })
     }
 
     fn head(&self, look: &RenderOptions) -> String {
@@ -106,6 +126,10 @@ impl RunView {
     fn detail(&self, look: &RenderOptions) -> String {
         let mut out = String::new();
         for stage in &self.run.stages {
+            if self.is_whole_sweep(stage) {
+                out.push_str(&sweep_details(&self.run, stage));
+                continue;
+            }
             let asks = |task: &&v1::Task| {
                 matches!(task.state.as_str(), "failed" | "error") || !task.warning.is_empty()
             };
@@ -210,7 +234,9 @@ fn attempt(attempt: &v1::Attempt, look: &RenderOptions) -> String {
         if worker.memory_peak_bytes > 0 {
             said.push(format!("peak {}", bytes(worker.memory_peak_bytes)));
         }
-        if !worker.devices.is_empty() {
+        if let Some(share) = worker.share_thousandths {
+            said.push(format!("{} GPU", runyard_output::gpu_amount(share.into())));
+        } else if !worker.devices.is_empty() {
             said.push(count(worker.devices.len() as u64, "GPU"));
         }
         if worker.log_bytes > 0 {
@@ -273,7 +299,7 @@ impl Printable for RunView {
             Column::wide("NEEDS"),
         ];
         let mut table = Table::new(columns, "The run has no stages.");
-        for (stage, task) in self.tasks() {
+        for (stage, task) in self.rows() {
             let name = task.key.split_once('/').map_or(task.key.as_str(), |(_, rest)| rest);
             let label =
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
@@ -281,10 +307,13 @@ impl Printable for RunView {
             let nodes: Vec<&str> = last
                 .map(|attempt| attempt.workers.iter().map(|w| w.node.as_str()).collect())
                 .unwrap_or_default();
-            let reason = if task.reason.is_empty() { &stage.reason } else { &task.reason };
+            let is_trial = !task.trial.is_empty();
+            let state = if is_trial { &task.trial } else { &task.state };
+            let is_own = is_trial || !task.reason.is_empty();
+            let reason = if is_own { &task.reason } else { &stage.reason };
             table.row([
                 Cell::new(format!("{name}{label}")),
-                Cell::state_with_details(&task.state, if task.cached { "cached" } else { "" }),
+                Cell::state_with_details(state, if task.cached { "cached" } else { "" }),
                 Cell::duration(look, task.started_ms, task.ended_ms),
                 Cell::new(nodes.join(",")),
                 Cell::new(if task.attempts.is_empty() {

@@ -5,13 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_client::Client;
 use runyard_errors::Result;
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, Tone, bytes, count, cpus, json_of, now_ms,
-    percent,
+    Cell, Column, Printable, RenderOptions, Table, Tone, bytes, count, cpus, gpu_amount, json_of,
+    now_ms, percent,
 };
 use runyard_proto::v1;
 use runyard_types::ProjectName;
 use serde_json::{Value, json};
 
+use crate::commands::admin::nodes::held_thousandths;
 use crate::commands::models::deploy;
 
 /// Number of devices per table row; a node with more continues on the next row.
@@ -39,7 +40,7 @@ pub(super) struct FleetSnapshot {
 struct WorkloadUsage<'a> {
     workers: usize,
     nodes: BTreeSet<&'a str>,
-    devices: usize,
+    gpu_thousandths: u64,
     /// Utilization ratios of the devices that report one.
     busy: Vec<f64>,
 }
@@ -65,7 +66,7 @@ impl FleetSnapshot {
     /// Summarizes nodes, GPUs and runs in one line.
     fn summary(&self) -> String {
         let devices = || self.nodes.iter().flat_map(|node| &node.devices);
-        let held = devices().filter(|device| !device.held_by.is_empty()).count();
+        let held = gpu_amount(devices().map(held_thousandths).sum());
         let ill = devices().filter(|device| is_ill(device)).count();
         let away = self.nodes.iter().filter(|node| node.liveness != "ready").count();
         let mut said = vec![count(self.nodes.len() as u64, "node")];
@@ -119,8 +120,13 @@ impl FleetSnapshot {
                 let work = works.entry(stage_of(key)).or_default();
                 work.workers += 1;
                 work.nodes.insert(&node.name);
-                for device in node.devices.iter().filter(|device| device.held_by == *key) {
-                    work.devices += 1;
+                for device in &node.devices {
+                    work.gpu_thousandths +=
+                        match device.shares.iter().find(|own| own.worker == *key) {
+                            Some(share) => u64::from(share.thousandths),
+                            None if device.held_by == *key => 1_000,
+                            None => continue,
+                        };
                     let last = device.last.as_ref().filter(|_| node.liveness == "ready");
                     work.busy.extend(last.and_then(|last| last.utilization_ratio));
                 }
@@ -150,7 +156,7 @@ impl FleetSnapshot {
         ];
         let mut table = Table::new(columns, "");
         let mut works: Vec<(&str, WorkloadUsage<'_>)> = self.works().into_iter().collect();
-        works.sort_by_key(|(_, work)| std::cmp::Reverse((work.devices, work.workers)));
+        works.sort_by_key(|(_, work)| std::cmp::Reverse((work.gpu_thousandths, work.workers)));
         for (name, work) in works {
             let run = name.rsplit_once('/').map(|(run, _)| run);
             let run = self.runs.iter().find(|one| run == Some(name_of(one).as_str()));
@@ -165,7 +171,7 @@ impl FleetSnapshot {
             table.row([
                 Cell::new(name),
                 Cell::new(work.workers),
-                Cell::new(work.devices),
+                Cell::new(gpu_amount(work.gpu_thousandths)),
                 match work.busy.is_empty() {
                     true => Cell::default(),
                     false if busy < IDLE => Cell::new(percent(busy)).with_tone(Tone::Waiting),
@@ -289,8 +295,8 @@ fn state(node: &v1::Node) -> Cell {
     }
 }
 
-/// Returns a one-word cell for a device: its utilization if it is allocated, or otherwise its
-/// status.
+/// Returns a short cell for a device: its utilization if it is allocated, followed by the allocated
+/// part if that is not all of it, or otherwise its status.
 fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
     if is_ill(device) {
@@ -298,10 +304,14 @@ fn device(node: &v1::Node, device: &v1::Device) -> Cell {
     }
     // The last sample of an unreachable node is stale.
     let busy = busy.filter(|_| node.liveness == "ready");
+    let held = |word: &str| match held_thousandths(device) {
+        part @ ..1_000 => Cell::new(format!("{word} ({})", gpu_amount(part))),
+        _ => Cell::new(word),
+    };
     match (device.held_by.is_empty(), device.busy.is_empty(), busy) {
-        (false, _, Some(busy)) if busy < IDLE => Cell::new(percent(busy)).with_tone(Tone::Waiting),
-        (false, _, Some(busy)) => Cell::new(percent(busy)).with_tone(Tone::Active),
-        (false, _, None) => Cell::new("held").with_tone(Tone::Muted),
+        (false, _, Some(busy)) if busy < IDLE => held(&percent(busy)).with_tone(Tone::Waiting),
+        (false, _, Some(busy)) => held(&percent(busy)).with_tone(Tone::Active),
+        (false, _, None) => held("held").with_tone(Tone::Muted),
         (true, false, _) => Cell::new("other").with_tone(Tone::Held),
         // Other reasons that keep work off the node appear in the `STATE` column.
         (true, true, _) if node.liveness == "ready" && node.eligibility == "open" => {

@@ -50,6 +50,23 @@ fn run(name: &str, stage: &str, state: &str, age_ms: u64) -> v1::Run {
     }
 }
 
+#[test]
+fn shares_count_in_proportion_for_each_of_their_workers() {
+    let mut shared = node("gpu-01", &[Some(("a-1/train.1:0", 0.9)), None]);
+    shared.workers.push("b-1/train.1:0".into());
+    let share = |(worker, thousandths): (&String, u32)| v1::DeviceShare {
+        worker: worker.clone(),
+        thousandths,
+        ..Default::default()
+    };
+    shared.devices[0].shares = shared.workers.iter().zip([500, 250]).map(share).collect();
+    let fleet = FleetSnapshot::new(1, 10_000_000, vec![shared], Vec::new());
+    let held: Vec<u64> = fleet.works().values().map(|work| work.gpu_thousandths).collect();
+    assert_eq!(held, [500, 250]);
+    let text = fleet.text(&look(None)).expect("it has a text");
+    assert!(text.contains("0.75 of 2 GPUs in use") && text.contains("% (0.75)"), "{text}");
+}
+
 fn fleet() -> FleetSnapshot {
     let train = |rank: u32| format!("churn-7/train[{rank}].1:0");
     let (first, second) = (train(0), train(1));

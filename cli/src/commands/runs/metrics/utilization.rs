@@ -34,7 +34,12 @@ pub(super) fn table(used: &[v1::DeviceUse]) -> Table {
         table.row([
             Cell::new(&one.worker),
             Cell::new(&one.node),
-            Cell::new(&one.device),
+            match one.share_thousandths.map(|share| runyard_output::gpu_amount(share.into())) {
+                Some(share) => {
+                    Cell::with_raw(format!("{share} of {}", one.device), one.device.clone())
+                }
+                None => Cell::new(&one.device),
+            },
             Cell::with_raw(time, one.time_ms.to_string()),
             Cell::with_raw(busy, raw(one.utilization_ratio)),
             Cell::with_raw(

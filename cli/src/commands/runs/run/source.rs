@@ -12,8 +12,8 @@ use crate::commands::pipelines::pipeline_file::{self, DiagnosticFormat, Pipeline
 /// Resources and limits for an ad hoc stage.
 #[derive(Debug, clap::Args)]
 pub(crate) struct AdhocResourceArgs {
-    /// GPUs for the stage, such as 1, H100:2 or 24GB:1
-    #[arg(long, value_name = "GPUS")]
+    /// GPUs for the stage, such as 1, 0.5, H100:2 or 24GB:1
+    #[arg(long, visible_alias = "gpu", value_name = "GPUS")]
     gpus: Option<String>,
     /// CPUs for the stage
     #[arg(long, value_name = "N")]
@@ -72,8 +72,8 @@ pub(crate) struct RunSourceArgs {
     /// Name of the ad hoc pipeline [default: the directory's name]
     #[arg(long, value_name = "NAME", requires = "command")]
     pub(super) name: Option<String>,
-    /// GPUs for the command, such as 1, H100:2 or 24GB:1
-    #[arg(long, value_name = "GPUS", requires = "command")]
+    /// GPUs for the command, such as 1, 0.5, H100:2 or 24GB:1
+    #[arg(long, visible_alias = "gpu", value_name = "GPUS", requires = "command")]
     pub(super) gpus: Option<String>,
     /// CPUs for the command
     #[arg(long, value_name = "N", requires = "command")]

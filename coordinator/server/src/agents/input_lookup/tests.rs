@@ -206,7 +206,7 @@ async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
     assert_eq!(why.state, "waiting");
     assert!(why.sentence.contains("whether mount:/data/rows has changed"), "{why:?}");
     scene.answer(request, "rows").await;
-    assert_eq!(scene.resolved(&first).await.cache_reason, "it has not run before");
+    assert_eq!(*scene.resolved(&first).await.cache_reason, "it has not run before");
     scene.work(&first, true).await;
     let plan = scene.plan(READS).await;
     let reason = "restored if mount:/data/rows is unchanged since read-1/a.1, otherwise run";
@@ -220,7 +220,7 @@ async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
 
     let changed = scene.submit(READS).await;
     scene.answer(asked(&mut told).await, "other rows").await;
-    assert_eq!(scene.resolved(&changed).await.cache_reason, "changed: input data");
+    assert_eq!(*scene.resolved(&changed).await.cache_reason, "changed: input data");
     // The mount differed again on the node that ran the task, so the result must not be reused.
     scene.work(&changed, false).await;
     let again = scene.submit(READS).await;
@@ -232,7 +232,7 @@ async fn stage_with_mount_input_is_cached_while_mount_is_unchanged() {
     let request = asked(&mut told).await;
     assert!(request.content);
     scene.answer(request, "rows").await;
-    assert_eq!(scene.resolved(&read).await.cache_reason, "changed: input data");
+    assert_eq!(*scene.resolved(&read).await.cache_reason, "changed: input data");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -243,12 +243,12 @@ async fn failed_mount_lookup_queues_task_uncached_with_reason() {
         |why: &str| format!("cannot determine whether `mount:/data/rows` has changed: {why}");
     let task = scene.resolved(&alone).await;
     let nobody = "no node that provides it and could run the stage is accepting work";
-    assert_eq!(task.cache_reason, unknown(nobody));
+    assert_eq!(*task.cache_reason, unknown(nobody));
     assert_eq!((task.state, task.content_key), (TaskState::Queued, None));
 
     let _old = scene.node("n1", false).await;
     let task = scene.submit(READS).await;
-    let reason = scene.resolved(&task).await.cache_reason.clone();
+    let reason = scene.resolved(&task).await.cache_reason.to_string();
     assert!(reason.starts_with(&unknown("the agent on node n1 is too old")), "{reason}");
 
     // If one node fails the lookup, another is asked.
@@ -262,13 +262,13 @@ async fn failed_mount_lookup_queues_task_uncached_with_reason() {
     let task = scene.submit(READS).await;
     scene.tell(refuse(asked(&mut second).await, "No such file")).await;
     scene.tell(refuse(asked(&mut third).await, "Permission denied")).await;
-    let reason = scene.resolved(&task).await.cache_reason.clone();
+    let reason = scene.resolved(&task).await.cache_reason.to_string();
     assert_eq!(reason, unknown("on node n3: Permission denied"));
     let task = scene.submit(READS).await;
     scene.tell(refuse(asked(&mut second).await, "No such file")).await;
     scene.answer(asked(&mut third).await, "rows").await;
     let task = scene.resolved(&task).await;
-    assert_eq!(task.cache_reason, "changed: input data (previous contents unknown)");
+    assert_eq!(*task.cache_reason, "changed: input data (previous contents unknown)");
     assert!(task.content_key.is_some());
 }
 
@@ -281,7 +281,7 @@ async fn matrix_shares_one_mount_lookup_and_cancelled_run_abandons_it() {
     scene.answer(asked(&mut told).await, "rows").await;
     for index in 0..3 {
         let task = scene.resolved(&format!("read-1/a[{index}]")).await;
-        assert_eq!(task.cache_reason, "it has not run before");
+        assert_eq!(*task.cache_reason, "it has not run before");
     }
     scene.submit(READS).await;
     // The next request belongs to the second run.
@@ -351,7 +351,7 @@ async fn node_local_mount_is_cacheable_only_if_identical_on_all_nodes() {
         scene.tell(found(asked(&mut first).await, "rows")).await;
         scene.tell(found(asked(&mut second).await, other)).await;
         let task = scene.resolved(&task).await;
-        assert!(task.cache_reason.starts_with(reason), "{}", task.cache_reason);
+        assert!(task.cache_reason.starts_with(reason), "{}", *task.cache_reason);
         assert_eq!(task.content_key.is_some(), other == "rows");
         scene.work(&task.key.to_string(), true).await;
     }

@@ -46,8 +46,13 @@ fn seen(ctx: &ServerContext, state: &State, node: &entity::Node, grants: &Grants
         shown.health = view::health(node, "", &shown.wedged);
     }
     for device in &mut shown.devices {
-        if node.used.devices.get(&device.uuid).is_some_and(|key| !is_seen(key)) {
+        if node.used.holders(&device.uuid).next().is_some_and(|(key, _)| !is_seen(key)) {
             "another project".clone_into(&mut device.held_by);
+        }
+        for ((key, _), share) in node.used.sharers(&device.uuid).zip(&mut device.shares) {
+            if !is_seen(key) {
+                "another project".clone_into(&mut share.worker);
+            }
         }
     }
     shown

@@ -3,7 +3,7 @@
 use runyard_leader::scheduling::drain::awaited;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Eligibility, Node};
+use runyard_state::entity::{Eligibility, Node, NodeDevice};
 use runyard_support::{minute, wall_ms};
 use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 
@@ -29,7 +29,13 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
             memory_bytes: device.memory.0,
             simulated: device.simulated,
             health: device.unhealthy.clone().unwrap_or_else(|| "ok".to_owned()),
-            held_by: node.used.devices.get(&device.uuid).map(worker_name).unwrap_or_default(),
+            held_by: node
+                .used
+                .holders(&device.uuid)
+                .next()
+                .map(|(key, _)| worker_name(key))
+                .unwrap_or_default(),
+            shares: shares(state, node, device, &live.shares),
             busy: match (&device.busy, live.busy.as_str()) {
                 (None, _) => String::new(),
                 (Some(user), "") => user.clone(),
@@ -87,6 +93,27 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         link_bytes_per_second: speed.last,
         link_slow: speed.complaint().unwrap_or_default(),
     }
+}
+
+/// Returns the shares of a device, each with the memory use in the agent's latest `reported` shares.
+fn shares(
+    state: &State,
+    node: &Node,
+    device: &NodeDevice,
+    reported: &[v1::DeviceShare],
+) -> Vec<v1::DeviceShare> {
+    let share = |(key, thousandths): (&WorkerKey, u32)| {
+        let request = state.attempt(&key.attempt).and_then(|(task, _)| task.resources.gpu.share);
+        let name = format!("{}/{key}", key.attempt.task.project);
+        let live = reported.iter().find(|share| share.worker == name);
+        v1::DeviceShare {
+            worker: worker_name(key),
+            thousandths,
+            memory_bytes: request.map_or(0, |request| request.memory_of(device.memory).get()),
+            memory_used_bytes: live.and_then(|share| share.memory_used_bytes),
+        }
+    };
+    node.used.sharers(&device.uuid).map(share).collect()
 }
 
 /// Describes why no gang can include a node. Names the network if the node has a separate address

@@ -71,7 +71,8 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
         let limit = limit.min(POINTS_OF_TASK_MAX / (count * series.0.len()).max(1)).max(2);
         for (name, points) in series.0 {
             let points = downsample_points(points.into_points(), limit);
-            answer.series.push(Series { task: task.key.to_string(), name, points });
+            let label = task.label.clone();
+            answer.series.push(Series { task: task.key.to_string(), name, points, label });
         }
     }
     Ok(answer)
@@ -119,6 +120,7 @@ fn used(task: &Task) -> Vec<DeviceUse> {
                 memory_peak_bytes: one.memory_peak.map(|bytes| bytes.0),
                 energy_joules: one.energy_joules.map(|joules| joules as f64),
                 slowed_ms: one.slowed.map(|slowed| slowed.0),
+                share_thousandths: attempt.workers.get(one.rank as usize).and_then(|own| own.share),
             }
         });
         uses.collect::<Vec<_>>()
@@ -288,7 +290,7 @@ mod tests {
         assert_eq!(loss.iter().map(|point| point.step).collect::<Vec<_>>(), [1, 2]);
         assert!(loss[1].value.is_nan(), "{loss:?}");
         let answer = MetricsResponse {
-            series: vec![Series { task: "d-1/train".into(), name: "loss".into(), points: loss }],
+            series: vec![Series { points: loss, ..Series::default() }],
             ..MetricsResponse::default()
         };
         let json = runyard_proto::to_json("runyard.v1.MetricsResponse", &answer).expect("JSON");

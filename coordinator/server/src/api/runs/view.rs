@@ -4,6 +4,8 @@ use runyard_history::run_summary::{add_usage_and_cost, base, idle, stage_base};
 use runyard_history::run_trigger::waiting_for;
 use runyard_leader::reports::checkpoints;
 use runyard_leader::soft_state::LeaderSoftState;
+use runyard_leader::sweep::{TrialStatus, TrialSummary, summarize_sweep};
+use runyard_pipeline::Tune;
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_proto::v1;
 use runyard_state::State;
@@ -13,6 +15,7 @@ use runyard_state::entity::{
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
 use super::exclusive;
+use crate::api::sweeps;
 
 /// Returns a run with all of its details.
 pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
@@ -33,6 +36,17 @@ pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
         .map(|name| (name.clone(), "evaluation", Vec::new()));
     for (name, kind, needs) in defined.chain(added) {
         let Some(mut stage) = stage_base(run, &name, kind, &needs) else { continue };
+        if let Some(summary) = summarize_sweep(state, run, &name, state.clock.wall) {
+            let tasks = state.stage_tasks(&run.project, &run.name, &name);
+            view.stages.push(v1::Stage {
+                tasks: tasks.filter_map(|own| trial(state, live, summary.tune, own)).collect(),
+                state: sweeps::view::state(&summary).as_str().to_owned(),
+                reason: sweeps::view::reason(&summary),
+                sweep: Some(sweeps::view::progress(&summary)),
+                ..stage
+            });
+            continue;
+        }
         stage.tasks = state
             .stage_tasks(&run.project, &run.name, &name)
             .map(|t| task(state, live, t))
@@ -49,6 +63,17 @@ pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
     view
 }
 
+/// Returns a trial or a confirmation run, or `None` for the sweep task, which the stage stands for.
+fn trial(state: &State, live: &LeaderSoftState, tune: &Tune, own: &Task) -> Option<v1::Task> {
+    let summary = TrialSummary::of(own, tune, state.clock.wall)?;
+    let mut view = task(state, live, own);
+    summary.status.as_str().clone_into(&mut view.trial);
+    if summary.status == TrialStatus::Failed {
+        view.reason = summary.reason(tune);
+    }
+    Some(view)
+}
+
 fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
     let attempts: Vec<v1::Attempt> =
         task.attempts.iter().map(|a| attempt(state, live, task, a)).collect();
@@ -58,7 +83,7 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
         label: task.label.clone(),
         state: word(state, task, last),
         cached: task.cached,
-        cache_reason: task.cache_reason.clone(),
+        cache_reason: task.cache_reason.to_string(),
         outputs: task
             .result
             .outputs
@@ -97,6 +122,7 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
         }
         .to_owned(),
         attempts,
+        trial: String::new(),
     }
 }
 
@@ -246,6 +272,7 @@ fn worker(
         key: key.to_string(),
         node: worker.node.to_string(),
         devices: worker.devices.clone(),
+        share_thousandths: worker.share,
         phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
         exit_code: own.map_or_else(|| kept.and_then(|exit| exit.code), |exit| exit.code),
         signal: own.map_or_else(|| kept.and_then(|exit| exit.signal), |exit| exit.signal),

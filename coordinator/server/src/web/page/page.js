@@ -5,6 +5,7 @@ const main = document.getElementById("main");
 const LOG_LINES_MAX = 5000;
 const LINE_CHARS_MAX = 65536;
 const EVENTS_SHOWN = 200;
+const TRIALS_SHOWN = 8;
 
 function el(tag, props, ...children) {
   const node = document.createElement(tag);
@@ -45,7 +46,7 @@ function place(...parts) {
 
 // ---- words
 
-const GOOD = ["succeeded", "serving", "ready", "ok", "pass", "passed", "promoted", "approved"];
+const GOOD = ["succeeded", "complete", "serving", "ready", "ok", "pass", "passed", "promoted", "approved"];
 const BAD = ["failed", "error", "lost", "rolled_back", "wedged", "rejected", "fail"];
 const BUSY = ["running", "starting", "preparing", "publishing", "canary", "warming", "placed"];
 const WARN = ["unknown", "unreachable", "draining", "drained", "cordoned", "inconclusive", "waiting_approval"];
@@ -82,6 +83,14 @@ function bytes(n) {
 
 function took(item) {
   return item.started_ms ? duration((item.ended_ms || Date.now()) - item.started_ms) : "";
+}
+
+function score(value) {
+  return String(typeof value === "number" ? Number(value.toPrecision(5)) : value);
+}
+
+function sweepWords(sweep) {
+  return sweep.finished + "/" + sweep.planned + " trials" + (sweep.best_task ? ", best " + score(sweep.best_value) : "");
 }
 
 function short(digest) {
@@ -146,7 +155,8 @@ const views = {
       el("a", { href: place("runs", run.name) }, run.name),
       state(run.state),
       el("td", null, el("div", { class: "chips" }, run.stages.map((stage) =>
-        el("span", { class: "chip", title: stage.state }, stage.name, " ", state(stage.state))))),
+        el("span", { class: "chip", title: stage.state }, stage.name, " ", state(stage.state),
+          stage.sweep && stage.state === "running" ? " " + sweepWords(stage.sweep) : "")))),
       wide(run.git?.subject || "", run.git?.commit ? el("span", { class: "muted" }, " " + run.git.commit.slice(0, 8)) : ""),
       run.principal,
       ago(run.created_ms),
@@ -231,26 +241,50 @@ function triggerFacts({ name, trigger }) {
   ];
 }
 
+function taskRow(stage, task) {
+  const last = task?.attempts.at(-1);
+  const metrics = Object.entries(task?.metrics || {}).map(([key, value]) =>
+    el("span", { class: "chip" }, key + " ", el("b", null, score(value))));
+  const stageWords = [stage.sweep && stage.tasks.length ? sweepWords(stage.sweep) : "", stage.reason].filter(Boolean).join("; ");
+  return [
+    task ? task.key.split("/").slice(1).join("/") + (task.label ? " (" + task.label + ")" : "") : stage.name,
+    state(task ? task.trial || task.state : stage.state),
+    last ? last.workers.map((worker) => worker.node).join(", ") : "",
+    task ? took(task) : "",
+    wide(task?.cached ? el("span", { class: "chip", title: task.cache_reason }, "cached") : "",
+      task?.reason || last?.reason || (task?.trial ? "" : stageWords), el("div", { class: "chips" }, metrics)),
+    el("td", null, (last?.workers || []).map((worker, rank) =>
+      el("a", { href: place("logs", worker.key) }, last.workers.length > 1 ? "log " + rank + " " : "log"))),
+  ];
+}
+
+// A sweep's result, and a few of its trials: the best, the running ones and the first that failed.
+function sweepSection(run, stage) {
+  const { sweep, tasks } = stage;
+  const confirmed = sweep.confirmed;
+  const first = (status) => tasks.filter((task) => task.trial === status).slice(0, TRIALS_SHOWN);
+  const shown = [...tasks.filter((task) => task.key === sweep.best_task), ...first("running"), ...first("failed")];
+  return [
+    el("h2", null, "Sweep ", stage.name), cli("runyard sweep show " + run.name + "/" + stage.name),
+    facts([
+      ["Trials", sweep.finished + " of " + sweep.planned + " finished: " + sweep.complete + " complete, " +
+        sweep.stopped + " stopped early, " + sweep.failed + " failed"],
+      ["Best", sweep.best_task ? sweep.metric + " " + score(sweep.best_value) : ""],
+      ["Parameters", Object.entries(sweep.best_params).map(([key, value]) => key + "=" + value).join("  ")],
+      ["Confirmed", !confirmed ? "" : score(confirmed.value) +
+        (confirmed.runs > 1 ? " (95% interval " + score(confirmed.low) + " to " + score(confirmed.high) + ")" : "")],
+    ]),
+    table(["Trial", "Status", "Node", "#Duration", "", ""], shown.map((task) => taskRow(stage, task)), "No trial is running."),
+  ];
+}
+
 async function runView(name) {
   const [run, events] = await Promise.all([
     ask("api/v1/runs/" + encodeURIComponent(name)),
     ask("api/v1/events?last=50&subject=" + encodeURIComponent(name)).catch(() => ({ items: [] })),
   ]);
-  const rows = run.stages.flatMap((stage) => (stage.tasks.length ? stage.tasks : [null]).map((task) => {
-    const last = task?.attempts.at(-1);
-    const metrics = Object.entries(task?.metrics || {}).map(([key, value]) =>
-      el("span", { class: "chip" }, key + " ", el("b", null, Number(value.toPrecision(5)))));
-    return [
-      task ? task.key.split("/").slice(1).join("/") + (task.label ? " (" + task.label + ")" : "") : stage.name,
-      state(task ? task.state : stage.state),
-      last ? last.workers.map((worker) => worker.node).join(", ") : "",
-      task ? took(task) : "",
-      wide(task?.cached ? el("span", { class: "chip", title: task.cache_reason }, "cached") : "",
-        task?.reason || last?.reason || stage.reason || "", el("div", { class: "chips" }, metrics)),
-      el("td", null, (last?.workers || []).map((worker, rank) =>
-        el("a", { href: place("logs", worker.key) }, last.workers.length > 1 ? "log " + rank + " " : "log"))),
-    ];
-  }));
+  const rows = run.stages.flatMap((stage) =>
+    (stage.tasks.length && !stage.sweep ? stage.tasks : [null]).map((task) => taskRow(stage, task)));
   return [
     el("h1", null, run.name, " ", state(run.state)), cli("runyard describe " + run.name),
     facts([
@@ -263,6 +297,7 @@ async function runView(name) {
       ["Promotion", run.no_promote ? "skipped: " + run.no_promote : ""],
     ]),
     table(["Task", "State", "Node", "#Duration", "", ""], rows, "No tasks."),
+    ...run.stages.filter((stage) => stage.sweep && stage.tasks.length).flatMap((stage) => sweepSection(run, stage)),
     el("h2", null, "Events"), eventTable(events.items),
   ];
 }
@@ -292,8 +327,14 @@ function gpu(device) {
     used === null ? el("div", { class: "muted" }, bytes(device.memory_bytes))
       : [el("meter", { max: device.memory_bytes, value: used }), el("div", { class: "muted" }, bytes(used) + " of " + bytes(device.memory_bytes))],
     el("div", { class: "muted" }, [use, heat, power].filter(Boolean).join(" · ")),
-    sick ? el("div", { class: "bad" }, device.health) : device.held_by
+    sick ? el("div", { class: "bad" }, device.health) : device.shares?.length ? device.shares.map(gpuShare) : device.held_by
       ? holder(device.held_by) : el("span", { class: "muted" }, "free"));
+}
+
+function gpuShare(share) {
+  const used = share.memory_used_bytes === undefined || share.memory_used_bytes === null
+    ? "" : ", " + bytes(share.memory_used_bytes) + " of " + bytes(share.memory_bytes);
+  return el("div", null, holder(share.worker), el("span", { class: "muted" }, " (" + share.thousandths / 1000 + used + ")"));
 }
 
 // This page has the logs of one project; work of another is named behind that: PROJECT/RUN/TASK.

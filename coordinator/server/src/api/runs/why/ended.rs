@@ -8,16 +8,17 @@ use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 use super::wedged;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
-/// the first to be cancelled, else the last.
+/// the first to be cancelled, else the last. A trial never determines it, unless there are only trials.
 pub(super) fn decisive<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
+    let deciding = || tasks.iter().filter(|task| task.trial().is_none());
     let first = |wanted: &[TaskState]| {
-        tasks
-            .iter()
+        deciding()
             .filter(|task| wanted.contains(&task.state))
             .min_by_key(|task| task.ended_at.map_or(u64::MAX, |at| at.0))
     };
     first(&[TaskState::Failed, TaskState::Error])
         .or_else(|| first(&[TaskState::Cancelled]))
+        .or_else(|| deciding().next_back())
         .or_else(|| tasks.last())
 }
 
@@ -39,6 +40,7 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
         _ if task.gate.is_some() => format!("runyard gate show {}", task.key),
         TaskState::Failed | TaskState::Error if task.attempts.is_empty() => again(&run),
         TaskState::Failed | TaskState::Error => format!("runyard logs {}", task.key),
+        _ if task.is_stopped_early() => format!("runyard logs {}", task.key),
         TaskState::Cancelled => again(&run),
         TaskState::Skipped => run.map(|run| format!("runyard why {run}")).unwrap_or_default(),
         _ => run.map(|run| format!("runyard describe {run}")).unwrap_or_default(),
@@ -92,7 +94,7 @@ fn sentence(state: &State, task: &Task) -> String {
     }
     let mut told = word.to_owned();
     let reason = match task.state {
-        TaskState::Succeeded if task.cached => &task.cache_reason,
+        TaskState::Succeeded if task.cached => &*task.cache_reason,
         // A task that was cancelled with its run has the run's reason.
         TaskState::Cancelled if task.reason.is_empty() => {
             return match cancelled(state, task) {
