@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use runyard_blobs::segment::SegmentRecord;
-use runyard_proto::agent::Channel;
+use runyard_proto::agent::{Channel, RungValues, WorkerReport};
 use runyard_runtime::clock;
 use tokio::time::Instant;
 
@@ -56,7 +56,7 @@ impl MetricsShipper {
         Self {
             ctx: ctx.clone(),
             job: job.clone(),
-            metrics: MetricsTracker::default(),
+            metrics: MetricsTracker::new(job.spec().rung_rule.as_ref()),
             read_to: 0,
             sealed_to: None,
             waiting: Vec::new(),
@@ -75,6 +75,8 @@ impl MetricsShipper {
             }
         }
         let sealed = self.sealed_to.unwrap_or(0);
+        let count = |rungs: Option<&RungValues>| rungs.map_or(0, |rungs| rungs.values.len());
+        let rungs_before = count(self.metrics.rungs());
         let root = self.job.folder(&self.ctx.paths).join("space");
         loop {
             let (root, from) = (root.clone(), self.read_to);
@@ -100,14 +102,21 @@ impl MetricsShipper {
         }
         let last = self.metrics.last().clone();
         let end = self.read_to;
-        self.ctx.outbox.update_later(&self.job.key, |report| {
+        let update = |report: &mut WorkerReport| {
             // When the worker ends, the whole file is read again; do not overwrite those final
             // values.
             if report.exit.is_none() {
                 report.metrics = last;
                 report.metrics_end = end.min(SERIES_BYTES_MAX);
+                report.rungs = self.metrics.rungs().cloned();
             }
-        });
+        };
+        // The leader may stop the trial at a new rung, so that report does not wait.
+        if count(self.metrics.rungs()) > rungs_before {
+            self.ctx.outbox.update_soon(&self.job.key, update);
+        } else {
+            self.ctx.outbox.update_later(&self.job.key, update);
+        }
         true
     }
 

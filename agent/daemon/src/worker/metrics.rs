@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
+use runyard_proto::agent::{RungRule, RungValues};
+
+use super::rungs::RungTracker;
 
 /// Maximum bytes of a worker's metrics that are stored as a series. The latest values cover the
 /// whole file regardless.
@@ -20,9 +23,21 @@ struct LatestMetrics {
     values: BTreeMap<String, f64>,
     refused: u64,
     first_refused: Option<String>,
+    rungs: Option<RungTracker>,
 }
 
 impl MetricsTracker {
+    /// Creates a tracker that also notes the values at the rungs of `rule`.
+    pub(crate) fn new(rule: Option<&RungRule>) -> Self {
+        let last = LatestMetrics { rungs: rule.map(RungTracker::new), ..LatestMetrics::default() };
+        Self { lines: Lines::default(), last }
+    }
+
+    /// Returns the values at the rungs, once one is reached.
+    pub(crate) fn rungs(&self) -> Option<&RungValues> {
+        self.last.rungs.as_ref()?.reached()
+    }
+
     /// Parses the next bytes of the file.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.lines.push(bytes, |line| self.last.take(line));
@@ -52,6 +67,9 @@ impl MetricsTracker {
 
 impl LatestMetrics {
     fn take(&mut self, line: Line) {
+        if let Some(rungs) = &mut self.rungs {
+            rungs.take(&line);
+        }
         let mut refused = line.refused;
         for (name, value) in line.values {
             if self.values.contains_key(&name) || self.values.len() < NAMES_MAX {
