@@ -8,6 +8,7 @@ use runyard_state::{Command, RepositoryChange, RevisionStep};
 pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
     match command {
         Command::CancelRun(_)
+        | Command::StopSweep(_)
         | Command::ReportWorkers(_)
         | Command::FinishAttempt(_)
         | Command::LoseAttempt(_)
@@ -53,10 +54,13 @@ pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
         | Command::ApproveRun(_)
         | Command::ApproveGateChanges(_)
         | Command::RetryRun(_)
+        | Command::AdvanceSweep(_)
+        | Command::ExtendSweep(_)
         | Command::ResolveTasks(_)
         | Command::AddReferenceTask(_)
         | Command::Place(_)
         | Command::Preempt(_)
+        | Command::LendReservation(_)
         | Command::DecideGate(_)
         | Command::ApproveGate(_)
         | Command::SetAlias(_)

@@ -310,6 +310,7 @@ impl StateFixture {
             commit: String::new(),
             created_at: TimestampMs(START_MS),
             status: VersionStatus::Registered,
+            tuned_params: BTreeMap::new(),
         };
         let project = ProjectName::default_project();
         let model = Model {

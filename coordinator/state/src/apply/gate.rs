@@ -356,6 +356,7 @@ impl State {
         let number = model.versions.len() as u64 + 1;
         let run = promotion.from.run().and_then(|run| self.run(project, run));
         let commit = run.map_or_else(String::new, |run| run.git.commit.clone());
+        let point = self.tasks.get(&promotion.from).map(|task| task.point()).unwrap_or_default();
         model.versions.push(ModelVersion {
             number,
             root: promotion.root,
@@ -366,6 +367,7 @@ impl State {
             created_at: wall,
             commit,
             status: VersionStatus::Registered,
+            tuned_params: point.into_iter().map(|(name, it)| (name.to_string(), it)).collect(),
         });
         let by = format!("gate {gate}");
         let alias = model.aliases.entry(promotion.alias.clone()).or_insert_with(|| Alias {

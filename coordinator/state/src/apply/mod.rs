@@ -38,11 +38,14 @@ mod rolled_back_model;
 mod secret;
 mod settings;
 mod submit;
+mod sweep;
+mod sweep_control;
 mod taint;
 mod token;
 mod transition;
 mod trigger;
 mod upgrade;
+mod usage;
 mod user;
 mod version;
 

@@ -28,6 +28,11 @@ impl State {
         }
         task.ended_at = to.is_final().then_some(wall);
         task.reason = reason.to_owned();
+        let is_trial = task.trial().is_some();
+        // A trial that finished before the stop reached it is complete.
+        if let Some(trial) = task.trial_mut().filter(|_| to == TaskState::Succeeded) {
+            trial.stopped_at = None;
+        }
         match from {
             TaskState::Queued => {
                 self.queued.remove_mut(key);
@@ -67,7 +72,7 @@ impl State {
             self.emit(ctx, Some(&key.project), kind);
         }
         if let Parent::Stage { run, stage } = &key.parent {
-            self.count_task_transition(ctx, (&key.project, run, stage), from, to);
+            self.count_task_transition(ctx, (&key.project, run, stage), (from, to), is_trial);
         }
     }
 
@@ -75,14 +80,14 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         (project, run, stage): (&ProjectName, &RunName, &StageName),
-        from: TaskState,
-        to: TaskState,
+        (from, to): (TaskState, TaskState),
+        is_trial: bool,
     ) {
         let wall = self.clock.wall;
         let Ok(entity) = self.run_mut(project, run) else { return };
         let Some(progress) = entity.stages.get_mut(stage) else { return };
-        *progress.slot(from) -= 1;
-        *progress.slot(to) += 1;
+        *progress.slot(from, is_trial) -= 1;
+        *progress.slot(to, is_trial) += 1;
         let waiting = progress.waiting;
         let stage_final = progress.is_final();
         let started = to == TaskState::Active && entity.started_at.is_none();

@@ -9,6 +9,7 @@ mod model;
 mod node;
 mod repository;
 mod run;
+mod sweep;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,7 @@ pub use model::*;
 pub use node::*;
 pub use repository::*;
 pub use run::*;
+pub use sweep::*;
 pub use upgrade::*;
 
 /// A log entry: a batch of commands that are applied together, each with its own reply.
@@ -152,4 +154,8 @@ commands! {
     ApproveRun(ApproveRun) since V4 => state.approve_run(ctx, command);
     ApproveGateChanges(ApproveGateChanges) since V4 => state.approve_gate_changes(ctx, command);
     ClearOutbox(ClearOutbox) since V4 => Ok(state.clear_outbox(&command));
+    AdvanceSweep(Box<AdvanceSweep>) since V4 => state.advance_sweep(ctx, *command);
+    ExtendSweep(ExtendSweep) since V4 => state.extend_sweep(ctx, command);
+    StopSweep(StopSweep) since V4 => state.stop_sweep(ctx, command);
+    LendReservation(LendReservation) since V4 => state.lend_reservation(command);
 }

@@ -83,7 +83,7 @@ pub enum Resolution {
         result: TaskResult,
         reason: String,
     },
-    /// Start a gate or deploy task, which the leader executes itself.
+    /// Start a gate, deploy or sweep task, which the leader executes itself.
     Begin {
         inputs: Vec<ResolvedInput>,
     },

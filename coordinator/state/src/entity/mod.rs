@@ -19,10 +19,12 @@ mod reservation;
 mod run;
 mod secret;
 mod settings;
+mod sweep;
 mod task;
 mod token;
 mod trigger;
 mod upgrade;
+mod usage;
 mod user;
 
 pub use archive::{Archive, DeletedRuns, PipelineArchive};
@@ -37,7 +39,7 @@ pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
-pub use quota::Quota;
+pub use quota::{PROJECT_WEIGHT_MAX, Quota};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
     RepositorySettings, TriggerDecision,
@@ -47,6 +49,10 @@ pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use settings::{
     BackupSchedule, BackupStatus, ClusterSettings, CompletedBackup, ReleaseVersion,
+};
+pub use sweep::{
+    BestTrial, EarlierTrial, MetricRungs, RungValues, Sweep, SweepOrigin, SweepRole, SweepStop,
+    Trial,
 };
 pub use task::{
     ArchivedAttempts, Attempt, DeviceUse, GateDecision, GateOutcome, GateVerdict, OutputRoot,
@@ -59,4 +65,6 @@ pub use trigger::{
     TriggerEvent,
 };
 pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeState};
+pub(crate) use usage::DecayingUsage;
+pub use usage::{REPLICA_USER, RecentUsage, USAGE_DAY, UsageAccount, UsageLedger, UsageTotals};
 pub use user::{Grants, Role, User};

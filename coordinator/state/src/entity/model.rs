@@ -38,6 +38,9 @@ pub struct ModelVersion {
     #[serde(default)]
     pub commit: String,
     pub status: VersionStatus,
+    /// The hyperparameter values of the trial that produced the artifact. Empty unless a sweep did.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub tuned_params: BTreeMap<String, String>,
 }
 
 /// The deployment status of a model version.

@@ -112,6 +112,10 @@ pub struct StageProgress {
     pub error: u32,
     pub cancelled: u32,
     pub skipped: u32,
+    /// The finished trials of a sweep. They are not counted by their state, because only the sweep
+    /// task determines the stage's result.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ended_trials: u32,
     /// Whether a gate added the stage. Its result does not affect the run's.
     #[serde(default)]
     pub auxiliary: bool,
@@ -165,8 +169,9 @@ impl StageProgress {
     pub fn is_shorter_than(&self, ms: u64) -> bool {
         !self.took_ms.is_empty() && self.took_ms.iter().all(|took| *took < ms)
     }
-    pub(crate) fn slot(&mut self, state: TaskState) -> &mut u32 {
+    pub(crate) fn slot(&mut self, state: TaskState, is_trial: bool) -> &mut u32 {
         match state {
+            _ if is_trial && state.is_final() => &mut self.ended_trials,
             TaskState::Waiting => &mut self.waiting,
             TaskState::Queued => &mut self.queued,
             TaskState::Active => &mut self.active,
@@ -179,7 +184,8 @@ impl StageProgress {
     }
     /// Returns the total number of tasks.
     pub fn total(&self) -> u32 {
-        self.open() + self.succeeded + self.failed + self.error + self.cancelled + self.skipped
+        let ended = self.succeeded + self.failed + self.error + self.cancelled + self.skipped;
+        self.open() + ended + self.ended_trials
     }
     /// Returns the number of unfinished tasks.
     pub fn open(&self) -> u32 {

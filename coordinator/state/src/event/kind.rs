@@ -188,17 +188,20 @@ event_kinds! {
         run: task.run(),
         message: format!("stop requested{}", because(reason)),
     }
-    /// An attempt is being preempted by a higher-priority task.
+    /// An attempt is being preempted by a waiting task.
     AttemptPreempted {
         attempt: String,
         task: TaskKey,
         /// The preempting task, or a generic description if it belongs to another project.
         by: String,
+        /// Why that task may preempt the attempt. Empty if its priority class is higher.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        ground: String,
     } => {
         name: "attempt.preempted",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("preempted by {by}"),
+        message: format!("preempted by {by}{}", if ground.is_empty() { String::new() } else { format!(", {ground}") }),
     }
     WorkerWedged { worker: String, task: TaskKey, reason: String } => {
         name: "worker.wedged",
@@ -505,6 +508,8 @@ event_kinds! {
         stored: Option<ByteSize>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         gpus: Option<u32>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        weight: Option<u32>,
         principal: String,
     } => {
         name: "quota.set",
@@ -515,12 +520,14 @@ event_kinds! {
             };
             let gpus = gpus.map(|most| format!(", {most} GPUs"));
             let stored = stored.map(|most| format!(", and {most} in the blob store"));
+            let weight = weight.map(|weight| format!(", with weight {weight}"));
             format!(
-                "set to {} runs and {} tasks{}{}, by {principal}",
+                "set to {} runs and {} tasks{}{}{}, by {principal}",
                 bound(runs),
                 bound(tasks),
                 gpus.unwrap_or_default(),
-                stored.unwrap_or_default()
+                stored.unwrap_or_default(),
+                weight.unwrap_or_default()
             )
         },
     }
@@ -633,5 +640,26 @@ event_kinds! {
         subject: run.to_string(),
         run: Some(run),
         message: format!("changes to its gates approved by {principal}"),
+    }
+    /// The fields are the limits after the extension.
+    SweepExtended {
+        task: TaskKey,
+        principal: String,
+        trials: u32,
+        gpu_time_budget: Option<DurationMs>,
+    } => {
+        name: "sweep.extended",
+        subject: task.to_string(),
+        run: task.run(),
+        message: {
+            let budget = gpu_time_budget.map(|budget| format!(" and {budget} of GPU time"));
+            format!("extended to {trials} trials{} by {principal}", budget.unwrap_or_default())
+        },
+    }
+    SweepStopped { task: TaskKey, principal: String, now: bool } => {
+        name: "sweep.stopped",
+        subject: task.to_string(),
+        run: task.run(),
+        message: format!("stopped by {principal}{}", if *now { "" } else { "; running trials finish" }),
     }
 }

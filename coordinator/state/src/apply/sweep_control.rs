@@ -1,0 +1,200 @@
+//! Applies the users' commands for sweeps, `ExtendSweep` and `StopSweep`, and prepares a sweep for
+//! a retry.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{Tune, TuneMethod};
+use runyard_types::{DurationMs, Parent, TaskKey};
+
+use super::retry::needs;
+use crate::command::{ExtendSweep, StopSweep};
+use crate::entity::{Run, Sweep, SweepStop, Task, TaskState};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+impl State {
+    pub(crate) fn stop_sweep(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: StopSweep,
+    ) -> Result<CommandReply, CommandError> {
+        let StopSweep { task: key, now, principal } = command;
+        if let Some(run) = key.run().filter(|run| self.is_archived(&key.project, run)) {
+            return Err(CommandError::precondition(format!("run {run} has already finished")));
+        }
+        let (task, sweep) = self.sweep(&key)?;
+        if task.state.is_final() {
+            return Err(CommandError::precondition(format!(
+                "sweep {key} has already finished ({})",
+                task.state.as_str()
+            )));
+        }
+        if sweep.trials_created == 0 {
+            return Err(CommandError::precondition(format!(
+                "sweep {key} has no trial yet, so it has no result to pass on; cancel the run \
+                 instead, with `runyard cancel`"
+            )));
+        }
+        let now = now || sweep.stop.as_ref().is_some_and(|stop| stop.now);
+        let reason = format!("the sweep was stopped by {principal}");
+        let sweep = self.sweep_mut(&key)?;
+        sweep.revision += 1;
+        sweep.stop = Some(SweepStop { principal: principal.clone(), now });
+        let kind = EventKind::SweepStopped { task: key.clone(), principal, now };
+        self.emit(ctx, Some(&key.project), kind);
+        let is_searching = |task: &Task| task.trial().is_some_and(|trial| trial.confirms.is_none());
+        self.cancel_trials(
+            ctx,
+            &key,
+            |task| now || is_searching(task) && task.is_unstarted(),
+            &reason,
+        );
+        Ok(CommandReply::Done)
+    }
+
+    pub(crate) fn extend_sweep(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: ExtendSweep,
+    ) -> Result<CommandReply, CommandError> {
+        let key = &command.task;
+        if key.run().is_some_and(|run| self.is_archived(&key.project, run)) {
+            return Err(cannot_extend(key, "its run is archived"));
+        }
+        let (task, sweep) = self.sweep(key)?;
+        let (run, tune) =
+            self.tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
+        let (trials, gpu_time_budget) = extended_limits(run, tune, sweep, &command)?;
+        let (run, has_ended) = (run.clone(), task.state.is_final());
+        if let Some(reason) = run.cancelled.as_ref().filter(|_| !run.state.is_final()) {
+            return Err(CommandError::precondition(format!(
+                "run {} is about to end: {reason}; extend the sweep once it has ended",
+                run.name
+            )));
+        }
+        if has_ended {
+            let keys = self.tasks_to_reopen(&run, task)?;
+            if run.state.is_final() {
+                self.reopen_run(ctx, &run, &keys, &command.principal)?;
+            } else {
+                self.reset_task(ctx, key)?;
+                self.mark_resolvable_if_waiting(key);
+            }
+        }
+        let sweep = self.sweep_mut(key)?;
+        sweep.revision += 1;
+        (sweep.trials, sweep.gpu_time_budget, sweep.stop) = (trials, gpu_time_budget, None);
+        let ExtendSweep { task, principal, .. } = command;
+        let kind = EventKind::SweepExtended { task, principal, trials, gpu_time_budget };
+        self.emit(ctx, Some(&run.project), kind);
+        Ok(CommandReply::Done)
+    }
+
+    /// Returns the tasks that wait again when a finished sweep continues: its own, and those of the
+    /// later stages. Fails if one of these may have used the sweep's result.
+    fn tasks_to_reopen(&self, run: &Run, task: &Task) -> Result<BTreeSet<TaskKey>, CommandError> {
+        let key = &task.key;
+        let Parent::Stage { stage, .. } = &key.parent else { return Ok(BTreeSet::new()) };
+        if task.state == TaskState::Skipped {
+            return Err(CommandError::precondition(format!(
+                "sweep {key} was skipped ({}), so there is nothing to extend",
+                task.reason
+            )));
+        }
+        let mut keys = BTreeSet::from([key.clone()]);
+        for later in run.pipeline.stages.iter().filter(|it| needs(&run.pipeline, &it.name, stage)) {
+            let tasks = || self.stage_tasks(&run.project, &run.name, &later.name);
+            let never_began = |task: &Task| {
+                matches!(task.state, TaskState::Skipped | TaskState::Cancelled)
+                    && task.attempts.is_empty()
+                    && task.inputs.is_empty()
+                    && task.sweep().is_none_or(|sweep| sweep.origin.is_none())
+            };
+            if !run.state.is_final() || !tasks().all(|task| never_began(task)) {
+                let why = format!("it has finished, and stage {} went on from there", later.name);
+                return Err(cannot_extend(key, &why));
+            }
+            keys.extend(tasks().map(|task| task.key.clone()));
+        }
+        Ok(keys)
+    }
+
+    /// Prepares an ended sweep to continue. If it did not succeed, its trials without a result run
+    /// again, as the tasks of any retried stage do. They wait for the leader, which observes
+    /// `parallel`.
+    pub(super) fn reset_sweep(&mut self, key: &TaskKey) {
+        let Parent::Stage { run, stage } = &key.parent else { return };
+        let Ok((_, sweep)) = self.sweep(key) else { return };
+        let is_rerun = |task: &Task| {
+            sweep.best.is_none()
+                && matches!(task.state, TaskState::Failed | TaskState::Error | TaskState::Cancelled)
+                && !task.is_stopped_early()
+        };
+        let trials = self.stage_tasks(&key.project, run, stage).filter(|task| is_rerun(task));
+        let reruns = trials.filter_map(|task| task.key.index).collect();
+        if let Ok(sweep) = self.sweep_mut(key) {
+            sweep.revision += 1;
+            (sweep.reruns, sweep.stop, sweep.best) = (reruns, None, None);
+        }
+    }
+}
+
+/// Returns the limit on trials and the budget after an extension. Fails if the extension would not
+/// let any further trial run.
+fn extended_limits(
+    run: &Run,
+    tune: &Tune,
+    sweep: &Sweep,
+    command: &ExtendSweep,
+) -> Result<(u32, Option<DurationMs>), CommandError> {
+    let key = &command.task;
+    let invalid = |what: String| Err(CommandError::Invalid { what });
+    let adds_time = command.gpu_time != DurationMs::ZERO;
+    if command.trials == 0 && !adds_time {
+        return invalid(format!("nothing to add to sweep {key}; give more trials or GPU time"));
+    }
+    if adds_time && sweep.gpu_time_budget.is_none() {
+        return invalid(format!("sweep {key} has no budget to raise; add trials instead"));
+    }
+    let (trials, most) = (
+        sweep.trials.saturating_add(command.trials),
+        Tune::TRIALS_MAX.saturating_sub(tune.confirm),
+    );
+    if trials > most {
+        return Err(cannot_extend(
+            key,
+            &format!("it would have {trials} trials, over the limit of {most}"),
+        ));
+    }
+    let grid = (tune.method == TuneMethod::Grid).then(|| tune.grid()).flatten();
+    if let Some(size) = grid.map(|grid| grid.len()).filter(|size| *size <= sweep.trials as usize)
+        && !adds_time
+        && sweep.stop.is_none()
+    {
+        return Err(cannot_extend(
+            key,
+            &format!("it already covers all {size} points of its grid"),
+        ));
+    }
+    if trials <= sweep.trials_created {
+        return invalid(format!("sweep {key} has had all its {trials} trials; add trials too"));
+    }
+    let budget =
+        sweep.gpu_time_budget.map(|it| DurationMs(it.0.saturating_add(command.gpu_time.0)));
+    let Parent::Stage { stage, .. } = &key.parent else { return Ok((trials, budget)) };
+    let spent = DurationMs(run.stages.get(stage).map_or(0, |it| it.spent.device_ms));
+    match budget.filter(|budget| *budget <= spent) {
+        Some(budget) => invalid(format!(
+            "sweep {key} has used {spent} of GPU time, and its budget would be {budget}; add more GPU time"
+        )),
+        None => Ok((trials, budget)),
+    }
+}
+
+fn cannot_extend(key: &TaskKey, why: &str) -> CommandError {
+    CommandError::precondition(format!(
+        "cannot extend sweep {key}: {why}; to search on from its trials, add `start-with: {key}` \
+         to the stage's `tune:` and start a new run"
+    ))
+}

@@ -1,0 +1,48 @@
+//! Checks the invariants of sweeps.
+
+use runyard_types::Parent;
+
+use crate::entity::{Sweep, Task, TaskState, Trial};
+use crate::state::State;
+
+/// Checks each sweep against its trials.
+pub(crate) fn check_sweeps(state: &State, mut violated: impl FnMut(String)) {
+    for task in state.tasks.values() {
+        let is_tuned = state.tune_of(task).is_some();
+        let has_role = task.key.index.map_or(task.sweep().is_some(), |_| task.trial().is_some());
+        if is_tuned != has_role {
+            violated(format!("task {} has the wrong role in its stage", task.key));
+        }
+        if let Some(fault) = task.sweep().and_then(|sweep| fault(state, task, sweep)) {
+            violated(format!("sweep {} {fault}", task.key));
+        }
+    }
+}
+
+fn fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str> {
+    let Parent::Stage { stage, .. } = &task.key.parent else { return None };
+    let (run, tune) = state.tune_of(task)?;
+    let trials = || state.stage_tasks(&run.project, &run.name, stage).skip(1);
+    let confirmations = (Trial::FIRST_CONFIRMATION..).take(sweep.confirmations_created as usize);
+    let numbers = (0..sweep.trials_created).chain(confirmations);
+    let open = || trials().filter(|trial| !trial.state.is_final());
+    let is_stopping = |trial: &Task| trial.attempts.last().is_some_and(|it| it.stop.is_some());
+    let best = state.result_task(run, stage);
+    if !trials().filter_map(|trial| trial.key.index).eq(numbers) {
+        Some("has lost or doubled a trial")
+    } else if sweep.trials_created > sweep.trials {
+        Some("has more trials than its limit")
+    } else if open().count() > tune.parallel as usize {
+        Some("has more open trials than `parallel`")
+    } else if task.state.is_final() && open().any(|trial| !is_stopping(trial)) {
+        Some("has ended, but a trial goes on")
+    } else if (task.state == TaskState::Succeeded) != best.is_some() {
+        Some("must have a best trial if and only if it has succeeded")
+    } else if best.is_some_and(|best| best.state != TaskState::Succeeded) {
+        Some("was won by a trial that did not succeed")
+    } else if !task.attempts.is_empty() {
+        Some("ran on a worker")
+    } else {
+        None
+    }
+}

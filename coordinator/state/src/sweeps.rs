@@ -1,0 +1,123 @@
+//! Queries about sweeps and their trials.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{SearchPoint, Tune};
+use runyard_types::{Cause, Name, ProjectName, StageName, TaskKey};
+
+use crate::entity::{Run, RungValues, Sweep, SweepRole, Task, TaskState, Trial};
+use crate::state::State;
+
+/// Returns whether the task is a trial or a confirmation run of a sweep.
+pub fn is_trial(_state: &State, task: &Task) -> bool {
+    task.trial().is_some()
+}
+
+impl Task {
+    /// Returns the sweep that this task executes, if it is a sweep task.
+    pub fn sweep(&self) -> Option<&Sweep> {
+        match self.sweep_role.as_deref()? {
+            SweepRole::Sweep(sweep) => Some(sweep),
+            SweepRole::Trial(_) => None,
+        }
+    }
+
+    /// Returns the trial's details, if the task is a trial or a confirmation run.
+    pub fn trial(&self) -> Option<&Trial> {
+        match self.sweep_role.as_deref()? {
+            SweepRole::Trial(trial) => Some(trial),
+            SweepRole::Sweep(_) => None,
+        }
+    }
+
+    pub(crate) fn sweep_mut(&mut self) -> Option<&mut Sweep> {
+        match self.sweep_role.as_deref_mut()? {
+            SweepRole::Sweep(sweep) => Some(sweep),
+            SweepRole::Trial(_) => None,
+        }
+    }
+
+    pub(crate) fn trial_mut(&mut self) -> Option<&mut Trial> {
+        match self.sweep_role.as_deref_mut()? {
+            SweepRole::Trial(trial) => Some(trial),
+            SweepRole::Sweep(_) => None,
+        }
+    }
+
+    /// Returns whether the task is a trial that has ended because of its sweep's stopping rule.
+    pub fn is_stopped_early(&self) -> bool {
+        self.state == TaskState::Cancelled
+            && self.trial().is_some_and(|trial| trial.stopped_at.is_some())
+    }
+
+    /// Returns whether the task is open, has never started, and is not being cancelled.
+    pub fn is_unstarted(&self) -> bool {
+        let has_started = self.attempts.iter().any(|attempt| attempt.started_at.is_some());
+        !self.state.is_final() && !has_started && !self.is_being_cancelled()
+    }
+
+    pub(crate) fn is_being_cancelled(&self) -> bool {
+        let live = self.attempts.last().filter(|attempt| attempt.outcome.is_none());
+        live.and_then(|it| it.stop.as_ref()).is_some_and(|stop| stop.cause == Cause::Cancelled)
+    }
+
+    /// Returns a trial's hyperparameter values. Empty for any other task.
+    pub fn point(&self) -> SearchPoint {
+        let values = self.trial().into_iter().flat_map(|_| self.values_in.iter());
+        values.filter_map(|(name, value)| Some((Name::new(name).ok()?, value.to_owned()))).collect()
+    }
+
+    /// Returns a trial's value of `metric` at the rung `step`, as reported while it ran or else
+    /// with its result.
+    pub fn rung_value(&self, metric: &str, step: u64) -> Option<f64> {
+        let at_end = || -> Option<&RungValues> {
+            self.result.rungs.as_ref().filter(|it| it.metric == metric).map(|it| &it.values)
+        };
+        self.trial()?.rungs.get(&step).or_else(|| at_end()?.get(&step)).copied()
+    }
+}
+
+impl State {
+    /// Returns the run and the settings of a sweep task or a trial.
+    pub fn tune_of(&self, task: &Task) -> Option<(&Arc<Run>, &Tune)> {
+        let run = self.run(&task.key.project, task.key.run()?)?;
+        Some((run, run.pipeline.stage(task.stage.as_ref()?.as_str())?.tune.as_deref()?))
+    }
+
+    /// Returns the sweep tasks that the leader is executing.
+    pub fn running_sweeps(&self) -> impl Iterator<Item = &Arc<Task>> {
+        let unindexed = self.active.iter().filter(|key| key.index.is_none());
+        unindexed.filter_map(|key| self.tasks.get(key)).filter(|task| task.sweep().is_some())
+    }
+
+    /// Returns the task that stands for a stage's result: the best trial of a sweep that has
+    /// succeeded, and the first task of any other stage.
+    pub fn result_task(&self, run: &Run, stage: &StageName) -> Option<&Arc<Task>> {
+        let first = self.stage_tasks(&run.project, &run.name, stage).next()?;
+        let Some(sweep) = first.sweep() else { return Some(first) };
+        self.tasks.get(&TaskKey { index: Some(sweep.best?.number), ..first.key.clone() })
+    }
+
+    /// Returns how many more tasks the cluster's limit and the project's quota allow.
+    pub fn task_headroom(&self, project: &ProjectName) -> u32 {
+        let quota = self.quotas.get(project).and_then(|quota| quota.tasks);
+        let by_quota = quota.map_or(u32::MAX, |most| most.saturating_sub(self.held_by(project).1));
+        by_quota.min(self.limits.open_tasks.saturating_sub(self.open_tasks))
+    }
+
+    /// Returns the number of unfinished trials and confirmation runs of a running sweep.
+    pub fn open_trials(&self, sweep_task: &Task) -> u32 {
+        let progress = self.tune_of(sweep_task).zip(sweep_task.stage.as_ref());
+        let progress = progress.and_then(|((run, _), stage)| run.stages.get(stage));
+        progress.map_or(0, |progress| progress.open().saturating_sub(1))
+    }
+
+    /// Returns how many more trials a running sweep may open now. A sweep without an open trial may
+    /// open one whatever the quota, so that a run that was admitted can finish.
+    pub fn free_trial_slots(&self, sweep_task: &Task) -> u32 {
+        let Some((run, tune)) = self.tune_of(sweep_task) else { return 0 };
+        let open = self.open_trials(sweep_task);
+        let allowed = self.task_headroom(&run.project).max(u32::from(open == 0));
+        tune.parallel.saturating_sub(open).min(allowed)
+    }
+}
