@@ -223,7 +223,7 @@ pub fn components(
     code: &BTreeMap<String, String>,
 ) -> CacheKeyInputs {
     let mut all = BTreeMap::new();
-    all.insert("the command".to_owned(), stage_spec::command(run, stage));
+    all.insert("the command".to_owned(), stage_spec::command(run, stage, task));
     // What release 0.1.0 lacks is a component only where it is used, so that its keys stay valid.
     if run.pipeline.version > 1 {
         all.insert("the pipeline file's version".to_owned(), run.pipeline.version.to_string());
@@ -231,10 +231,13 @@ pub fn components(
     if let Some(shell) = &stage.shell {
         all.insert("the shell".to_owned(), shell.clone());
     }
-    for (name, value) in stage_spec::visible_params(run, stage) {
+    for (name, value) in stage_spec::task_params(run, stage, task) {
         all.insert(format!("parameter {name}"), value);
     }
-    for (axis, value) in task.values_in.iter() {
+    for (name, value) in stage_spec::trial_variables(task) {
+        all.insert(format!("variable {name}"), value);
+    }
+    for (axis, value) in stage_spec::matrix_values(task) {
         all.insert(format!("matrix axis {axis}"), value.to_owned());
     }
     for (name, value) in env {

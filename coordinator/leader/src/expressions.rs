@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
-use runyard_pipeline::{ParamType, Pipeline, Stage};
+use runyard_pipeline::{ParamType, ParamValue, Pipeline, Stage};
 use runyard_state::State;
 use runyard_state::entity::{GitInfo, Run, RunPolicy, StageProgress, Task};
 use runyard_types::{Name, StageName};
@@ -57,7 +57,11 @@ impl RunEnv<'_> {
                     _ => return None,
                 })
             }
-            Reference::Matrix(_) | Reference::Metric { .. } | Reference::StageValue { .. } => None,
+            Reference::Matrix(_)
+            | Reference::Metric { .. }
+            | Reference::StageValue { .. }
+            | Reference::BestParam { .. }
+            | Reference::BestValue { .. } => None,
         }
     }
 }
@@ -88,14 +92,38 @@ impl TaskEnv<'_> {
         let stage = StageName::new(stage).ok()?;
         self.state.stage_tasks(&self.run.project, &self.run.name, &stage).next().map(|task| &**task)
     }
+
+    fn run_value(&self, reference: &Reference) -> Option<Value> {
+        let Run { pipeline, params, git, policy, .. } = self.run;
+        RunEnv { pipeline, params, git, policy }.value(reference)
+    }
+
+    /// Returns a trial's value of a hyperparameter. If a condition left it out, that is the run's
+    /// parameter of this name, or else the empty string.
+    fn trial_value(&self, trial: &Task, name: &str) -> Value {
+        let own = trial.values_in.get(name).map(|text| Value::from(&ParamValue::of_trial(text)));
+        let of_run = || self.run_value(&Reference::Param(name.to_owned()));
+        own.or_else(of_run).unwrap_or_else(|| Value::String(String::new()))
+    }
 }
 
 impl Env for TaskEnv<'_> {
     fn get(&self, reference: &Reference) -> Option<Value> {
         match reference {
+            Reference::Param(name)
+                if self.stage.tune.as_ref().is_some_and(|tune| tune.parameter(name).is_some()) =>
+            {
+                Some(self.trial_value(self.task, name))
+            }
             Reference::Param(_) | Reference::Git(_) | Reference::Trigger(_) => {
-                let Run { pipeline, params, git, policy, .. } = self.run;
-                RunEnv { pipeline, params, git, policy }.value(reference)
+                self.run_value(reference)
+            }
+            Reference::BestParam { stage, name } => {
+                let best = self.state.result_task(self.run, &StageName::new(stage).ok()?)?;
+                Some(self.trial_value(best, name))
+            }
+            Reference::BestValue { stage } => {
+                Some(Value::Float(self.first_task(stage)?.sweep()?.best?.value))
             }
             Reference::Matrix(axis) => {
                 self.task.values_in.get(axis).map(|value| Value::String(value.into()))

@@ -29,6 +29,7 @@ pub mod secrets;
 pub mod session;
 pub mod soft_state;
 pub mod stage_spec;
+pub mod sweep;
 pub mod triggers;
 pub mod upgrade;
 #[cfg(test)]
@@ -41,7 +42,7 @@ pub use logs::{closable_lost_logs, missing, sealed};
 pub use membership::{allows_two, replaced_peers};
 pub use promotion::promotion;
 pub use push::PushState;
-pub use reports::convert::hello;
+pub use reports::convert::{hello, resources as resources_message};
 pub use reports::ingest::{IngestedReports, ingest_reports, record_revision_reports, releases};
 pub use reports::orphans::{note as note_orphans, orphans_update};
 pub use requeue::Requeue;

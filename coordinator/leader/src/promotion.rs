@@ -9,9 +9,8 @@ use runyard_state::{Promotion, State};
 pub fn promotion(state: &State, run: &Run, gate: &Gate) -> Result<Option<Promotion>, String> {
     let (Some(promote), None) = (&gate.promote, &run.policy.no_promote) else { return Ok(None) };
     let from = state
-        .stage_tasks(&run.project, &run.name, &promote.stage)
-        .next()
-        .ok_or_else(|| format!("promote: stage {} has no task", promote.stage))?;
+        .result_task(run, &promote.stage)
+        .ok_or_else(|| format!("promote: stage {} has no result", promote.stage))?;
     let output = from.result.outputs.get(promote.output.as_str()).ok_or_else(|| {
         format!("promote: {} did not produce output `{}`", from.key, promote.output)
     })?;

@@ -11,12 +11,14 @@ use runyard_state::{Resolution, State};
 use runyard_types::{Cause, Digest, ProjectName};
 
 use crate::expressions::TaskEnv;
+use crate::sweep::outputs as sweep_outputs;
 use crate::{git_requirements, stage_spec};
 
 pub type ResolveFailure = (Cause, String);
 
 /// What the state alone determines about a waiting task.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "it is returned and taken apart, never stored")]
 pub enum TaskReadiness {
     /// The task is resolved as given.
     Is(Resolution),
@@ -39,8 +41,10 @@ pub fn task_readiness(
         return Ok(TaskReadiness::Is(Resolution::Fail { cause, reason }));
     }
     let env = TaskEnv { state, run, stage, task };
-    // A reference task belongs to its gate, which has already checked the skip conditions.
+    // A reference task belongs to its gate and a trial to its sweep, which have already checked the
+    // skip conditions.
     if task.variant.is_none()
+        && task.trial().is_none()
         && let Some(reason) = skipped(run, stage, &env)?
     {
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
@@ -50,9 +54,13 @@ pub fn task_readiness(
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
     let inputs = inputs(state, run, stage, task)?;
-    // The state cannot resolve an image's tag or a git branch.
-    let needs_lookup = stage.image.is_some() || git_requirements::are_pinned(run, stage);
-    Ok(match stage_spec::runs_on_coordinator(stage) && !needs_lookup {
+    // The state cannot resolve an image's tag or a git branch, or fingerprint a sweep's mounts.
+    let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
+    let is_sweep = task.sweep().is_some();
+    let needs_lookup = stage.image.is_some()
+        || git_requirements::are_pinned(run, stage)
+        || is_sweep && inputs.iter().any(is_mount);
+    Ok(match (is_sweep || stage_spec::runs_on_coordinator(stage)) && !needs_lookup {
         true => TaskReadiness::Is(Resolution::Begin { inputs }),
         false => TaskReadiness::Runs(inputs),
     })
@@ -130,6 +138,25 @@ fn inputs(
         let source = match &input.source {
             Source::Output { stage: from, output } => {
                 resolved.extend(from_stage(state, run, (name.as_str(), &input.at), from, output)?);
+                continue;
+            }
+            Source::BestTrial { stage: sweep, output } => {
+                let root = sweep_outputs::best(state, run, sweep, output);
+                ResolvedSource::Tree(root.map_err(|why| (Cause::Failure, why))?)
+            }
+            Source::TopTrials { stage: sweep, count, output } => {
+                let at = input.at.as_deref().map(|at| at.trim_end_matches('/'));
+                let folder = at.map_or_else(|| format!("inputs/{name}"), str::to_owned);
+                let parts = sweep_outputs::top(state, run, sweep, *count, output.as_ref());
+                let parts = parts.map_err(|why| (Cause::Failure, why))?;
+                resolved.extend(parts.into_iter().map(|(path, root)| ResolvedInput {
+                    name: name.to_string(),
+                    from: input.source.to_string(),
+                    source: ResolvedSource::Tree(root),
+                    at: Some(format!("{folder}/{path}")),
+                    folder: Some(folder.clone()),
+                    arch: None,
+                }));
                 continue;
             }
             Source::File(path) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::{PythonSource, Stage, StageKind, command_line, param_variable};
+use runyard_proto::agent::RungRule;
 use runyard_state::entity::{PythonEnvironment, Run, Task};
 use runyard_state::stage_uses_new_features;
 use runyard_types::Name;
@@ -23,6 +24,33 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
                 || !run.pipeline.stages.iter().any(|other| mentions(other, name))
         })
         .collect()
+}
+
+/// Returns the parameters of a task: those of its stage, overridden by a trial's values.
+pub(crate) fn task_params(run: &Run, stage: &Stage, task: &Task) -> BTreeMap<Name, String> {
+    let mut params = visible_params(run, stage);
+    params.extend(task.point());
+    params
+}
+
+/// Returns a task's matrix axes and their values. A trial has none: its values are parameters.
+pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
+    task.values_in.iter().filter(|_| task.trial().is_none())
+}
+
+/// Returns the variables that tell a trial its number and its seed. Empty for any other task.
+pub(crate) fn trial_variables(task: &Task) -> Vec<(String, String)> {
+    let Some((trial, number)) = task.trial().zip(task.key.index) else { return Vec::new() };
+    let variables = [("RUNYARD_TRIAL", number), ("RUNYARD_TRIAL_SEED", trial.seed)];
+    variables.map(|(name, value)| (name.to_owned(), value.to_string())).into()
+}
+
+/// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
+pub(crate) fn rung_rule(stage: &Stage, task: &Task) -> Option<RungRule> {
+    let tune =
+        stage.tune.as_ref().filter(|_| task.trial().is_some_and(|it| it.confirms.is_none()))?;
+    let steps = runyard_tuning::rungs(tune.early_stop.as_ref()?);
+    Some(RungRule { metric: tune.metric.name.clone(), steps })
 }
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.
@@ -49,8 +77,8 @@ pub fn names(text: &str, word: &str) -> bool {
 }
 
 /// Returns the stage's command, with the parameters appended if the stage sets `args`.
-pub(crate) fn command(run: &Run, stage: &Stage) -> String {
-    command_line(&run.pipeline, stage, &visible_params(run, stage))
+pub(crate) fn command(run: &Run, stage: &Stage, task: &Task) -> String {
+    command_line(&run.pipeline, stage, &task_params(run, stage, task))
 }
 
 /// A shell script that passes the worker's position in its gang to torchrun. torchrun needs IPv6

@@ -154,6 +154,7 @@ fn merge(reports: &[WorkerReport]) -> Result<(TaskResult, WorkerOutputs), String
             all.warning = part.warning;
         }
         all.mounts_unsure.extend(part.mounts_unsure);
+        all.rungs = all.rungs.take().or(part.rungs);
     }
     Ok((all, left))
 }

@@ -14,6 +14,7 @@ mod placement;
 mod quotas;
 pub(crate) mod reencrypt;
 pub(crate) mod resolve;
+pub(crate) mod sweep;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -38,10 +39,11 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Starts all controllers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let loops: [(&'static str, Duration, ReconcileFn); 9] = [
+    let loops: [(&'static str, Duration, ReconcileFn); 10] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
+        ("sweep", ms(20), |ctx| Box::pin(sweep::pass(ctx))),
         ("deploy", ms(20), |ctx| Box::pin(deploy::pass(ctx))),
         ("liveness", ms(250), |ctx| Box::pin(liveness::pass(ctx))),
         ("archive", ms(1_000), |ctx| Box::pin(archive::pass(ctx))),

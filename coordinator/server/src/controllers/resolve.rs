@@ -236,7 +236,7 @@ fn decide(
     if held == FingerprintStatus::Underway {
         return Ok(ResolveDecision::Later);
     }
-    if stage_spec::runs_on_coordinator(stage) {
+    if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
         return done(Resolution::Begin { inputs });
     }
     let variables = variables(state, run, stage, task)?;

@@ -44,6 +44,7 @@ impl DeployFixture {
             commit: String::new(),
             created_at: TimestampMs(0),
             status: VersionStatus::Registered,
+            tuned_params: Default::default(),
         };
         let (project, name) = model();
         let model = Model {

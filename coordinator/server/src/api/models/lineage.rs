@@ -148,6 +148,8 @@ fn fill_run(
     answer.run = run.name.to_string();
     answer.principal.clone_from(&run.principal);
     answer.params.clone_from(&run.params);
+    // A trial's values override the run's parameters.
+    answer.params.extend(version.tuned_params.clone());
     answer.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
     answer.git = Some(Git {
         commit: git.commit.clone(),
@@ -172,11 +174,11 @@ fn fill_run(
             continue;
         };
         for input in stage.inputs.values() {
-            if let runyard_pipeline::Source::Output { stage, .. } = &input.source {
-                stages.extend(
-                    state.stage_tasks(&run.project, &run.name, stage).map(|task| task.key.clone()),
-                );
-            }
+            let Some(stage) = input.source.stage() else { continue };
+            let tasks = state.stage_tasks(&run.project, &run.name, stage);
+            // The best trial stands for a sweep, whose trials all have the same inputs.
+            let tasks = tasks.filter(|task| task.sweep_role.is_none());
+            stages.extend(tasks.chain(state.result_task(run, stage)).map(|task| task.key.clone()));
         }
     }
 }

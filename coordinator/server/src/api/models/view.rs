@@ -35,6 +35,7 @@ pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
                     .map(|record| record.to_string())
                     .unwrap_or_default(),
                 commit: commit(version).unwrap_or_default(),
+                tuned_params: version.tuned_params.clone(),
             })
             .collect(),
         aliases: model

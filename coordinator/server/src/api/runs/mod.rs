@@ -170,7 +170,7 @@ impl Runs for RunsService {
         };
         let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run);
         if let Some(past) = view.state.run(&project, &run).filter(|_| is_archived) {
-            let past = Arc::clone(past);
+            let past = Arc::new(runyard_leader::sweep::with_final_limits(&view.state, past));
             let name = resubmit::resubmit(&self.ctx, principal, past, stage).await?;
             return Ok(Response::new(RetryResponse { tasks: Vec::new(), run: name.to_string() }));
         }
@@ -212,7 +212,14 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-        why::why(&view.state, &self.ctx.live, &principal.grants, &request).map(Response::new)
+        let (live, now) =
+            (self.ctx.live.clone(), self.ctx.replicated.elapsed_for_read(&view.state));
+        // Checking suggestions takes several scheduling passes.
+        let answer = tokio::task::spawn_blocking(move || {
+            let ctx = why::WhyContext { live: &live, grants: &principal.grants, now };
+            why::why(&view.state, ctx, &request)
+        });
+        answer.await.map_err(grpc_status::task_failed("explain the task"))?.map(Response::new)
     }
 
     async fn lineage(

@@ -44,8 +44,10 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
         .stages
         .iter()
         .map(|stage| {
-            let tasks =
-                runyard_pipeline::expand_matrix(stage).map_or(0, |points| points.len() as u32);
+            let tasks = match &stage.tune {
+                Some(tune) => tune.trials + tune.confirm,
+                None => runyard_pipeline::expand_matrix(stage).map_or(0, |it| it.len() as u32),
+            };
             let mut planned = PlannedStage {
                 stage: stage.name.to_string(),
                 needs: stage.needs.iter().map(ToString::to_string).collect(),
@@ -111,6 +113,10 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
 fn mount(input: &Input) -> Option<String> {
     match &input.source {
         Source::Mount { path, .. } => Some(path.clone()),
-        Source::Output { .. } | Source::File(_) | Source::Model(_) => None,
+        Source::Output { .. }
+        | Source::BestTrial { .. }
+        | Source::TopTrials { .. }
+        | Source::File(_)
+        | Source::Model(_) => None,
     }
 }

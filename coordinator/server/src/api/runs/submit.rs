@@ -22,6 +22,7 @@ use crate::api::{names, secrets};
 use crate::auth::authentication::Principal;
 use crate::auth::authorization;
 use crate::context::ServerContext;
+use crate::controllers::sweep::check_earlier_sweeps;
 use crate::grpc_status::{self, refused, status};
 
 /// Maximum absolute value of a submission's priority.
@@ -82,6 +83,7 @@ pub(super) async fn submit(
         )?;
     }
     if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
+        check_earlier_sweeps(&ctx.history_context(), &checked.project, &checked.pipeline).await?;
         storage_quota::check_stored(&ctx.replicated, &ctx.store, &checked.project)?;
     }
     let warnings = checked.warnings.clone();
@@ -333,6 +335,7 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
             ("inputs", encode(&largest.inputs).len()),
             ("outputs", encode(&largest.outputs).len()),
             ("matrix", encode(&largest.matrix).len()),
+            ("`tune:`", encode(&largest.tune).len()),
         ];
         let what = what.into_iter().max_by_key(|(_, bytes)| *bytes).map_or("", |(what, _)| what);
         return Err(Status::invalid_argument(format!(

@@ -91,7 +91,11 @@ fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
     // The task's inputs are not in the state yet, so take the mounts from the stage.
     let mounts = inputs.filter_map(|input| match &input.source {
         Source::Mount { path, .. } => Some(path.clone()),
-        Source::Output { .. } | Source::File(_) | Source::Model(_) => None,
+        Source::Output { .. }
+        | Source::BestTrial { .. }
+        | Source::TopTrials { .. }
+        | Source::File(_)
+        | Source::Model(_) => None,
     });
     Demand { mounts: mounts.collect(), container: true, ..demand(state, task) }
 }

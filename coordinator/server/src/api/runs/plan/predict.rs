@@ -5,8 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use runyard_leader::sweep::{advance_sweep, summarize_sweep};
 use runyard_proto::v1::SubmitRequest;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Run, TaskState};
 use runyard_state::{
     Command, CommandReply, EntryTimestamp, IdempotencyKey, Resolution, ResolveTasks, State,
 };
@@ -17,6 +18,7 @@ use tonic::Status;
 use crate::api::runs::submit::ValidatedSubmission;
 use crate::context::ServerContext;
 use crate::controllers::resolve::dry_run;
+use crate::controllers::sweep::ProjectSweepStore;
 use crate::grpc_status::{self, refused};
 
 /// The predicted cache results of a submission.
@@ -73,20 +75,29 @@ pub(crate) fn predict(
         }
     };
     let mut tallies: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
-    // Each round resolves at least one stage, or is the last.
-    for _ in 0..=checked.pipeline.stages.len() {
+    let sweeps = ProjectSweepStore::for_plan(&ctx.store, &checked.project, &checked.code_files);
+    // Each round resolves at least one task or advances a sweep, or is the last.
+    loop {
         let Some(run) = state.run(&checked.project, &name).cloned() else { break };
         let items = dry_run(&ctx.controller_context(), &state, &run, &checked.code_files);
         if items.is_empty() {
+            let step = sweep_step(ctx, &state, &run, &sweeps);
+            if step.is_some_and(|step| dry.apply(&mut state, step).is_ok()) {
+                continue;
+            }
             break;
         }
         for (task, resolution) in &items {
-            if let Some(stage) = stage_of(task) {
+            // A sweep that begins is as cached as its trials are.
+            let is_sweep = state.tasks.get(task).is_some_and(|task| task.sweep().is_some());
+            let is_counted = !(is_sweep && matches!(resolution, Resolution::Begin { .. }));
+            if let Some(stage) = stage_of(task).filter(|_| is_counted) {
                 tallies.entry(stage.clone()).or_default().count(resolution);
             }
         }
-        if dry.apply(&mut state, Command::ResolveTasks(ResolveTasks { items })).is_err() {
-            break;
+        match dry.apply(&mut state, Command::ResolveTasks(ResolveTasks { items })) {
+            Ok(CommandReply::Items(results)) if results.iter().any(Result::is_ok) => {}
+            _ => break,
         }
     }
     let run = state.run(&checked.project, &name);
@@ -102,10 +113,47 @@ pub(crate) fn predict(
                     reason: run.map_or_else(String::new, |run| open(run, &stage.name)),
                 },
             };
+            let told =
+                run.and_then(|run| sweep_prediction(&state, run, &stage.name)).unwrap_or(told);
             (stage.name.clone(), told)
         })
         .collect();
     Ok(CachePrediction { stages, warnings: Vec::new() })
+}
+
+/// Returns the next step of one of the run's sweeps whose trials so far are all cached.
+fn sweep_step(
+    ctx: &ServerContext,
+    state: &State,
+    run: &Run,
+    store: &ProjectSweepStore,
+) -> Option<Command> {
+    let cached =
+        run.stages.iter().filter(|(_, progress)| progress.active > 0 && progress.queued == 0);
+    let mut tasks =
+        cached.filter_map(|(it, _)| state.stage_tasks(&run.project, &run.name, it).next());
+    tasks.find_map(|task| advance_sweep(&ctx.live, state, task, state.clock.wall, store))
+}
+
+/// Returns the prediction for a sweep that has begun, or `None` if that of its tasks applies.
+fn sweep_prediction(state: &State, run: &Run, stage: &StageName) -> Option<StagePrediction> {
+    let summary = summarize_sweep(state, run, stage, state.clock.wall)?;
+    let restored = summary.trials.iter().filter(|trial| trial.task.cached).count();
+    let (cached, reason) = match summary.task.state {
+        TaskState::Succeeded => (true, format!("all {restored} trials are cached")),
+        TaskState::Failed | TaskState::Error => {
+            (false, format!("would fail: {}", summary.task.reason))
+        }
+        TaskState::Active if summary.trials.is_empty() => {
+            (false, "it starts with an archived sweep, which a plan does not read".to_owned())
+        }
+        TaskState::Active if restored > 0 => (
+            false,
+            format!("at least {restored} of {} trials from the cache", summary.sweep.trials),
+        ),
+        _ => return None,
+    };
+    Some(StagePrediction { cached, reason })
 }
 
 fn stage_of(task: &TaskKey) -> Option<&StageName> {

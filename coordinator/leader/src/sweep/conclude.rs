@@ -1,0 +1,110 @@
+//! Decides how a sweep ends, and words its result.
+
+use std::collections::BTreeSet;
+
+use runyard_state::SweepStep;
+use runyard_state::entity::{BestTrial, TaskState};
+use runyard_support::shortened;
+use runyard_types::Cause;
+
+use super::summary::{BestTrialSummary, SweepSummary};
+use super::trial::TrialStatus;
+
+/// The number of trials that must succeed without the metric before the sweep gives up on it.
+const UNREPORTED_TRIALS: usize = 3;
+/// Maximum number of metrics that a message names.
+const NAMES_MAX: usize = 20;
+/// Maximum size of a trial's values or reason in a message.
+const QUOTE_BYTES_MAX: usize = 512;
+
+/// Returns the step that fails the sweep if its first trials show that the metric is misnamed.
+pub(super) fn missing_metric(summary: &SweepSummary<'_>) -> Option<SweepStep> {
+    let reason = describe_missing_metric(summary, UNREPORTED_TRIALS)?;
+    Some(SweepStep::Fail { cause: Cause::Failure, reason })
+}
+
+/// Describes the fault if at least `least` trials have succeeded and none has reported the metric.
+fn describe_missing_metric(summary: &SweepSummary<'_>, least: usize) -> Option<String> {
+    let metric = &summary.tune.metric.name;
+    let tasks = || summary.trials.iter().map(|trial| trial.task);
+    let is_reported = summary.trials.iter().any(|trial| trial.value.is_some())
+        || tasks().any(|task| task.result.metrics.contains_key(metric));
+    let succeeded = tasks().filter(|task| task.state == TaskState::Succeeded).count();
+    if is_reported || succeeded < least {
+        return None;
+    }
+    let names: BTreeSet<&String> = tasks().flat_map(|task| task.result.metrics.keys()).collect();
+    let listed: Vec<_> = names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
+    let remedy = match names.len() {
+        0 => "they reported no metrics; write it to $RUNYARD_METRICS".to_owned(),
+        count => format!(
+            "they reported {}{}; correct `tune.metric.name`",
+            listed.join(", "),
+            if count > NAMES_MAX { " and more" } else { "" }
+        ),
+    };
+    Some(format!("the finished trials never reported the metric `{metric}`: {remedy}"))
+}
+
+/// Returns the step that ends a sweep that has no trial left to run.
+pub(super) fn conclude(summary: &SweepSummary<'_>) -> SweepStep {
+    let trials = describe_trials(summary);
+    if let Some(best) = &summary.best {
+        let reason = format!("{}; {trials}", describe_best(summary, best));
+        let best = BestTrial { number: best.trial.number, value: best.value() };
+        return SweepStep::Succeed { best, reason };
+    }
+    if let Some(reason) = describe_missing_metric(summary, 1) {
+        return SweepStep::Fail { cause: Cause::Failure, reason };
+    }
+    let find = |state| summary.trials.iter().find(|trial| trial.task.state == state);
+    let failed = summary.trials.iter().find(|trial| trial.status == TrialStatus::Failed);
+    let (cause, example) = match (failed, find(TaskState::Error)) {
+        (None, Some(trial)) => (Cause::Error, Some(trial)),
+        (None, None) if summary.sweep.stop.is_some() => (Cause::Cancelled, None),
+        (trial, _) => (Cause::Failure, trial.or(summary.trials.first())),
+    };
+    let example = example.map_or_else(String::new, |trial| {
+        let why = shortened(&trial.reason(summary.tune), QUOTE_BYTES_MAX);
+        format!("; trial {}: {why}; see `runyard logs '{}'`", trial.number, trial.task.key)
+    });
+    SweepStep::Fail { cause, reason: format!("no trial has a score; {trials}{example}") }
+}
+
+fn describe_best(summary: &SweepSummary<'_>, best: &BestTrialSummary<'_>) -> String {
+    let values = shortened(&best.trial.task.label, QUOTE_BYTES_MAX);
+    let (metric, own) = (&summary.tune.metric.name, rounded(best.trial.value.unwrap_or(f64::NAN)));
+    let winner = format!("trial {} is best, with {metric} {own} ({values})", best.trial.number);
+    let scored = best.confirmations.iter().filter(|run| run.score().is_some()).count();
+    let runs = format!("{scored} of {} confirmation runs", summary.tune.confirm);
+    match best.confirmed {
+        Some(score) => format!("{winner}; {runs} gave a mean of {}", rounded(score.mean)),
+        None if summary.tune.confirm > 0 => format!("{winner}; {runs} gave a score"),
+        None => winner,
+    }
+}
+
+/// Counts the trials by status, and says why there are no more if the sweep ended early.
+fn describe_trials(summary: &SweepSummary<'_>) -> String {
+    use TrialStatus::{Abandoned, Complete, Failed, Stopped};
+    let counts = [Complete, Stopped, Failed, Abandoned].map(|it| (summary.count(it), it.as_str()));
+    let counts = counts.iter().filter(|(count, _)| *count > 0);
+    let counts: Vec<_> = counts.map(|(count, status)| format!("{count} {status}")).collect();
+    let end = match &summary.sweep.stop {
+        Some(stop) => format!("; the sweep was stopped by {}", stop.principal),
+        None if summary.is_over_budget() => "; the GPU budget is used up".to_owned(),
+        None if summary.sweep.trials_created < summary.sweep.trials => {
+            "; the grid has no more points".to_owned()
+        }
+        None => String::new(),
+    };
+    format!(
+        "trials: {}{end}",
+        if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
+    )
+}
+
+/// Rounds to six significant digits.
+fn rounded(value: f64) -> f64 {
+    format!("{value:.5e}").parse().unwrap_or(value)
+}

@@ -1,0 +1,22 @@
+//! Hyperparameter sweeps: the leader's decisions, and the summary of a sweep's trials.
+
+mod advance;
+mod conclude;
+mod early_stop;
+mod new_trials;
+mod origin;
+pub(crate) mod outputs;
+mod replay;
+mod store;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod trial;
+
+pub use advance::{advance_sweep, advance_sweeps};
+pub use origin::earlier_sweep;
+pub use replay::{RememberedTrial, trials_to_remember, with_final_limits};
+pub use runyard_tuning::ConfirmedScore;
+pub use store::SweepStore;
+pub use summary::{BestTrialSummary, SweepSummary, summarize_sweep};
+pub use trial::{TrialStatus, TrialSummary};

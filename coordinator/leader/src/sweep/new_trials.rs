@@ -1,0 +1,103 @@
+//! Decides which trials and confirmation runs a sweep opens next.
+
+use runyard_pipeline::SearchPoint;
+use runyard_state::entity::{Run, TaskState, Trial};
+use runyard_state::{NewTrial, SweepStep};
+use runyard_tuning::{Sampler, trial_seed};
+use runyard_types::encode;
+
+use super::store::SweepStore;
+use super::summary::SweepSummary;
+use super::trial::earlier_for_sampler;
+
+/// Maximum number of trials per command, which bounds the time that one decision samples for.
+const BATCH_MAX: usize = 64;
+/// The size beyond which a command takes no further trial: a quarter of the largest log entry.
+const BATCH_BYTES_MAX: usize = 256 << 10;
+
+/// Returns the step that opens up to `slots` trials, or `None` if the limits allow none or a grid
+/// is exhausted.
+pub(super) fn search(
+    run: &Run,
+    summary: &SweepSummary<'_>,
+    slots: usize,
+    store: &dyn SweepStore,
+) -> Option<SweepStep> {
+    let SweepSummary { sweep, tune, .. } = summary;
+    let count = slots.min(affordable(summary)).min(BATCH_MAX);
+    if count == 0 || sweep.stop.is_some() {
+        return None;
+    }
+    if !sweep.reruns.is_empty() {
+        return Some(SweepStep::Rerun(sweep.reruns.iter().take(count).copied().collect()));
+    }
+    let (origin, first) = (sweep.origin.as_ref()?, sweep.trials_created);
+    let count = count.min(sweep.trials.saturating_sub(first) as usize);
+    if count == 0 {
+        return None;
+    }
+    let key = origin.cache_key.filter(|_| !run.no_cache);
+    let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
+    let replayed = remembered.into_iter().skip(first as usize).take(count);
+    let mut points: Vec<_> = replayed.map(|trial| (trial.point, trial.stopped)).collect();
+    if points.is_empty() {
+        let given = origin.first_points.iter().skip(first as usize).take(count);
+        points.extend(given.map(|point| (point.clone(), None)));
+    }
+    if points.is_empty() {
+        points.extend(sample(summary, count).into_iter().map(|point| (point, None)));
+    }
+    add_trials(points.into_iter().zip(first..).map(|((point, stopped_before), number)| NewTrial {
+        point,
+        seed: trial_seed(tune.seed, number),
+        confirms: None,
+        stopped_before,
+    }))
+}
+
+fn sample(summary: &SweepSummary<'_>, count: usize) -> Vec<SearchPoint> {
+    let tune = summary.tune;
+    let earlier = summary.sweep.origin.iter().flat_map(|origin| &origin.earlier_trials);
+    let mut known: Vec<_> = earlier.map(|trial| earlier_for_sampler(tune, trial)).collect();
+    known.extend(summary.trials.iter().map(|trial| trial.for_sampler(tune)));
+    Sampler::new(tune).suggest(&known, count)
+}
+
+/// Returns how many more trials may start within the budget. Every open or new trial is expected
+/// to need the mean GPU time of those that have ended.
+fn affordable(summary: &SweepSummary<'_>) -> usize {
+    let Some(budget) = summary.sweep.gpu_time_budget else { return usize::MAX };
+    let times = |open| summary.trials.iter().filter(move |it| it.status.is_open() == open);
+    let ended = || times(false).map(|trial| trial.gpu_ms).filter(|ms| *ms > 0);
+    let mean = ended().sum::<u64>().checked_div(ended().count() as u64).unwrap_or(0);
+    let expected: u64 = times(true).map(|trial| mean.saturating_sub(trial.gpu_ms)).sum();
+    let left = budget.0.saturating_sub(summary.gpu_ms.saturating_add(expected));
+    usize::try_from(left.div_ceil(mean.max(1))).unwrap_or(usize::MAX)
+}
+
+/// Returns the step that opens up to `slots` confirmation runs of the best trial, or `None` if it
+/// has enough.
+pub(super) fn confirm(summary: &SweepSummary<'_>, slots: usize) -> Option<SweepStep> {
+    let SweepSummary { sweep, tune, best, .. } = summary;
+    let best = best.as_ref().filter(|_| !sweep.stop.as_ref().is_some_and(|stop| stop.now))?;
+    let counted = best.confirmations.iter().filter(|it| it.task.state != TaskState::Cancelled);
+    let count = (tune.confirm as usize).saturating_sub(counted.count()).min(slots).min(BATCH_MAX);
+    let numbers = (Trial::FIRST_CONFIRMATION + sweep.confirmations_created..).take(count);
+    add_trials(numbers.map(|number| NewTrial {
+        point: best.trial.task.point(),
+        seed: trial_seed(tune.seed, number),
+        confirms: Some(best.trial.number),
+        stopped_before: None,
+    }))
+}
+
+fn add_trials(trials: impl Iterator<Item = NewTrial>) -> Option<SweepStep> {
+    let mut bytes = 0;
+    let fits = |trial: &NewTrial| {
+        let has_room = bytes <= BATCH_BYTES_MAX;
+        bytes += encode(trial).len();
+        has_room
+    };
+    let trials: Vec<_> = trials.take_while(fits).collect();
+    (!trials.is_empty()).then_some(SweepStep::AddTrials(trials))
+}

@@ -1,0 +1,78 @@
+//! Lets a sweep repeat the trials of an identical one.
+//!
+//! Which points TPE samples, and which trials are stopped, depends on the order in which results
+//! arrive. Without a record of both, a sweep that is run again would miss the stage cache.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{SearchPoint, Stage};
+use runyard_state::State;
+use runyard_state::entity::{ResolvedSource, Run, RungValues, SweepOrigin, Task};
+use runyard_types::{Digest, encode};
+use serde::{Deserialize, Serialize};
+
+use super::store::SweepStore;
+use crate::content_key;
+use crate::expressions::TaskEnv;
+
+/// A trial of a finished sweep.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RememberedTrial {
+    pub point: SearchPoint,
+    /// If the trial was stopped early, its values up to that rung.
+    pub stopped: Option<RungValues>,
+}
+
+/// Returns the key of everything that a sweep's trials depend on, which its limits and `confirm`
+/// are not. Returns `None` if the stage is not cached, or the content of a mount is unknown.
+pub(super) fn cache_key(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    task: &Task,
+    origin: &SweepOrigin,
+    store: &dyn SweepStore,
+) -> Option<Digest> {
+    let tune = stage.tune.as_deref().filter(|_| stage.cache)?;
+    if task.inputs.iter().any(|it| matches!(it.source, ResolvedSource::Mount { found: None, .. })) {
+        return None;
+    }
+    let code = store.code_files(run, stage)?;
+    // The sweep task has no hyperparameter values, so the templates count too.
+    let env = TaskEnv { state, run, stage, task }.variables().ok()?;
+    let work = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
+    let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
+    Some(Digest::of(&encode(&("sweep", work, &stage.env, search, origin))))
+}
+
+/// Returns a finished run as it is submitted again: each sweep keeps its extensions, and one that
+/// succeeded ends after the same trials, so that later stages get the same winner.
+pub fn with_final_limits(state: &State, run: &Run) -> Run {
+    let mut again = run.clone();
+    for stage in &mut Arc::make_mut(&mut again.pipeline).stages {
+        let first = state.stage_tasks(&run.project, &run.name, &stage.name).next();
+        if let Some((tune, sweep)) = stage.tune.as_mut().zip(first.and_then(|task| task.sweep())) {
+            tune.trials = if sweep.best.is_some() { sweep.trials_created } else { sweep.trials };
+            tune.gpu_time_budget = sweep.gpu_time_budget;
+        }
+    }
+    again
+}
+
+/// Returns the cache key and the trials of a sweep that has succeeded, or `None` if other sweeps
+/// must not repeat them.
+pub fn trials_to_remember(state: &State, task: &Task) -> Option<(Digest, Vec<RememberedTrial>)> {
+    let key = task.sweep()?.origin.as_ref()?.cache_key?;
+    // A fork controls more than the key covers.
+    let (run, _) = state.tune_of(task).filter(|(run, _)| !run.policy.is_fork())?;
+    let tasks = state.stage_tasks(&run.project, &run.name, task.stage.as_ref()?);
+    let trials = tasks.filter_map(|task| Some((task, task.trial()?)));
+    let remembered = trials.filter(|(_, trial)| trial.confirms.is_none()).map(|(own, trial)| {
+        let step = trial.stopped_at.filter(|_| own.is_stopped_early());
+        // A trial that read a mount after it changed says nothing about this key.
+        let step = step.filter(|_| own.cached || own.inputs == task.inputs);
+        let passed = |step| trial.rungs.range(..=step).map(|(at, value)| (*at, *value)).collect();
+        RememberedTrial { point: own.point(), stopped: step.map(passed) }
+    });
+    Some((key, remembered.collect()))
+}

@@ -1,0 +1,138 @@
+//! Reads a trial's status and score from its task.
+
+use runyard_pipeline::Tune;
+use runyard_state::entity::{EarlierTrial, Task, TaskState};
+use runyard_tuning::{Trial, TrialOutcome};
+use runyard_types::TimestampMs;
+
+/// How far a trial has got, and what its end says about its point.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TrialStatus {
+    Pending,
+    Running,
+    /// The trial succeeded with a finite score. Only such a trial can win.
+    Complete,
+    /// The stopping rule stopped the trial.
+    Stopped,
+    /// The trial crashed, or ended without a finite score. This counts against its point.
+    Failed,
+    /// The trial was cancelled, or ran out of retries for errors that were not its fault.
+    Abandoned,
+}
+
+impl TrialStatus {
+    /// Returns the name shown to users.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Running => "running",
+            Self::Complete => "complete",
+            Self::Stopped => "stopped",
+            Self::Failed => "failed",
+            Self::Abandoned => "abandoned",
+        }
+    }
+
+    /// Returns whether the trial has not ended.
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Pending | Self::Running)
+    }
+}
+
+/// A trial or a confirmation run.
+#[derive(Debug, Clone, Copy)]
+pub struct TrialSummary<'a> {
+    pub task: &'a Task,
+    /// The task's index.
+    pub number: u32,
+    pub status: TrialStatus,
+    /// The metric's last value if the task succeeded, and otherwise its value at the last rung that
+    /// the trial passed or was stopped at. It is finite for a complete trial.
+    pub value: Option<f64>,
+    /// The GPU time of all attempts.
+    pub gpu_ms: u64,
+    /// The running time of all attempts.
+    pub run_ms: u64,
+}
+
+impl<'a> TrialSummary<'a> {
+    /// Returns `None` if the task is not a trial.
+    pub fn of(task: &'a Task, tune: &Tune, now: TimestampMs) -> Option<Self> {
+        let trial = task.trial()?;
+        let value = match (task.state, trial.stopped_at) {
+            (TaskState::Succeeded, _) => task.result.metrics.get(&tune.metric.name).copied(),
+            (TaskState::Failed, _) => None,
+            (_, Some(step)) => trial.rungs.get(&step).copied(),
+            (_, None) => trial.rungs.values().next_back().copied(),
+        };
+        let has_started = task.attempts.last().is_some_and(|it| it.started_at.is_some());
+        let status = match task.state {
+            TaskState::Active if has_started => TrialStatus::Running,
+            TaskState::Waiting | TaskState::Queued | TaskState::Active => TrialStatus::Pending,
+            TaskState::Succeeded if value.is_some_and(f64::is_finite) => TrialStatus::Complete,
+            TaskState::Succeeded | TaskState::Failed => TrialStatus::Failed,
+            TaskState::Cancelled if task.is_stopped_early() => TrialStatus::Stopped,
+            TaskState::Cancelled | TaskState::Error | TaskState::Skipped => TrialStatus::Abandoned,
+        };
+        let attempts = || task.attempts.iter();
+        let ran =
+            attempts().filter_map(|it| Some(it.ended_at.unwrap_or(now).since(it.started_at?).0));
+        Some(Self {
+            task,
+            number: task.key.index?,
+            status,
+            value,
+            gpu_ms: attempts().map(|attempt| attempt.spent(now).device_ms).sum(),
+            run_ms: ran.sum(),
+        })
+    }
+
+    /// Returns the score of a complete trial.
+    pub fn score(&self) -> Option<f64> {
+        self.value.filter(|_| self.status == TrialStatus::Complete)
+    }
+
+    /// Returns the step at which the trial was stopped early, if it was.
+    pub fn stopped_at(&self) -> Option<u64> {
+        self.task.trial()?.stopped_at.filter(|_| self.status == TrialStatus::Stopped)
+    }
+
+    /// Describes why the trial has no score. Usually empty for a complete or open one.
+    pub fn reason(&self, tune: &Tune) -> String {
+        let metric = &tune.metric.name;
+        match (self.status, self.task.state, self.value) {
+            (TrialStatus::Complete, ..) => String::new(),
+            (_, TaskState::Succeeded, None) => format!("it did not report `{metric}`"),
+            (_, TaskState::Succeeded, Some(value)) => format!("its last `{metric}` is {value}"),
+            _ => self.task.reason.clone(),
+        }
+    }
+
+    /// Returns the trial as a sampler sees it.
+    pub fn for_sampler(&self, tune: &Tune) -> Trial {
+        let outcome = match self.status {
+            TrialStatus::Pending | TrialStatus::Running => TrialOutcome::Running,
+            TrialStatus::Abandoned => TrialOutcome::Abandoned,
+            TrialStatus::Failed => TrialOutcome::Failed,
+            TrialStatus::Complete | TrialStatus::Stopped => {
+                outcome(tune, self.value, self.stopped_at())
+            }
+        };
+        Trial { point: self.task.point(), outcome }
+    }
+}
+
+/// Returns a trial of an earlier sweep as a sampler sees it.
+pub(super) fn earlier_for_sampler(tune: &Tune, trial: &EarlierTrial) -> Trial {
+    Trial { point: trial.point.clone(), outcome: outcome(tune, trial.value, trial.stopped_at) }
+}
+
+fn outcome(tune: &Tune, value: Option<f64>, stopped_at: Option<u64>) -> TrialOutcome {
+    match (value.map(|value| tune.metric.loss(value)), stopped_at) {
+        (None, _) => TrialOutcome::Failed,
+        (Some(loss), None) => TrialOutcome::Complete { loss },
+        // A rung is at least twice the one before, so its step's logarithm orders it, also against
+        // the rungs of an earlier sweep.
+        (Some(loss), Some(step)) => TrialOutcome::Stopped { rung: step.max(1).ilog2(), loss },
+    }
+}
