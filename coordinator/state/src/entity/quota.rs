@@ -3,6 +3,9 @@
 use runyard_types::ByteSize;
 use serde::{Deserialize, Serialize};
 
+/// The largest fair-share weight of a project.
+pub const PROJECT_WEIGHT_MAX: u32 = 10_000;
+
 /// A project's limits, which apply in addition to the cluster-wide limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Quota {
@@ -18,4 +21,7 @@ pub struct Quota {
     /// Maximum number of GPUs held at once. Tasks that would exceed it wait. `None` means no limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gpus: Option<u32>,
+    /// The project's fair-share weight relative to other projects. `None` means 1.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u32>,
 }
