@@ -335,6 +335,12 @@ impl ReplicatedState {
         DurationMs(state.clock.elapsed.0.saturating_add(last.elapsed().as_millis() as u64))
     }
 
+    /// Returns [`Self::elapsed`], or the time of the last entry on a [stale](Self::stale) handle,
+    /// which may not be the leader's.
+    pub fn elapsed_for_read(&self, state: &State) -> DurationMs {
+        if self.is_stale { state.clock.elapsed } else { self.elapsed(state) }
+    }
+
     fn stamp(&self) -> EntryTimestamp {
         let wall = wall_ms();
         let mut last = self.published.proposed();

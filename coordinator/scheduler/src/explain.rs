@@ -7,9 +7,12 @@ use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, TaskKey};
 
 use crate::constraints::DeviceFilter;
 use crate::format::{cpus, list};
-use crate::pass::SchedulingPass;
+use crate::pass::{SchedulingPass, UnplacedDemand};
+use crate::predicate::{Blocker, blockers};
 use crate::reason::count_reasons;
+use crate::reserve::{is_only_busy, usable_devices};
 use crate::suggestion::{SuggestedChange, cheapest_suggestion};
+use crate::verify_suggestion::starts_after_change;
 use crate::{ClusterSnapshot, Demand, Node, PassOptions, Placement, ReasonCount};
 
 /// The outcome of a scheduling pass for one demand, with the reasons.
@@ -24,11 +27,25 @@ pub struct Explanation {
     /// Node counts by reason. Each node is counted once, under its first blocker, so the counts add
     /// up to `nodes_total`.
     pub reasons: Vec<ReasonCount>,
-    /// The cheapest change that would let the task start. `None` if no single change is enough, or
-    /// if the project's GPU quota blocks the task.
+    /// The cheapest change that would let the task start. `None` if no single change is enough.
     pub change: Option<SuggestedChange>,
+    /// The nodes that could run the task if it were not for other work. Empty if the project's GPU
+    /// quota blocks the task.
+    pub contended: Vec<ContendedNode>,
     /// The node that comes closest to satisfying the request.
     pub largest: Option<NodeSummary>,
+}
+
+/// What a waiting task lacks on a node because other work holds or has reserved it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ContendedNode {
+    pub name: NodeName,
+    /// The UUIDs of the devices that the task could use, if too few of them are free.
+    pub devices: Vec<String>,
+    pub lacks_cpu: bool,
+    pub lacks_memory: bool,
+    /// The task ahead in the queue for which free resources of the node are reserved.
+    pub reserved_for: Option<TaskKey>,
 }
 
 /// A one-line summary of a node's hardware.
@@ -58,15 +75,42 @@ pub fn explain(
         nodes_total: cluster.nodes.len(),
         reasons: Vec::new(),
         change: None,
+        contended: Vec::new(),
         largest: largest(cluster, &demand.resources),
     };
     let mut waiting = pass.waiting.iter().enumerate();
     if let Some((ahead, &unplaced)) = waiting.find(|(_, u)| pass.queue[u.demand].key == *task) {
         explanation.position = Some(ahead + 1);
         explanation.reasons = count_reasons(&pass, unplaced);
-        explanation.change = cheapest_suggestion(&pass, unplaced);
+        explanation.change = cheapest_suggestion(&pass, unplaced, |change| {
+            starts_after_change(cluster, queue, limits, unplaced.demand, change)
+        });
+        if !unplaced.is_over_quota {
+            explanation.contended = contended_nodes(&pass, unplaced);
+        }
     }
     Some(explanation)
+}
+
+fn contended_nodes(pass: &SchedulingPass<'_>, unplaced: UnplacedDemand) -> Vec<ContendedNode> {
+    let (view, class) = (&pass.view, pass.class_of(unplaced));
+    let contended = |number: usize| {
+        let found = blockers(view, number, class, unplaced.behind);
+        let has = |is_it: fn(&Blocker) -> bool| found.iter().any(is_it);
+        let lacks_devices =
+            has(|it| matches!(it, Blocker::DevicesBusy(_) | Blocker::SharesBusy(_)));
+        let devices = usable_devices(view, number, class).filter(|_| lacks_devices);
+        let keeper = pass.keeper(number).filter(|_| found.contains(&Blocker::Reserved));
+        (!found.is_empty()).then(|| ContendedNode {
+            name: view.nodes[number].name.clone(),
+            devices: devices.map(|(_, device)| device.uuid.to_owned()).collect(),
+            lacks_cpu: has(|it| matches!(it, Blocker::CpuBusy(_))),
+            lacks_memory: has(|it| matches!(it, Blocker::MemoryBusy(_))),
+            reserved_for: keeper.map(|demand| demand.key.clone()),
+        })
+    };
+    let busy = (0..view.nodes.len()).filter(|&number| is_only_busy(view, number, class));
+    busy.filter_map(contended).collect()
 }
 
 /// Returns the node with the most suitable devices. Ties are broken by total devices, then CPUs,

@@ -3,18 +3,35 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use runyard_types::{ByteSize, CpuMilli, NodeName, Resources, Taint, VersionRange};
+use runyard_types::{
+    ByteSize, CpuMilli, DurationMs, GpuMilli, GpuShare, NodeName, Resources, STAGE_GRACE, Taint,
+    VersionRange, WHOLE_GPU,
+};
 
-use crate::Availability;
 use crate::candidates::first_gang;
 use crate::class::DemandClass;
 use crate::constraints::{DeviceFilter, HostMismatch};
 use crate::format::{cpus, gpus};
+use crate::holders::device_holders;
 use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
 use crate::reason::largest_gang;
-use crate::reserve;
-use crate::view::DeviceOccupant;
+use crate::view::DeviceState;
+use crate::{Availability, Demand, Interruption, reserve};
+
+/// Allowance for preparing a task's environment and inputs, because its timeout starts only once it
+/// runs.
+const PREPARATION_MS: u64 = 60_000;
+const MINUTE_MS: u64 = 60_000;
+/// Maximum number of amounts that are tried for one kind of change. Each costs a scheduling pass.
+const AMOUNTS_MAX: usize = 8;
+/// The smallest share of a GPU that is worth suggesting, in thousandths.
+const SHARE_MIN: u32 = 50;
+
+/// Returns the longest time from placement to release of a task that has this `timeout:`.
+pub fn time_limit_ms(timeout: DurationMs) -> u64 {
+    timeout.0.saturating_add(STAGE_GRACE.0).saturating_add(PREPARATION_MS)
+}
 
 /// A single change that would let a demand start. Variants are ordered from cheapest to most
 /// expensive.
@@ -22,6 +39,8 @@ use crate::view::DeviceOccupant;
 pub enum SuggestedChange {
     /// Uncordon these nodes.
     Uncordon { nodes: Vec<NodeName> },
+    /// Set a `timeout:` with which the task ends before the resources are needed otherwise.
+    Timeout { to: DurationMs },
     /// Reduce the CPU request per node to this amount.
     LessCpu { to: CpuMilli },
     /// Reduce the memory request per node to this amount.
@@ -32,6 +51,10 @@ pub enum SuggestedChange {
     FewerDevices { to: usize },
     /// Reduce the number of nodes to this count.
     FewerNodes { to: usize },
+    /// Save checkpoints, so that the task may use resources that it will have to give back.
+    Checkpoint,
+    /// Request this share of one GPU.
+    Share { thousandths: u16 },
     /// Tolerate these taints.
     Tolerate { taints: Vec<Taint> },
     /// No change would start the task now. It starts once enough work on these nodes has finished.
@@ -50,6 +73,17 @@ impl fmt::Display for SuggestedChange {
             Self::FewerDevices { to } => write!(f, "request {} per node", gpus(*to)),
             Self::FewerNodes { to: 1 } => f.write_str("request 1 node"),
             Self::FewerNodes { to } => write!(f, "request {to} nodes"),
+            Self::Timeout { to } => {
+                write!(f, "set `timeout: {}m` or less, if the task ends in that time", to.0 / MINUTE_MS)
+            }
+            Self::Checkpoint => f.write_str(
+                "save checkpoints (`checkpoint:`), so that the task can run until the resources are \
+                 needed and resume later",
+            ),
+            Self::Share { thousandths } => {
+                let share = GpuMilli(u64::from(*thousandths));
+                write!(f, "request a share of one GPU: `gpu: {share}` or less")
+            }
             Self::Tolerate { taints } => {
                 let taints: Vec<&str> = taints.iter().map(Taint::as_str).collect();
                 write!(f, "add to the stage: `tolerations: [{}]`", taints.join(", "))
@@ -70,29 +104,39 @@ fn names(nodes: &[NodeName]) -> String {
     nodes.iter().map(NodeName::as_str).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the cheapest change that would help, evaluated against the state of the nodes after the
-/// pass.
+/// Returns the cheapest change that would help. The candidates come from the state of the nodes after
+/// the pass, and `starts_task` decides whether one of them really lets the demand start.
 pub(crate) fn cheapest_suggestion(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,
+    starts_task: impl Fn(&SuggestedChange) -> bool,
 ) -> Option<SuggestedChange> {
+    let (class, demand) = (pass.class_of(unplaced), &pass.queue[unplaced.demand]);
+    let finder = SuggestionFinder {
+        pass,
+        class,
+        demand,
+        resources: &demand.resources,
+        behind: unplaced.behind,
+    };
+    let first = |changes: Vec<SuggestedChange>| changes.into_iter().find(&starts_task);
     if unplaced.is_over_quota {
-        return None;
+        return first(finder.suggest_fewer_devices());
     }
-    let class = pass.class_of(unplaced);
-    let resources = &pass.queue[unplaced.demand].resources;
-    let finder = SuggestionFinder { pass, class, resources, behind: unplaced.behind };
-    finder
-        .suggest_uncordon()
-        .or_else(|| finder.suggest_less_cpu())
-        .or_else(|| finder.suggest_less_memory())
-        .or_else(|| finder.suggest_other_device_models())
-        .or_else(|| finder.suggest_fewer_devices())
+    let verified = |change: Option<SuggestedChange>| change.filter(&starts_task);
+    verified(finder.suggest_uncordon())
+        .or_else(|| first(finder.suggest_timeouts()))
+        .or_else(|| verified(finder.suggest_less_cpu()))
+        .or_else(|| verified(finder.suggest_less_memory()))
+        .or_else(|| verified(finder.suggest_other_device_models()))
+        .or_else(|| first(finder.suggest_fewer_devices()))
         .or_else(|| {
             let to = largest_gang(pass, unplaced);
-            (to > 0 && to < class.gang).then_some(SuggestedChange::FewerNodes { to })
+            verified((to > 0 && to < class.gang).then_some(SuggestedChange::FewerNodes { to }))
         })
-        .or_else(|| finder.suggest_toleration())
+        .or_else(|| verified(finder.suggest_checkpoint()))
+        .or_else(|| first(finder.suggest_shares()))
+        .or_else(|| verified(finder.suggest_toleration()))
         .or_else(|| finder.wait())
         .or_else(|| finder.suggest_driver_update())
 }
@@ -100,6 +144,7 @@ pub(crate) fn cheapest_suggestion(
 struct SuggestionFinder<'f, 'p> {
     pass: &'f SchedulingPass<'p>,
     class: &'f DemandClass,
+    demand: &'f Demand,
     resources: &'f Resources,
     behind: usize,
 }
@@ -169,7 +214,7 @@ impl SuggestionFinder<'_, '_> {
         let devices = gang.iter().flat_map(|&number| &view.nodes[number].devices);
         let models: BTreeSet<&str> = devices
             .filter(|device| {
-                device.holder == DeviceOccupant::Nobody && !self.class.models[device.kind]
+                device.free() >= any.part_of(device) && !self.class.models[device.kind]
             })
             .map(|device| view.kinds[device.kind].0)
             .collect();
@@ -178,12 +223,67 @@ impl SuggestionFinder<'_, '_> {
         })
     }
 
-    fn suggest_fewer_devices(&self) -> Option<SuggestedChange> {
-        (1..self.class.devices).rev().find_map(|to| {
-            let fewer = DemandClass { devices: to, ..self.class.clone() };
-            self.gang(&fewer, |number| self.blockers(number, &fewer).is_empty())
-                .map(|_| SuggestedChange::FewerDevices { to })
-        })
+    /// Returns whether the gang would fit if nothing were reserved. A reservation may leave enough
+    /// for it, which only a pass can tell.
+    fn fits_unreserved(&self, class: &DemandClass) -> bool {
+        self.gang(class, |number| blockers(&self.pass.view, number, class, 0).is_empty()).is_some()
+    }
+
+    fn suggest_fewer_devices(&self) -> Vec<SuggestedChange> {
+        let most = self.pass.view.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
+        let fits =
+            |&to: &usize| self.fits_unreserved(&DemandClass { devices: to, ..self.class.clone() });
+        let counts = (1..self.class.devices.min(most + 1)).rev().filter(fits);
+        counts.take(AMOUNTS_MAX).map(|to| SuggestedChange::FewerDevices { to }).collect()
+    }
+
+    /// Suggests the free parts of shared GPUs, largest first.
+    fn suggest_shares(&self) -> Vec<SuggestedChange> {
+        let Self { class, pass, .. } = self;
+        if class.devices != 1 || class.gang != 1 || class.fork || self.resources.gpu.mig.is_some() {
+            return Vec::new();
+        }
+        let devices = pass.view.nodes.iter().flat_map(|node| node.devices.iter());
+        let parts =
+            devices.map(DeviceState::free).filter(|free| (SHARE_MIN..WHOLE_GPU).contains(free));
+        let parts: BTreeSet<u16> = parts.map(|free| free as u16).collect();
+        let fits = |&part: &u16| {
+            self.fits_unreserved(&class.with_share(&pass.view, GpuShare::Thousandths(part)))
+        };
+        let parts = parts.into_iter().rev().filter(fits).take(AMOUNTS_MAX);
+        parts.map(|thousandths| SuggestedChange::Share { thousandths }).collect()
+    }
+
+    /// Suggests the timeouts that end before a reservation is due, a node's end time or its
+    /// maintenance, longest first.
+    fn suggest_timeouts(&self) -> Vec<SuggestedChange> {
+        if !self.is_only_a_matter_of_time() {
+            return Vec::new();
+        }
+        let view = &self.pass.view;
+        let reserved =
+            self.pass.holds.iter().take(self.behind).filter_map(|it| it.starts_within_ms);
+        let closing = view.leaving.iter().chain(&view.closing).map(|(_, left_ms)| *left_ms);
+        let minutes =
+            |left_ms: u64| left_ms.saturating_sub(time_limit_ms(DurationMs::ZERO)) / MINUTE_MS;
+        let minutes: BTreeSet<u64> = reserved.chain(closing).map(minutes).collect();
+        let timeouts = minutes.into_iter().rev().filter(|&minutes| minutes > 0).take(AMOUNTS_MAX);
+        timeouts
+            .map(|minutes| SuggestedChange::Timeout { to: DurationMs(minutes * MINUTE_MS) })
+            .collect()
+    }
+
+    fn suggest_checkpoint(&self) -> Option<SuggestedChange> {
+        (self.demand.interruption == Interruption::Restarts && self.is_only_a_matter_of_time())
+            .then_some(SuggestedChange::Checkpoint)
+    }
+
+    /// Returns whether the demand is a stage's task that would fit if it gave its resources back at
+    /// once.
+    fn is_only_a_matter_of_time(&self) -> bool {
+        let (outlasts, overruns) = (BTreeSet::new(), BTreeSet::new());
+        self.demand.key.run().is_some()
+            && self.fits_unreserved(&DemandClass { outlasts, overruns, ..self.class.clone() })
     }
 
     fn suggest_toleration(&self) -> Option<SuggestedChange> {
@@ -223,17 +323,10 @@ impl SuggestionFinder<'_, '_> {
         let view = &self.pass.view;
         let gang = reserve::nodes_for(view, self.class, |_| true)?;
         let mut holders = BTreeSet::new();
-        for node in gang.iter().map(|&number| &view.nodes[number]) {
-            for device in node.devices.iter().filter(|_| self.class.devices > 0) {
-                match device.holder {
-                    DeviceOccupant::Worker(holder) => {
-                        holders.insert(holder.to_owned());
-                    }
-                    DeviceOccupant::Demand(demand) => {
-                        holders.insert(self.pass.queue[demand].key.to_string());
-                    }
-                    DeviceOccupant::Nobody | DeviceOccupant::Withheld(_) => {}
-                }
+        for &number in &gang {
+            let node = &view.nodes[number];
+            for place in (0..node.devices.len()).filter(|_| self.class.devices > 0) {
+                holders.extend(device_holders(self.pass, number, place));
             }
             // A task that requests devices waits for the device holders. Any other task waits for
             // the holders of CPU and memory.

@@ -7,9 +7,11 @@ use std::time::Duration;
 use runyard_client::{Client, CommandContext, RunTarget, is_run_name};
 use runyard_errors::{CliErrorKind, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, RenderOptions, Table, glyph, json_of, plain, wrap_text,
+    Cell, Column, Printable, RenderOptions, Table, bytes, count, cpus, glyph, json_of, plain,
+    wrap_text,
 };
 use runyard_proto::v1;
+use runyard_types::GpuMilli;
 use serde_json::{Value, json};
 
 use crate::commands::runs::logs::TailFilter;
@@ -245,11 +247,35 @@ impl TaskExplanation {
         if why.position > 0 {
             out.push_str(&format!("\nqueue position: {}\n", why.position));
         }
+        for holder in &why.holders {
+            out.push_str(&format!("{}\n", plain(&describe_holder(holder))));
+        }
+        if why.holders_omitted > 0 {
+            out.push_str(&format!("… and {}\n", count(why.holders_omitted.into(), "more run")));
+        }
         if !why.cheapest_change.is_empty() {
             out.push_str(&format!("smallest fix: {}\n", plain(&why.cheapest_change)));
         }
         out
     }
+}
+
+/// Describes what a run holds, such as `held by ada (digits-4 in vision): 2 GPUs`.
+fn describe_holder(holder: &v1::ResourceHolder) -> String {
+    let v1::ResourceHolder { project, user, run, gpu_thousandths, cpu_milli, .. } = holder;
+    let name = match holder.hidden {
+        true => "other projects".to_owned(),
+        false => format!("{user} ({run} in {project})"),
+    };
+    let plural = |thousandths: u64| if thousandths == 1_000 { "" } else { "s" };
+    let amounts = [
+        (*gpu_thousandths > 0)
+            .then(|| format!("{} GPU{}", GpuMilli(*gpu_thousandths), plural(*gpu_thousandths))),
+        (*cpu_milli > 0).then(|| format!("{} CPU{}", cpus(*cpu_milli), plural(*cpu_milli))),
+        (holder.memory_bytes > 0).then(|| format!("{} of memory", bytes(holder.memory_bytes))),
+        holder.has_reservation.then(|| "a reservation".to_owned()),
+    ];
+    format!("held by {name}: {}", amounts.into_iter().flatten().collect::<Vec<_>>().join(", "))
 }
 
 #[cfg(test)]

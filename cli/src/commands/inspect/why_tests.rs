@@ -32,6 +32,21 @@ fn why_shows_node_count_per_reason() {
 }
 
 #[test]
+fn holder_is_described_by_user_run_and_amounts() {
+    let holder = v1::ResourceHolder {
+        project: "vision".into(),
+        user: "ada".into(),
+        run: "digits-4".into(),
+        gpu_thousandths: 2_500,
+        cpu_milli: 1_000,
+        ..Default::default()
+    };
+    assert_eq!(describe_holder(&holder), "held by ada (digits-4 in vision): 2.5 GPUs, 1 CPU");
+    let hidden = v1::ResourceHolder { hidden: true, has_reservation: true, ..Default::default() };
+    assert_eq!(describe_holder(&hidden), "held by other projects: a reservation");
+}
+
+#[test]
 fn why_queries_one_task_per_group_of_similar_tasks() {
     let task = |index: usize, state: &str, reason: &str| v1::Task {
         key: format!("d-1/train[{index}]"),

@@ -3,6 +3,9 @@
 
 mod active;
 mod ended;
+mod holders;
+#[cfg(test)]
+mod sharing_tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,6 +17,8 @@ use runyard_leader::old_agents::mark_old_agents;
 use runyard_leader::permissions::check_owner_may_submit;
 use runyard_leader::scheduling::demands::queue_including_task;
 use runyard_leader::scheduling::placement::{cluster, devices};
+use runyard_leader::scheduling::queue_report::queue_report;
+use runyard_leader::scheduling::sharing::add_sharing;
 use runyard_pipeline::Source;
 use runyard_proto::v1::{Reason, WhyRequest, WhyResponse};
 use runyard_scheduler::{
@@ -22,19 +27,28 @@ use runyard_scheduler::{
 };
 use runyard_state::State;
 use runyard_state::entity::{Attempt, Grants, Node, RunHold, Task, TaskState};
-use runyard_types::{AttemptKey, NodeName, ProjectName, StageName, WorkerKey};
+use runyard_types::{AttemptKey, DurationMs, NodeName, ProjectName, StageName, WorkerKey};
 use tonic::Status;
 
+use self::holders::HolderTotals;
 use super::exclusive;
 use crate::api::names;
 use crate::api::nodes::view;
 
-/// Explains the state of a target. `grants` are the caller's: workers that hold the needed
-/// resources are named only if the caller may read their project.
+/// What an explanation depends on besides the replicated state.
+#[derive(Clone, Copy)]
+pub(super) struct WhyContext<'a> {
+    pub(super) live: &'a LeaderSoftState,
+    /// The caller's grants. Other work is named only if the caller may read its project.
+    pub(super) grants: &'a Grants,
+    /// The current time on the state's elapsed clock.
+    pub(super) now: DurationMs,
+}
+
+/// Explains the state of a target.
 pub(super) fn why(
     state: &State,
-    live: &LeaderSoftState,
-    grants: &Grants,
+    ctx: WhyContext<'_>,
     request: &WhyRequest,
 ) -> Result<WhyResponse, Status> {
     let project = names::project(&request.project)?;
@@ -70,10 +84,13 @@ pub(super) fn why(
         return Ok(answer);
     }
     match task.state {
-        TaskState::Queued => queued(state, live, grants, task, &mut answer),
+        TaskState::Queued => queued(state, ctx, task, &mut answer),
         TaskState::Waiting => answer.sentence = waiting(state, task),
-        TaskState::Active => active::tell(state, live, grants, task, &mut answer),
+        TaskState::Active => active::tell(state, ctx, task, &mut answer),
         _ => ended::tell(state, task, &mut answer),
+    }
+    if task.sweep().is_some() && !matches!(task.state, TaskState::Waiting | TaskState::Skipped) {
+        answer.next = format!("runyard sweep show {}", task.key);
     }
     Ok(answer)
 }
@@ -163,13 +180,8 @@ impl OtherProjectTasks {
     }
 }
 
-fn queued(
-    state: &State,
-    live: &LeaderSoftState,
-    grants: &Grants,
-    task: &Task,
-    answer: &mut WhyResponse,
-) {
+fn queued(state: &State, ctx: WhyContext<'_>, task: &Task, answer: &mut WhyResponse) {
+    let WhyContext { live, grants, now } = ctx;
     let run = task.key.run().and_then(|run| state.run(&task.key.project, run));
     if let Some(Err(lacks)) = run.map(|run| check_owner_may_submit(state, run)) {
         answer.sentence = format!("it is blocked regardless of capacity: {lacks}");
@@ -177,11 +189,13 @@ fn queued(
     }
     let mut cluster = cluster_snapshot_with_holders(state, grants);
     mark_old_agents(live, &mut cluster);
-    let queue = queue_including_task(state, state.clock.elapsed, &task.key);
-    let limits = PassOptions { now_ms: state.clock.wall.0, ..PassOptions::default() };
+    add_sharing(live, state, now, &mut cluster);
+    let queue = queue_including_task(state, now, &task.key);
+    let now_ms = state.clock.wall.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
+    let limits = PassOptions { now_ms, ..PassOptions::default() };
     let Some(explanation) = explain(&cluster, &queue, &limits, &task.key) else {
-        answer.sentence = if task.not_before > state.clock.elapsed {
-            let wait = runyard_types::DurationMs(task.not_before.0 - state.clock.elapsed.0);
+        answer.sentence = if task.not_before > now {
+            let wait = DurationMs(task.not_before.0 - now.0);
             format!("it will be retried in {wait}: {}", task.reason)
         } else if let Some(held_up) = exclusive::held_up(state, task) {
             held_up
@@ -192,14 +206,27 @@ fn queued(
     };
     answer.nodes_total = explanation.nodes_total as u32;
     answer.position = explanation.position.unwrap_or(0) as u32;
-    let first = explanation.reasons.first();
-    if let Some(sentence) = first.and_then(|count| of_quota(&task.key.project, &count.reason)) {
-        answer.sentence = sentence;
-        return;
+    // A pass considers a limited number of tasks, but the position counts all that are ahead.
+    if answer.position > 0 && queue.len() < state.queued.size() {
+        let report = queue_report(live, state, now);
+        let at = report.waiting.iter().skip(report.starting).position(|key| *key == task.key);
+        answer.position = at.map_or(answer.position, |at| at as u32 + 1);
+    }
+    if answer.position > 1 {
+        answer.next = "runyard queue".to_owned();
     }
     let strangers = OtherProjectTasks::of(&queue, grants);
     let change = explanation.change.as_ref();
     answer.cheapest_change = change.map(|change| strangers.change(change)).unwrap_or_default();
+    let mut holders = HolderTotals::new(state, grants);
+    let first = explanation.reasons.first();
+    if let Some(sentence) = first.and_then(|count| of_quota(&task.key.project, &count.reason)) {
+        answer.sentence = sentence;
+        holders.add_quota_of(&task.key.project);
+        return holders.report(answer);
+    }
+    explanation.contended.iter().for_each(|node| holders.add_node(node));
+    holders.report(answer);
     answer.reasons = explanation
         .reasons
         .iter()
@@ -235,8 +262,8 @@ fn queued(
         state.rooms.get(&task.key).filter(|room| state.is_preemption_in_progress(room))
     {
         let nodes: Vec<&str> = room.nodes.iter().map(NodeName::as_str).collect();
-        answer.sentence =
-            format!("lower-priority work is being preempted for it on {}", nodes.join(", "));
+        let victims = state.describe_victims(&task.key);
+        answer.sentence = format!("{victims} is being preempted for it on {}", nodes.join(", "));
     }
 }
 
@@ -250,7 +277,7 @@ fn of_quota(project: &ProjectName, reason: &Cause) -> Option<String> {
             } else {
                 "it will start when other tasks of the project finish, or "
             };
-            let to = held.saturating_add(*wanted);
+            let to = held.saturating_add(*wanted).div_ceil(runyard_types::WHOLE_GPU.into());
             Some(format!(
                 "{reason}; {others}an admin can raise the quota: `runyard quota set {project} --gpus {to}`"
             ))
@@ -311,8 +338,9 @@ mod tests {
 
     fn ask(env: &StateFixture, target: &str) -> WhyResponse {
         let request = WhyRequest { project: String::new(), target: target.into() };
-        why(&env.state, &LeaderSoftState::new(), &Grants::everywhere(Role::Viewer), &request)
-            .expect("an answer")
+        let (live, grants) = (&LeaderSoftState::new(), &Grants::everywhere(Role::Viewer));
+        let ctx = WhyContext { live, grants, now: env.state.clock.elapsed };
+        why(&env.state, ctx, &request).expect("an answer")
     }
 
     /// Creates a run whose deploy stage has created a revision that needs `devices` devices.
@@ -416,10 +444,7 @@ mod tests {
     fn tasks_of_other_projects_are_not_named() {
         let strangers = OtherProjectTasks(["secret-1/train[0]".to_owned()].into());
         let reserved = Cause::Reserved { task: "secret-1/train[0]".into() };
-        assert_eq!(
-            strangers.reason(&reserved),
-            "reserved for long-waiting task in another project"
-        );
+        assert_eq!(strangers.reason(&reserved), "reserved for task in another project");
         let holders = vec!["own-1/a".to_owned(), "secret-1/train[0]".to_owned()];
         assert_eq!(strangers.names(&holders), ["own-1/a", ANOTHER_PROJECT]);
         let nodes = vec!["n1".parse().expect("a name")];
@@ -461,6 +486,7 @@ mod tests {
             let answer = ask(&env, target);
             assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
         }
+        assert_eq!(ask(&env, "crowd-1/b[9]").position, 4_106);
     }
 
     #[test]
@@ -483,6 +509,7 @@ mod tests {
         let parts = ["project quota of 1 GPU reached;", "`runyard quota set default --gpus 2`"];
         assert!(parts.iter().all(|part| answer.sentence.contains(part)), "{answer:?}");
         assert!(answer.reasons.is_empty(), "no node is in the way: {answer:?}");
+        assert_eq!(answer.holders[0].run, "t-1");
     }
 
     #[test]

@@ -1,29 +1,23 @@
 //! Explains an active task: which nodes it is on, and whether they are reachable.
 
-use runyard_leader::LeaderSoftState;
 use runyard_leader::liveness::replaceable_at;
 use runyard_leader::node_timeouts::NodeTimeouts;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Grants, Liveness, Node, Task, TaskState, WorkerPhase};
+use runyard_state::entity::{Attempt, Liveness, Node, Task, TaskState, WorkerPhase};
 use runyard_support::instant;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
-use super::{queued, wedged};
+use super::{WhyContext, queued, wedged};
 use crate::api::runs::exclusive;
 
-pub(super) fn tell(
-    state: &State,
-    live: &LeaderSoftState,
-    grants: &Grants,
-    task: &Task,
-    answer: &mut WhyResponse,
-) {
+pub(super) fn tell(state: &State, ctx: WhyContext<'_>, task: &Task, answer: &mut WhyResponse) {
     let Some(attempt) = task.attempts.last() else {
         if let Some((name, number)) = state.revision_of(task) {
-            return rollout(state, live, grants, task, name, number, answer);
+            return rollout(state, ctx, task, name, number, answer);
         }
         answer.sentence = match task.reason.as_str() {
+            "" if task.sweep().is_some() => "the sweep is running its trials".to_owned(),
             "" => "it is running on the coordinator".to_owned(),
             reason => reason.to_owned(),
         };
@@ -37,7 +31,7 @@ pub(super) fn tell(
         .filter_map(|(rank, worker)| {
             let node = state.nodes.get(&worker.node)?;
             let worker = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            unheard(state, live.timeouts(), task, node, &worker)
+            unheard(state, ctx.live.timeouts(), task, node, &worker)
         })
         .collect();
     if let Some(first) = unheard.first() {
@@ -50,7 +44,7 @@ pub(super) fn tell(
         answer.sentence = format!("{first}{others}");
         if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
             let where_it_is = std::mem::take(&mut answer.sentence);
-            queued(state, live, grants, task, answer);
+            queued(state, ctx, task, answer);
             answer.sentence = format!("{where_it_is}. New attempt: {}", answer.sentence);
         }
         let missing = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
@@ -70,8 +64,7 @@ pub(super) fn tell(
 /// it up is explained like any other task.
 fn rollout(
     state: &State,
-    live: &LeaderSoftState,
-    grants: &Grants,
+    ctx: WhyContext<'_>,
     task: &Task,
     name: &DeploymentName,
     number: u32,
@@ -88,8 +81,8 @@ fn rollout(
         return;
     };
     match replica.state {
-        TaskState::Queued => queued(state, live, grants, replica, answer),
-        _ => tell(state, live, grants, replica, answer),
+        TaskState::Queued => queued(state, ctx, replica, answer),
+        _ => tell(state, ctx, replica, answer),
     }
     answer.sentence =
         format!("{name} revision {number} is {word}; replica {}: {}", replica.key, answer.sentence);
@@ -238,8 +231,11 @@ mod tests {
         let request = WhyRequest { project: String::new(), target: "t-1".into() };
         let answer = crate::api::runs::why::why(
             &env.state,
-            &LeaderSoftState::new(),
-            &Grants::everywhere(Role::Viewer),
+            WhyContext {
+                live: &runyard_leader::LeaderSoftState::new(),
+                grants: &runyard_state::entity::Grants::everywhere(Role::Viewer),
+                now: env.state.clock.elapsed,
+            },
             &request,
         );
         let said = answer.expect("an answer").sentence;

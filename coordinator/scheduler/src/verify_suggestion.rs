@@ -1,0 +1,53 @@
+//! Checks a suggested change by making it and running the scheduling pass again.
+
+use runyard_types::GpuShare;
+
+use crate::pass::SchedulingPass;
+use crate::suggestion::{SuggestedChange, time_limit_ms};
+use crate::{Availability, ClusterSnapshot, Demand, Interruption, PassOptions};
+
+/// Returns whether a pass would place the demand at `index` of `queue` after `change`.
+pub(crate) fn starts_after_change(
+    cluster: &ClusterSnapshot,
+    queue: &[Demand],
+    limits: &PassOptions,
+    index: usize,
+    change: &SuggestedChange,
+) -> bool {
+    let (mut queue, mut changed_cluster) = (queue.to_vec(), None);
+    let demand = &mut queue[index];
+    match change {
+        SuggestedChange::Uncordon { nodes } => {
+            let cluster = changed_cluster.insert(cluster.clone());
+            for (_, node) in cluster.nodes.iter_mut().filter(|(name, _)| nodes.contains(name)) {
+                node.availability = Availability::Open;
+            }
+        }
+        SuggestedChange::Timeout { to } => {
+            let limit = time_limit_ms(*to);
+            (demand.time_limit_ms, demand.lasts_ms) = (Some(limit), Some(limit));
+            if demand.expected_ms > 0 {
+                demand.expected_ms = limit;
+            }
+        }
+        SuggestedChange::LessCpu { to } => demand.resources.cpu = *to,
+        SuggestedChange::LessMemory { to } => demand.resources.memory = *to,
+        SuggestedChange::AcceptModels { models } => {
+            demand.resources.gpu.models.extend(models.iter().cloned());
+        }
+        SuggestedChange::FewerDevices { to } => demand.resources.gpu.count = *to as u32,
+        SuggestedChange::FewerNodes { to } => demand.nodes = *to as u32,
+        SuggestedChange::Checkpoint => {
+            (demand.interruption, demand.expected_ms) = (Interruption::Resumes, 0);
+        }
+        SuggestedChange::Share { thousandths } => {
+            demand.resources.gpu.share = Some(GpuShare::Thousandths(*thousandths));
+        }
+        SuggestedChange::Tolerate { taints } => {
+            demand.resources.constrain(|it| it.tolerations.extend(taints.iter().cloned()));
+        }
+        SuggestedChange::Wait { .. } | SuggestedChange::UpdateDriver { .. } => return false,
+    }
+    let pass = SchedulingPass::run(changed_cluster.as_ref().unwrap_or(cluster), &queue, limits);
+    pass.placement(&queue[index].key).is_some()
+}
