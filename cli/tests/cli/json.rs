@@ -131,6 +131,8 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("run", vec!["run", "-d", "-f", "second.yaml"], 0),
         ("ps", vec!["ps", "-a"], 0),
         ("top", vec!["top"], 0),
+        ("queue", vec!["queue"], 0),
+        ("usage", vec!["usage", "--by", "user"], 0),
         ("logs", vec!["logs", &run], 0),
         ("logs", vec!["logs", &train, "--tail", "3"], 0),
         ("describe", vec!["describe", &run], 0),
@@ -254,6 +256,10 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("deploy rm", vec!["deploy", "rm", "tiny"], 0),
         // The run has logged no metrics.
         ("metrics diff", vec!["metrics", "diff", &run, &run], 5),
+        // The run has no sweep; tests/e2e/sweeps reads the documents.
+        ("sweep show", vec!["sweep", "show", &run], 5),
+        ("sweep extend", vec!["sweep", "extend", &run, "--trials", "1"], 5),
+        ("sweep stop", vec!["sweep", "stop", &run], 5),
         // The value comes from stdin, which is empty here.
         ("secrets set", vec!["secrets", "set", "KEY"], 3),
         ("secrets rm", vec!["secrets", "rm", "KEY"], 5),

@@ -209,7 +209,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .audited()
         .audit_fields(&[AuditField::Text(3, "stage")]),
     users("/runyard.v1.Runs/Delete", Operator, RoleScope::Project).subject_field(2).audited(),
-    users("/runyard.v1.Runs/Why", Viewer, RoleScope::Project).follower_read(),
+    users("/runyard.v1.Runs/Why", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Runs/Lineage", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Runs/Events", Viewer, RoleScope::Project).follower_read().traffic(Stream),
     users("/runyard.v1.Runs/Logs", Viewer, RoleScope::Project)
@@ -218,6 +218,21 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .subject_field(2)
         .with(10, "for agent logs (`system`)", Operator, RoleScope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Sweeps/GetSweep", Viewer, RoleScope::Project).stale_read(),
+    // To reopen a sweep, the service requires the role that a retry of its run does.
+    users("/runyard.v1.Sweeps/ExtendSweep", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(3, "stage"),
+            AuditField::Number(4, "trials"),
+            AuditField::Number(5, "gpu_ms"),
+        ]),
+    users("/runyard.v1.Sweeps/StopSweep", Submitter, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "stage"), AuditField::Flag(4, "now")]),
     users("/runyard.v1.Models/ListModels", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetModel", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
@@ -394,7 +409,11 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
             AuditField::Flag(7, "unlimited_stored"),
             AuditField::Number(8, "gpus"),
             AuditField::Flag(9, "unlimited_gpus"),
+            AuditField::Number(10, "weight"),
         ]),
+    // Only the leader knows the reservations, on which the order depends.
+    users("/runyard.v1.Fleet/GetQueue", Viewer, RoleScope::Somewhere),
+    users("/runyard.v1.Fleet/GetUsage", Viewer, RoleScope::Somewhere).follower_read(),
     // Each coordinator has its own audit log.
     users("/runyard.v1.Fleet/Audit", Admin, RoleScope::All).follower_read().audited(),
     users("/runyard.v1.Fleet/Backup", Admin, RoleScope::All)

@@ -13,14 +13,15 @@ use runyard_proto::v1::{
     ListQuotasResponse, ListSecretsRequest, ListSecretsResponse, ListTokensRequest,
     ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance, MoveBlobsRequest,
     MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
-    PlanMaintenanceRequest, Quota, RemoveNodeRequest, RemoveNodeResponse, RemovePeerRequest,
-    RemoveSecretRequest, RemoveSecretResponse, RemoveUserRequest, RemoveUserResponse,
-    ReplacePeerRequest, RevokeTokenRequest, RevokeTokenResponse, RotateAuthorityRequest,
-    RotateAuthorityResponse, RotateCertificateRequest, RotateCertificateResponse,
-    RotateSealingKeyRequest, RotateSealingKeyResponse, ScheduleBackupsRequest, SecretInfo,
-    SetEligibilityRequest, SetQuotaRequest, SetSecretRequest, SetUserRequest, StatusRequest,
-    StatusResponse, SteerUpgradeRequest, StopOrphanRequest, TaintNodeRequest,
-    TransferLeaderRequest, UpgradeNodesRequest, User,
+    PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
+    RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
+    RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest, RevokeTokenRequest,
+    RevokeTokenResponse, RotateAuthorityRequest, RotateAuthorityResponse, RotateCertificateRequest,
+    RotateCertificateResponse, RotateSealingKeyRequest, RotateSealingKeyResponse,
+    ScheduleBackupsRequest, SecretInfo, SetEligibilityRequest, SetQuotaRequest, SetSecretRequest,
+    SetUserRequest, StatusRequest, StatusResponse, SteerUpgradeRequest, StopOrphanRequest,
+    TaintNodeRequest, TransferLeaderRequest, UpgradeNodesRequest, UsageRequest, UsageResponse,
+    User,
 };
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,7 +30,7 @@ use tonic::{Request, Response, Status};
 use super::admin::backups::{self, BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
-use super::{quotas, secrets, users};
+use super::{queue, quotas, secrets, usage, users};
 use crate::auth::authentication;
 use crate::cluster::blob_migration;
 use crate::context::ServerContext;
@@ -235,6 +236,22 @@ impl Fleet for FleetService {
     ) -> Result<Response<Quota>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         quotas::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_queue(
+        &self,
+        request: Request<QueueRequest>,
+    ) -> Result<Response<QueueResponse>, Status> {
+        let grants = authentication::user(&self.ctx.replicated, &request)?.grants;
+        queue::get(&self.ctx, grants, request.get_ref().all).await.map(Response::new)
+    }
+
+    async fn get_usage(
+        &self,
+        request: Request<UsageRequest>,
+    ) -> Result<Response<UsageResponse>, Status> {
+        let grants = authentication::user(&self.ctx.replicated, &request)?.grants;
+        usage::get(&self.ctx, &grants, request.get_ref()).await.map(Response::new)
     }
 
     async fn audit(

@@ -1,0 +1,189 @@
+//! `runyard usage`: reports GPU-hours and utilization by project and user.
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, minute, percent};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use super::queue::{OTHER_PROJECTS, hours};
+use crate::commands::runs::logs::past;
+
+/// Arguments of `runyard usage`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Start of the period: a duration ago (7d), a date (2026-01-31) or a timestamp. Usage is
+    /// recorded by UTC day, so the whole of that day counts
+    #[arg(long, value_name = "WHEN", default_value = "30d")]
+    since: String,
+    /// Show one row per user or per project, instead of one per user in each project
+    #[arg(long, value_enum)]
+    by: Option<UsageGrouping>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum UsageGrouping {
+    User,
+    Project,
+}
+
+/// Runs `runyard usage`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let since_ms = period_start(&args.since, env.printer.look().now_ms)?;
+    let by = args.by.map_or("", |by| match by {
+        UsageGrouping::User => "user",
+        UsageGrouping::Project => "project",
+    });
+    let client = env.reader().await?;
+    let read = client.read(|client| {
+        let mut fleet = client.fleet();
+        async move { fleet.get_usage(v1::UsageRequest { since_ms, by: by.to_owned() }).await }
+    });
+    let report = UsageView { answer: read.await?, by: args.by };
+    env.printer.show(&report)?;
+    match report.answer.recorded_since_ms {
+        Some(recorded) if !env.printer.is_structured_format() => {
+            env.printer.note(&describe_period(&report.answer, recorded));
+        }
+        Some(_) => {}
+        None => env.printer.warn(
+            "only running tasks are counted: usage is recorded once an admin has run `runyard \
+             cluster finalize`",
+        ),
+    }
+    Ok(ExitOutcome::OK)
+}
+
+/// Parses `--since`, which also takes a date without a time.
+fn period_start(text: &str, now_ms: u64) -> Result<u64> {
+    past("--since", text, now_ms)
+        .or_else(|error| past("--since", &format!("{text}T00:00:00Z"), now_ms).map_err(|_| error))
+        .map_err(|error| error.help("use a duration (7d) or a UTC date (2026-01-31)"))
+}
+
+fn describe_period(answer: &v1::UsageResponse, recorded_since_ms: u64) -> String {
+    let (from, to) = (minute(answer.since_ms), minute(answer.until_ms));
+    match answer.since_ms == recorded_since_ms {
+        true => format!("From {from}, when the records begin, to {to}."),
+        false => {
+            format!("From {from} to {to}. The records begin at {}.", minute(recorded_since_ms))
+        }
+    }
+}
+
+#[derive(Debug)]
+struct UsageView {
+    answer: v1::UsageResponse,
+    by: Option<UsageGrouping>,
+}
+
+impl UsageView {
+    /// Returns those of a row's project and user that the grouping keeps apart.
+    fn keys<T>(&self, project: T, user: T) -> Vec<T> {
+        match self.by {
+            None => vec![project, user],
+            Some(UsageGrouping::Project) => vec![project],
+            Some(UsageGrouping::User) => vec![user],
+        }
+    }
+
+    fn cells(&self, item: &v1::Usage, label: Option<&str>) -> Vec<Cell> {
+        let mut cells = self.keys(Cell::new(&item.project), Cell::new(&item.user));
+        if let Some((first, label)) = cells.first_mut().zip(label) {
+            *first = Cell::new(label);
+        }
+        let ratio = |ratio: Option<f64>| match ratio {
+            _ if item.gpu_ms == 0 => Cell::with_raw("-", ""),
+            Some(ratio) => Cell::with_raw(percent(ratio), ratio),
+            None => Cell::with_raw("unknown", ""),
+        };
+        let measured = (item.measured_gpu_ms as f64 / item.gpu_ms.max(1) as f64).min(1.0);
+        let time = |ms| Cell::with_raw(hours(ms), ms as f64 / 3_600_000.0);
+        cells.extend([
+            time(item.gpu_ms),
+            ratio(item.utilization),
+            ratio(Some(measured)),
+            time(item.cpu_ms),
+        ]);
+        cells
+    }
+
+    /// Returns the table with a last row for the total, which CSV omits so that columns add up.
+    fn table_with_total(&self, look: &RenderOptions) -> Option<Table> {
+        let total = self.answer.total.as_ref().filter(|_| self.answer.items.len() > 1)?;
+        let mut table = self.table(look);
+        table.row(self.cells(total, Some("(total)")));
+        Some(table)
+    }
+}
+
+impl Printable for UsageView {
+    fn json(&self) -> Result<Value> {
+        json_of("UsageResponse", &self.answer)
+    }
+
+    fn names(&self) -> Vec<String> {
+        let named = self.answer.items.iter().filter(|item| !item.hidden);
+        named.map(|item| self.keys(item.project.as_str(), item.user.as_str()).join("/")).collect()
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let mut columns = self.keys(Column::new("PROJECT"), Column::new("USER"));
+        columns.extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::whole));
+        let mut table = Table::new(columns, "Nothing ran in this period.");
+        for item in &self.answer.items {
+            table.row(self.cells(item, item.hidden.then_some(OTHER_PROJECTS)));
+        }
+        table
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        Some(self.table_with_total(look)?.render(look))
+    }
+
+    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+        Some(self.table_with_total(look)?.markdown(look))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_utilization_is_not_shown_as_zero() {
+        let used = |user: &str, measured_gpu_ms, utilization| v1::Usage {
+            user: user.into(),
+            gpu_ms: 36_000_000,
+            measured_gpu_ms,
+            utilization,
+            ..Default::default()
+        };
+        let items = vec![
+            used("ada\u{1b}[2J", 18_000_000, Some(0.8)),
+            v1::Usage { hidden: true, ..used("", 0, None) },
+        ];
+        let total = Some(v1::Usage { gpu_ms: 72_000_000, ..used("", 18_000_000, Some(0.8)) });
+        let answer = v1::UsageResponse { items, total, ..Default::default() };
+        let view = UsageView { answer, by: Some(UsageGrouping::User) };
+        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = view.text(&look).expect("text");
+        let rows: Vec<String> = text
+            .lines()
+            .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+            .collect();
+        assert!(rows[1].ends_with("10.00 80% 50% 0") && !text.contains('\u{1b}'), "{text}");
+        assert_eq!(rows[2..], ["(other projects) 10.00 unknown 0% 0", "(total) 20.00 80% 25% 0"]);
+        let csv = view.table(&look).csv();
+        assert_eq!(csv.lines().last(), Some("(other projects),10,,0,0"));
+        assert_eq!(view.json().expect("json")["items"][1]["utilization"], Value::Null);
+    }
+
+    #[test]
+    fn since_takes_a_date() {
+        assert_eq!(period_start("1970-01-03", 9).ok(), Some(2 * 86_400_000));
+        assert_eq!(period_start("1d", 86_400_005).ok(), Some(5));
+        let error = period_start("May", 9).expect_err("it is no time").render();
+        assert!(error.contains("`May`") && error.contains("2026-01-31"), "{error}");
+    }
+}

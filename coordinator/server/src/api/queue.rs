@@ -1,0 +1,186 @@
+//! The `GetQueue` RPC: the waiting tasks in scheduling order, the reservations and the shares.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_leader::resources_message;
+use runyard_leader::scheduling::queue_report::{QueueReport, queue_report};
+use runyard_proto::v1::{self, FairShare, QueueEntry, QueueReservation, QueueResponse};
+use runyard_scheduler::{AccountShare, ResourceShare};
+use runyard_state::State;
+use runyard_state::entity::Grants;
+use runyard_types::TaskKey;
+use tonic::Status;
+
+use crate::context::ServerContext;
+use crate::grpc_status::{status, task_failed};
+
+/// A stage with more tasks of one status than this gets a single entry for them.
+const LISTED_OF_STAGE_MAX: usize = 3;
+/// Maximum number of entries in a response.
+const ENTRIES_MAX: usize = 10_000;
+
+pub(super) async fn get(
+    ctx: &ServerContext,
+    grants: Grants,
+    all: bool,
+) -> Result<QueueResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let ctx = ctx.clone();
+    // A pass over the whole queue is too long for an async task.
+    let answer = tokio::task::spawn_blocking(move || {
+        let report = queue_report(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
+        QueueResponse { index: view.index, ..response(&view.state, &report, &grants, all) }
+    });
+    answer.await.map_err(task_failed("order the queue"))
+}
+
+fn response(state: &State, report: &QueueReport, grants: &Grants, all: bool) -> QueueResponse {
+    let (items, tasks_omitted) = entries(state, &queued_tasks(state, report), grants, all);
+    let reservations = report.reservations.iter().map(|reservation| {
+        let task = Some(&reservation.task).filter(|it| grants.role_in(Some(&it.project)).is_some());
+        QueueReservation {
+            task: task.map(ToString::to_string).unwrap_or_default(),
+            project: task.map(|task| task.project.to_string()).unwrap_or_default(),
+            nodes: reservation.nodes.iter().map(ToString::to_string).collect(),
+            starts_within_ms: reservation.starts_within_ms,
+            hidden: task.is_none(),
+        }
+    });
+    let (projects, users) = fair_shares(&report.shares, grants);
+    let reservations = reservations.collect();
+    QueueResponse { index: 0, items, tasks_omitted, reservations, projects, users }
+}
+
+struct QueuedTask<'a> {
+    key: &'a TaskKey,
+    status: &'static str,
+    /// 0 unless the task waits for resources.
+    position: u32,
+}
+
+fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask<'a>> {
+    let reserved: BTreeSet<&TaskKey> = report.reservations.iter().map(|one| &one.task).collect();
+    let ordered = report.waiting.iter().enumerate().map(|(at, key)| {
+        let position = (at + 1).saturating_sub(report.starting) as u32;
+        let status = match position {
+            0 => "starting",
+            _ if reserved.contains(key) => "reserved",
+            _ => "waiting",
+        };
+        QueuedTask { key, status, position }
+    });
+    let listed: BTreeSet<&TaskKey> = report.waiting.iter().collect();
+    let deferred = state.queued.iter().filter(|key| !listed.contains(key));
+    ordered.chain(deferred.map(|key| QueuedTask { key, status: "deferred", position: 0 })).collect()
+}
+
+/// Returns the entries for `tasks`, and the number of tasks for which there was no space.
+fn entries(
+    state: &State,
+    tasks: &[QueuedTask<'_>],
+    grants: &Grants,
+    all: bool,
+) -> (Vec<QueueEntry>, u32) {
+    let mut counts = BTreeMap::new();
+    for QueuedTask { key, status, .. } in tasks {
+        *counts.entry((&key.project, &key.parent, *status)).or_insert(0) += 1;
+    }
+    let (mut entries, mut omitted) = (Vec::<QueueEntry>::new(), 0);
+    let mut collapsed = BTreeMap::new();
+    for task in tasks {
+        let group = (&task.key.project, &task.key.parent, task.status);
+        let is_hidden = grants.role_in(Some(&task.key.project)).is_none();
+        let joined = match is_hidden {
+            true => entries.last_mut().filter(|last| last.hidden && last.status == task.status),
+            false => collapsed.get(&group).and_then(|&at: &usize| entries.get_mut(at)),
+        };
+        if let Some(entry) = joined {
+            (entry.tasks, entry.last_position) = (entry.tasks + 1, task.position);
+        } else if entries.len() < ENTRIES_MAX {
+            if !all && counts.get(&group).is_some_and(|&count| count > LISTED_OF_STAGE_MAX) {
+                collapsed.insert(group, entries.len());
+            }
+            entries.push(entry(state, task, is_hidden));
+        } else {
+            omitted += 1;
+        }
+    }
+    (entries, omitted)
+}
+
+fn entry(state: &State, queued: &QueuedTask<'_>, hidden: bool) -> QueueEntry {
+    let nameless = QueueEntry {
+        position: queued.position,
+        last_position: queued.position,
+        tasks: 1,
+        status: queued.status.to_owned(),
+        hidden,
+        ..QueueEntry::default()
+    };
+    let Some(task) = state.tasks.get(queued.key).filter(|_| !hidden) else { return nameless };
+    let priority = match task.queue_class() {
+        _ if task.key.run().is_none() => "replica",
+        ..0 => "low",
+        0 => "normal",
+        1.. => "high",
+    };
+    QueueEntry {
+        task: task.key.to_string(),
+        project: task.key.project.to_string(),
+        user: state.usage_account(&task.key).1,
+        priority: priority.to_owned(),
+        resources: Some(resources_message(&task.resources)),
+        nodes: task.nodes,
+        queued_at_ms: task.queued_at.map_or(0, |at| at.0),
+        ..nameless
+    }
+}
+
+/// Returns the shares of the projects and of their users. The projects that the caller may not read
+/// become one nameless project without users.
+fn fair_shares(accounts: &[AccountShare], grants: &Grants) -> (Vec<FairShare>, Vec<FairShare>) {
+    let all: Vec<&AccountShare> = accounts.iter().collect();
+    let (all_gpus, all_cpus) = (sum(&all, |it| it.gpu), sum(&all, |it| it.cpu));
+    let nameless = |accounts: &[&AccountShare]| FairShare {
+        gpu: Some(resource_share(sum(accounts, |it| it.gpu), all_gpus)),
+        cpu: Some(resource_share(sum(accounts, |it| it.cpu), all_cpus)),
+        ..FairShare::default()
+    };
+    let of_project = |accounts: &[&AccountShare]| {
+        let AccountShare { project, weight, .. } = accounts.first()?;
+        Some(FairShare { project: project.to_string(), weight: *weight, ..nameless(accounts) })
+    };
+    let (readable, hidden): (Vec<&AccountShare>, Vec<&AccountShare>) =
+        accounts.iter().partition(|account| grants.role_in(Some(&account.project)).is_some());
+    let projects = readable.chunk_by(|a, b| a.project == b.project).filter_map(&of_project);
+    let others = (!hidden.is_empty()).then(|| FairShare { hidden: true, ..nameless(&hidden) });
+    let users = readable.iter().filter_map(|&account| {
+        Some(FairShare { user: account.user.clone(), ..of_project(&[account])? })
+    });
+    (projects.chain(others).collect(), users.collect())
+}
+
+fn sum(accounts: &[&AccountShare], resource: fn(&AccountShare) -> ResourceShare) -> ResourceShare {
+    let shares = accounts.iter().map(|account| resource(account));
+    shares.fold(ResourceShare::default(), |sum, one| ResourceShare {
+        entitled: sum.entitled.saturating_add(one.entitled),
+        held: sum.held.saturating_add(one.held),
+        waiting: sum.waiting.saturating_add(one.waiting),
+        recent_ms: sum.recent_ms.saturating_add(one.recent_ms),
+    })
+}
+
+fn resource_share(own: ResourceShare, all: ResourceShare) -> v1::ResourceShare {
+    let whole = |thousandths: u64| thousandths as f64 / 1_000.0;
+    v1::ResourceShare {
+        share: whole(own.entitled),
+        held: whole(own.held),
+        waiting: whole(own.waiting),
+        recent_ms: own.recent_ms,
+        recent_fraction: own.recent_ms as f64 / all.recent_ms.max(1) as f64,
+    }
+}
+
+#[cfg(test)]
+#[path = "queue_tests.rs"]
+mod tests;

@@ -1,0 +1,148 @@
+//! The `GetUsage` RPC: GPU time and utilization by project and user.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use runyard_proto::v1::{Usage, UsageRequest, UsageResponse};
+use runyard_state::State;
+use runyard_state::entity::{Grants, USAGE_DAY, UsageTotals};
+use runyard_support::wall_ms;
+use runyard_types::TimestampMs;
+use tonic::Status;
+
+use crate::context::ServerContext;
+use crate::grpc_status::status;
+
+const HOUR_MS: f64 = 3_600_000.0;
+
+pub(super) async fn get(
+    ctx: &ServerContext,
+    grants: &Grants,
+    request: &UsageRequest,
+) -> Result<UsageResponse, Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let report = report(&view.state, grants, request, TimestampMs(wall_ms()))?;
+    Ok(UsageResponse { index: view.index, ..report })
+}
+
+/// Sums the usage as requested. All projects that the caller may not read become one nameless row.
+fn report(
+    state: &State,
+    grants: &Grants,
+    request: &UsageRequest,
+    now: TimestampMs,
+) -> Result<UsageResponse, Status> {
+    let (by_project, by_user) = match request.by.as_str() {
+        "" => (true, true),
+        "project" => (true, false),
+        "user" => (false, true),
+        _ => return Err(Status::invalid_argument("usage is grouped by `user` or `project`")),
+    };
+    let now = now.max(state.clock.wall);
+    let since_ms = request.since_ms - request.since_ms % USAGE_DAY.0;
+    if since_ms > now.0 {
+        return Err(Status::invalid_argument("the start of the period is in the future"));
+    }
+    let mut groups: BTreeMap<(String, String), UsageTotals> = BTreeMap::new();
+    let (mut hidden, mut total) = (None::<UsageTotals>, UsageTotals::default());
+    for ((project, user), used) in state.usage_totals(TimestampMs(since_ms), now) {
+        total += used;
+        if grants.role_in(Some(&project)).is_none() {
+            *hidden.get_or_insert_default() += used;
+            continue;
+        }
+        let project = if by_project { project.to_string() } else { String::new() };
+        *groups.entry((project, if by_user { user } else { String::new() })).or_default() += used;
+    }
+    let named =
+        groups.into_iter().map(|((project, user), used)| Usage { project, user, ..row(used) });
+    let mut items: Vec<Usage> = named.collect();
+    items.sort_by_key(|item| Reverse((item.gpu_ms, item.cpu_ms)));
+    items.extend(hidden.map(|used| Usage { hidden: true, ..row(used) }));
+    let recorded_since = state.usage.since.or(state.records_usage().then_some(now));
+    Ok(UsageResponse {
+        index: 0,
+        items,
+        total: Some(row(total)),
+        since_ms: since_ms.max(recorded_since.unwrap_or_default().0),
+        until_ms: now.0,
+        recorded_since_ms: recorded_since.map(|since| since.0),
+    })
+}
+
+fn row(used: UsageTotals) -> Usage {
+    let UsageTotals { gpu_ms, measured_ms, busy_ms, cpu_ms } = used;
+    Usage {
+        gpu_ms,
+        gpu_hours: gpu_ms as f64 / HOUR_MS,
+        measured_gpu_ms: measured_ms,
+        // Spreading an attempt over days rounds the two amounts separately.
+        utilization: (measured_ms > 0).then(|| (busy_ms as f64 / measured_ms as f64).min(1.0)),
+        cpu_ms,
+        ..Usage::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::Role;
+    use runyard_state::{Command, ReportWorkers, STATE_VERSION, SetVersion, WorkerStep};
+    use runyard_test_state::StateFixture;
+    use runyard_types::WorkerKey;
+
+    use super::*;
+
+    /// Returns a cluster in which `ann` has just started a task with one GPU.
+    fn cluster_with_running_task() -> StateFixture {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.devices("n1", 1);
+        env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } } }\n");
+        env.queue("t-1/a", Vec::new());
+        let worker = WorkerKey { attempt: env.place_on("t-1/a", "n1:0"), rank: 0 };
+        let items = vec![(worker, WorkerStep::Running { port: 0 })];
+        let node = "n1".parse().expect("a name");
+        env.ok(Command::ReportWorkers(ReportWorkers { node, items }));
+        env
+    }
+
+    fn two_hours_later(env: &StateFixture, grants: &Grants, by: &str) -> UsageResponse {
+        let request = UsageRequest { since_ms: 0, by: by.into() };
+        let now = TimestampMs(env.state.clock.wall.0 + 7_200_000);
+        report(&env.state, grants, &request, now).expect("a report")
+    }
+
+    #[test]
+    fn running_task_is_reported_with_unknown_utilization() {
+        let mut env = cluster_with_running_task();
+        let grants = Grants::everywhere(Role::Viewer);
+        assert_eq!(two_hours_later(&env, &grants, "").recorded_since_ms, None);
+        env.ok(Command::SetVersion(SetVersion { version: STATE_VERSION, principal: "ada".into() }));
+        for (by, project, user) in
+            [("", "default", "ann"), ("user", "", "ann"), ("project", "default", "")]
+        {
+            let report = two_hours_later(&env, &grants, by);
+            let [item] = &report.items[..] else { panic!("{report:?}") };
+            assert_eq!((item.project.as_str(), item.user.as_str()), (project, user));
+            assert_eq!((item.gpu_hours, item.utilization), (2.0, None));
+            assert_eq!(report.since_ms, env.state.clock.wall.0, "there are no earlier records");
+        }
+    }
+
+    #[test]
+    fn unreadable_projects_appear_only_as_a_total() {
+        let report = two_hours_later(&cluster_with_running_task(), &Grants::default(), "");
+        let [item] = &report.items[..] else { panic!("{report:?}") };
+        assert!(item.hidden && item.project.is_empty() && item.user.is_empty(), "{item:?}");
+        assert_eq!(item.gpu_ms, 7_200_000);
+    }
+
+    #[test]
+    fn unknown_grouping_and_future_period_are_refused() {
+        let state = State::default();
+        for (since_ms, by) in [(0, "node"), (u64::MAX, "")] {
+            let request = UsageRequest { since_ms, by: by.into() };
+            assert!(report(&state, &Grants::default(), &request, TimestampMs(1)).is_err());
+        }
+    }
+}
