@@ -4,9 +4,10 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "runyard/v1/common.proto",
     "runyard/v1/runs.proto",
+    "runyard/v1/sweeps.proto",
     "runyard/v1/fleet.proto",
     "runyard/v1/models.proto",
     "runyard/v1/repositories.proto",

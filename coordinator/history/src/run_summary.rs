@@ -117,6 +117,7 @@ pub fn stage_base(
         tasks: Vec::new(),
         reason: String::new(),
         cost_micros: BTreeMap::new(),
+        sweep: None,
     })
 }
 

@@ -11,6 +11,7 @@ use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
 use runyard_proto::v1::repositories_server::RepositoriesServer;
 use runyard_proto::v1::runs_server::RunsServer;
+use runyard_proto::v1::sweeps_server::SweepsServer;
 use runyard_proto::v1::workers_server::WorkersServer;
 use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
@@ -22,6 +23,7 @@ use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
 use crate::api::repositories::RepositoriesService;
 use crate::api::runs::RunsService;
+use crate::api::sweeps::SweepsService;
 use crate::api::workers::WorkersService;
 use crate::auth::{blob_access, middleware};
 use crate::cluster::follower_reads::FollowerReads;
@@ -38,6 +40,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     let routes = routes
         .add_service(FleetServer::new(FleetService::new(ctx.clone())))
         .add_service(ModelsServer::new(ModelsService::new(ctx.clone())))
+        .add_service(SweepsServer::new(SweepsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
     let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
     FollowerReads::new(replicated, ctx.group.peer, services, metrics_only_router(ctx))
@@ -77,6 +80,10 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
     tonic::service::Routes::from(axum::Router::new())
         .add_service(
             RunsServer::new(RunsService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
+            SweepsServer::new(SweepsService::new(ctx.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(

@@ -59,6 +59,7 @@ pub(super) async fn stream(
         system: false,
         // Do not interleave workers, because a stream resumes from a single worker's offset.
         together: false,
+        without_trials: false,
     };
     let ctx = ctx.with_archived(&ask.project, &ask.target).await?;
     let source = RunsService::new(ctx.clone()).logs(request(&headers, ask)?).await?.into_inner();

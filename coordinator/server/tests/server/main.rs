@@ -18,6 +18,7 @@ mod revocation;
 mod roles;
 mod size_limits;
 mod superseded;
+mod sweeps;
 mod unknown_agents;
 mod unreachable_blobs;
 mod unreadable_store;

@@ -18,7 +18,7 @@ const PLAIN: &str = "version: 1\nname: one\nstages:\n  a: { run: 'true', cache: 
 const DEPLOYS: &str = "version: 1\nname: two\nstages:\n  a: { run: 'true' }\n  serve:\n    deploy: { name: digits, model: digits@1, run: x }\n    needs: a\n";
 
 /// Creates a user token, as an admin.
-async fn token(group: &Group, name: &str, role: &str, project: &str) -> UserToken {
+pub(crate) async fn token(group: &Group, name: &str, role: &str, project: &str) -> UserToken {
     let request = CreateTokenRequest {
         kind: "user".into(),
         name: name.into(),
@@ -30,7 +30,7 @@ async fn token(group: &Group, name: &str, role: &str, project: &str) -> UserToke
     made.into_inner().token.parse().expect("a user's token")
 }
 
-async fn submit(
+pub(crate) async fn submit(
     group: &Group,
     by: &UserToken,
     project: &str,

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_history::run_summary;
+use runyard_leader::sweep::summarize_sweep;
 use runyard_proto::v1::{ListRunsRequest, ListRunsResponse, Run};
 use runyard_replication::StateView;
+use runyard_state::{State, entity};
 use runyard_types::{ProjectName, Uid};
 use tonic::Status;
 
+use crate::api::sweeps;
 use crate::context::ServerContext;
 use crate::grpc_status;
 
@@ -65,13 +68,24 @@ pub(super) async fn page(
     live.sort_by_key(|(order, _)| Reverse(*order));
     // The map deduplicates a run that was archived after the view was taken.
     let shown = live.into_iter().take(limit + 1);
-    found.extend(
-        shown.map(|(order, run)| (Reverse(order), run_summary::run_summary(&view.state, run))),
-    );
+    found.extend(shown.map(|(order, run)| (Reverse(order), listed(&view.state, run))));
     let last = found.keys().nth(limit - 1).filter(|_| found.len() > limit);
     let next_page_token = last.map_or_else(String::new, |Reverse((ms, uid))| format!("{ms}.{uid}"));
     let items = found.into_values().take(limit).collect();
     Ok(ListRunsResponse { index: view.index, items, next_page_token })
+}
+
+/// Returns a run's summary, with the progress of its sweeps until it has finished.
+fn listed(state: &State, run: &entity::Run) -> Run {
+    let mut view = run_summary::run_summary(state, run);
+    for stage in run.pipeline.stages.iter().filter(|_| !run.state.is_final()) {
+        if let Some(summary) = summarize_sweep(state, run, &stage.name, state.clock.wall)
+            && let Some(shown) = view.stages.iter_mut().find(|it| it.name == stage.name.as_str())
+        {
+            shown.sweep = Some(sweeps::view::progress(&summary));
+        }
+    }
+    view
 }
 
 fn order(token: &str) -> Option<RunSortKey> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::segment::newest_first;
+use runyard_leader::sweep::{TrialStatus, TrialSummary};
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
@@ -199,12 +200,24 @@ fn nodes(
 fn tasks_including_replicas<'a>(
     state: &'a State,
     target: &ResolvedTarget<'a>,
-    only_failed: bool,
+    request: &LogsRequest,
 ) -> Vec<&'a Task> {
-    let mut all = Vec::new();
-    for task in target.tasks(state) {
-        let failed = matches!(task.state, TaskState::Failed | TaskState::Error);
-        if only_failed && !failed {
+    let (mut all, tasks) = (Vec::new(), target.tasks(state));
+    // Trials fail no run, so they must not bury the log of a task that did.
+    let causes: Vec<&Task> = tasks
+        .iter()
+        .copied()
+        .filter(|task| request.failed && task.trial().is_none() && has_failed(state, task))
+        .collect();
+    let is_beside_the_cause = |trial: &Task| {
+        !causes.is_empty() && causes.iter().all(|cause| cause.key.parent != trial.key.parent)
+    };
+    for task in tasks {
+        if task.trial().is_some() && (request.without_trials || is_beside_the_cause(task)) {
+            continue;
+        }
+        let failed = has_failed(state, task);
+        if request.failed && !failed {
             continue;
         }
         all.push(task);
@@ -216,10 +229,17 @@ fn tasks_including_replicas<'a>(
     all
 }
 
+/// Returns whether a task failed or ended in an error. A trial also fails if it has no finite score.
+fn has_failed(state: &State, task: &Task) -> bool {
+    let trial = || TrialSummary::of(task, state.tune_of(task)?.1, state.clock.wall);
+    matches!(task.state, TaskState::Failed | TaskState::Error)
+        || task.trial().is_some() && trial().is_some_and(|it| it.status == TrialStatus::Failed)
+}
+
 /// Returns the selected workers that have started, in start order.
 fn workers(state: &State, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
     let mut found = Vec::new();
-    for task in tasks_including_replicas(state, target, request.failed) {
+    for task in tasks_including_replicas(state, target, request) {
         let Some(number) = attempt_number(task, target, request) else { continue };
         let Some(attempt) = task.attempt(number) else { continue };
         for rank in 0..attempt.workers.len() as u32 {

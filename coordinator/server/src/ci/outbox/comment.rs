@@ -147,6 +147,12 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
         HoldReason::Behind(earlier) => format!("It starts after {earlier} has finished."),
     }));
     paragraphs.extend(run.cancelled.as_ref().map(|reason| format!("It was {}", text(reason))));
+    for StageSummary { name, sweep, .. } in &run.stages {
+        if let Some(winner) = sweep.as_ref().and_then(|sweep| sweep.winner.as_ref()) {
+            let (stage, command) = (text(name.as_str()), run.show_sweep_command(name));
+            paragraphs.push(format!("Sweep {stage}: {}. See `{command}`.", text(winner)));
+        }
+    }
     for gate in &run.gates {
         let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
         // The table has the verdict, but neither the gate's name nor an approver's decision.
@@ -182,8 +188,8 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
 
 fn stage_table(stages: &[StageSummary]) -> String {
     let mut table = "| Stage | Result | From the cache |\n|---|---|---|".to_owned();
-    for StageSummary { name, progress, cached } in stages {
-        let total = progress.total();
+    for StageSummary { name, progress, cached, sweep } in stages {
+        let total = sweep.as_ref().map_or_else(|| progress.total(), |sweep| sweep.tasks);
         let counts = [
             (progress.failed, TaskState::Failed),
             (progress.error, TaskState::Error),
@@ -200,7 +206,10 @@ fn stage_table(stages: &[StageSummary]) -> String {
                 format!("{count} {}", state.as_str())
             }
         });
-        let result = results.collect::<Vec<_>>().join(", ");
+        let result = match sweep {
+            Some(_) => progress.state().as_str().to_owned(),
+            None => results.collect::<Vec<_>>().join(", "),
+        };
         let cached = match (cached, total) {
             (0, _) => "–".to_owned(),
             (_, 1) => "yes".to_owned(),

@@ -3,7 +3,7 @@
 use runyard_state::entity::{CheckOutcome, GateDecision, RunState, TaskState};
 
 use super::comment::render;
-use super::run_summary::{CheckReport, HoldReason};
+use super::run_summary::{CheckReport, HoldReason, SweepResult};
 use super::testing::{failure, follows_run, gate, name, stage, with_run, without_run};
 
 const TABLE: &str =
@@ -27,6 +27,19 @@ fn rejected(table: &str, log: &str) -> CheckReport {
         run.withheld_secrets = vec!["HF_TOKEN".into()];
         run.device_ms = 5_400_000;
     })
+}
+
+#[test]
+fn sweep_shows_its_winner_as_text_and_is_one_row() {
+    let report = with_run(RunState::Succeeded, |run| {
+        run.stages = vec![stage("search", 1, 0, 4)];
+        let winner = Some("trial 7 is best (x=<b>)".to_owned());
+        run.stages[0].sweep = Some(SweepResult { tasks: 60, winner });
+    });
+    let body = shown(&[report]);
+    assert!(body.contains("Sweep search: trial 7 is best") && !body.contains("<b>"), "{body}");
+    assert!(body.contains("`runyard sweep show digits-3/search`"), "{body}");
+    assert!(body.ends_with("| search | succeeded | 4 of 60 |"), "{body}");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! The facts about a run that its commit status and its comment show.
 
+use runyard_leader::sweep::{SweepSummary, TrialStatus, summarize_sweep};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{
@@ -66,6 +67,16 @@ pub(super) struct StageSummary {
     pub(super) progress: StageProgress,
     /// The number of tasks that were restored from the cache.
     pub(super) cached: usize,
+    /// Set if the stage is a sweep.
+    pub(super) sweep: Option<SweepResult>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct SweepResult {
+    /// The number of trials and confirmation runs so far.
+    pub(super) tasks: u32,
+    /// Which trial won, with its values and scores. `None` unless the sweep has succeeded.
+    pub(super) winner: Option<String>,
 }
 
 #[derive(Debug, Clone)]
@@ -137,6 +148,11 @@ impl RunSummary {
         self.command(format!("gate approve {} --reason TEXT", gate.task))
     }
 
+    /// Returns the command that shows a sweep's trials.
+    pub(super) fn show_sweep_command(&self, stage: &StageName) -> String {
+        self.command(format!("sweep show {}/{stage}", self.name))
+    }
+
     /// Returns a gate that an approver can decide now.
     pub(super) fn waiting_gate(&self) -> Option<&GateSummary> {
         let mut gates = self.gates.iter().filter(|_| !self.state.is_final());
@@ -156,7 +172,12 @@ impl RunSummary {
         let Some(progress) = run.stages.get(name).cloned() else { return };
         let tasks = || state.stage_tasks(&run.project, &run.name, name);
         let cached = tasks().filter(|task| task.cached).count();
-        self.stages.push(StageSummary { name: name.clone(), progress, cached });
+        let summary = summarize_sweep(state, run, name, state.clock.wall);
+        let sweep = summary.as_ref().map(|SweepSummary { task, .. }| SweepResult {
+            tasks: progress.total().saturating_sub(1),
+            winner: (task.state == TaskState::Succeeded).then(|| task.reason.clone()),
+        });
+        self.stages.push(StageSummary { name: name.clone(), progress, cached, sweep });
         self.gates.extend(tasks().filter_map(|task| {
             Some(GateSummary {
                 stage: name.clone(),
@@ -165,11 +186,21 @@ impl RunSummary {
                 markdown: String::new(),
             })
         }));
-        let has_failed = |task: &Task| matches!(task.state, TaskState::Failed | TaskState::Error);
+        let has_failed = |task: &Task| {
+            matches!(task.state, TaskState::Failed | TaskState::Error) && task.trial().is_none()
+        };
         if self.failures.len() < FAILURES_MAX
             && let Some(task) = tasks().find(|task| has_failed(task) && task.gate.is_none())
         {
-            self.failures.push(FailedTask::of(name, task));
+            let mut failure = FailedTask::of(name, task);
+            // A sweep has no log of its own, so its first failed trial supplies one.
+            let mut trials = summary.iter().flat_map(|summary| &summary.trials);
+            if let Some(trial) = trials.find(|trial| trial.status == TrialStatus::Failed) {
+                let FailedTask { key, rank, is_log_complete, .. } =
+                    FailedTask::of(name, trial.task);
+                failure = FailedTask { key, rank, is_log_complete, ..failure };
+            }
+            self.failures.push(failure);
         }
     }
 }

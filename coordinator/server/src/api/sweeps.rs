@@ -1,0 +1,165 @@
+//! The `Sweeps` service: reading, extending and stopping hyperparameter sweeps.
+
+pub(crate) mod view;
+
+use runyard_leader::sweep::{SweepSummary, summarize_sweep};
+use runyard_proto::v1::sweeps_server::Sweeps;
+use runyard_proto::v1::{
+    ExtendSweepRequest, ExtendSweepResponse, GetSweepRequest, StopSweepRequest, StopSweepResponse,
+    Sweep, SweepProgress,
+};
+use runyard_state::entity::Run;
+use runyard_state::{Command, ExtendSweep, State, StopSweep};
+use runyard_types::{DurationMs, TaskKey};
+use tonic::{Request, Response, Status};
+
+use super::names;
+use crate::auth::{authentication, authorization};
+use crate::context::ServerContext;
+use crate::grpc_status::{self, status};
+use crate::proposals::propose_idempotent;
+
+/// Implements the `Sweeps` gRPC service.
+#[derive(Debug, Clone)]
+pub(crate) struct SweepsService {
+    ctx: ServerContext,
+}
+
+impl SweepsService {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
+        Self { ctx }
+    }
+
+    /// Calls `read` with the sweep that a request names, even if its run is archived.
+    async fn read<T: Send + 'static>(
+        &self,
+        [project, run, stage]: [String; 3],
+        read: impl FnOnce(&State, &Run, &SweepSummary<'_>) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        let ctx = self.ctx.with_archived(&project, &run).await?;
+        let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+        // The importance of thousands of trials takes too long for an async task.
+        let reading = tokio::task::spawn_blocking(move || {
+            let run = names::run(&view.state, &names::project(&project)?, &run)?;
+            read(&view.state, run, &find(&view.state, run, &stage)?)
+        });
+        reading.await.map_err(grpc_status::task_failed("read the sweep"))?
+    }
+
+    /// Returns a sweep's progress after a command. The command stands even if that cannot be read.
+    async fn progress(&self, sweep: &TaskKey) -> Option<SweepProgress> {
+        let name = sweep.to_string();
+        let (run, stage) = name.split_once('/')?;
+        let names = [sweep.project.to_string(), run.to_owned(), stage.to_owned()];
+        self.read(names, |_, _, summary| Ok(view::progress(summary))).await.ok()
+    }
+}
+
+#[tonic::async_trait]
+impl Sweeps for SweepsService {
+    async fn get_sweep(
+        &self,
+        request: Request<GetSweepRequest>,
+    ) -> Result<Response<Sweep>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let GetSweepRequest { project, run, stage } = request.into_inner();
+        let sweep = self.read([project, run, stage], |_, _, summary| Ok(view::sweep(summary)));
+        sweep.await.map(Response::new)
+    }
+
+    async fn extend_sweep(
+        &self,
+        request: Request<ExtendSweepRequest>,
+    ) -> Result<Response<ExtendSweepResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let ExtendSweepRequest { project, run, stage, trials, gpu_ms } = request.into_inner();
+        let caller = principal.clone();
+        let task = self.read([project, run, stage], move |state, run, summary| {
+            // Reopening a sweep also restarts the stages after it, as a retry does.
+            if summary.task.state.is_final() && run.policy.no_promote.is_none() {
+                authorization::authorize_pipeline_run(state, &caller, &run.project, &run.pipeline)?;
+            }
+            Ok(summary.task.key.clone())
+        });
+        let (task, gpu_time) = (task.await?, DurationMs(gpu_ms));
+        let command =
+            ExtendSweep { task: task.clone(), trials, gpu_time, principal: principal.name };
+        propose_idempotent(&self.ctx.replicated, principal.key, Command::ExtendSweep(command))
+            .await?;
+        let progress = self.progress(&task).await;
+        Ok(Response::new(ExtendSweepResponse { sweep: task.to_string(), progress }))
+    }
+
+    async fn stop_sweep(
+        &self,
+        request: Request<StopSweepRequest>,
+    ) -> Result<Response<StopSweepResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let StopSweepRequest { project, run, stage, now } = request.into_inner();
+        let task = self.read([project, run, stage], |_, _, summary| Ok(summary.task.key.clone()));
+        let task = task.await?;
+        let command = StopSweep { task: task.clone(), now, principal: principal.name };
+        propose_idempotent(&self.ctx.replicated, principal.key, Command::StopSweep(command))
+            .await?;
+        let progress = self.progress(&task).await;
+        Ok(Response::new(StopSweepResponse { sweep: task.to_string(), progress }))
+    }
+}
+
+/// Summarizes the sweep in `stage`, or the run's only sweep if `stage` is empty.
+fn find<'a>(state: &'a State, run: &'a Run, stage: &str) -> Result<SweepSummary<'a>, Status> {
+    let sweeps: Vec<_> = run.pipeline.stages.iter().filter(|it| it.tune.is_some()).collect();
+    let names: Vec<_> = sweeps.iter().map(|it| format!("{}/{}", run.name, it.name)).collect();
+    let (name, names) = (&run.name, names.join(" or "));
+    let found = match (stage, sweeps.as_slice()) {
+        (_, []) => {
+            return Err(Status::not_found(format!(
+                "run {name} has no sweep: none of its stages has `tune:`"
+            )));
+        }
+        ("", [only]) => Some(only),
+        ("", _) => {
+            return Err(Status::invalid_argument(format!(
+                "run {name} has several sweeps; name one: {names}"
+            )));
+        }
+        _ => sweeps.iter().find(|it| it.name.as_str() == stage),
+    };
+    found
+        .and_then(|it| summarize_sweep(state, run, &it.name, state.clock.wall))
+        .ok_or_else(|| Status::not_found(format!("`{name}/{stage}` is not a sweep; use {names}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_test_state::StateFixture;
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn stage_may_be_left_out_only_if_the_run_has_one_sweep() {
+        const SWEEP: &str = "{ run: x, tune: { metric: { name: m, goal: min }, trials: 2, \
+                             parameters: { x: { values: [1, 2] } } } }";
+        let found = |stages: &str, stage: &str| {
+            let mut env = StateFixture::new();
+            env.state.version = runyard_state::STATE_VERSION;
+            let stages = stages.replace("SWEEP", SWEEP);
+            env.submit(&format!("version: 1\nname: t\nstages: {{ {stages} }}\n"));
+            let run = env.state.runs.values().next().expect("a run");
+            let found = find(&env.state, run, stage).map(|summary| view::sweep(&summary).name);
+            found.map_err(|error| (error.code(), error.message().to_owned()))
+        };
+        assert_eq!(found("a: { run: x }, b: SWEEP", "").as_deref(), Ok("t-1/b"));
+        assert_eq!(found("a: SWEEP, b: SWEEP", "b").as_deref(), Ok("t-1/b"));
+        for (stages, stage, code, part) in [
+            ("a: SWEEP, b: SWEEP", "", Code::InvalidArgument, "name one: t-1/a or t-1/b"),
+            ("a: { run: x }, b: SWEEP", "a", Code::NotFound, "not a sweep; use t-1/b"),
+            ("b: SWEEP", "b[0]", Code::NotFound, "not a sweep; use t-1/b"),
+            ("a: { run: x }", "", Code::NotFound, "has no sweep"),
+        ] {
+            let refused = found(stages, stage).expect_err(part);
+            assert!(refused.0 == code && refused.1.contains(part), "{refused:?}");
+        }
+    }
+}
