@@ -9,6 +9,7 @@ mod names;
 mod retry;
 mod runs;
 mod stale_reads;
+mod sweeps;
 mod upload;
 mod upload_size;
 
@@ -107,6 +108,12 @@ impl Client {
     /// Returns the service client for runs, logs, events and metrics.
     pub fn runs(&self) -> v1::runs_client::RunsClient<AuthChannel> {
         v1::runs_client::RunsClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns the service client for hyperparameter sweeps.
+    pub fn sweeps(&self) -> v1::sweeps_client::SweepsClient<AuthChannel> {
+        v1::sweeps_client::SweepsClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 

@@ -41,7 +41,7 @@ impl Tone {
 pub fn tone(state: &str) -> Tone {
     match state {
         "succeeded" | "ready" | "serving" | "ok" | "pass" | "passed" | "promoted" | "approved"
-        | "open" | "sealed" | "served" | "leader" => Tone::Good,
+        | "open" | "sealed" | "served" | "leader" | "complete" => Tone::Good,
         "failed" | "failure" | "error" | "fail" | "lost" | "rejected" | "refused"
         | "rolled_back" | "cannot_test" | "wedged" | "revoked" | "full" => Tone::Bad,
         "running" | "starting" | "preparing" | "placed" | "canary" | "warming" | "sealing"

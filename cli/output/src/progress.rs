@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::progress_choice::ProgressChoice;
 use crate::stage_summary::{cut, further_checks, waits, words};
+use crate::sweep_summary::{first_failure, milestone};
 use crate::{Printer, glyph, plain, tone};
 
 /// How often elapsed times are redrawn.
@@ -94,6 +95,7 @@ impl Progress {
             waits: None,
             hold: String::new(),
             warned: BTreeSet::new(),
+            failed_sweeps: BTreeSet::new(),
         }
     }
 
@@ -131,7 +133,7 @@ impl ByteProgress {
 pub struct StageProgressBars {
     progress: Progress,
     bars: Vec<ProgressBar>,
-    /// The summary last shown for each stage.
+    /// The summary last shown for each stage, or the milestone of a sweep.
     seen: BTreeMap<String, String>,
     /// The run's latest state, retained so that elapsed times can be redrawn.
     run: v1::Run,
@@ -143,6 +145,8 @@ pub struct StageProgressBars {
     hold: String,
     /// The stages and task warnings that have been shown.
     warned: BTreeSet<(String, String)>,
+    /// The sweeps whose first failed trial has been shown.
+    failed_sweeps: BTreeSet<String>,
 }
 
 impl StageProgressBars {
@@ -189,6 +193,7 @@ impl StageProgressBars {
             }
         }
         self.warn_of_running_tasks(run);
+        self.note_failed_trials(run);
         match self.progress.choice {
             ProgressChoice::Tty => {
                 self.run = run.clone();
@@ -210,6 +215,17 @@ impl StageProgressBars {
                     let line = format!("warning: {}: {}", plain(&task.key), plain(&task.warning));
                     self.progress.bars.suspend(|| self.progress.printer.warn(&line));
                 }
+            }
+        }
+    }
+
+    /// Prints the first failed trial of each sweep. Later ones are only counted.
+    fn note_failed_trials(&mut self, run: &v1::Run) {
+        for stage in run.stages.iter().filter(|stage| stage.sweep.is_some()) {
+            if let Some(line) = first_failure(stage)
+                && self.failed_sweeps.insert(stage.name.clone())
+            {
+                self.progress.line(&format!("{} {}", glyph("warn"), plain(&line)));
             }
         }
     }
@@ -256,14 +272,15 @@ impl StageProgressBars {
         for stage in &run.stages {
             // Omit the elapsed time, so that only real changes print a line.
             let words = words(stage, 0);
-            if self.seen.get(&stage.name) != Some(&words) {
+            let seen = stage.sweep.as_ref().map_or_else(|| words.clone(), |s| milestone(stage, s));
+            if self.seen.get(&stage.name) != Some(&seen) {
                 let first = !self.seen.contains_key(&stage.name);
                 if !(first && matches!(stage.state.as_str(), "waiting" | "queued")) {
                     let (glyph, name) = (glyph(&stage.state), plain(&stage.name));
                     self.progress.line(&format!("{glyph} {name}: {words}"));
                     further_checks(stage).for_each(|line| self.progress.line(&line));
                 }
-                self.seen.insert(stage.name.clone(), words);
+                self.seen.insert(stage.name.clone(), seen);
             }
         }
     }

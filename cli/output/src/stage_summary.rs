@@ -2,11 +2,14 @@
 
 use runyard_proto::v1;
 
-use crate::{count, duration, fitted, glyph, plain};
+use crate::{count, duration, fitted, glyph, plain, sweep_words};
 
 /// Summarizes a stage's state. Includes the elapsed time if the stage has ended or `now_ms` is
 /// non-zero.
 pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
+    if let Some(sweep) = stage.sweep.as_ref().filter(|_| !stage.tasks.is_empty()) {
+        return of_sweep(stage, sweep, now_ms);
+    }
     let tasks = &stage.tasks;
     let mut words = plain(&stage.state);
     if tasks.len() > 1 {
@@ -54,6 +57,33 @@ pub(super) fn words(stage: &v1::Stage, now_ms: u64) -> String {
     words
 }
 
+/// Summarizes a sweep that has started. What its single trials do is left to `runyard sweep show`.
+fn of_sweep(stage: &v1::Stage, sweep: &v1::SweepProgress, now_ms: u64) -> String {
+    let mut words = plain(&stage.state);
+    match stage_span(stage) {
+        (0, _) => {}
+        (_, 0) if now_ms == 0 => {}
+        (started, 0) => words.push_str(&format!(" {}", duration(now_ms, started, 0))),
+        (started, ended) => words.push_str(&format!(" in {}", duration(0, started, ended))),
+    }
+    if stage.state == "succeeded" && stage.tasks.iter().all(|task| task.cached) {
+        words.push_str(" from the cache");
+    }
+    words.push_str(&format!(": {}", sweep_words(sweep)));
+    if !stage.reason.is_empty() {
+        words.push_str(&format!("; {}", plain(&stage.reason)));
+    }
+    words
+}
+
+/// Returns when a stage's first task started and when the stage ended. Each is 0 until then.
+pub fn stage_span(stage: &v1::Stage) -> (u64, u64) {
+    let started = stage.tasks.iter().map(|task| task.started_ms).filter(|at| *at > 0).min();
+    let is_over = matches!(stage.state.as_str(), "succeeded" | "failed" | "error" | "cancelled");
+    let ended = stage.tasks.iter().map(|task| task.ended_ms).max().filter(|_| is_over);
+    (started.unwrap_or(0), ended.unwrap_or(0))
+}
+
 fn reason(stage: &v1::Stage) -> &str {
     match stage.tasks.first() {
         Some(task) if stage.reason.is_empty() => &task.reason,
@@ -68,11 +98,11 @@ pub(super) fn further_checks(stage: &v1::Stage) -> impl Iterator<Item = String> 
 }
 
 /// Returns the summary to print after the live display is cleared: failed stages, and successful
-/// gates and deployments.
+/// sweeps, gates and deployments.
 pub fn remains(run: &v1::Run, width: Option<u16>) -> String {
     let stays = |stage: &&v1::Stage| match stage.state.as_str() {
         "failed" | "error" => true,
-        "succeeded" => matches!(stage.kind.as_str(), "gate" | "deploy"),
+        "succeeded" => stage.sweep.is_some() || matches!(stage.kind.as_str(), "gate" | "deploy"),
         _ => false,
     };
     let mut out = String::new();

@@ -1,5 +1,7 @@
 //! Borderless tables. They are fitted to a terminal's width, and printed in full otherwise.
 
+use std::borrow::Cow;
+
 use comfy_table::{ColumnConstraint, ContentArrangement, Width, presets};
 
 use crate::look::RenderOptions;
@@ -11,9 +13,11 @@ use crate::{join_lines, plain};
 const GAP: u16 = 2;
 
 /// A table column. `wide` columns appear only with `-o wide` and in CSV.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub struct Column {
-    title: &'static str,
+    title: Cow<'static, str>,
+    /// The heading in CSV, if it is not the title in snake_case.
+    csv_title: Option<String>,
     wide: bool,
     /// Whether the column is never truncated, because a partial value would be useless.
     whole: bool,
@@ -22,20 +26,25 @@ pub struct Column {
 impl Column {
     /// Creates a column that is always shown.
     pub const fn new(title: &'static str) -> Self {
-        Self { title, wide: false, whole: false }
+        Self::wide_if(title, false)
     }
     /// Creates a column that is never truncated, for values such as IDs and times.
     pub const fn whole(title: &'static str) -> Self {
-        Self { title, wide: false, whole: true }
+        Self { title: Cow::Borrowed(title), csv_title: None, wide: false, whole: true }
     }
     /// Creates a column that is wide-only if `says_nothing` is true, for example when all rows have
     /// the same value.
     pub const fn wide_if(title: &'static str, says_nothing: bool) -> Self {
-        Self { title, wide: says_nothing, whole: false }
+        Self { title: Cow::Borrowed(title), csv_title: None, wide: says_nothing, whole: false }
     }
     /// Creates a column that appears only in wide tables.
     pub const fn wide(title: &'static str) -> Self {
-        Self { title, wide: true, whole: false }
+        Self::wide_if(title, true)
+    }
+    /// Creates a column whose title is untrusted text, such as a parameter's name.
+    pub fn named(title: &str, csv_title: &str) -> Self {
+        let (title, csv_title) = (plain(title).into(), Some(plain(csv_title)));
+        Self { title, csv_title, wide: false, whole: false }
     }
 }
 
@@ -185,7 +194,7 @@ impl Table {
     fn brief(&self, look: &RenderOptions, longest: &[(u16, u16)]) -> Vec<bool> {
         let mut is_brief = vec![false; longest.len()];
         let Some(room) = look.width else { return is_brief };
-        let headings = self.visible(look, &self.columns).map(|column| length(column.title));
+        let headings = self.visible(look, &self.columns).map(|column| length(&column.title));
         let widths: Vec<(u16, u16)> = headings
             .zip(longest)
             .map(|(heading, (whole, brief))| (heading.max(*whole), heading.max(*brief)))
@@ -217,7 +226,7 @@ impl Table {
         columns
             .map(|((column, (whole, brief)), is_brief)| {
                 let longest = if *is_brief { *brief } else { *whole };
-                let heading = length(column.title);
+                let heading = length(&column.title);
                 (column.whole || longest <= heading).then_some(heading.max(longest))
             })
             .collect()
@@ -239,7 +248,7 @@ impl Table {
             }
             None => table.set_content_arrangement(ContentArrangement::Disabled),
         };
-        let headings = self.visible(look, &self.columns).map(|c| comfy_table::Cell::new(c.title));
+        let headings = self.visible(look, &self.columns).map(|c| comfy_table::Cell::new(&c.title));
         table.set_header(headings.collect::<Vec<_>>());
         let longest = self.longest(look);
         let is_brief = self.brief(look, &longest);
@@ -291,7 +300,10 @@ impl Table {
         let titles: Vec<String> = self
             .columns
             .iter()
-            .map(|column| column.title.to_ascii_lowercase().replace([' ', '-'], "_"))
+            .map(|column| match &column.csv_title {
+                Some(title) => title.clone(),
+                None => column.title.to_ascii_lowercase().replace([' ', '-'], "_"),
+            })
             .collect();
         let mut out = csv::line(titles.iter().map(String::as_str));
         for row in &self.rows {
@@ -302,7 +314,7 @@ impl Table {
 
     /// Renders the table as Markdown.
     pub fn markdown(&self, look: &RenderOptions) -> String {
-        let titles = self.visible(look, &self.columns).map(|c| c.title.to_owned());
+        let titles = self.visible(look, &self.columns).map(|c| c.title.to_string());
         let rows = self
             .rows
             .iter()

@@ -42,7 +42,9 @@ mod inspect {
     pub(super) mod describe;
     pub(super) mod doctor;
     pub(super) mod events;
+    pub(super) mod queue;
     pub(super) mod top;
+    pub(super) mod usage;
     pub(super) mod why;
 }
 
@@ -91,6 +93,7 @@ mod runs {
     pub(super) mod retry;
     pub(super) mod rm;
     pub(super) mod run;
+    pub(super) mod sweep;
     pub(super) mod watch;
 }
 
@@ -198,6 +201,8 @@ verbs! {
         Artifacts => runs::artifacts,
         /// Show the metrics of a run
         Metrics => runs::metrics,
+        /// Show, extend or stop a hyperparameter sweep
+        Sweep => runs::sweep,
     }
     "Get started and write pipelines" {
         /// Run an end-to-end demo on a temporary local cluster
@@ -255,6 +260,10 @@ verbs! {
     "Inspect the cluster" {
         /// Show nodes, GPUs, and running and queued work on one screen
         Top => inspect::top,
+        /// Show the waiting tasks in order, and each user's share and use
+        Queue => inspect::queue,
+        /// Report GPU-hours and utilization by project and user
+        Usage => inspect::usage,
         /// Show cluster events
         Events => inspect::events,
         /// Check this installation and its connection to the cluster

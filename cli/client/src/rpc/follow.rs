@@ -60,7 +60,7 @@ impl Drop for RunUpdateStream {
 }
 
 impl Client {
-    /// Follows a run's state and log.
+    /// Follows a run's state and log. The logs of trials are left out, because a sweep has many.
     pub fn follow(&self, run: &str) -> RunUpdateStream {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let tasks = vec![
@@ -95,10 +95,13 @@ impl Client {
         run: &str,
         sender: mpsc::Sender<Result<RunUpdate>>,
     ) -> JoinHandle<()> {
-        let target = run.to_owned();
-        let request =
-            v1::LogsRequest { target, follow: true, together: true, ..Default::default() };
-        let mut logs = self.logs(request);
+        let mut logs = self.logs(v1::LogsRequest {
+            target: run.to_owned(),
+            follow: true,
+            together: true,
+            without_trials: true,
+            ..Default::default()
+        });
         task::spawn("follow-log", async move {
             loop {
                 let happening = match logs.next().await {

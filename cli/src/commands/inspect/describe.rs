@@ -3,11 +3,13 @@
 mod node;
 mod run_view;
 mod serving;
+mod sweep;
 mod trigger;
 
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
+pub(crate) use sweep::listed_tasks;
 pub(crate) use trigger::{short_ref, trigger_facts};
 
 use runyard_client::{Client, CommandContext};

@@ -51,6 +51,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let mut run = client.run(&target.run).await?;
     for stage in &mut run.stages {
         stage.tasks.retain(|task| target.covers(&task.key));
+        if target.rest.contains('[') {
+            // A single trial has its own status, whatever becomes of its sweep.
+            stage.sweep = None;
+        }
     }
     Ok(remote_exit_code(&run).map_or(ExitOutcome::OK, ExitOutcome))
 }

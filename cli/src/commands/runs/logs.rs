@@ -42,7 +42,8 @@ pub(crate) struct Args {
     /// Show only output since this time: a duration ago (10m) or a timestamp (2026-01-31T12:00:00Z)
     #[arg(long, value_name = "WHEN")]
     since: Option<String>,
-    /// Show only tasks that did not succeed
+    /// Show only tasks that did not succeed; a sweep's failed trials are left out if another stage
+    /// failed
     #[arg(long)]
     failed: bool,
     /// Show only this attempt

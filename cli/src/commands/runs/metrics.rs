@@ -139,16 +139,22 @@ impl Printable for MetricsView {
                 Column::new("AT MS"),
                 Column::new("VALUE"),
             ];
+            // Only a matrix or a sweep adds a column, so that other runs keep their CSV format.
+            let has_labels = self.answer.series.iter().any(|series| !series.label.is_empty());
+            let label = has_labels.then_some(Column::new("LABEL"));
+            let columns: Vec<Column> = columns.into_iter().chain(label).collect();
             let mut table = Table::new(columns, empty);
             for series in &self.answer.series {
                 for point in &series.points {
-                    table.row([
+                    let mut cells = vec![
                         Cell::new(&series.task),
                         Cell::new(&series.name),
                         Cell::new(point.step),
                         Cell::new(point.at_ms),
                         Cell::new(point.value),
-                    ]);
+                    ];
+                    cells.extend(has_labels.then(|| Cell::new(&series.label)));
+                    table.row(cells);
                 }
             }
             return table;
@@ -169,7 +175,7 @@ impl Printable for MetricsView {
             let finite = || values.iter().copied().filter(|value| value.is_finite());
             let last = series.points.last();
             table.row([
-                Cell::new(&series.task),
+                Cell::new(format!("{} {}", series.task, series.label).trim_end()),
                 Cell::new(&series.name),
                 Cell::new(last.map(|point| number(point.value)).unwrap_or_default()),
                 Cell::new(last.map(|point| point.step.to_string()).unwrap_or_default()),

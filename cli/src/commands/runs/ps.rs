@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, sweep_words};
 use runyard_proto::v1;
 use serde_json::Value;
 
@@ -99,7 +99,7 @@ impl Printable for RunList {
                 Cell::age(look, run.created_ms),
                 Cell::duration(look, run.started_ms, run.ended_ms),
                 Cell::new(crate::commands::inspect::describe::commit(&git)),
-                Cell::new(&run.reason),
+                Cell::new(reason(run)),
                 Cell::new(&git.branch),
                 Cell::new(&run.principal),
                 Cell::new(&run.uid),
@@ -107,6 +107,16 @@ impl Printable for RunList {
         }
         table
     }
+}
+
+/// Returns the progress of a run's running sweeps, followed by its reason.
+fn reason(run: &v1::Run) -> String {
+    let running = run.stages.iter().filter(|stage| stage.state == "running");
+    let mut parts: Vec<String> = running
+        .filter_map(|stage| Some(format!("{}: {}", stage.name, sweep_words(stage.sweep.as_ref()?))))
+        .collect();
+    parts.extend(Some(run.reason.clone()).filter(|reason| !reason.is_empty()));
+    parts.join("; ")
 }
 
 #[cfg(test)]

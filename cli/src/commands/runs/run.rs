@@ -21,6 +21,7 @@ use ulid::Ulid;
 
 pub(crate) use adhoc::{pipeline_name_for_dir, shell_line};
 pub(crate) use attach::{AttachOutcome, attached};
+use failure_logs::{failed_tasks, is_failed_sweep};
 pub(crate) use file_warnings::snapshot_warnings;
 pub(crate) use source::{AdhocResourceArgs, RunSourceArgs};
 pub(crate) use submission::{UploadEstimate, planned, submission};
@@ -147,13 +148,20 @@ async fn finish(
         let report = report::RunReport::collect(client, run.clone()).await?;
         env.printer.show(&report)?;
     } else {
+        // The logs of trials were not shown, and one usually says why a sweep has failed.
+        let stages = run.stages.iter().filter(|stage| is_failed_sweep(stage)).cloned().collect();
+        for tail in failure_logs::collect(client, &v1::Run { stages, ..Default::default() }).await {
+            env.printer.note(&tail.text());
+        }
         let mut end = attach::ended(&run);
         if progress.is_live() {
             // Without a live display, every state change has already been printed as a line.
             end.insert_str(0, &remains(&run, env.printer.stderr_width));
         }
         env.printer.note(&end);
-        env.printer.next(&next(&run));
+        for command in next(&run) {
+            env.printer.next(&plain(&command));
+        }
     }
     if args.exit_status
         && let Some(code) = remote_exit_code(&run)
@@ -163,33 +171,64 @@ async fn finish(
     client.run_exit_outcome(&run).await
 }
 
-/// Returns the most useful command to suggest after a run: list its deployment, explain its
-/// failure, or describe it.
-fn next(run: &v1::Run) -> String {
+/// Returns the most useful commands to suggest after a run: show its sweeps, and list its
+/// deployment, explain its failure, or describe it.
+fn next(run: &v1::Run) -> Vec<String> {
+    let sweeps = run.stages.iter().filter(|stage| stage.sweep.is_some() && !stage.tasks.is_empty());
+    let mut commands: Vec<String> =
+        sweeps.map(|stage| format!("runyard sweep show {}/{}", run.name, stage.name)).collect();
     let serves = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
     match run.state.as_str() {
-        "succeeded" if run.stages.iter().any(serves) => "runyard deploy ls".to_owned(),
-        "failed" | "error" => format!("runyard why {}", run.name),
-        _ => format!("runyard describe {}", run.name),
+        "succeeded" if run.stages.iter().any(serves) => commands.push("runyard deploy ls".into()),
+        "failed" | "error" => commands.push(format!("runyard why {}", run.name)),
+        _ if commands.is_empty() => commands.push(format!("runyard describe {}", run.name)),
+        _ => {}
     }
+    commands
 }
 
 /// Returns the exit status of the first failed worker in the tasks' latest attempts, or 0 if none
 /// failed. Signal `n` maps to `128 + n`. Returns `None` if no status is available.
+///
+/// A trial counts only if both it and its sweep failed.
 pub(crate) fn remote_exit_code(run: &v1::Run) -> Option<u8> {
-    let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
+    let tasks = run.stages.iter().flat_map(|stage| match stage.sweep {
+        Some(_) => failed_tasks(stage).collect::<Vec<_>>(),
+        None => stage.tasks.iter().collect(),
+    });
     let workers =
         tasks.filter_map(|task| task.attempts.last()).flat_map(|attempt| &attempt.workers);
     let codes: Vec<i32> = workers
         .filter_map(|worker| worker.exit_code.or(worker.signal.map(|signal| 128 + signal)))
         .collect();
     let code = codes.iter().find(|code| **code != 0).or(codes.first())?;
-    u8::try_from(*code).ok()
+    // A sweep can fail although every process exits with 0, for example if none reports the metric.
+    let has_failed_sweep = run.stages.iter().any(is_failed_sweep);
+    u8::try_from(*code).ok().filter(|code| *code != 0 || !has_failed_sweep)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn trials_set_the_exit_status_only_if_their_sweep_fails() {
+        let task = |trial: &str, code| {
+            let worker = v1::Worker { exit_code: Some(code), ..Default::default() };
+            let attempts = vec![v1::Attempt { workers: vec![worker], ..Default::default() }];
+            v1::Task { trial: trial.into(), attempts, ..Default::default() }
+        };
+        let code = |state: &str, tasks| {
+            let before = v1::Stage { tasks: vec![task("", 0)], ..Default::default() };
+            let sweep = Some(v1::SweepProgress::default());
+            let sweep = v1::Stage { state: state.into(), tasks, sweep, ..Default::default() };
+            remote_exit_code(&v1::Run { stages: vec![before, sweep], ..Default::default() })
+        };
+        let trials = || vec![task("stopped", 143), task("failed", 3)];
+        assert_eq!(code("succeeded", trials()), Some(0));
+        assert_eq!(code("failed", trials()), Some(3));
+        assert_eq!(code("failed", vec![task("failed", 0)]), None);
+    }
 
     #[test]
     fn idempotency_key_is_a_ulid_or_uuid() {

@@ -81,8 +81,11 @@ impl LogFormatter {
                 self.prefix = PrefixMode::Always;
             }
         }
-        // Count stages too: those without tasks will get some later.
-        if count > 1 || whole && run.stages.len() > 1 {
+        // Count stages too: those without tasks will get some later, and so will a sweep.
+        let is_sweep = |stage: &v1::Stage| {
+            stage.sweep.is_some() && (whole || part.is_some_and(|part| part.rest == stage.name))
+        };
+        if count > 1 || whole && run.stages.len() > 1 || run.stages.iter().any(is_sweep) {
             self.prefix = PrefixMode::Always;
         }
     }

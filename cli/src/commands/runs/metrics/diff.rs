@@ -158,7 +158,8 @@ mod tests {
 
     fn series(task: &str, name: &str, values: &[f64]) -> v1::Series {
         let points = values.iter().map(|value| v1::Point { value: *value, ..Default::default() });
-        v1::Series { task: task.into(), name: name.into(), points: points.collect() }
+        let (task, name, label) = (task.into(), name.into(), String::new());
+        v1::Series { task, name, points: points.collect(), label }
     }
 
     #[test]

@@ -67,7 +67,14 @@ async fn stay(
     let mut stages = progress.stages();
     let mut lines = LogFormatter::new(&env.printer).whole(progress.is_live());
     // Settle the prefixes before the first line, so that all lines have the same layout.
-    lines.expect(&client.run(run).await?, None);
+    let first = client.run(run).await?;
+    lines.expect(&first, None);
+    for stage in first.stages.iter().filter(|stage| logs && stage.sweep.is_some()) {
+        let (run, stage) = (plain(run), plain(&stage.name));
+        progress.line(&format!(
+            "  {stage} is a sweep; `runyard logs {run}/{stage}` shows its trials' logs"
+        ));
+    }
     let mut last = None;
     let mut follow = if logs { client.follow(run) } else { client.follow_state(run) };
     while let Some(happening) = stages.until(follow.next()).await {

@@ -29,13 +29,9 @@ pub(super) struct FailureLogTail {
 /// Fetches the log tails of failed tasks, in stage order. A log that cannot be read is skipped,
 /// because the run's result does not depend on it.
 pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTail> {
-    let tasks =
-        run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)));
-    let wrong = tasks.filter(|(stage, task)| {
-        // A deploy stage has no attempts; its log is that of the replicas it started.
-        matches!(task.state.as_str(), "failed" | "error")
-            && (!task.attempts.is_empty() || stage.kind == "deploy")
-    });
+    let tasks = run.stages.iter().flat_map(|stage| failed_tasks(stage).map(move |t| (stage, t)));
+    // A deploy stage has no attempts; its log is that of the replicas it started.
+    let wrong = tasks.filter(|(stage, task)| !task.attempts.is_empty() || stage.kind == "deploy");
     let mut ends = Vec::new();
     for (_, task) in wrong.take(TASKS_MAX) {
         if let Ok(Some(text)) =
@@ -45,6 +41,19 @@ pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTai
         }
     }
     ends
+}
+
+/// Returns the tasks that made a stage fail. One trial stands for a sweep.
+pub(super) fn failed_tasks(stage: &v1::Stage) -> impl Iterator<Item = &v1::Task> {
+    let failed = stage.tasks.iter().filter(move |task| match stage.sweep {
+        Some(_) => is_failed_sweep(stage) && (task.trial == "failed" || task.state == "error"),
+        None => matches!(task.state.as_str(), "failed" | "error"),
+    });
+    failed.take(if stage.sweep.is_some() { 1 } else { usize::MAX })
+}
+
+pub(super) fn is_failed_sweep(stage: &v1::Stage) -> bool {
+    stage.sweep.is_some() && matches!(stage.state.as_str(), "failed" | "error")
 }
 
 async fn fetch_task_log_tail(client: &Client, task: &str) -> Option<String> {

@@ -1,17 +1,19 @@
 //! The report on a finished run, suitable for a pull request: gate verdicts, cost, cache hits and
 //! lineage.
 
+use std::borrow::Cow;
+
 use runyard_client::Client;
 use runyard_errors::{CliErrorKind, Result};
 use runyard_output::{
-    Printable, RenderOptions, Table, bytes, duration, escape_markdown as escape, format_money,
-    glyph, join_lines, json_of, number,
+    Printable, RenderOptions, Table, best_trial_facts, bytes, duration, escape_markdown as escape,
+    format_money, glyph, join_lines, json_of, number, sweep_words,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
 use super::failure_logs::{self, FailureLogTail};
-use crate::commands::inspect::describe::{RunView, commit, trigger_facts};
+use crate::commands::inspect::describe::{RunView, commit, listed_tasks, trigger_facts};
 
 /// A finished run with its gate decisions and failure logs.
 pub(super) struct RunReport {
@@ -68,6 +70,20 @@ impl RunReport {
         out
     }
 
+    fn sweeps(&self) -> String {
+        let mut out = String::new();
+        for stage in self.run.stages.iter().filter(|stage| !stage.tasks.is_empty()) {
+            let Some(sweep) = &stage.sweep else { continue };
+            let name = format!("{}/{}", self.run.name, stage.name);
+            out.push_str(&format!("\n### Sweep {}: {}\n\n", escape(&name), sweep_words(sweep)));
+            for (label, text) in best_trial_facts(sweep) {
+                out.push_str(&format!("- **{label}**: {}\n", escape(&text)));
+            }
+            out.push_str(&format!("- **trials**: `runyard sweep show {name}`\n"));
+        }
+        out
+    }
+
     fn stages(&self, look: &RenderOptions) -> String {
         let mut out = "\n| Stage | Result | Took | Metrics |\n|---|---|---|---|\n".to_owned();
         for (stage, task) in self.tasks() {
@@ -99,7 +115,9 @@ impl RunReport {
             if matches!(task.state.as_str(), "failed" | "error") && !reason.is_empty() {
                 let reason = escape(&join_lines(reason));
                 out.push_str(&format!("\n- **{}**: {reason}", escape(&task.key)));
-                let end = self.ends.iter().find(|end| end.task == task.key);
+                let trial = stage.sweep.as_ref().and(failure_logs::failed_tasks(stage).next());
+                let key = trial.map_or(&task.key, |trial| &trial.key);
+                let end = self.ends.iter().find(|end| end.task == *key);
                 out.push_str(&end.map(FailureLogTail::markdown).unwrap_or_default());
             }
         }
@@ -160,8 +178,11 @@ impl RunReport {
         format!("\n<details><summary>Lineage</summary>\n\n{lines}\n</details>\n")
     }
 
-    fn tasks(&self) -> impl Iterator<Item = (&v1::Stage, &v1::Task)> {
-        self.run.stages.iter().flat_map(|stage| stage.tasks.iter().map(move |task| (stage, task)))
+    /// Returns the run's tasks, with one in place of the trials of each sweep.
+    fn tasks(&self) -> impl Iterator<Item = (&v1::Stage, Cow<'_, v1::Task>)> {
+        self.run.stages.iter().flat_map(|stage| {
+            listed_tasks(&self.run, stage).into_iter().map(move |task| (stage, task))
+        })
     }
 }
 
@@ -206,13 +227,14 @@ impl Printable for RunReport {
             format!(": {}", escape(&run.reason))
         };
         Some(format!(
-            "## {} {} {}{reason}\n{}{}{}{}{}{}",
+            "## {} {} {}{reason}\n{}{}{}{}{}{}{}",
             glyph(&run.state),
             escape(&run.name),
             escape(&run.state),
             self.trigger(),
             self.verdicts(),
             self.failures(),
+            self.sweeps(),
             self.stages(look),
             self.cost(),
             self.lineage()

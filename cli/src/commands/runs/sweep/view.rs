@@ -1,0 +1,251 @@
+//! The output of `runyard sweep show`.
+
+use runyard_errors::Result;
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, best_trial_facts, escape_markdown, glyph,
+    json_of, number, percent,
+};
+use runyard_proto::v1;
+use runyard_types::DurationMs;
+use serde_json::Value;
+
+use super::HOUR_MS;
+use crate::commands::inspect::describe::fields;
+
+/// Maximum number of rows in the table of the best so far.
+const IMPROVEMENTS_SHOWN: usize = 8;
+/// The width of the bar of a parameter that explains everything.
+const BAR_WIDTH: f64 = 20.0;
+
+/// A printable sweep.
+#[derive(Debug)]
+pub(crate) struct SweepView {
+    /// Its list of trials is cut to the limit.
+    sweep: v1::Sweep,
+    progress: v1::SweepProgress,
+    /// The number of trials before the cut.
+    trials: usize,
+    /// When the first trial started, or 0.
+    started_ms: u64,
+}
+
+impl SweepView {
+    /// Creates a view of a sweep with its `limit` best trials, or all of them.
+    pub(crate) fn new(mut sweep: v1::Sweep, limit: Option<usize>) -> Self {
+        let starts = sweep.trials.iter().map(|trial| trial.started_ms).filter(|at| *at > 0);
+        let (trials, started_ms) = (sweep.trials.len(), starts.min().unwrap_or(0));
+        sweep.trials.truncate(limit.unwrap_or(trials));
+        Self { progress: sweep.progress.clone().unwrap_or_default(), sweep, trials, started_ms }
+    }
+
+    fn facts(&self) -> Vec<(&'static str, String)> {
+        let (sweep, progress) = (&self.sweep, &self.progress);
+        let goal = if progress.goal == "max" { "maximize" } else { "minimize" };
+        let mut facts = vec![
+            ("sweep", sweep.name.clone()),
+            ("state", format!("{} {}", glyph(&sweep.state), sweep.state)),
+            ("reason", sweep.reason.clone()),
+            ("search", format!("{}, to {goal} {}", sweep.method, progress.metric)),
+            ("trials", self.trial_counts()),
+        ];
+        facts.extend(best_trial_facts(progress));
+        facts.push(self.time_used());
+        facts.retain(|(_, text)| !text.is_empty());
+        facts
+    }
+
+    fn trial_counts(&self) -> String {
+        let v1::SweepProgress { planned, finished, complete, stopped, failed, running, .. } =
+            self.progress;
+        let abandoned = finished.saturating_sub(complete + stopped + failed);
+        let counts = [
+            (complete, "complete"),
+            (stopped, "stopped early"),
+            (failed, "failed"),
+            (abandoned, "abandoned"),
+        ];
+        let counts = counts.iter().filter(|(trials, _)| *trials > 0);
+        let counts: Vec<String> = counts.map(|(trials, what)| format!("{trials} {what}")).collect();
+        let mut text = format!("{finished} of {planned} finished");
+        if !counts.is_empty() {
+            text.push_str(&format!(" ({})", counts.join(", ")));
+        }
+        if running > 0 {
+            text.push_str(&format!(", {running} running"));
+        }
+        text
+    }
+
+    /// Describes the GPU time that was used and saved, or the trials' duration if they have no GPUs.
+    fn time_used(&self) -> (&'static str, String) {
+        let sweep = &self.sweep;
+        let (label, used, saved) = match (sweep.gpu_ms, self.progress.gpu_ms_budget) {
+            (0, None) if sweep.run_ms == 0 => return ("", String::new()),
+            (0, None) => {
+                let time = |ms| DurationMs(ms).to_string();
+                ("trial time", time(sweep.run_ms), time(sweep.run_ms_saved))
+            }
+            (used, budget) => {
+                let of = |budget| format!("{} of {}", hours(used), gpu_hours(budget));
+                (
+                    "GPU time",
+                    budget.map_or_else(|| gpu_hours(used), of),
+                    gpu_hours(sweep.gpu_ms_saved),
+                )
+            }
+        };
+        match sweep.run_ms_saved.max(sweep.gpu_ms_saved) {
+            0 => (label, format!("{used} used")),
+            _ => (label, format!("{used} used; early stopping saved about {saved}")),
+        }
+    }
+
+    fn cut_note(&self) -> Option<String> {
+        let more = self.trials - self.sweep.trials.len();
+        (more > 0).then(|| format!("… and {more} more; --all shows every trial"))
+    }
+
+    /// Lists the trials that were the best when they finished. Of many, it picks evenly from the
+    /// first to the last.
+    fn history(&self, look: &RenderOptions) -> Table {
+        let score = Column::named(&self.progress.metric, "value");
+        let columns = [Column::new("AFTER TRIALS"), Column::new("TIME"), score, Column::new("BY")];
+        let mut table = Table::new(columns, "");
+        let all = &self.sweep.history;
+        let rows = if look.wide { all.len() } else { all.len().min(IMPROVEMENTS_SHOWN) };
+        for best in (0..rows).map(|row| &all[row * (all.len() - 1) / (rows - 1).max(1)]) {
+            table.row([
+                Cell::new(best.trials),
+                Cell::duration(look, self.started_ms, best.at_ms),
+                Cell::new(number(best.value)),
+                Cell::new(without_run(&best.task)),
+            ]);
+        }
+        table
+    }
+
+    fn importance(&self) -> Table {
+        let columns = [Column::new("PARAMETER"), Column::new("SHARE"), Column::new("")];
+        let mut table = Table::new(columns, "");
+        for parameter in &self.sweep.importance {
+            let bar = "█".repeat((parameter.share.clamp(0.0, 1.0) * BAR_WIDTH).round() as usize);
+            table.row([
+                Cell::new(&parameter.name),
+                Cell::new(percent(parameter.share)),
+                Cell::new(bar),
+            ]);
+        }
+        table
+    }
+
+    /// Returns the titled tables that follow the trials, unless they are empty.
+    fn sections(&self, look: &RenderOptions) -> impl Iterator<Item = (&'static str, Table)> {
+        let all = [
+            ("Confirmation runs", self.trial_table(&self.sweep.confirmations, &[], look)),
+            ("Best so far", self.history(look)),
+            ("Parameter importance", self.importance()),
+        ];
+        all.into_iter().filter(|(_, table)| !table.is_empty())
+    }
+
+    fn trial_table(&self, trials: &[v1::Trial], params: &[String], look: &RenderOptions) -> Table {
+        let score = Column::named(&self.progress.metric, "value");
+        let mut columns = vec![Column::whole("TRIAL"), Column::whole("STATUS"), score];
+        columns.extend(params.iter().map(|name| Column::named(name, &format!("params.{name}"))));
+        columns.extend([
+            Column::new("TOOK"),
+            Column::wide("GPU HOURS"),
+            Column::wide("STOPPED STEP"),
+            Column::wide_if("REASON", trials.iter().all(|trial| reason(trial).is_empty())),
+        ]);
+        let mut table = Table::new(columns, "No trials yet.");
+        for trial in trials {
+            let step = trial.stopped_step.map(|step| step.to_string()).unwrap_or_default();
+            let details = match trial.stopped_step {
+                Some(step) => format!("step {step}"),
+                None if trial.cached => "cached".to_owned(),
+                None => String::new(),
+            };
+            let mut cells = vec![
+                Cell::with_raw(without_run(&trial.task), &trial.task),
+                Cell::state_with_details(&trial.status, &details),
+                trial.value.map(|value| Cell::with_raw(number(value), value)).unwrap_or_default(),
+            ];
+            let value = |name: &String| trial.params.get(name).map(Cell::new).unwrap_or_default();
+            cells.extend(params.iter().map(value));
+            cells.extend([
+                Cell::duration(look, trial.started_ms, trial.ended_ms),
+                Cell::with_raw(hours(trial.gpu_ms), trial.gpu_ms as f64 / HOUR_MS),
+                Cell::new(step),
+                Cell::lines(reason(trial)),
+            ]);
+            table.row(cells);
+        }
+        table
+    }
+}
+
+impl Printable for SweepView {
+    fn json(&self) -> Result<Value> {
+        json_of("Sweep", &self.sweep)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.sweep.trials.iter().map(|trial| trial.task.clone()).collect()
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        self.trial_table(&self.sweep.trials, &self.sweep.parameters, look)
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let mut text = fields(&self.facts());
+        if self.trials > 0 {
+            text.push_str(&format!("\n{}", self.table(look).render(look)));
+        }
+        text.extend(self.cut_note().map(|note| format!("{note}\n")));
+        for (title, table) in self.sections(look) {
+            text.push_str(&format!("\n{title}:\n{}", table.render(look)));
+        }
+        Some(text)
+    }
+
+    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+        let fact =
+            |(label, text): &(&str, String)| format!("- **{label}**: {}\n", escape_markdown(text));
+        let mut text: String = self.facts().iter().map(fact).collect();
+        if !self.sweep.trials.is_empty() {
+            text.push_str(&format!("\n{}", self.table(look).markdown(look)));
+        }
+        text.extend(self.cut_note().map(|note| format!("\n{note}\n")));
+        for (title, table) in self.sections(look) {
+            text.push_str(&format!("\n**{title}**\n\n{}", table.markdown(look)));
+        }
+        Some(text)
+    }
+}
+
+/// Returns why a trial has no score. For one that lost at a rung, the status says it all.
+fn reason(trial: &v1::Trial) -> &str {
+    if trial.stopped_step.is_some() && trial.value.is_some() { "" } else { &trial.reason }
+}
+
+fn without_run(task: &str) -> &str {
+    task.split_once('/').map_or(task, |(_, rest)| rest)
+}
+
+fn hours(ms: u64) -> String {
+    match ms {
+        1..36_000 => "<0.01".to_owned(),
+        _ => number((ms as f64 / HOUR_MS * 100.0).round() / 100.0),
+    }
+}
+
+/// Formats GPU time: `12.5 GPU-hours`.
+pub(super) fn gpu_hours(ms: u64) -> String {
+    format!("{} GPU-hours", hours(ms))
+}
+
+#[cfg(test)]
+#[path = "view_tests.rs"]
+mod tests;
