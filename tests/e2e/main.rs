@@ -17,6 +17,7 @@ mod dev;
 mod digits;
 mod environments;
 mod exec;
+mod fair_share;
 mod faults;
 mod files;
 mod frameworks;
@@ -33,12 +34,15 @@ mod onboarding;
 mod overload;
 mod placement;
 mod power_loss;
+mod queue;
 mod rollouts;
 mod secrets;
 mod smoke;
 mod stage_start;
 mod startup;
 mod status_page;
+mod sweeps;
+mod tuning_example;
 mod upgrade;
 
 /// Returns cargo's directory for test data that is kept between runs.

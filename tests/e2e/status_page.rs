@@ -21,6 +21,12 @@ stages:
   say:
     run: sh say.sh
     matrix: { axes: { kind: ["<script>window.owned=5</script>", plain] } }
+  search:
+    run: echo '{"m":1}' > "$RUNYARD_METRICS"
+    tune:
+      method: grid
+      metric: { name: m, goal: min }
+      parameters: { x: { values: ["<svg onload=window.owned=11>", "<b onclick=window.owned=11>"] } }
   fail:
     run: sh say.sh; echo '{"<img src=x onerror=window.owned=6>":1}' > "$RUNYARD_METRICS"; exit 3
 "#;
@@ -100,6 +106,8 @@ fn a33_status_page_does_not_execute_malicious_names_or_logs() {
     browser.value(&format!("location.hash = '#/runs/{run}'"));
     browser.wait_until("document.body.innerText.includes('window.owned=5')");
     browser.wait_until("document.body.innerText.includes('exit status 3')");
+    browser.wait_until("document.body.innerText.includes('2/2 trials, best 1')");
+    browser.wait_until("document.body.innerText.includes('window.owned=11')");
     assert_harmless(&mut browser, &address);
     // The log page: markup is shown as text, escape sequences are stripped, and the title is
     // unchanged.
