@@ -1,6 +1,6 @@
 # Handwritten digits: train a classifier, evaluate it per example, deploy it and monitor it.
 #
-#   runyard run -p model=search        # a better model
+#   runyard run -f sweep.yaml          # a better model
 #   runyard run -p model=starved       # a worse model: the gate rejects it
 #   runyard run -p model=svc -p fault=true   # passes the gate, fails in production, is rolled back
 version: 2
@@ -14,7 +14,7 @@ params:
   model:
     type: string
     default: logistic
-    choices: [logistic, search, starved, svc]
+    choices: [logistic, starved, svc]
     help: which model to train
   fault:
     type: bool

@@ -108,7 +108,8 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
     }
     for part in [
         "kill -9",
-        "log lines arrived in order",
+        "each of the 16 trials ran once",
+        "$ runyard sweep show digits-2",
         "version 2 rolled out",
         "smallest detectable difference",
         "rejected by the gate; nothing was deployed",

@@ -43,9 +43,9 @@ fn digits_example_is_served_after_every_component_is_killed() {
         .gateway()
         .environments_in(crate::target_tmpdir())
         .start();
-    let said = cluster.cli(&example, &["run", "-d", "-p", "model=search"]).exits(0);
+    let said = cluster.cli(&example, &["run", "-d", "-f", "sweep.yaml"]).exits(0);
     let run = said.stdout.trim().to_owned();
-    let began = wait_for("the search to run", OVER, || {
+    let began = wait_for("the sweep to run", OVER, || {
         let now = cluster.run(&run)?;
         match (now["state"].as_str(), state_of(&now, "train").as_str()) {
             (Some("failed" | "error"), _) => Ok(Err(now.to_string())),
@@ -57,9 +57,9 @@ fn digits_example_is_served_after_every_component_is_killed() {
         Err(why) if why.contains("cannot build the Python environment") => {
             return skip("no package index can be reached");
         }
-        began => began.expect("the search runs"),
+        began => began.expect("the sweep runs"),
     }
-    // The search takes several seconds even on a fast host. A live shim may be slow to respond.
+    // The sweep takes several seconds even on a fast host. A live shim may be slow to respond.
     std::thread::sleep(Duration::from_millis(dice.between(0, 1_500)));
     wait_for("a shim to kill", OVER, || cluster.kill_shim("node-1").ok_or("none answers".into()));
     for victim in [COORDINATOR, "node-1", COORDINATOR] {
@@ -71,9 +71,10 @@ fn digits_example_is_served_after_every_component_is_killed() {
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
     let train = over["stages"].as_array().into_iter().flatten().find(|s| s["name"] == "train");
-    let attempts = &train.expect("a stage")["tasks"][0]["attempts"];
-    assert_eq!(attempts[0]["outcome"], "error", "the killed shim is told: {over}");
-    assert_eq!(attempts[1]["outcome"], "succeeded", "and the search done again: {over}");
+    let trials = train.and_then(|train| train["tasks"].as_array()).expect("a stage");
+    // The first task is the sweep itself.
+    let statuses: Vec<_> = trials.iter().skip(1).map(|trial| &trial["trial"]).collect();
+    assert_eq!(statuses, ["complete"; 16], "no kill loses, repeats or fails a trial: {over}");
 
     let warm_up = std::fs::read_to_string(example.join("warmup.jsonl")).expect("the example");
     let warm_up: serde_json::Value = serde_json::from_str(warm_up.trim()).expect("json");

@@ -113,11 +113,13 @@ impl DemoContext<'_> {
     async fn submit(&self, change: &Change) -> Result<String> {
         let params = change.params.iter().map(|(name, value)| format!("{name}={value}"));
         let params: Vec<String> = params.collect();
-        let file = self.file.display().to_string();
+        let file = self.file.with_file_name(change.pipeline()).display().to_string();
         let mut flags = vec!["demo", "-f", &file];
         flags.extend(params.iter().flat_map(|param| ["-p", param.as_str()]));
         let shown: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
-        self.narrator.event("running", &format!("$ runyard run{shown}"))?;
+        let chosen = change.is_sweep.then(|| format!(" -f {}", change.pipeline()));
+        let chosen = chosen.unwrap_or_default();
+        self.narrator.event("running", &format!("$ runyard run{chosen}{shown}"))?;
         let source = DemoSubmitArgs::try_parse_from(&flags)
             .context(CliErrorKind::Internal, || "failed to parse the demo's run arguments".into())?
             .source;
@@ -181,6 +183,14 @@ impl DemoContext<'_> {
             .event(&gate.decision, &format!("gate decision: {}", plain(&gate.decision)))?;
         self.narrator.block(&gate.text)?;
         Ok(gate)
+    }
+
+    /// Prints the trials of a run's sweep.
+    pub(super) async fn show_sweep(&self, run: &str) -> Result<()> {
+        self.narrator.event("running", &format!("$ runyard sweep show {}", plain(run)))?;
+        let run = run.to_owned();
+        let shown = self.handle.try_with(move |cluster| cluster.verb(&["sweep", "show", &run]));
+        self.narrator.block(&shown.await?)
     }
 
     /// Prints the request statistics.

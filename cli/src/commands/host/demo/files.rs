@@ -13,9 +13,11 @@ macro_rules! example {
 
 const FILES: &[(&str, &str)] = example![
     "runyard.yaml",
+    "sweep.yaml",
     "requirements.txt",
     "prepare.py",
     "train.py",
+    "trial.py",
     "evaluate.py",
     "serve.py",
     "warmup.jsonl",
@@ -28,12 +30,17 @@ struct WarmUpSample {
     body: serde_json::Value,
 }
 
+/// Returns the text of one of the example's files.
+pub(super) fn text(name: &str) -> Result<&'static str> {
+    let file = FILES.iter().find(|(known, _)| *known == name);
+    file.map(|(_, text)| *text).ok_or_else(|| {
+        CliError::new(CliErrorKind::Internal, format!("the example has no file `{name}`"))
+    })
+}
+
 /// Returns the body of a prediction request, taken from the warm-up file.
 pub(super) fn request() -> Result<String> {
-    let (_, lines) = FILES
-        .iter()
-        .find(|(name, _)| *name == "warmup.jsonl")
-        .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the example has no warm-up file"))?;
+    let lines = text("warmup.jsonl")?;
     let warm_up: WarmUpSample = serde_json::from_str(lines.lines().next().unwrap_or_default())
         .context(CliErrorKind::Internal, || {
             "the example's warm-up file is not valid JSON".into()
@@ -58,8 +65,17 @@ pub(super) fn write(dir: &Path) -> Result<PathBuf> {
 pub(super) struct Change {
     /// The commit's subject.
     pub(super) subject: &'static str,
-    /// The new values of parameters, by name.
+    /// Whether the `train` stage is a sweep.
+    pub(super) is_sweep: bool,
+    /// The parameters that differ from their original defaults, by name.
     pub(super) params: &'static [(&'static str, &'static str)],
+}
+
+impl Change {
+    /// Returns the name of the pipeline file that the step starts from.
+    pub(super) fn pipeline(&self) -> &'static str {
+        if self.is_sweep { "sweep.yaml" } else { "runyard.yaml" }
+    }
 }
 
 /// Returns the example's pipeline file `text` with a new default for `param`.
@@ -79,12 +95,25 @@ pub(super) fn with_default(text: &str, param: &str, value: &str) -> Result<Strin
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_example_parses_and_its_warm_up_is_a_request() {
-        let (_, text) = FILES.iter().find(|(name, _)| *name == "runyard.yaml").expect("is there");
-        let parsed = runyard_pipeline::parse("runyard.yaml", text)
+    fn pipeline(name: &str) -> runyard_pipeline::Pipeline {
+        let parsed = runyard_pipeline::parse(name, text(name).expect("is there"))
             .unwrap_or_else(|found| panic!("{found:?}"));
         assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
+        parsed.pipeline
+    }
+
+    /// Otherwise the demo's second step would miss the cache, or deploy something else.
+    #[test]
+    fn sweep_pipeline_differs_from_the_first_only_in_training() {
+        let [plain, sweep] = ["runyard.yaml", "sweep.yaml"].map(pipeline);
+        assert!(sweep.stage("train").is_some_and(|train| train.tune.is_some()));
+        for stage in ["prepare", "gate", "serve"] {
+            assert_eq!(plain.stage(stage), sweep.stage(stage));
+        }
+    }
+
+    #[test]
+    fn the_examples_warm_up_is_a_request() {
         let body: serde_json::Value =
             serde_json::from_str(&request().expect("a request")).expect("json");
         let pixels = body["pixels"].as_array().expect("a list");

@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
 
-use super::files::{Change, with_default};
+use super::files::{self, Change, with_default};
 
 /// The bare repository, relative to the work tree.
 const ORIGIN: &str = "../digits.git";
@@ -49,7 +49,13 @@ impl DemoRepository {
     ) -> Result<String> {
         let file = self.work.join("runyard.yaml");
         let failed = || "failed to edit the example's pipeline file".to_owned();
-        let mut text = fs_err::read_to_string(&file).context(CliErrorKind::Failed, failed)?;
+        let before = fs_err::read_to_string(&file).context(CliErrorKind::Failed, failed)?;
+        match (before.contains(" tune:\n"), change.is_sweep) {
+            (false, true) => show("edit runyard.yaml: `train` gets a `tune:` block")?,
+            (true, false) => show("edit runyard.yaml: `train` loses its `tune:` block")?,
+            _ => {}
+        }
+        let mut text = files::text(change.pipeline())?.to_owned();
         for (param, value) in change.params {
             show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
             text = with_default(&text, param, value)?;
@@ -91,7 +97,6 @@ impl DemoRepository {
 
 #[cfg(test)]
 mod tests {
-    use super::super::files;
     use super::*;
 
     #[tokio::test]
@@ -102,14 +107,22 @@ mod tests {
         else {
             return runyard_testkit::skip("git is not installed");
         };
-        let first = Change { subject: "Add", params: &[] };
+        let first = Change { subject: "Add", is_sweep: false, params: &[] };
         repository.push(&first, |_| Ok(())).await.expect("pushed");
-        let second = Change { subject: "Edit", params: &[("model", "svc"), ("fault", "true")] };
+        let second = Change {
+            subject: "Edit",
+            is_sweep: false,
+            params: &[("model", "svc"), ("fault", "true")],
+        };
         let commit = repository.push(&second, |_| Ok(())).await.expect("pushed");
         let head = repository.git(&["--git-dir", ORIGIN, "rev-parse", "HEAD"]).await;
         assert_eq!(head.expect("a commit"), commit);
         let diff = repository.git(&["show", "--format=", "-U0"]).await.expect("a diff");
         let added: Vec<_> = diff.lines().filter_map(|line| line.strip_prefix("+ ")).collect();
         assert_eq!(added, ["   default: svc", "   default: true"]);
+        let third = Change { subject: "Tune", is_sweep: true, params: &[] };
+        repository.push(&third, |_| Ok(())).await.expect("pushed");
+        let pushed = repository.git(&["--git-dir", ORIGIN, "show", "HEAD:runyard.yaml"]).await;
+        assert!(pushed.expect("a file").contains("train.best.model"));
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use runyard_client::{Client, RunUpdate, RunUpdateStream};
 use runyard_errors::{CliError, CliErrorKind, Result};
-use runyard_output::{bytes, duration, join_lines, number, percent, plain};
+use runyard_output::{bytes, duration, join_lines, number, percent, plain, sweep_words};
 use runyard_proto::v1;
 
 use super::narrator::Narrator;
@@ -26,7 +26,7 @@ pub(super) struct RunFollower {
     narrator: Narrator,
     follow: RunUpdateStream,
     run: v1::Run,
-    /// The summary last printed for each stage.
+    /// The summary last printed for each stage, and for each finished trial.
     told: BTreeMap<String, String>,
     details: BTreeMap<String, (Instant, String)>,
     /// The log received so far from each worker.
@@ -36,36 +36,18 @@ pub(super) struct RunFollower {
 }
 
 /// One worker's log as received.
-#[derive(Debug, Default, Clone)]
-pub(super) struct WorkerLogBuffer {
-    pub(super) bytes: Vec<u8>,
-    /// Number of records that left a gap or contradicted earlier data at the same offset.
-    pub(super) breaks: u32,
+#[derive(Debug, Default)]
+struct WorkerLogBuffer {
+    bytes: Vec<u8>,
     shown: usize,
-}
-
-/// An event that the follower has just printed.
-pub(super) enum FollowerEvent {
-    /// The run's state has changed.
-    Run,
-    /// A stage wrote this line.
-    Line { stage: String, line: String },
 }
 
 impl WorkerLogBuffer {
     /// Appends the new part of a record. After a reconnect, the stream restarts from the beginning.
     fn take(&mut self, record: &v1::LogRecord) {
-        let reached = self.bytes.len() as u64;
-        if record.offset > reached || record.cut_bytes > 0 {
-            self.breaks += 1;
-        }
-        let known = usize::try_from(reached.saturating_sub(record.offset)).unwrap_or(usize::MAX);
-        let (known, new) = record.data.split_at(known.min(record.data.len()));
-        let from = usize::try_from(record.offset).unwrap_or(usize::MAX);
-        if !known.is_empty() && self.bytes.get(from..from + known.len()) != Some(known) {
-            self.breaks += 1;
-        }
-        self.bytes.extend_from_slice(new);
+        let known = (self.bytes.len() as u64).saturating_sub(record.offset);
+        let known = usize::try_from(known).unwrap_or(usize::MAX);
+        self.bytes.extend_from_slice(record.data.get(known..).unwrap_or_default());
     }
 }
 
@@ -91,13 +73,7 @@ impl RunFollower {
 
     /// Returns whether a stage has a result. A skipped stage has none.
     pub(super) fn is_decided(&self, stage: &str) -> bool {
-        self.stage(stage)
-            .is_some_and(|stage| matches!(stage.state.as_str(), "succeeded" | "failed" | "error"))
-    }
-
-    /// Returns the logs received so far, by worker.
-    pub(super) fn logs(&self) -> &BTreeMap<String, WorkerLogBuffer> {
-        &self.logs
+        self.stage(stage).is_some_and(is_final)
     }
 
     /// Returns a stage's latest state.
@@ -105,23 +81,20 @@ impl RunFollower {
         self.run.stages.iter().find(|stage| stage.name == name)
     }
 
-    /// Prints and returns the next event. Returns `None` once the run has finished and its logs are
-    /// complete.
-    pub(super) async fn next(&mut self) -> Result<Option<FollowerEvent>> {
+    /// Prints events up to the next change of the run's state. Returns `false` once the run has
+    /// finished and its logs are complete.
+    pub(super) async fn next(&mut self) -> Result<bool> {
         loop {
-            if let Some(told) = self.next_line()? {
-                return Ok(Some(told));
-            }
             tokio::select! {
                 // Cancel-safe: an unreceived update stays in the channel.
                 next = self.follow.next() => match next {
-                    None => return Ok(None),
+                    None => return Ok(false),
                     Some(Ok(RunUpdate::Run(run))) => {
                         self.run = *run;
                         self.report_stages()?;
-                        return Ok(Some(FollowerEvent::Run));
+                        return Ok(true);
                     }
-                    Some(Ok(RunUpdate::Log(record))) => self.keep(&record),
+                    Some(Ok(RunUpdate::Log(record))) => self.print_log(&record)?,
                     Some(Ok(RunUpdate::Waits(_))) => {}
                     Some(Err(error)) => self.reconnect(error).await?,
                 },
@@ -147,28 +120,37 @@ impl RunFollower {
         Ok(())
     }
 
-    fn keep(&mut self, record: &v1::LogRecord) {
-        self.logs.entry(record.worker.clone()).or_default().take(record);
-    }
-
-    /// Prints and returns the next complete log line not yet shown.
-    fn next_line(&mut self) -> Result<Option<FollowerEvent>> {
-        for (worker, log) in &mut self.logs {
-            let rest = &log.bytes[log.shown..];
-            let Some(end) = rest.iter().position(|byte| *byte == b'\n') else { continue };
-            let line = String::from_utf8_lossy(&rest[..end]).into_owned();
+    /// Stores a log record, and prints the lines that it completes.
+    fn print_log(&mut self, record: &v1::LogRecord) -> Result<()> {
+        let log = self.logs.entry(record.worker.clone()).or_default();
+        log.take(record);
+        while let Some(end) = log.bytes[log.shown..].iter().position(|byte| *byte == b'\n') {
+            let line = String::from_utf8_lossy(&log.bytes[log.shown..log.shown + end]);
+            self.narrator.quote(stage_of(&record.worker), &line)?;
             log.shown += end + 1;
-            let stage = stage_of(worker);
-            self.narrator.quote(&stage, &line)?;
-            return Ok(Some(FollowerEvent::Line { stage, line }));
         }
-        Ok(None)
+        Ok(())
     }
 
     fn report_stages(&mut self) -> Result<()> {
         for stage in &self.run.stages {
+            for trial in stage.tasks.iter().filter(|task| task.trial == "complete") {
+                let words = trial_words(stage, trial);
+                if self.told.insert(trial.key.clone(), words.clone()).is_none() {
+                    let name = trial.key.rsplit('/').next().unwrap_or(&trial.key);
+                    self.narrator.quote(name, &words)?;
+                }
+            }
             let Some(task) = stage.tasks.first() else { continue };
-            let words = words(stage, task);
+            let words = match &stage.sweep {
+                Some(sweep) if is_final(stage) => {
+                    format!("{}: {}", plain(&stage.state), sweep_words(sweep))
+                }
+                Some(sweep) => {
+                    format!("{}: a sweep of {} trials", plain(&stage.state), sweep.planned)
+                }
+                None => words(stage, task),
+            };
             let known = self.told.insert(stage.name.clone(), words.clone());
             let quiet = matches!(stage.state.as_str(), "waiting" | "queued");
             if !quiet && known.as_ref() != Some(&words) {
@@ -189,7 +171,7 @@ impl RunFollower {
         Ok(())
     }
 
-    /// Prints telemetry for the GPUs that this run currently holds.
+    /// Prints telemetry for one GPU of each node on which this run holds any.
     async fn report_devices(&mut self) -> Result<()> {
         let tasks = self.run.stages.iter().flat_map(|stage| &stage.tasks);
         if !tasks.clone().any(|task| task.state == "running") {
@@ -204,7 +186,7 @@ impl RunFollower {
             device.held_by.rsplit('/').nth(1).is_some_and(|run| run == self.run.name)
         };
         for node in &nodes {
-            for device in node.devices.iter().filter(held) {
+            for device in node.devices.iter().filter(held).take(1) {
                 let Some(sample) = &device.last else { continue };
                 let mut facts = Vec::new();
                 facts.extend(
@@ -222,6 +204,10 @@ impl RunFollower {
         }
         Ok(())
     }
+}
+
+fn is_final(stage: &v1::Stage) -> bool {
+    matches!(stage.state.as_str(), "succeeded" | "failed" | "error")
 }
 
 /// Summarizes a stage in one line, without a running timer.
@@ -246,10 +232,19 @@ fn words(stage: &v1::Stage, task: &v1::Task) -> String {
     words
 }
 
+/// Summarizes a trial's values and score: `c=2.5 gamma=0.1: cv_accuracy 0.9878`.
+fn trial_words(stage: &v1::Stage, trial: &v1::Task) -> String {
+    let values = trial.label.replace(',', " ");
+    match stage.sweep.as_ref().and_then(|sweep| trial.metrics.get_key_value(&sweep.metric)) {
+        Some((metric, score)) => format!("{values}: {metric} {score:.4}"),
+        None => values,
+    }
+}
+
 /// Returns the stage in a worker key: `digits-2/train.1:0` → `train`.
-pub(super) fn stage_of(worker: &str) -> String {
+fn stage_of(worker: &str) -> &str {
     let task = worker.split_once('/').map_or(worker, |(_, rest)| rest);
-    task.split(['.', '[', ':']).next().unwrap_or(task).to_owned()
+    task.split(['.', '[', ':']).next().unwrap_or(task)
 }
 
 #[cfg(test)]
@@ -257,7 +252,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn demo_log_buffer_deduplicates_records_and_detects_gaps() {
+    fn demo_log_buffer_deduplicates_records() {
         let record = |offset, data: &str| v1::LogRecord {
             offset,
             data: bytes::Bytes::copy_from_slice(data.as_bytes()),
@@ -267,11 +262,7 @@ mod tests {
         for (offset, data) in [(0, "abc"), (3, "def"), (0, "ab"), (2, "cdefgh")] {
             log.take(&record(offset, data));
         }
-        assert_eq!((&log.bytes[..], log.breaks), (&b"abcdefgh"[..], 0));
-        log.take(&record(9, "j"));
-        assert_eq!(log.breaks, 1, "a byte is missing");
-        log.take(&record(0, "xbc"));
-        assert_eq!(log.breaks, 2, "the past has changed");
+        assert_eq!(log.bytes, b"abcdefgh");
     }
 
     #[test]

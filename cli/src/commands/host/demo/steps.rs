@@ -10,7 +10,7 @@ use runyard_proto::v1;
 use super::context::{DemoContext, ensure, failed_expectation};
 use super::crash;
 use super::files::Change;
-use super::run_follower::{FollowerEvent, RunFollower};
+use super::run_follower::RunFollower;
 use super::traffic::{RATE, TrafficGenerator, TrafficStats};
 
 /// How long a rollback may take to become visible after the run has finished.
@@ -36,10 +36,12 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
          version\nthat is deployed. With no champion to compare against yet, the gate checks only that \
          accuracy\nis above 0.85, using the lower bound of the confidence interval.",
     )?;
-    let run = scene.start_run(&Change { subject: "Add digits classifier", params: &[] }).await?;
+    let run = scene
+        .start_run(&Change { subject: "Add digits classifier", is_sweep: false, params: &[] })
+        .await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
-    while follower.next().await?.is_some() {
+    while follower.next().await? {
         show_gate(scene, &follower, &mut gate).await?;
     }
     let gate = decided(gate)?;
@@ -77,28 +79,28 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
     })
 }
 
-/// Step 2: trains and rolls out a better model, killing the coordinator during training.
+/// Step 2: tunes and rolls out a better model, killing the coordinator during the sweep.
 pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 2 of 4: Roll out a better model, and survive a crash")?;
+    scene.narrator.heading("Step 2 of 4: Tune a better model, and survive a crash")?;
     scene.narrator.say(&format!(
-        "This run searches for a better model with cross-validation. Unchanged stages are restored \
-         from\nthe cache. Partway through the search, the demo kills the coordinator (the server that \
-         schedules\nthe work) to show that training keeps running. The gate then compares the new model \
-         with the\nchampion on the same 899 examples, and the new model takes over under a load of {RATE} \
-         requests/s."
+        "This run is a hyperparameter sweep: each trial is a task with its own GPU. Unchanged stages \
+         are\nrestored from the cache. Partway through, the demo kills the coordinator (the server that \
+         schedules\nthe work) to show that the trials keep running. The gate then compares the best \
+         trial's model with\nthe champion on the same 899 examples, and it takes over under a load of \
+         {RATE} requests/s."
     ))?;
-    let change = Change { subject: "Search for a better model", params: &[("model", "search")] };
+    let change = Change { subject: "Search for a better model", is_sweep: true, params: &[] };
     let run = scene.start_run(&change).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
-    let (mut crash, mut gate) = (None, None);
+    let (mut crash, mut gate, mut is_sweep_shown) = (None, None, false);
     let mut traffic: Option<TrafficGenerator> = None;
-    while let Some(told) = follower.next().await? {
-        if let FollowerEvent::Line { stage, line } = &told
-            && crash.is_none()
-            && stage == "train"
-            && crash::is_search_one_third_done(line)
-        {
-            crash = Some(crash::crash(scene, line).await?);
+    while follower.next().await? {
+        if let Some(sweep) = crash::sweep_under_way(follower.run()).filter(|_| crash.is_none()) {
+            crash = Some(crash::crash(scene, sweep).await?);
+        }
+        if !is_sweep_shown && follower.is_decided("train") {
+            scene.show_sweep(&run).await?;
+            is_sweep_shown = true;
         }
         if traffic.is_none() && begun(&follower, "serve") {
             scene.narrator.event(
@@ -129,21 +131,21 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
         )
     })?;
     let crash = crash.ok_or_else(|| {
-        failed_expectation("the search finished before the coordinator could be killed")
+        failed_expectation("the sweep finished before the coordinator could be killed")
     })?;
-    let lines = crash::check_log(scene, &follower).await?;
+    let trials = crash::check_trials(scene, &follower).await?;
     scene.narrator.event(
         "ok",
         &format!(
-            "the coordinator was down for {:.1} s; training did not restart, and all {lines} log lines \
-             arrived in order",
+            "the coordinator was down for {:.1} s; each of the {trials} trials ran once, and no log \
+             line was lost",
             crash.away.as_secs_f64()
         ),
     )?;
     Ok(StepSummary {
-        what: "better model, coordinator killed",
+        what: "sweep, coordinator killed",
         came: format!(
-            "no logs lost; version 2 rolled out: {} requests, {} succeeded",
+            "no trial lost; version 2 rolled out: {} requests, {} succeeded",
             tally.sent, tally.answered
         ),
     })
@@ -157,11 +159,12 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
              in\naccuracy, explain it, and fail the run before anything is deployed.",
     )?;
     let before = scene.deployment().await?.revisions.len();
-    let change = Change { subject: "Train on less data", params: &[("model", "starved")] };
+    let change =
+        Change { subject: "Train on less data", is_sweep: false, params: &[("model", "starved")] };
     let run = scene.start_run(&change).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
-    while follower.next().await?.is_some() {
+    while follower.next().await? {
         show_gate(scene, &follower, &mut gate).await?;
     }
     let gate = decided(gate)?;
@@ -198,12 +201,13 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
          the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
     )?;
     let params = &[("model", "svc"), ("fault", "true")];
-    let run =
-        scene.start_run(&Change { subject: "Change the model and its server", params }).await?;
+    let run = scene
+        .start_run(&Change { subject: "Change the model and its server", is_sweep: false, params })
+        .await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     let mut traffic: Option<TrafficGenerator> = None;
-    while follower.next().await?.is_some() {
+    while follower.next().await? {
         if traffic.is_none() && begun(&follower, "serve") {
             scene.narrator.event(
                 "running",
