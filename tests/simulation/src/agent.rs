@@ -16,6 +16,7 @@ use crate::gateway::SimGateway;
 use crate::node::{HostDisk, ProcessExit, SimProcess, SimWorkerDir};
 use crate::random::SimRng;
 use crate::reports::outputs;
+use crate::trial::{SimTraining, TRIAL_MS_MAX};
 use crate::wire::{ToAgent, ToServer};
 
 /// Grace period between SIGTERM and SIGKILL.
@@ -349,12 +350,20 @@ impl SimAgent {
         let is_short = spec.is_some_and(|spec| spec.command == SHORT);
         let serves = spec.is_some_and(|spec| spec.serve.is_some());
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
+        let training = spec.and_then(SimTraining::of);
+        // A trial fails because of its values, and never by chance.
+        let (end, longest) = match &training {
+            Some(training) if training.inputs.crashes() => (ProcessExit::Failure, TRIAL_MS_MAX),
+            Some(_) => (ProcessExit::Success, TRIAL_MS_MAX),
+            None => (end, u64::MAX),
+        };
         let process = SimProcess {
             alive: true,
             end,
             began_at: now,
             ended_at: 0,
             outputs: spec.map(|spec| outputs(&key, spec)).unwrap_or_default(),
+            training,
             saved: Vec::new(),
             keeps: rule.map_or(0, |rule| rule.keep),
             bytes,
@@ -372,7 +381,9 @@ impl SimAgent {
         };
         // Most replicas run until they are stopped.
         if !serves || end == ProcessExit::Failure {
-            wishes.later.push((after, HostEvent::End { key: key.clone(), stopped: false }));
+            wishes
+                .later
+                .push((after % longest, HostEvent::End { key: key.clone(), stopped: false }));
         }
         self.input(CoreInput::Started { key }, random, wishes);
     }
@@ -479,6 +490,7 @@ impl SimAgent {
         self.count_down(&mut wishes);
         for (key, process) in &mut self.processes {
             process.save(key, now, random);
+            process.train(now);
         }
         self.gateway.iter_mut().for_each(|gateway| gateway.tick(random));
         if self.silent >= SILENT_MAX && self.memory.is_some() {

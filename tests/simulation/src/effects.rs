@@ -13,7 +13,7 @@ use crate::random::SimRng;
 use crate::server::{ServerOutput, SimServer, StepContext};
 use crate::wire::{ToAgent, ToPeer, ToServer};
 use crate::world::{SimEvent, World, trace};
-use crate::{deployments, invariants, secrets};
+use crate::{deployments, gpu_shares, invariants, secrets};
 
 /// How long the real leader waits for another proposal before notifying followers that the last one
 /// is committed.
@@ -205,6 +205,7 @@ impl World {
             invariants::check_alone(state, &self.hosts, stands, name, &key)?;
             let behind = |(attempt, _): (&Attempt, _)| attempt.after.is_some();
             self.summary.chained += u64::from(state.worker(&key).is_some_and(behind));
+            gpu_shares::count_start(state, &key, &mut self.summary.research);
             self.started.insert(key, self.now);
         }
         self.summary.expired += wishes.expired;

@@ -15,7 +15,7 @@ use crate::replace::is_relief;
 use crate::secrets::SecretHistory;
 use crate::state_machine::{AppliedEntry, first_state};
 use crate::summary::SimSummary;
-use crate::{aliases, invariants};
+use crate::{aliases, invariants, sweeps};
 
 /// Number of recent states kept for comparison with lagging peers.
 const STATES: usize = 500;
@@ -105,6 +105,7 @@ impl AppliedHistory {
         aliases::check_moves(&self.newest.1, &moves, &state, &self.rights)?;
         self.rights.check_moves(&self.newest.1, &moves, &state, summary)?;
         self.secrets.check_entry(index, (&self.newest.1, &state), &moves, &applied)?;
+        sweeps::check_entry((&self.newest.1, &state), &applied, hosts, &mut summary.research)?;
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }

@@ -9,6 +9,7 @@ use runyard_types::{AttemptKey, Cause, NodeName, Outcome, ProjectName, RunName, 
 
 use crate::agent::SimAgent;
 use crate::checkpoints::FinalCheckpoints;
+use crate::gpu_shares::check_devices;
 use crate::node::{ProcessExit, SimProcess};
 
 type Hosts = BTreeMap<NodeName, SimAgent>;
@@ -64,16 +65,7 @@ pub(crate) fn check_started(
         return Err(format!("worker {key} was started before its gang was prepared"));
     }
     check_room(state, hosts, node, key)?;
-    let mut holders = BTreeMap::new();
-    for other in alive(state, hosts, node) {
-        let Some((_, held)) = state.worker(other) else { continue };
-        for uuid in &held.devices {
-            if let Some(first) = holders.insert(uuid, other) {
-                return Err(format!("{first} and {other} run on device {uuid} at one time"));
-            }
-        }
-    }
-    Ok(())
+    check_devices(state, alive(state, hosts, node))
 }
 
 /// Checks that no other worker of an exclusive stage's task runs anywhere, even one unknown to a
@@ -169,8 +161,9 @@ pub(crate) fn check_touched(
         {
             return Err(format!("{task} is {:?} with {live} live attempts", known.state));
         }
-        if matches!(event.kind, EventKind::AttemptPlaced { .. }) {
+        if let EventKind::AttemptPlaced { nodes, .. } = &event.kind {
             check_let_go(state, known)?;
+            check_devices(state, nodes.iter().flat_map(|node| &state.nodes[node].workers))?;
         }
         for attempt in &known.attempts {
             for (rank, worker) in attempt.workers.iter().enumerate() {
@@ -184,7 +177,7 @@ pub(crate) fn check_touched(
                 let held = worker.phase != WorkerPhase::Released;
                 let node = &state.nodes[&worker.node];
                 for uuid in &worker.devices {
-                    if held != (node.used.devices.get(uuid) == Some(&key)) {
+                    if held != node.used.holders(uuid).any(|(holder, _)| *holder == key) {
                         return Err(format!(
                             "{key} is {:?}, device {uuid} disagrees",
                             worker.phase

@@ -196,7 +196,7 @@ impl SimServer {
         // The channel is unused: messages go over the simulated network.
         let id = leader.live.open_session(&node, mpsc::channel(1).0, can);
         let known = |report: &WorkerReport| {
-            WorkerKey::parse(&ProjectName::default_project(), &report.key).ok()
+            WorkerKey::parse(&ProjectName::new(&report.project).ok()?, &report.key).ok()
         };
         let has: BTreeSet<WorkerKey> = hello.workers.iter().filter_map(known).collect();
         let session = SimSession {

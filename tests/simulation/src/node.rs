@@ -8,6 +8,8 @@ use runyard_proto::agent::SavedCheckpoint;
 use runyard_proto::v1::Output;
 use runyard_types::WorkerKey;
 
+use crate::trial::SimTraining;
+
 /// The contents of the host's disk.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct HostDisk {
@@ -32,6 +34,8 @@ pub(crate) struct SimProcess {
     pub(crate) ended_at: u64,
     /// The outputs that it produces if it succeeds.
     pub(crate) outputs: Vec<Output>,
+    /// Set if it belongs to a trial of a sweep.
+    pub(crate) training: Option<SimTraining>,
     /// The newest checkpoints. `keeps` is how many are retained, or 0 if the process saves none.
     pub(crate) saved: Vec<SavedCheckpoint>,
     pub(crate) keeps: u32,

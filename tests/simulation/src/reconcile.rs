@@ -14,7 +14,7 @@ use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
 use runyard_state::{
     ApproveGate, ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State,
 };
-use runyard_types::{Cause, Digest, DurationMs, TaskKey};
+use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs};
 
 use crate::random::SimRng;
 use crate::server::{ProposalContinuation, SimServer, StepContext};
@@ -39,6 +39,7 @@ impl SimServer {
         }
         let gates = gates(&view.state, turn.random);
         self.propose(turn, gates, ProposalContinuation::Nothing)?;
+        self.advance_sweeps(turn)?;
         self.deploy(turn)?;
         self.place(turn)?;
         self.close_lost_logs(turn)?;
@@ -62,6 +63,15 @@ impl SimServer {
             leader::forget(&leader.live, &view.state);
         }
         Ok(())
+    }
+
+    /// Starts sweeps, suggests and stops their trials, and ends them.
+    fn advance_sweeps(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
+        let view = self.view();
+        let Some(leader) = &self.leader else { return Ok(()) };
+        let commands =
+            leader::sweep::advance_sweeps(&leader.live, &view.state, TimestampMs(turn.wall));
+        self.propose(turn, commands, ProposalContinuation::Nothing)
     }
 
     /// Reconciles deployments: new revisions, rollouts and rollbacks.

@@ -7,7 +7,8 @@ use runyard_types::{Digest, WorkerKey};
 
 use crate::agent::SimAgent;
 use crate::clock::START_MS;
-use crate::node::SimProcess;
+use crate::gpu_shares::DEVICE_BYTES;
+use crate::node::{ProcessExit, SimProcess};
 use crate::random::SimRng;
 
 /// Checkpoints are named after the time in steps of this many ms, so that the workers of a gang
@@ -20,7 +21,7 @@ impl SimAgent {
             index,
             uuid: format!("GPU-{}-{index}", self.name),
             model: "H100".into(),
-            memory_bytes: 80 << 30,
+            memory_bytes: DEVICE_BYTES,
             simulated: true,
             ..Device::default()
         };
@@ -69,6 +70,10 @@ impl SimAgent {
         };
         report.log_end = process.bytes;
         report.checkpoints.clone_from(&process.saved);
+        if let Some(training) = &process.training {
+            let is_complete = !process.alive && process.end == ProcessExit::Success;
+            training.write(&mut report, !process.alive, is_complete);
+        }
         if !process.alive {
             report.exit = Some(Exit {
                 started_ms: START_MS + process.began_at,
@@ -84,6 +89,13 @@ impl SimAgent {
 }
 
 impl SimProcess {
+    /// Advances the training of a running trial.
+    pub(crate) fn train(&mut self, now: u64) {
+        if let Some(training) = self.training.as_mut().filter(|_| self.alive) {
+            training.ran_ms = now - self.began_at;
+        }
+    }
+
     /// Occasionally saves a checkpoint if the process is running.
     pub(crate) fn save(&mut self, key: &WorkerKey, now: u64, random: &mut SimRng) {
         if !self.alive || self.keeps == 0 || !random.chance(200) {

@@ -117,6 +117,7 @@ pub struct SimSummary {
     pub secrets_fetched: u64,
     /// Secrets restored from a backup.
     pub secrets_restored: u64,
+    pub research: ResearchCounts,
     /// Time from the last fault to quiescence.
     pub converged_ms: u64,
     /// Digest of the final state; equal for equal seeds.
@@ -178,7 +179,60 @@ impl SimSummary {
         self.secrets_refused += other.secrets_refused;
         self.secrets_fetched += other.secrets_fetched;
         self.secrets_restored += other.secrets_restored;
+        self.research.add(&other.research);
         self.converged_ms = self.converged_ms.max(other.converged_ms);
+    }
+}
+
+/// Statistics of sweeps, GPU shares and fair share.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ResearchCounts {
+    /// Trials that ended with a score.
+    pub trials_complete: u64,
+    /// Trials that crashed or diverged.
+    pub trials_failed: u64,
+    /// Trials that were stopped early.
+    pub trials_stopped: u64,
+    /// Attempts of trials that were preempted.
+    pub trials_preempted: u64,
+    /// Attempts of trials whose node was lost or lost power.
+    pub trials_lost: u64,
+    /// Sweeps that ended with a winner.
+    pub won: u64,
+    /// Winners with a score from confirmation runs.
+    pub confirmed: u64,
+    /// Tasks that were given the model and values of a winner.
+    pub best_used: u64,
+    /// Sweeps that a user extended.
+    pub extended: u64,
+    /// Sweeps that a user stopped.
+    pub stopped: u64,
+    /// Projects that were given a weight above 1.
+    pub weights_set: u64,
+    /// Workers that started on a device that had other holders.
+    pub shared: u64,
+    /// Such workers whose share is an amount of memory.
+    pub shared_by_memory: u64,
+    /// Such workers with a neighbour from another project.
+    pub shared_by_projects: u64,
+}
+
+impl ResearchCounts {
+    fn add(&mut self, other: &Self) {
+        self.trials_complete += other.trials_complete;
+        self.trials_failed += other.trials_failed;
+        self.trials_stopped += other.trials_stopped;
+        self.trials_preempted += other.trials_preempted;
+        self.trials_lost += other.trials_lost;
+        self.won += other.won;
+        self.confirmed += other.confirmed;
+        self.best_used += other.best_used;
+        self.extended += other.extended;
+        self.stopped += other.stopped;
+        self.weights_set += other.weights_set;
+        self.shared += other.shared;
+        self.shared_by_memory += other.shared_by_memory;
+        self.shared_by_projects += other.shared_by_projects;
     }
 }
 

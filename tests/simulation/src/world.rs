@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_consensus::{MembershipChange, PeerId, RaftInput, SnapshotMeta};
 use runyard_state::entity::{Run, RunState, TokenKind};
 use runyard_state::{ArchiveRuns, Command, CreateToken, JoinNode, SetVersion, State};
-use runyard_types::{Digest, NodeName, WorkerKey};
+use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
 
 use crate::agent::{HostEvent, SimAgent};
 use crate::client::{ClientView, SimClients};
@@ -22,7 +22,7 @@ use crate::replace::{PeerReplacement, check_strangers};
 use crate::server::{self, ProposalContinuation, SimServer};
 use crate::summary::{InvariantViolation, SimOptions, SimSummary};
 use crate::wire::{ToAgent, ToPeer, UserResponse};
-use crate::{admin_actions, invariants, secrets};
+use crate::{admin_actions, invariants, researchers, secrets};
 
 /// Each host's name and number of GPUs.
 const HOSTS: [(&str, u32); 5] = [("n1", 2), ("n2", 2), ("n3", 2), ("n4", 1), ("n5", 0)];
@@ -79,6 +79,7 @@ pub(crate) enum SimEvent {
     AgentUp(NodeName),
     Client,
     People,
+    Research,
     Operate,
     Fault,
 }
@@ -93,6 +94,8 @@ pub(crate) struct World {
     pub(crate) random: SimRng,
     /// The RNG of the operators who serve models and manage secrets, if this history has them.
     pub(crate) people: Option<SimRng>,
+    /// The RNG of the researchers who run sweeps and share GPUs, if this history has them.
+    pub(crate) researchers: Option<SimRng>,
     pub(crate) network: SimNetwork,
     pub(crate) seats: Vec<CoordinatorHost>,
     /// The cluster's generation; raised by each recovery.
@@ -170,6 +173,7 @@ impl World {
             queue: BTreeMap::new(),
             network,
             random,
+            researchers: researchers::draw(options.seed).filter(|_| people.is_none()),
             people,
             founders: seats.iter().map(|seat| seat.id).collect(),
             seats,
@@ -211,6 +215,9 @@ impl World {
         self.after(10_000, SimEvent::Operate);
         if self.people.is_some() {
             self.after(100, SimEvent::People);
+        }
+        if self.researchers.is_some() {
+            self.after(100, SimEvent::Research);
         }
         while self.step < self.options.steps {
             self.next()?;
@@ -331,6 +338,7 @@ impl World {
             | SimEvent::AgentUp(_)
             | SimEvent::Client
             | SimEvent::People
+            | SimEvent::Research
             | SimEvent::Operate
             | SimEvent::Fault => 0,
         }
@@ -436,6 +444,10 @@ impl World {
                 Ok(())
             }
             SimEvent::People => self.let_people_act(),
+            SimEvent::Research => {
+                self.let_researchers_act();
+                Ok(())
+            }
             SimEvent::Operate => self.operate(),
             SimEvent::Fault => {
                 if self.faults {
@@ -487,11 +499,12 @@ impl World {
         let runs = || self.history.state().runs.values();
         let live = runs().filter(|run| !run.state.is_final()).count();
         let has_failed = |run: &&Arc<Run>| run.state.is_final() && run.state != RunState::Succeeded;
+        let is_own = |run: &&Arc<Run>| run.project == ProjectName::default_project();
         let sight = ClientView {
             now: self.now,
             peers: self.in_use(),
             known: self.history.index(),
-            failed: runs().find(has_failed).map(|run| run.name.clone()),
+            failed: runs().filter(is_own).find(has_failed).map(|run| run.name.clone()),
             new_work: self.faults && live < LIVE_MAX,
         };
         let read = self.random.chance(400).then(|| self.client.read(&sight, &mut self.random));

@@ -15,7 +15,7 @@ fn scale() -> u64 {
 
 /// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
 /// little.
-fn met(total: &SimSummary) -> [(&'static str, u64); 41] {
+fn met(total: &SimSummary) -> [(&'static str, u64); 55] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -58,14 +58,29 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 41] {
         ("coordinators with too old a program", total.outdated),
         ("groups that went on with one", total.recovered),
         ("backups restored", total.restored),
+        ("trials that completed", total.research.trials_complete),
+        ("trials that crashed or diverged", total.research.trials_failed),
+        ("trials stopped early", total.research.trials_stopped),
+        ("trials preempted", total.research.trials_preempted),
+        ("trials lost with their nodes", total.research.trials_lost),
+        ("sweeps won", total.research.won),
+        ("winners confirmed", total.research.confirmed),
+        ("winners taken by a later stage", total.research.best_used),
+        ("sweeps extended", total.research.extended),
+        ("sweeps stopped", total.research.stopped),
+        ("project weights set", total.research.weights_set),
+        ("devices shared", total.research.shared),
+        ("devices shared by memory", total.research.shared_by_memory),
+        ("devices shared between projects", total.research.shared_by_projects),
     ]
 }
 
 #[test]
 fn invariants_hold_under_faults_for_one_seed() {
-    if let Err(broken) = run(SimOptions { seed: 0, steps: STEPS / 3, ..SimOptions::default() }) {
-        panic!("{broken}");
-    }
+    let options = SimOptions { seed: 0, steps: STEPS / 3, ..SimOptions::default() };
+    let met = run(options).unwrap_or_else(|broken| panic!("{broken}")).research;
+    // Only what this history has many of, so that a change to the product does not remove it.
+    assert!(met.trials_complete > 0 && met.won > 0 && met.shared > 0, "{met:?}");
 }
 
 #[test]
