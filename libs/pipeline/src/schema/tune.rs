@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde_json::Value;
 
-use super::Amount;
-
 either! {
+    /// A finite number, with or without quotes.
+    enum Number { Plain(f64), Quoted(String), }
     /// The name of a rule, or a map.
     enum EarlyStopOr { Rule(EarlyStopType), EarlyStop(EarlyStop), }
     /// An earlier sweep, or a point.
@@ -88,21 +88,21 @@ describe! {
         /// The values to choose from.
         values: Option<Vec<Value>>,
         /// The probability of each of the `values`. Default: all equal.
-        probabilities: Option<Vec<Amount>>,
+        probabilities: Option<Vec<Number>>,
         /// The lower bound, inclusive.
-        min: Option<Amount>,
+        min: Option<Number>,
         /// The upper bound, inclusive.
-        max: Option<Amount>,
+        max: Option<Number>,
         /// The step to which a `q_` distribution rounds. Default: 1.
-        q: Option<Amount>,
+        q: Option<Number>,
         /// The mean of a normal distribution. Default: 0.
-        mu: Option<Amount>,
+        mu: Option<Number>,
         /// The standard deviation of a normal distribution. Default: 1.
-        sigma: Option<Amount>,
+        sigma: Option<Number>,
         /// The first shape parameter of a beta distribution. Default: 1.
-        a: Option<Amount>,
+        a: Option<Number>,
         /// The second shape parameter of a beta distribution. Default: 1.
-        b: Option<Amount>,
+        b: Option<Number>,
         /// The values that other hyperparameters must have for a trial to have this one, such as
         /// `{ optimizer: [sgd, rmsprop] }`.
         when: Option<BTreeMap<String, Value>>,
