@@ -261,7 +261,7 @@ mod tests {
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         for part in [
             "2-62 grid-1/a[0] 60 vision",
-            "4 GPUs 1m waiting",
+            "4 GPUs 60s waiting",
             "3 1 (other projects)",
             "Reserved for big-1/a on gpu-01. Its start is unknown",
             "vision (all) 3 2.67 2.5 64 1.50 (90%) vision ada 2.67",
