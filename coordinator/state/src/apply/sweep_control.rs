@@ -157,10 +157,11 @@ fn extended_limits(
     if adds_time && sweep.gpu_time_budget.is_none() {
         return invalid(format!("sweep {key} has no budget to raise; add trials instead"));
     }
-    let (trials, most) = (
-        sweep.trials.saturating_add(command.trials),
-        Tune::TRIALS_MAX.saturating_sub(tune.confirm),
-    );
+    // The trials that a stop left out do not come back on top of the added ones.
+    let is_cut_short = sweep.stop.is_some() && command.trials > 0;
+    let base = if is_cut_short { sweep.trials_created } else { sweep.trials };
+    let (trials, most) =
+        (base.saturating_add(command.trials), Tune::TRIALS_MAX.saturating_sub(tune.confirm));
     if trials > most {
         return Err(cannot_extend(
             key,

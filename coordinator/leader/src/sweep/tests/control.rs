@@ -51,6 +51,15 @@ fn stop_now_passes_on_the_best_so_far_without_confirmation() {
 }
 
 #[test]
+fn extension_of_a_stopped_sweep_adds_only_the_requested_trials() {
+    let mut it = SweepCluster::new(&file(&format!("{RANDOM}, trials: 60, parallel: 1"), ""));
+    it.complete(0, 1.0);
+    it.apply(stop(false));
+    it.apply(extend(2));
+    assert_eq!(it.summary().sweep.trials, 4);
+}
+
+#[test]
 fn step_decided_before_a_stop_is_refused() {
     let mut it = SweepCluster::new(&file(&format!("{RANDOM}, trials: 9, parallel: 1"), ""));
     let attempt = it.start(0);
