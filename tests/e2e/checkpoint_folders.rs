@@ -11,36 +11,44 @@ const OVER: Duration = Duration::from_secs(120);
 
 /// The first attempt saves steps 1 and 2, waits for the test, and dies while it saves step 3. The
 /// second prints what it finds and completes step 3. The third prints what it finds.
+///
+/// A snapshot may be taken between a save and the removal of the previous one. What it finds would
+/// then vary, so it removes the previous save before it closes the last file.
 const TRAIN: &str = r#"import os, shutil, sys, time
 kind, rank = sys.argv[1], int(os.environ.get("NODE_RANK", 0))
 attempt = int(os.environ["RUNYARD_ATTEMPT"].rsplit(".", 1)[1])
 hold = os.path.abspath("hold/go")
 os.chdir(os.environ["RUNYARD_CHECKPOINT_DIR"])
 
-def write(path, step, dies=False):
+def write(path, step, dies=False, rotate=lambda: None):
     os.makedirs(os.path.dirname(path) or ".", exist_ok=True)
     with open(path, "w") as file:
         file.write(str(step))
         file.flush()
-        time.sleep(0.3)
+        time.sleep(0.1)
         if dies:
             os._exit(1)
+        rotate()
+        time.sleep(0.3)
         file.write(" ")
 
+def relink(step):
+    for old in [f"version_0/epoch={step - 1}.ckpt", "version_0/last.ckpt"]:
+        if os.path.lexists(old):
+            os.remove(old)
+    os.symlink(f"epoch={step}.ckpt", "version_0/last.ckpt")
+
 def save(step, dies=False):
+    print(f"step {step} begins at {int(time.time() * 1000)}", flush=True)
     if kind == "trainer" and rank > 0:
         write(f"checkpoint-{step}/rng_state_1.pth", step)
     elif kind == "trainer":
         write(f"checkpoint-{step}/model.safetensors", step)
         write(f"checkpoint-{step}/training_args.bin", step, dies)
-        write(f"checkpoint-{step}/trainer_state.json", step)
-        shutil.rmtree(f"checkpoint-{step - 1}", ignore_errors=True)
+        rotate = lambda: shutil.rmtree(f"checkpoint-{step - 1}", ignore_errors=True)
+        write(f"checkpoint-{step}/trainer_state.json", step, rotate=rotate)
     elif kind == "lightning" and rank == 0:
-        write(f"version_0/epoch={step}.ckpt", step, dies)
-        for old in [f"version_0/epoch={step - 1}.ckpt", "version_0/last.ckpt"]:
-            if os.path.lexists(old):
-                os.remove(old)
-        os.symlink(f"epoch={step}.ckpt", "version_0/last.ckpt")
+        write(f"version_0/epoch={step}.ckpt", step, dies, lambda: relink(step))
     elif kind == "accelerate":
         write("state/model.safetensors", step)
         write("state/optimizer.bin", step, dies)
@@ -108,14 +116,24 @@ fn stages_resume_from_checkpoints_written_in_place() {
     ];
     let (run, hold) = submit(&cluster, 2, &stages);
     let (old_run, _old_hold) = submit(&cluster, 1, &stages[..1]);
+    let log = |stage: &str| {
+        let target = format!("{run}/{stage}");
+        cluster.cli(cluster.root(), &["logs", &target, "--no-follow"]).stdout
+    };
+    let second_save_ms = |stage: &str| {
+        log(stage).split_once("step 2 begins at ")?.1.lines().next()?.parse::<u64>().ok()
+    };
     wait_for("every stage to save step 2", OVER, || {
         let now = cluster.run(&run)?;
         let has_saved = |name: &str| {
             let attempt = &task(&now, name)["attempts"][0];
             let step = attempt["saved"]["step"].as_str().unwrap_or_default();
             match name {
-                // These reuse their names, and their second save is over long before the others'.
-                "accelerate" | "torch" => !step.is_empty(),
+                // These reuse their names.
+                "accelerate" | "torch" => {
+                    let saved_ms = attempt["saved"]["saved_ms"].as_u64();
+                    saved_ms.zip(second_save_ms(name)).is_some_and(|(saved, began)| saved > began)
+                }
                 _ => step == "checkpoint-2" || step == "epoch=2.ckpt",
             }
         };
@@ -147,8 +165,7 @@ fn stages_resume_from_checkpoints_written_in_place() {
         ("shared", trainer(2, " checkpoint-2/rng_state_1.pth=2").as_str(), 2),
         ("unshared", lightning, 2),
     ] {
-        let target = format!("{run}/{stage}");
-        let log = cluster.cli(cluster.root(), &["logs", &target, "--no-follow"]).exits(0).stdout;
+        let log = log(stage);
         assert_eq!(log.matches(&format!("finds {found}\n")).count(), workers, "{stage}: {log}");
     }
 }
