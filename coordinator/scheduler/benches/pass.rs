@@ -6,14 +6,19 @@
 use std::time::{Duration, Instant};
 
 use divan::Bencher;
-use runyard_scheduler::{ClusterSnapshot, Demand, Device, Node, PassOptions, schedule};
+use runyard_scheduler::{
+    AccountUsage, ClusterSnapshot, Demand, Device, Node, PassOptions, ReleaseTime, ResourceUse,
+    RunningAllocation, schedule,
+};
 use runyard_types::{ByteSize, CpuMilli, GpuRequest, NodeName, ProjectName, Resources, TaskKey};
 
 const NODES: usize = 1_000;
 const TASKS: usize = 10_000;
 const STEADY_MAX: Duration = Duration::from_millis(10);
 const COLD_MAX: Duration = Duration::from_millis(200);
-const RUNS: usize = 7;
+const USERS: usize = 200;
+const PROJECTS: usize = 20;
+const RUNS: usize = 21;
 /// The options that the leader uses. Wait reasons are off, because `why` computes them on demand
 /// for one task.
 const LIMITS: PassOptions = PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false };
@@ -23,6 +28,11 @@ fn main() {
     beside_limit("steady, 24 shapes", &cluster(true), &queue(24), STEADY_MAX);
     beside_limit("cold, one shape", &cluster(false), &queue(1), COLD_MAX);
     beside_limit("cold, 24 shapes", &cluster(false), &queue(24), COLD_MAX);
+
+    let (fleet, tasks) = of_many_users(cluster(true), queue(24));
+    beside_limit("steady, 200 users", &fleet, &tasks, STEADY_MAX);
+    let (fleet, tasks) = of_many_users(cluster(false), queue(24));
+    beside_limit("cold, 200 users", &fleet, &tasks, COLD_MAX);
 
     // Worst case for grouping demands into classes: every task has a different shape.
     beside_limit("cold, 10,000 shapes", &cluster(false), &queue(TASKS), COLD_MAX);
@@ -51,9 +61,11 @@ fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: 
         })
         .collect();
     times.sort();
-    let median = times[RUNS / 2];
+    let (least, median) = (times[0], times[RUNS / 2]);
     let ratio = median.as_secs_f64() / limit.as_secs_f64();
-    println!("{what:<22} median {median:>10.2?}   limit {limit:?}   ratio {ratio:.2}");
+    println!(
+        "{what:<22} least {least:>10.2?}   median {median:>10.2?}   limit {limit:?}   ratio {ratio:.2}"
+    );
 }
 
 /// Builds a fleet in which half the nodes have 8 devices, a quarter have 4 of another model, and a
@@ -85,6 +97,40 @@ fn cluster(full: bool) -> ClusterSnapshot {
     ClusterSnapshot { nodes: nodes.collect(), ..ClusterSnapshot::default() }
 }
 
+/// Spreads the tasks over users and projects that differ in weight and usage, and gives all work a
+/// timeout, so that backfill is considered.
+fn of_many_users(
+    mut fleet: ClusterSnapshot,
+    mut tasks: Vec<Demand>,
+) -> (ClusterSnapshot, Vec<Demand>) {
+    let account = |user: usize| {
+        let project: ProjectName =
+            format!("project-{}", user % PROJECTS).parse().expect("a valid name");
+        (project, format!("user-{user}"))
+    };
+    for user in 0..USERS {
+        let used =
+            ResourceUse { recent_ms: user as u64 * 3_600_000, held: user as u64 % 50 * 1_000 };
+        fleet.sharing.usage.insert(account(user), AccountUsage { gpu: used, cpu: used });
+        fleet.sharing.weights.insert(account(user).0, user as u32 % 4 + 1);
+    }
+    for (name, node) in &fleet.nodes {
+        let held = node.devices.iter().enumerate().filter(|(_, device)| device.holder.is_some());
+        let workers = held.map(|(place, _)| RunningAllocation {
+            devices: vec![(place, 1_000)],
+            cpu: CpuMilli(7_000),
+            release: ReleaseTime::Within(3_600_000),
+            ..RunningAllocation::default()
+        });
+        fleet.sharing.workers.insert(name.clone(), workers.collect());
+    }
+    for (number, task) in tasks.iter_mut().enumerate() {
+        (task.key.project, task.owner) = account(number % USERS);
+        task.time_limit_ms = Some(600_000);
+    }
+    (fleet, tasks)
+}
+
 fn queue(shapes: usize) -> Vec<Demand> {
     let project = ProjectName::default_project();
     (0..TASKS)
@@ -98,6 +144,7 @@ fn queue(shapes: usize) -> Vec<Demand> {
                 ..Resources::default()
             };
             Demand {
+                owner: "ann".into(),
                 since_ms: t as u64,
                 nodes: if shape % 12 == 11 { 4 } else { 1 },
                 ..Demand::new(key.expect("a valid key"), resources)

@@ -6,6 +6,8 @@ use runyard_types::{
     Arch, ByteSize, CpuMilli, DeviceVersions, NodeName, ProjectName, Resources, Taint,
 };
 
+use crate::SharingSnapshot;
+
 /// The network of a node that has no network labels.
 pub const DEFAULT_NETWORK: &str = "default";
 
@@ -18,6 +20,7 @@ pub struct ClusterSnapshot {
     /// The requests of the workers that hold GPUs. Together with the queue, they predict which
     /// requests will come. This affects which node is chosen, never whether one fits.
     pub running: Vec<RunningWorkers>,
+    pub sharing: SharingSnapshot,
 }
 
 /// A number of running workers that made the same request.

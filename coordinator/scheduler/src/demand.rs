@@ -8,9 +8,13 @@ use runyard_types::{ByteSize, NodeName, Resources, TaskKey};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Demand {
     pub key: TaskKey,
-    /// Demands with a higher priority are placed first.
+    /// Demands with a higher priority are placed first. Fair share orders those of equal priority.
     pub priority: i32,
-    /// When the task became ready. Among demands of equal priority, the oldest is placed first.
+    /// The user in the task's project whose share the task counts against.
+    pub owner: String,
+    /// Orders one owner's demands of equal `priority`, highest first.
+    pub own_priority: i32,
+    /// When the task became ready. Of one owner's equal demands, the oldest is placed first.
     pub since_ms: u64,
     /// The resources required on each node.
     pub resources: Resources,
@@ -38,12 +42,34 @@ pub struct Demand {
     /// The task's expected duration, or 0 if it can be interrupted at any time. The task is not
     /// placed on a node whose maintenance window starts sooner.
     pub expected_ms: u64,
+    /// The longest time from placement to release, or `None` if unknown. Unlike `lasts_ms`, it
+    /// decides only whether the task may use reserved resources.
+    pub time_limit_ms: Option<u64>,
+    pub interruption: Interruption,
+    /// Whether the task is a sweep trial, which runs beyond its owner's share only on idle GPUs.
+    pub is_trial: bool,
+    /// Whether preemptible work may use the resources that are reserved for this demand.
+    pub lends_reservation: bool,
+    /// Whether such work has been placed. The demand then keeps its reservation.
+    pub has_borrowers: bool,
     /// Nodes that are being or have been freed for this demand by preemption. They are never
-    /// reserved for another long-waiting demand.
+    /// reserved for another demand.
     pub promised: BTreeSet<NodeName>,
-    /// Whether some preempted attempts are still stopping. Until they have, the promised nodes
-    /// accept no demand that is later in the queue.
+    /// Whether some preempted attempts are still stopping. Until they have, what the demand needs
+    /// of the promised nodes is reserved and not lent.
     pub is_made_room: bool,
+}
+
+/// What preemption does to a task.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Interruption {
+    /// The task is never preempted.
+    #[default]
+    Forbidden,
+    /// The task starts over.
+    Restarts,
+    /// The task saves a checkpoint and resumes from it.
+    Resumes,
 }
 
 impl Demand {
@@ -52,6 +78,8 @@ impl Demand {
         Self {
             key,
             priority: 0,
+            owner: String::new(),
+            own_priority: 0,
             since_ms: 0,
             resources,
             nodes: 1,
@@ -64,6 +92,11 @@ impl Demand {
             preferred: BTreeMap::new(),
             lasts_ms: None,
             expected_ms: 0,
+            time_limit_ms: None,
+            interruption: Interruption::Forbidden,
+            is_trial: false,
+            lends_reservation: false,
+            has_borrowers: false,
             promised: BTreeSet::new(),
             is_made_room: false,
         }
@@ -80,8 +113,8 @@ impl Demand {
 pub struct PassOptions {
     /// The time of the pass, on the same clock as [`Demand::since_ms`].
     pub now_ms: u64,
-    /// How long a demand waits before nodes with suitable hardware are reserved for it. Only the
-    /// first such demand in queue order gets a reservation.
+    /// How long a demand waits before it may get a second reservation, beside the one that the first
+    /// waiting demand gets at once.
     pub reserve_after_ms: u64,
     /// Whether to compute wait reasons for unplaced demands. This costs a check of every node for
     /// every demand shape.
@@ -89,7 +122,7 @@ pub struct PassOptions {
 }
 
 impl Default for PassOptions {
-    /// Reserves nodes after ten minutes, and computes wait reasons.
+    /// Allows a second reservation after ten minutes, and computes wait reasons.
     fn default() -> Self {
         Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true }
     }

@@ -1,14 +1,16 @@
 //! The scheduler: a pure function from a cluster snapshot and a task queue to placements and wait
 //! reasons.
 //!
-//! A pass sorts the [`Demand`]s by priority and age, finds the candidate nodes for each class of
+//! A pass orders the [`Demand`]s by priority and fair share, finds the nodes for each class of
 //! equivalent demands, and produces [`Placement`]s. Demands that cannot be placed get
 //! [`WaitReason`]s, which come from the same predicate that placement uses.
 //!
 //! Invariant: the scheduler uses no clock, I/O, randomness or hash order, so the same inputs give
 //! the same plan.
 
+mod accounts;
 mod allocate;
+mod backfill;
 mod candidates;
 mod capacity_gain;
 mod class;
@@ -16,6 +18,7 @@ mod cluster;
 mod constraints;
 mod demand;
 mod explain;
+mod fair_order;
 mod feasibility;
 mod format;
 mod fragmentation;
@@ -31,19 +34,26 @@ mod quota;
 mod reason;
 mod reserve;
 mod score;
+mod sharing;
 mod suggestion;
+mod verify_suggestion;
 mod view;
 
+pub use accounts::shares;
 pub use capacity_gain::gain;
 pub use cluster::{
     Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,
     RunningWorkers, WorkerAllocation,
 };
-pub use demand::{Demand, PassOptions};
-pub use explain::{Explanation, NodeSummary, explain};
+pub use demand::{Demand, Interruption, PassOptions};
+pub use explain::{ContendedNode, Explanation, NodeSummary, explain};
 pub use feasibility::{NodeExclusions, Unschedulable, check_ever_schedulable};
 pub use pass::schedule;
 pub use plan::{Placement, Reservation, SchedulingPlan, WaitingDemand, WorkerPlacement};
 pub use preempt::{PreemptibleAttempt, Preemption, PreemptionCost, preempt};
 pub use reason::{ReasonCount, WaitReason};
-pub use suggestion::SuggestedChange;
+pub use sharing::{
+    Account, AccountShare, AccountUsage, QueueMemory, ReleaseTime, ResourceShare, ResourceUse,
+    RunningAllocation, SharingSnapshot,
+};
+pub use suggestion::{SuggestedChange, time_limit_ms};

@@ -1,27 +1,31 @@
-//! The scheduling pass: sorts the queue, finds candidate nodes, and places demands or reserves
-//! nodes for them.
+//! The scheduling pass: takes the demands in fair order, and places them or reserves resources for
+//! them.
+
+mod reservations;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use self::reservations::ClassReservations;
+use crate::accounts::FairAccounts;
+use crate::backfill::ResourceHold;
 use crate::candidates::{CandidateNodes, pick_once};
 use crate::class::{DemandClass, DemandShape};
+use crate::fair_order::{FairOrder, QueueEntry, by_priority_and_age};
 use crate::node_groups::NodeGroups;
-use crate::predicate::choose_devices;
 use crate::quota::QuotaTracker;
 use crate::reason::count_reasons;
-use crate::reserve;
 use crate::score::TypicalWorkload;
-use crate::view::{ClusterView, DeviceOccupant};
+use crate::view::ClusterView;
 use crate::{
-    ClusterSnapshot, Demand, PassOptions, Placement, ReasonCount, Reservation, SchedulingPlan,
+    ClusterSnapshot, Demand, PassOptions, Placement, ReasonCount, SchedulingPlan, SharingSnapshot,
     WaitingDemand, WorkerPlacement,
 };
 
-/// Places the demands that fit, in order of priority, age and key, and reports why the others wait.
+/// Places the demands that fit, by priority class and fair share, and reports why the others wait.
 ///
-/// A demand that does not fit is skipped; [`PassOptions::reserve_after_ms`] keeps it from starving.
-/// Equivalent demands are evaluated once, so the cost is classes × nodes, not demands × nodes.
+/// A demand that does not fit is skipped; the first such demand reserves what it needs. Equivalent
+/// demands are evaluated once, so the cost is classes × nodes, not demands × nodes.
 pub fn schedule(
     cluster: &ClusterSnapshot,
     queue: &[Demand],
@@ -34,16 +38,22 @@ pub fn schedule(
 pub(crate) struct SchedulingPass<'a> {
     pub(crate) view: ClusterView<'a>,
     pub(crate) queue: &'a [Demand],
+    sharing: &'a SharingSnapshot,
+    limits: PassOptions,
     classes: Vec<ClassEntry>,
+    /// The index in `classes` of each demand, by queue index.
+    class_numbers: Vec<usize>,
+    typical: TypicalWorkload,
     placements: Vec<Placement>,
-    /// The demands that were not placed, in queue order.
+    /// The demands that were not placed, in the order in which they are expected to start.
     pub(crate) waiting: Vec<UnplacedDemand>,
-    /// Reservations as pairs of demand index and node indexes, in queue order.
-    pub(crate) reserved: Vec<(usize, Vec<usize>)>,
-    /// Whether a reservation has already been made for a long-waiting demand.
-    has_waited: bool,
+    /// The reservations, in the order in which they were made.
+    pub(crate) holds: Vec<ResourceHold>,
+    /// The demands that keep a reservation of their project's quota, but have no nodes.
+    quota_holders: Vec<usize>,
     groups: NodeGroups,
     pub(crate) quotas: QuotaTracker<'a>,
+    pub(crate) accounts: FairAccounts<'a>,
 }
 
 /// A demand that the pass could not place.
@@ -64,7 +74,10 @@ struct ClassEntry {
     /// Whether placement has failed for this class. Free capacity only shrinks during a pass, so it
     /// would fail again.
     exhausted: bool,
-    unreservable: bool,
+    /// Whether the class could start once running tasks have ended. `None` until that is needed.
+    is_reservable: Option<bool>,
+    /// The reservations whose resources are too few for this class.
+    too_small_holds: BTreeSet<usize>,
 }
 
 impl<'a> SchedulingPass<'a> {
@@ -74,13 +87,10 @@ impl<'a> SchedulingPass<'a> {
         limits: &PassOptions,
     ) -> Self {
         let mut view = ClusterView::new(cluster);
-        let order = in_order(queue);
-        let (mut classes, class_of) = classify(queue, &order, &view);
-        let typical =
-            TypicalWorkload::new(classes.iter().map(|entry| (&entry.class, entry.members)));
-        for node in &mut view.nodes {
-            node.fragments = typical.fragments(node, &[], 0, 0);
-        }
+        let order = by_priority_and_age(queue);
+        let (classes, class_numbers) = classify(queue, &order, &view);
+        let counted = classes.iter().map(|entry| (&entry.class, entry.members));
+        let typical = TypicalWorkload::new(&view, counted);
         for name in queue.iter().flat_map(|demand| &demand.promised) {
             if let Some(number) = view.number(name) {
                 view.nodes[number].promised = true;
@@ -89,45 +99,90 @@ impl<'a> SchedulingPass<'a> {
         let mut pass = Self {
             view,
             queue,
-            classes: Vec::new(),
+            sharing: &cluster.sharing,
+            limits: *limits,
+            classes,
+            class_numbers,
+            typical,
             placements: Vec::new(),
             waiting: Vec::new(),
-            reserved: Vec::new(),
-            has_waited: false,
+            holds: Vec::new(),
+            quota_holders: Vec::new(),
             groups: NodeGroups::default(),
             quotas: QuotaTracker::new(cluster),
+            accounts: FairAccounts::new(cluster, queue, limits.now_ms),
         };
-        for (&demand, &class) in order.iter().zip(&class_of) {
-            let entry = &mut classes[class];
-            let behind = pass.reserved.len();
-            // A demand over its quota gets no node reservation, because it could not use the nodes.
-            if !pass.quotas.admits(&queue[demand]) {
-                pass.waiting.push(UnplacedDemand { demand, class, behind, is_over_quota: true });
-                pass.reserve_remaining_quota(demand, entry, limits);
-                continue;
-            }
-            match pass.nodes_for(entry, &typical) {
-                Some(nodes) => pass.place(demand, &entry.class, &nodes, &typical),
-                None => {
-                    pass.waiting.push(UnplacedDemand {
-                        demand,
-                        class,
-                        behind,
-                        is_over_quota: false,
-                    });
-                    pass.reserve(demand, entry, limits);
-                }
-            }
+        for entries in order.chunk_by(|a, b| queue[a.demand].priority == queue[b.demand].priority) {
+            pass.run_priority_class(entries);
         }
-        pass.classes = classes;
+        pass.release_holds();
         pass
     }
 
-    fn nodes_for(
+    fn run_priority_class(&mut self, entries: &[QueueEntry]) {
+        let mut reservations = ClassReservations::new(self, entries);
+        let first = reservations.lasting_demands();
+        for &demand in &first {
+            self.consider(demand, &mut reservations);
+        }
+        let first: BTreeSet<usize> = first.into_iter().collect();
+        let with_quota = reservations.with_quota_reserved.clone();
+        let others = entries.iter().copied().filter(|entry| !first.contains(&entry.demand));
+        let mut order = FairOrder::new(others, &with_quota, &self.accounts);
+        let (ahead, mut unplaced) = (self.waiting.len(), Vec::new());
+        while let Some(entry) = order.next(&self.accounts) {
+            if !self.consider(entry.demand, &mut reservations) {
+                unplaced.push(entry);
+            }
+        }
+        if self.accounts.users.len() > 1 {
+            self.forecast_order(ahead, unplaced, &with_quota);
+        }
+    }
+
+    /// Sorts the waiting demands from index `ahead` on as if each started in turn.
+    ///
+    /// Placement cannot use this order: it would charge a user for tasks that do not fit, and so put
+    /// the user's tasks that do fit behind everybody else's.
+    fn forecast_order(
         &mut self,
-        entry: &mut ClassEntry,
-        typical: &TypicalWorkload,
-    ) -> Option<Vec<usize>> {
+        ahead: usize,
+        mut entries: Vec<QueueEntry>,
+        with_quota: &BTreeSet<usize>,
+    ) {
+        let mut by_demand = vec![None; self.queue.len()];
+        self.waiting.drain(ahead..).for_each(|one| by_demand[one.demand] = Some(one));
+        entries.sort_unstable_by_key(|entry| entry.position);
+        let mut accounts = self.accounts.clone();
+        self.waiting.iter().for_each(|one| accounts.charge(one.demand));
+        let mut order = FairOrder::new(entries.into_iter(), with_quota, &accounts);
+        while let Some(QueueEntry { demand, .. }) = order.next(&accounts) {
+            accounts.charge(demand);
+            self.waiting.extend(by_demand[demand]);
+        }
+    }
+
+    /// Places the demand and returns `true`, or adds it to the waiting demands.
+    fn consider(&mut self, demand: usize, reservations: &mut ClassReservations) -> bool {
+        let (class, behind) = (self.class_numbers[demand], self.holds.len());
+        let is_over_quota = !self.quotas.admits(&self.queue[demand]);
+        if is_over_quota {
+            // The demand gets no nodes, because it could not use them.
+            self.reserve_remaining_quota(demand, reservations);
+        } else if let Some(nodes) = self.nodes_for(class) {
+            self.place(demand, &nodes);
+            return true;
+        } else if self.backfill(demand) {
+            return true;
+        } else {
+            self.reserve(demand, reservations);
+        }
+        self.waiting.push(UnplacedDemand { demand, class, behind, is_over_quota });
+        false
+    }
+
+    fn nodes_for(&mut self, class: usize) -> Option<Vec<usize>> {
+        let (entry, typical) = (&mut self.classes[class], &self.typical);
         if entry.exhausted {
             return None;
         }
@@ -148,111 +203,28 @@ impl<'a> SchedulingPass<'a> {
         nodes
     }
 
-    fn place(
-        &mut self,
-        demand: usize,
-        class: &DemandClass,
-        nodes: &[usize],
-        typical: &TypicalWorkload,
-    ) {
+    fn place(&mut self, demand: usize, nodes: &[usize]) {
+        let class = &self.classes[self.class_numbers[demand]].class;
         let workers = nodes.iter().map(|&number| {
-            let places = choose_devices(&self.view, number, class);
-            let node = &mut self.view.nodes[number];
-            node.cpu_free -= class.cpu;
-            node.memory_free -= class.memory;
-            node.given_to.push(demand);
-            let take = |&place: &usize| {
-                node.devices[place].holder = DeviceOccupant::Demand(demand);
-                node.devices[place].uuid.to_owned()
-            };
-            let devices = places.iter().map(take).collect();
-            let node = &mut self.view.nodes[number];
-            node.fragments = typical.fragments(node, &[], 0, 0);
-            self.view.touched.push(number);
+            let places = self.view.allocate(number, class, demand);
+            let node = &self.view.nodes[number];
+            let devices = places.iter().map(|&place| node.devices[place].uuid.to_owned()).collect();
             WorkerPlacement { node: node.name.clone(), devices }
         });
         let workers = workers.collect();
         self.quotas.take(&self.queue[demand]);
+        self.accounts.charge(demand);
         self.placements.push(Placement { task: self.queue[demand].key.clone(), workers });
-    }
-
-    /// Reserves nodes for the demand if they are being preempted for it, or if it is the first
-    /// demand that has waited long enough.
-    fn reserve(&mut self, demand: usize, entry: &mut ClassEntry, limits: &PassOptions) {
-        let wanted = &self.queue[demand];
-        let waited = limits.now_ms.saturating_sub(wanted.since_ms);
-        let may_wait = self.has_waited || entry.unreservable || waited < limits.reserve_after_ms;
-        if may_wait && !wanted.is_made_room {
-            return;
-        }
-        let own = wanted.promised.iter().filter_map(|name| self.view.number(name));
-        let own: BTreeSet<usize> = own.collect();
-        if wanted.is_made_room {
-            return self.keep(demand, own.into_iter().collect());
-        }
-        let is_promised =
-            |number: usize| self.view.nodes[number].promised && !own.contains(&number);
-        match reserve::nodes_for(&self.view, &entry.class, |number| !is_promised(number)) {
-            Some(nodes) => {
-                self.has_waited = true;
-                self.keep(demand, nodes);
-            }
-            None => entry.unreservable = true,
-        }
-    }
-
-    /// Reserves the rest of the project's quota for the demand if it has waited long enough and
-    /// could start once other tasks finish. If it could not, the reservation would block later
-    /// demands for nothing.
-    fn reserve_remaining_quota(
-        &mut self,
-        demand: usize,
-        entry: &mut ClassEntry,
-        limits: &PassOptions,
-    ) {
-        let wanted = &self.queue[demand];
-        let waited = limits.now_ms.saturating_sub(wanted.since_ms);
-        if waited < limits.reserve_after_ms
-            || entry.unreservable
-            || !self.quotas.should_reserve_remaining_quota(wanted)
-        {
-            return;
-        }
-        match reserve::nodes_for(&self.view, &entry.class, |_| true) {
-            Some(_) => self.quotas.keep_rest(wanted),
-            None => entry.unreservable = true,
-        }
-    }
-
-    fn keep(&mut self, demand: usize, nodes: Vec<usize>) {
-        self.quotas.keep(&self.queue[demand]);
-        self.reserved.push((demand, nodes.clone()));
-        for number in nodes {
-            let node = &mut self.view.nodes[number];
-            if node.reserved == 0 {
-                node.reserved = self.reserved.len();
-                self.view.touched.push(number);
-            }
-        }
     }
 
     pub(crate) fn class_of(&self, unplaced: UnplacedDemand) -> &DemandClass {
         &self.classes[unplaced.class].class
     }
 
-    /// Returns the nodes and quotas after the pass, the classes, and the unplaced demands in queue
-    /// order.
-    pub(crate) fn into_parts(
-        self,
-    ) -> (ClusterView<'a>, QuotaTracker<'a>, Vec<DemandClass>, Vec<UnplacedDemand>) {
-        let classes = self.classes.into_iter().map(|entry| entry.class).collect();
-        (self.view, self.quotas, classes, self.waiting)
-    }
-
     /// Returns the demand for which node `number` is reserved, if any.
     pub(crate) fn keeper(&self, number: usize) -> Option<&Demand> {
         let place = self.view.nodes[number].reserved.checked_sub(1)?;
-        Some(&self.queue[self.reserved.get(place)?.0])
+        Some(&self.queue[self.holds.get(place)?.demand])
     }
 
     pub(crate) fn placement(&self, task: &runyard_types::TaskKey) -> Option<&Placement> {
@@ -281,52 +253,35 @@ impl<'a> SchedulingPass<'a> {
             }
         });
         let waiting = waiting.collect();
-        let reservations = self.reserved.iter().map(|(demand, nodes)| Reservation {
-            task: self.queue[*demand].key.clone(),
-            nodes: nodes.iter().map(|&number| self.view.nodes[number].name.clone()).collect(),
-        });
-        let reservations = reservations.collect();
-        SchedulingPlan { placements: self.placements, waiting, reservations }
+        let (reservations, memory) = (self.reservations(), self.memory());
+        SchedulingPlan { placements: self.placements, waiting, reservations, memory }
     }
 }
 
-/// Returns the queue's indexes in scheduling order: highest priority first, then oldest, then by
-/// key.
-fn in_order(queue: &[Demand]) -> Vec<usize> {
-    let mut order: Vec<usize> = (0..queue.len()).collect();
-    order.sort_by(|&a, &b| {
-        let (a, b) = (&queue[a], &queue[b]);
-        b.priority
-            .cmp(&a.priority)
-            .then(a.since_ms.cmp(&b.since_ms))
-            .then_with(|| a.key.cmp(&b.key))
-    });
-    order
-}
-
-/// Returns the classes in order of first appearance, and the class index of each demand in `order`.
+/// Returns the classes in order of first appearance in `order`, and the class index of each demand.
 fn classify(
     queue: &[Demand],
-    order: &[usize],
+    order: &[QueueEntry],
     view: &ClusterView<'_>,
 ) -> (Vec<ClassEntry>, Vec<usize>) {
     let mut known: BTreeMap<DemandShape<'_>, usize> = BTreeMap::new();
     let mut classes: Vec<ClassEntry> = Vec::new();
-    let class_of = order.iter().map(|&demand| {
-        let demand = &queue[demand];
+    let mut numbers = vec![0; queue.len()];
+    for entry in order {
+        let demand = &queue[entry.demand];
         let class = *known.entry(DemandShape::of(demand)).or_insert_with(|| {
             classes.push(ClassEntry {
                 class: DemandClass::new(demand, view),
                 members: 0,
                 candidates: CandidateNodes::default(),
                 exhausted: false,
-                unreservable: false,
+                is_reservable: None,
+                too_small_holds: BTreeSet::new(),
             });
             classes.len() - 1
         });
         classes[class].members += 1;
-        class
-    });
-    let class_of = class_of.collect();
-    (classes, class_of)
+        numbers[entry.demand] = class;
+    }
+    (classes, numbers)
 }

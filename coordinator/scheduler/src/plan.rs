@@ -4,18 +4,19 @@ use std::sync::Arc;
 
 use runyard_types::{NodeName, TaskKey};
 
-use crate::ReasonCount;
+use crate::{QueueMemory, ReasonCount};
 
 /// The outcome of a scheduling pass. Every demand is in exactly one of `placements` and `waiting`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SchedulingPlan {
     /// The placements, in the order in which they were decided.
     pub placements: Vec<Placement>,
-    /// The unplaced demands, in queue order.
+    /// The unplaced demands, in the order in which they are expected to start.
     pub waiting: Vec<WaitingDemand>,
-    /// Nodes reserved for the demand that has waited too long, and for demands whose preemption is
-    /// in progress.
+    /// The reservations of the first waiting demands, and of demands whose preemption is in progress.
     pub reservations: Vec<Reservation>,
+    /// The input for [`crate::SharingSnapshot::memory`] in the next pass.
+    pub memory: QueueMemory,
 }
 
 /// The placement of all workers of one task.
@@ -45,9 +46,14 @@ pub struct WaitingDemand {
     pub reasons: Arc<[ReasonCount]>,
 }
 
-/// Nodes reserved for `task`. They accept no demand that is later in the queue until it is placed.
+/// The nodes on which what `task` needs is withheld from later demands.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reservation {
     pub task: TaskKey,
     pub nodes: Vec<NodeName>,
+    /// The time by which the work in the task's way will have ended or can be preempted. `None` if
+    /// some of that work has no timeout.
+    pub starts_within_ms: Option<u64>,
+    /// The placements of this pass that use the reserved resources, and that `task` may preempt.
+    pub borrowers: Vec<TaskKey>,
 }

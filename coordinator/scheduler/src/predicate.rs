@@ -152,7 +152,6 @@ fn visit(
         class.outlasts.contains(&number).then_some(Blocker::Leaves),
         class.overruns.contains(&number).then_some(Blocker::Closes),
         (*node.availability != Availability::Open).then_some(Blocker::NotOpen),
-        reserved.then_some(Blocker::Reserved),
         (class.avoid_nodes.contains(&number)
             || devices.fit >= class.devices && devices.fit - devices.avoided < class.devices)
             .then_some(Blocker::Avoided),
@@ -163,6 +162,8 @@ fn visit(
             .then_some(Blocker::CpuBusy(node.cpu_free)),
         (node.memory >= class.memory && node.memory_free < class.memory)
             .then_some(Blocker::MemoryBusy(node.memory_free)),
+        // A reservation is the reason only where the worker would fit without it.
+        reserved.then_some(Blocker::Reserved),
     ];
     for blocker in lasting.into_iter().chain(passing).flatten() {
         if !found(blocker) {

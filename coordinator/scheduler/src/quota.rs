@@ -20,7 +20,7 @@ pub(crate) struct QuotaTracker<'a> {
 
 struct ProjectQuotaUsage<'a> {
     quota: GpuQuota,
-    /// Additional thousandths reserved for demands that have waited too long, which smaller demands would
+    /// Additional thousandths reserved for waiting demands, which smaller demands would
     /// otherwise starve.
     kept: u64,
     /// The first task for which quota was reserved.
@@ -65,6 +65,9 @@ impl<'a> QuotaTracker<'a> {
 
     /// Returns whether the quota allows `demand` to be placed. Must be called in queue order.
     pub(crate) fn admits(&self, demand: &Demand) -> bool {
+        if self.projects.is_empty() {
+            return true;
+        }
         let wanted = self.gpus_of(demand);
         let share = self.projects.get(&demand.key.project).filter(|_| wanted > 0);
         share.is_none_or(|share| share.has_room(share.kept, wanted))

@@ -122,7 +122,7 @@ pub enum WaitReason {
     Unreachable,
     Lost,
     Reconciling,
-    /// The nodes are reserved for a long-waiting demand that is ahead in the queue.
+    /// What is free on the nodes is reserved for a demand that is ahead in the queue.
     Reserved {
         task: String,
     },
@@ -168,8 +168,8 @@ pub enum WaitReason {
         held: u64,
         most: u64,
     },
-    /// The rest of the project's GPU quota is reserved for another of its tasks, which has waited
-    /// long.
+    /// The rest of the project's GPU quota is reserved for another of its tasks, which is ahead
+    /// in the queue.
     QuotaKept {
         task: String,
     },
@@ -292,8 +292,8 @@ impl fmt::Display for WaitReason {
             Self::Unreachable => f.write_str("unreachable"),
             Self::Lost => f.write_str("lost"),
             Self::Reconciling => f.write_str("just reconnected, not reconciled yet"),
-            Self::Reserved { task } => write!(f, "reserved for long-waiting task {task}"),
-            Self::Emptied { task } => write!(f, "being freed for higher-priority task {task}"),
+            Self::Reserved { task } => write!(f, "reserved for task {task}"),
+            Self::Emptied { task } => write!(f, "being freed for task {task}"),
             Self::Avoided => f.write_str("the task recently failed there"),
             Self::DevicesBusy { wanted, most } => {
                 write!(f, "GPUs busy ({}, {wanted} wanted)", free(most, *most == 0))
@@ -333,7 +333,7 @@ impl fmt::Display for WaitReason {
                 write!(f, "project uses {held} of its quota of {}, {wanted} wanted", gpu_amount(*most))
             }
             Self::QuotaKept { task } => {
-                write!(f, "remaining GPU quota is reserved for long-waiting task {task}")
+                write!(f, "remaining GPU quota is reserved for task {task}")
             }
             Self::GangIncomplete { wanted, fit } => {
                 write!(f, "too few on one network ({fit}, {wanted} wanted together)")

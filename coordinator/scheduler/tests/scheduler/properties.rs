@@ -18,6 +18,7 @@ fn node() -> impl Strategy<Value = Node> {
         model: ["NVIDIA H100", "NVIDIA A100", "NVIDIA L4"][model as usize].into(),
         memory: ByteSize([80, 40, 24][model as usize]),
         holder: (state == 0).then(|| "old-1/x.1:0".into()),
+        shares: Vec::new(),
         withheld: (state == 1).then(|| "xid 79".into()),
         versions: DeviceVersions {
             cuda: (state < 4).then(|| "12.2".parse().expect("a version")),
@@ -89,7 +90,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
                     [gpu.1 as usize]
                     .clone(),
                 memory: DeviceMemory { min: (gpu.2 == 1).then_some(ByteSize(40)), max: None },
-                whole_words: false,
+                ..GpuRequest::default()
             },
             cpu: CpuMilli(cpu.0 * 500),
             memory: ByteSize(cpu.1 * 10),
@@ -109,6 +110,7 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
         let key = TaskKey::parse(&ProjectName::default_project(), "d-1/x").expect("a key");
         Demand {
             priority: order.0,
+            owner: format!("user-{}", order.1 % 3),
             since_ms: order.1,
             nodes: gang.0,
             network: (gang.1 == 0).then(|| "a".to_owned()),
@@ -249,17 +251,15 @@ fn running(cluster: &ClusterSnapshot) -> Vec<PreemptibleAttempt> {
         let held = node.devices.iter().filter(|device| device.holder.is_some());
         held.map(move |device| (name, device))
     });
-    let one = |(number, (name, device)): (u64, (&NodeName, &Device))| PreemptibleAttempt {
-        attempt: AttemptKey::parse(
-            &ProjectName::default_project(),
-            &format!("old-1/x[{number}].1"),
-        )
-        .expect("a key"),
-        class: (number % 2) as i32,
-        workers: vec![WorkerPlacement { node: name.clone(), devices: vec![device.uuid.clone()] }],
-        cpu: CpuMilli(0),
-        memory: ByteSize(0),
-        loss: PreemptionCost { device_ms: number, cpu_ms: 0 },
+    let one = |(number, (name, device)): (u64, (&NodeName, &Device))| {
+        let key =
+            AttemptKey::parse(&ProjectName::default_project(), &format!("old-1/x[{number}].1"));
+        let worker = WorkerPlacement { node: name.clone(), devices: vec![device.uuid.clone()] };
+        PreemptibleAttempt {
+            class: (number % 2) as i32,
+            loss: PreemptionCost { device_ms: number, cpu_ms: 0 },
+            ..PreemptibleAttempt::new(key.expect("a key"), vec![worker])
+        }
     };
     (0..).zip(devices).map(one).collect()
 }
@@ -285,7 +285,6 @@ proptest! {
         prop_assert_eq!(plan.placements.len() + plan.waiting.len(), queue.len());
         let after = carry_out(&cluster, &queue, &plan)?;
 
-        let mut kept = Vec::new();
         for (n, waiting) in plan.waiting.iter().enumerate() {
             let demand = queue.iter().find(|d| d.key == waiting.task).expect("of the queue");
             // A generated demand avoids at most one node or device, so it avoids nothing if there
@@ -293,12 +292,14 @@ proptest! {
             let avoid =
                 if in_vain(&cluster, demand) { BTreeSet::new() } else { demand.avoid.clone() };
             let demand = Demand { avoid, ..demand.clone() };
+            let priority = |task: &TaskKey| queue.iter().find(|d| d.key == *task).map(|d| d.priority);
+            let others = plan.reservations.iter().filter(|one| one.task != demand.key);
+            let ahead = others.filter(|one| priority(&one.task) >= Some(demand.priority));
+            let kept: Vec<NodeName> = ahead.flat_map(|one| one.nodes.clone()).collect();
             prop_assert!(!could_start(&after, &demand, &kept), "{} waits but fits", waiting.task);
             prop_assert_eq!(waiting.position, n + 1);
             let counted: usize = waiting.reasons.iter().map(|reason| reason.nodes).sum();
             prop_assert_eq!(counted, cluster.nodes.len(), "each node counts once");
-            let own = plan.reservations.iter().filter(|one| one.task == waiting.task);
-            kept.extend(own.flat_map(|one| one.nodes.clone()));
         }
     }
 

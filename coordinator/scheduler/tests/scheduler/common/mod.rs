@@ -9,7 +9,7 @@
 //! withheld gpu-1 gpu=3 why=xid-79
 //! quota most=4 held=2 [served=1]
 //! task d-2/train[0] gpu=2 model=h100 gpumem=40GB cpu=1 mem=1GB nodes=2 prio=1 since=5 net=a
-//!      avoid=gpu-1,gpu-2:0 mounts=/data [container] bytes=gpu-1:5GB [kept=gpu-1] [lasts=MS] [expected=MS]
+//!      avoid=gpu-1,gpu-2:0 mounts=/data [container] bytes=gpu-1:5GB [kept=gpu-1] [resumes] [lasts=MS] [expected=MS]
 //!      [arch=aarch64] [tolerates=team] [labels=disk=ssd|nvme,rack=a] [cuda=12.4] [driver=535] [cc=8.0]
 //! now 900000
 //! explain d-2/train[0]
@@ -21,9 +21,9 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use runyard_scheduler::{
-    Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Node, PassOptions,
-    PreemptibleAttempt, PreemptionCost, SchedulingPlan, WorkerAllocation, WorkerPlacement,
-    check_ever_schedulable, explain, preempt, schedule,
+    Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Interruption, Node,
+    PassOptions, PreemptibleAttempt, PreemptionCost, SchedulingPlan, WorkerAllocation,
+    WorkerPlacement, check_ever_schedulable, explain, preempt, schedule,
 };
 use runyard_types::{
     Arch, AttemptKey, ByteSize, CpuMilli, DeviceMemory, DeviceVersions, GpuRequest, NodeName,
@@ -216,13 +216,13 @@ impl Scenario {
         });
         let workers = workers.collect();
         let device_ms = args.number("loses", 0);
+        let key = AttemptKey::parse(&ProjectName::default_project(), attempt).expect("one");
         self.running.push(PreemptibleAttempt {
-            attempt: AttemptKey::parse(&ProjectName::default_project(), attempt).expect("one"),
             class: args.parsed("prio").unwrap_or(0),
-            workers,
             cpu,
             memory,
             loss: PreemptionCost { device_ms, cpu_ms: 0 },
+            ..PreemptibleAttempt::new(key, workers)
         });
     }
 
@@ -250,7 +250,8 @@ impl Scenario {
 
     /// Sets the GPU quota of the default project, to which all tasks belong.
     fn quota(&mut self, args: &Args<'_>) {
-        let [held, served, most] = ["held", "served", "most"].map(|key| args.number(key, 0) as u32);
+        let [held, served, most] =
+            ["held", "served", "most"].map(|key| args.number(key, 0) * 1_000);
         let quota = GpuQuota { held, served, most };
         self.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
     }
@@ -270,7 +271,7 @@ impl Scenario {
                 count: args.number("gpu", 0) as u32,
                 models: args.list("model").into_iter().map(str::to_owned).collect(),
                 memory: DeviceMemory { min: size("gpumem"), max: size("gpumem-max") },
-                whole_words: false,
+                ..GpuRequest::default()
             },
             cpu: args.cpu(1_000),
             memory: args.bytes("mem", 0),
@@ -300,6 +301,10 @@ impl Scenario {
             lasts_ms: args.parsed("lasts"),
             expected_ms: args.number("expected", 0),
             promised: args.list("kept").into_iter().map(node_name).collect(),
+            interruption: args
+                .get("resumes")
+                .map_or(Interruption::Restarts, |_| Interruption::Resumes),
+            lends_reservation: true,
             is_made_room: args.get("kept").is_some(),
             ..Demand::new(task(key), resources)
         }

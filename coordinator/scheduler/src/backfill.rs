@@ -1,0 +1,163 @@
+//! What a reservation withholds from later demands, and which of them may use it all the same.
+//!
+//! A reservation takes from the free resources of its nodes only what its demand needs, so the rest
+//! of the pass places work on what is left without knowing of it.
+
+use runyard_types::{Parent, TaskKey};
+
+use crate::class::DemandClass;
+use crate::predicate::devices_with_room;
+use crate::reserve::{NodeResources, usable_devices, workers_on};
+use crate::view::{ClusterView, DeviceOccupant};
+use crate::{Demand, Interruption, ReleaseTime, RunningAllocation, SharingSnapshot};
+
+/// The resources that are reserved for one waiting demand during a pass.
+pub(crate) struct ResourceHold {
+    pub(crate) demand: usize,
+    pub(crate) class: usize,
+    pub(crate) nodes: Vec<NodeHold>,
+    /// The time by which the work in the demand's way will have ended or can be preempted. `None`
+    /// if some of that work has no timeout.
+    pub(crate) starts_within_ms: Option<u64>,
+    /// Whether the demand keeps the reservation until it starts, whatever the order becomes.
+    pub(crate) is_lasting: bool,
+    /// The demands that this pass placed on the reserved resources, and that `demand` may preempt.
+    pub(crate) borrowers: Vec<usize>,
+}
+
+/// The free resources that a reservation withholds on one node.
+pub(crate) struct NodeHold {
+    pub(crate) number: usize,
+    /// The least that was ever missing on the node.
+    pub(crate) missing: u64,
+    pub(crate) held: NodeResources,
+    /// Whether anything was withheld at some point of the pass.
+    pub(crate) has_withheld: bool,
+}
+
+/// Why a later demand may use reserved resources.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BackfillGround {
+    Preemptible,
+    EndsInTime,
+}
+
+impl ResourceHold {
+    /// Returns why `later` may use the resources reserved for `reserved`, if it may.
+    pub(crate) fn admits(&self, reserved: &Demand, later: &Demand) -> Option<BackfillGround> {
+        // The reserved task is about to start.
+        if reserved.is_made_room || self.starts_within_ms == Some(0) {
+            return None;
+        }
+        let can_preempt = match (&reserved.key.parent, later.interruption) {
+            _ if !reserved.lends_reservation => false,
+            (_, Interruption::Forbidden) => false,
+            // Replicas preempt only the low class.
+            (Parent::Revision { .. }, _) => later.priority < 0,
+            (Parent::Stage { .. }, Interruption::Resumes) => true,
+            (Parent::Stage { .. }, Interruption::Restarts) => later.priority < reserved.priority,
+        };
+        let ends_in_time =
+            later.time_limit_ms.zip(self.starts_within_ms).is_some_and(|(own, left)| own <= left);
+        match (can_preempt, ends_in_time) {
+            (true, _) => Some(BackfillGround::Preemptible),
+            (false, true) => Some(BackfillGround::EndsInTime),
+            (false, false) => None,
+        }
+    }
+
+    /// Returns whether the hold withholds some of the resource by which its demand is ordered.
+    pub(crate) fn has_gathered(&self, class: &DemandClass) -> bool {
+        self.nodes.iter().any(|node| match class.devices {
+            0 => node.held.cpu > 0,
+            _ => !node.held.devices.is_empty(),
+        })
+    }
+}
+
+impl NodeHold {
+    /// Determines what a worker of `class` needs of the node's free resources. Changes nothing yet.
+    pub(crate) fn new(
+        view: &ClusterView<'_>,
+        sharing: &SharingSnapshot,
+        queue: &[Demand],
+        class: &DemandClass,
+        (number, missing): (usize, u64),
+    ) -> Self {
+        let node = &view.nodes[number];
+        let mut devices: Vec<_> = usable_devices(view, number, class).collect();
+        devices.sort_by_key(|(_, one)| {
+            (class.part_of(one).saturating_sub(one.free()), one.free(), one.memory)
+        });
+        let parts = devices.into_iter().take(class.devices);
+        let parts = parts.map(|(place, device)| (place, device.free().min(class.part_of(device))));
+        // The workers that free the missing devices also free CPU and memory. Whichever they are,
+        // that much need not be withheld.
+        let lacking = class.devices.saturating_sub(devices_with_room(view, number, class, |_| 0));
+        let running = workers_on(view, sharing, number).iter();
+        let running = running.filter(|one| one.release != ReleaseTime::Never);
+        let running =
+            running.map(|one| (one.devices.len() as u64, one.cpu.get(), one.memory.get()));
+        let placed = node.given_to.iter().map(|&demand| &queue[demand].resources);
+        let placed = placed.map(|one| (u64::from(one.gpu.count), one.cpu.get(), one.memory.get()));
+        let per_device = running.chain(placed).filter(|&(devices, ..)| devices > 0);
+        let per_device = per_device.map(|(devices, cpu, memory)| (cpu / devices, memory / devices));
+        let (cpu, memory) =
+            per_device.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or((0, 0));
+        let rest =
+            |wanted: u64, each: u64| wanted.saturating_sub(each.saturating_mul(lacking as u64));
+        let held = NodeResources {
+            cpu: rest(class.cpu, cpu).min(node.cpu_free),
+            memory: rest(class.memory, memory).min(node.memory_free),
+            devices: parts.filter(|&(_, part)| part > 0).collect(),
+        };
+        let has_withheld = held.cpu > 0 || held.memory > 0 || !held.devices.is_empty();
+        Self { number, missing, held, has_withheld }
+    }
+
+    /// Subtracts the held resources from the node. The caller records the change in `touched`.
+    pub(crate) fn withhold(&self, view: &mut ClusterView<'_>) {
+        let node = &mut view.nodes[self.number];
+        node.cpu_free = node.cpu_free.saturating_sub(self.held.cpu);
+        node.memory_free = node.memory_free.saturating_sub(self.held.memory);
+        for &(place, part) in &self.held.devices {
+            node.devices[place].used += part;
+            node.devices[place].holder = DeviceOccupant::Shared;
+        }
+    }
+
+    /// Undoes [`Self::withhold`].
+    pub(crate) fn give_back(&self, view: &mut ClusterView<'_>) {
+        let node = &mut view.nodes[self.number];
+        node.cpu_free += self.held.cpu;
+        node.memory_free += self.held.memory;
+        self.held.devices.iter().for_each(|&(place, part)| node.devices[place].release(part));
+    }
+}
+
+/// Returns the time after which a worker of `task` certainly fits on the node, if its borrowers are
+/// preempted.
+pub(crate) fn latest_start_ms(
+    view: &ClusterView<'_>,
+    sharing: &SharingSnapshot,
+    class: &DemandClass,
+    task: &TaskKey,
+    number: usize,
+) -> Option<u64> {
+    let end = |worker: &RunningAllocation| match worker.release {
+        ReleaseTime::Never => None,
+        _ if worker.borrowed_from.as_ref() == Some(task) => Some(0),
+        ReleaseTime::Within(ms) => Some(ms),
+        ReleaseTime::Unknown => None,
+    };
+    let workers = workers_on(view, sharing, number).iter();
+    let mut ends: Vec<_> = workers.filter_map(|worker| Some((end(worker)?, worker))).collect();
+    ends.sort_by_key(|&(ms, _)| ms);
+    let (mut released, mut at_ms, mut ends) = (NodeResources::default(), 0, ends.into_iter());
+    while !released.makes_room(view, number, class) {
+        let (ms, worker) = ends.next()?;
+        released.add(worker);
+        at_ms = ms;
+    }
+    Some(at_ms)
+}
