@@ -11,6 +11,7 @@ use runyard_proto::agent::{
     NodeHealth, Report, RevisionReport, ToAgent, UpgradeReport, WorkerReport,
 };
 use runyard_proto::v1::{Device, DeviceSample};
+use runyard_scheduler::QueueMemory;
 use runyard_state::State;
 use runyard_state::entity::Liveness;
 use runyard_types::{DeploymentName, NodeName, ProjectName, WorkerKey};
@@ -99,6 +100,8 @@ struct SoftStateInner {
     /// The projects whose work each node has run during this leadership. Data from that work may
     /// still be in transit.
     grants: BTreeSet<(NodeName, ProjectName)>,
+    /// What the last scheduling pass left for the next one.
+    queue_memory: QueueMemory,
 }
 
 impl SoftStateInner {
@@ -542,6 +545,14 @@ impl LeaderSoftState {
             inner.contacts.get(node)?.session.as_ref()?;
             inner.revisions.get(&(key.clone(), node.clone())).cloned()
         })
+    }
+
+    pub(crate) fn queue_memory(&self) -> QueueMemory {
+        self.with(|inner| inner.queue_memory.clone())
+    }
+
+    pub(crate) fn set_queue_memory(&self, memory: QueueMemory) {
+        self.with(|inner| inner.queue_memory = memory);
     }
 
     /// Rate-limits the expensive operation `what`: returns `true`, and records it as done now, if

@@ -16,6 +16,7 @@ use super::can_retire_warm_revision;
 use crate::old_agents::mark_old_agents;
 use crate::scheduling::demands::{demand, demands};
 use crate::scheduling::placement::{cluster, emptied, without};
+use crate::scheduling::sharing::add_sharing;
 use crate::soft_state::LeaderSoftState;
 
 /// How long a warm revision is protected from eviction after it was replaced. Most bad models show
@@ -39,6 +40,7 @@ pub(super) fn make(live: &LeaderSoftState, state: &State, now: DurationMs) -> Op
     // demand.
     let mut fleet = without(state, cluster(state), |_, attempt| attempt.stop.is_some());
     mark_old_agents(live, &mut fleet);
+    add_sharing(live, state, now, &mut fleet);
     retire(live, state, now, &fleet, &queue).or_else(|| replace(live, state, now, &fleet, &queue))
 }
 

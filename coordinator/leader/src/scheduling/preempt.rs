@@ -1,17 +1,19 @@
-//! Preemption: stops tasks of a lower priority class to free capacity for waiting tasks. The
-//! preempted tasks continue elsewhere or later.
+//! Preemption: stops tasks of a lower priority class, borrowers of a reservation, and trials beyond
+//! their owner's share, to free capacity for waiting tasks. They continue elsewhere or later.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use runyard_scheduler::{
-    ClusterSnapshot, Demand, PassOptions, PreemptibleAttempt, PreemptionCost, WorkerPlacement,
-    preempt,
+    ClusterSnapshot, Demand, PreemptibleAttempt, PreemptionCost, WorkerPlacement, preempt,
 };
 use runyard_state::entity::{Attempt, Liveness, Task, Worker};
-use runyard_state::{Command, Preempt, State};
-use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs};
+use runyard_state::{Command, Preempt, State, is_trial};
+use runyard_types::{AttemptKey, DurationMs, Parent, TaskKey, TimestampMs, WHOLE_GPU};
 
-use super::placement::without;
+use super::demands::{interruption, stage_of};
+use super::placement::{pass_options, without};
+use super::sharing::{is_stopping, lenders, remove_stopping};
 
 /// Interval between preemption checks.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -37,17 +39,37 @@ pub(super) fn make_room(
         task.map_or(i32::MIN, |task| task.class())
     };
     let highest = queue.iter().map(|demand| class(&demand.key)).max()?;
+    let lenders = lenders(state);
+    let wants_gpus = queue.iter().filter(|demand| demand.resources.gpu.count > 0);
+    let claimants: BTreeSet<_> = wants_gpus.map(|one| (&one.key.project, &one.owner)).collect();
+    let is_contested_trial = |task: &Task| {
+        is_trial(state, task) && {
+            let (project, owner) = state.usage_account(&task.key);
+            claimants.iter().any(|&claimant| claimant != (&project, &owner))
+        }
+    };
+    let borrowers: BTreeSet<&TaskKey> = lenders.keys().map(|attempt| &attempt.task).collect();
     let active = state.active.iter().filter_map(|key| state.tasks.get(key));
-    let mut lower = active.filter(|task| task.class() < highest).peekable();
-    lower.peek()?;
-    let running: Vec<PreemptibleAttempt> =
-        lower.filter_map(|task| running(state, now, task)).collect();
+    let mut candidates = active
+        .filter(|task| {
+            task.class() < highest || borrowers.contains(&task.key) || is_contested_trial(task)
+        })
+        .peekable();
+    candidates.peek()?;
+    let running: Vec<PreemptibleAttempt> = candidates
+        .filter_map(|task| running(state, now, task))
+        .map(|one| {
+            let borrowed_from = lenders.get(&one.attempt).map(|&task| task.clone());
+            PreemptibleAttempt { borrowed_from, ..one }
+        })
+        .filter(|one| !one.is_protected || one.borrowed_from.is_some())
+        .collect();
     if running.is_empty() {
         return Some(Vec::new());
     }
     // Count the capacity of attempts that are already stopping as free.
-    let gone = |_: &TaskKey, one: &Attempt| one.stop.is_some() || one.outcome.is_some();
-    let fleet = without(state, fleet.clone(), gone);
+    let mut fleet = without(state, fleet.clone(), |_, attempt| is_stopping(attempt));
+    remove_stopping(state, now, &mut fleet.sharing);
     let wall = wall(state, now);
     let waits = |demand: &Demand| match wall.0.saturating_sub(demand.since_ms)
         < WAIT_BEFORE_PREEMPTION_MS
@@ -55,8 +77,7 @@ pub(super) fn make_room(
         true => i32::MIN,
         false => class(&demand.key),
     };
-    let limits =
-        PassOptions { now_ms: state.clock.wall.0, reasons: false, ..PassOptions::default() };
+    let limits = pass_options(state, now);
     let found = preempt(&fleet, queue, &running, waits, &limits).into_iter();
     let command = found.map(|room| {
         Command::Preempt(Preempt {
@@ -82,11 +103,15 @@ fn running(state: &State, now: DurationMs, task: &Task) -> Option<PreemptibleAtt
         && attempt.stop.is_none()
         && attempt.after.is_none()
         && attempt.workers.iter().all(|worker| worker.wedged.is_none() && hears(worker))
-        && state.lease_of(&task.key).is_none()
-        && attempt.had_room(state.clock, now) >= spared(task);
+        && state.lease_of(&task.key).is_none();
     can_leave.then(|| PreemptibleAttempt {
         attempt: key.clone(),
         class: task.class(),
+        owner: state.usage_account(&task.key).1,
+        shares: attempt.workers.iter().map(|worker| worker.share.unwrap_or(WHOLE_GPU)).collect(),
+        trial: stage_of(state, &task.key).filter(|_| is_trial(state, task)).map(interruption),
+        borrowed_from: None,
+        is_protected: attempt.had_room(state.clock, now) < spared(task),
         workers: attempt.workers.iter().map(|worker| held(state, worker)).collect(),
         cpu: task.resources.cpu,
         memory: task.resources.memory,
@@ -120,10 +145,10 @@ fn loss(task: &Task, attempt: &Attempt, wall: TimestampMs) -> PreemptionCost {
     let saved = attempt.progress.as_ref().and_then(|progress| progress.last.as_ref());
     let since = saved.map(|point| point.saved_at).or(attempt.started_at);
     let ms = since.map_or(0, |since| wall.since(since).0);
-    let devices: u64 = attempt.workers.iter().map(|worker| worker.devices.len() as u64).sum();
+    let thousandths: u64 = attempt.workers.iter().map(Worker::gpu_thousandths).sum();
     let cpu_milli = task.resources.cpu.0.saturating_mul(attempt.workers.len() as u64);
     PreemptionCost {
-        device_ms: ms.saturating_mul(devices),
+        device_ms: ms.saturating_mul(thousandths) / u64::from(WHOLE_GPU),
         cpu_ms: ms.saturating_mul(cpu_milli) / 1_000,
     }
 }

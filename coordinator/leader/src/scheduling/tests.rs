@@ -147,7 +147,7 @@ fn a39_replica_gpus_are_counted_separately_in_project_quota_usage() {
     env.queue("t-1/a", Vec::new());
     env.place_on("t-1/a", "n1:1");
     let known = cluster(&env.state).gpu_quotas[&project];
-    assert_eq!((known.held, known.served, known.most), (2, 1, 4));
+    assert_eq!((known.held, known.served, known.most), (2_000, 1_000, 4_000));
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl EventCounters {
         for (reason, count) in &counts.retries {
             family.sample(&[("reason", reason)], *count as f64);
         }
-        let help = "Attempts preempted for higher-priority work.";
+        let help = "Attempts preempted for waiting work.";
         all.counter("runyard_preemptions_total", help).sample(&[], counts.preemptions as f64);
         let help = "Deployment rollbacks to an earlier revision.";
         all.counter("runyard_rollbacks_total", help).sample(&[], counts.rollbacks as f64);

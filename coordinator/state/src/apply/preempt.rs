@@ -1,9 +1,11 @@
-//! Applies preemption, which stops attempts in favour of a higher-priority task. The leader chooses
-//! the victims; this module checks that they may be preempted.
+//! Applies preemption, which stops attempts in favour of a waiting task. The leader chooses the
+//! victims; this module checks that they may be preempted.
 
-use runyard_types::{AttemptKey, Cause, Parent};
+use std::collections::BTreeSet;
 
-use crate::command::Preempt;
+use runyard_types::{AttemptKey, Cause, Parent, TaskKey};
+
+use crate::command::{LendReservation, Preempt};
 use crate::entity::{PreemptionReservation, Task};
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -13,14 +15,28 @@ use crate::state::{ApplyContext, CommandReply, State};
 /// adds stays within a class.
 const CLASS: i32 = 1_000_000;
 
+/// Why a task may preempt an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum PreemptionGround {
+    LowerClass,
+    Borrower,
+    /// The attempt is another user's trial. Only the leader knows the users' shares.
+    Trial,
+}
+
 impl Task {
-    /// Returns the task's priority class. A task can preempt only tasks of a lower class.
+    /// Returns the task's rank in the queue: its priority class, or more than any for a replica.
+    pub fn queue_class(&self) -> i32 {
+        self.priority.saturating_add(CLASS / 2).div_euclid(CLASS)
+    }
+
+    /// Returns the task's priority class. A task never preempts one of a higher class.
     ///
     /// Replicas come first in the queue but have the normal class, so they preempt only
     /// low-priority work: deploying a model is no reason to stop training.
     pub fn class(&self) -> i32 {
         match self.key.parent {
-            Parent::Stage { .. } => (self.priority + CLASS / 2).div_euclid(CLASS),
+            Parent::Stage { .. } => self.queue_class(),
             Parent::Revision { .. } => 0,
         }
     }
@@ -34,16 +50,24 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let Preempt { task: key, nodes, victims } = command;
         let task = self.tasks.get(&key).filter(|_| self.queued.contains(&key));
-        let class = task.ok_or_else(|| CommandError::not_found("queued task", &key))?.class();
-        for victim in &victims {
-            self.check_victim(victim, class)?;
-        }
-        for victim in &victims {
+        let task = task.ok_or_else(|| CommandError::not_found("queued task", &key))?;
+        let grounds = victims.iter().map(|victim| self.check_victim(victim, task));
+        let grounds = grounds.collect::<Result<Vec<_>, _>>()?;
+        for (victim, ground) in victims.iter().zip(grounds) {
             let by = match victim.task.project == key.project {
                 true => key.to_string(),
                 false => "work of another project".to_owned(),
             };
-            let reason = format!("gives its place to {by}, which goes first");
+            let ground = match ground {
+                PreemptionGround::LowerClass => None,
+                PreemptionGround::Borrower => Some("whose reserved resources it borrowed"),
+                PreemptionGround::Trial => Some(
+                    "whose owner is below their fair share, while this trial is beyond its owner's",
+                ),
+            };
+            let reason =
+                format!("gives its place to {by}, {}", ground.unwrap_or("which goes first"));
+            let ground = ground.unwrap_or_default().to_owned();
             self.record_stop_request(ctx, victim, Cause::Error, &reason, true);
             let stop = self.task_mut(&victim.task)?.attempt_mut(victim.number);
             if let Some(stop) = stop.and_then(|attempt| attempt.stop.as_mut()) {
@@ -53,14 +77,50 @@ impl State {
             self.emit(
                 ctx,
                 Some(&victim.task.project),
-                EventKind::AttemptPreempted { attempt, task, by },
+                EventKind::AttemptPreempted { attempt, task, by, ground },
             );
         }
-        self.rooms.insert_mut(key, PreemptionReservation { nodes, victims });
+        let borrowers = self.rooms.get(&key).map(|room| room.borrowers.clone()).unwrap_or_default();
+        self.rooms.insert_mut(key, PreemptionReservation { nodes, victims, borrowers });
         Ok(CommandReply::Done)
     }
 
-    fn check_victim(&self, key: &AttemptKey, class: i32) -> Result<(), CommandError> {
+    pub(crate) fn lend_reservation(
+        &mut self,
+        command: LendReservation,
+    ) -> Result<CommandReply, CommandError> {
+        let LendReservation { task, borrowers } = command;
+        if !self.queued.contains(&task) {
+            return Err(CommandError::not_found("queued task", &task));
+        }
+        let mut room = self.rooms.get(&task).cloned().unwrap_or_default();
+        room.borrowers.extend(borrowers);
+        // This drops the borrowers whose placement was rejected, and bounds the set.
+        room.borrowers.retain(|key| self.attempt(key).is_some_and(|(_, one)| !one.is_released()));
+        self.rooms.insert_mut(task, room);
+        Ok(CommandReply::Done)
+    }
+
+    fn preemption_ground(
+        &self,
+        key: &AttemptKey,
+        victim: &Task,
+        by: &Task,
+    ) -> Option<PreemptionGround> {
+        if victim.class() < by.class() {
+            return Some(PreemptionGround::LowerClass);
+        }
+        if !self.preempts_within_class() || victim.class() > by.class() || by.key.run().is_none() {
+            return None;
+        }
+        if self.rooms.get(&by.key).is_some_and(|room| room.borrowers.contains(key)) {
+            return Some(PreemptionGround::Borrower);
+        }
+        let is_other_user = self.usage_account(&victim.key) != self.usage_account(&by.key);
+        (crate::is_trial(self, victim) && is_other_user).then_some(PreemptionGround::Trial)
+    }
+
+    fn check_victim(&self, key: &AttemptKey, by: &Task) -> Result<PreemptionGround, CommandError> {
         self.check_current(key)?;
         let Some((task, attempt)) = self.attempt(key) else {
             return Err(CommandError::not_found("attempt", key));
@@ -71,12 +131,32 @@ impl State {
             "it is a deployment replica"
         } else if self.lease_of(&key.task).is_some() {
             "its stage is exclusive"
-        } else if task.class() >= class {
-            "its priority class is not lower"
+        } else if let Some(ground) = self.preemption_ground(key, task, by) {
+            return Ok(ground);
         } else {
-            return Ok(());
+            "its priority class is not lower"
         };
         Err(CommandError::precondition(format!("cannot preempt attempt {key}: {why}")))
+    }
+
+    /// Names the kind of work that is being preempted for a queued task, as the subject of a sentence.
+    pub fn describe_victims(&self, key: &TaskKey) -> String {
+        let victims = self.rooms.get(key).into_iter().flat_map(|room| &room.victims);
+        let grounds: BTreeSet<PreemptionGround> = victims
+            .filter_map(|one| {
+                self.preemption_ground(one, self.tasks.get(&one.task)?, self.tasks.get(key)?)
+            })
+            .collect();
+        let kind = |ground: &PreemptionGround| match ground {
+            PreemptionGround::LowerClass => "lower-priority work",
+            PreemptionGround::Borrower => "work that borrowed its reserved resources",
+            PreemptionGround::Trial => "sweep work beyond its owner's share",
+        };
+        match grounds.iter().map(kind).collect::<Vec<_>>()[..] {
+            [] => "other work".to_owned(),
+            [only] => only.to_owned(),
+            ref several => format!("other work ({})", several.join("; ")),
+        }
     }
 
     /// Returns whether any victim of the preemption still holds resources.

@@ -105,8 +105,15 @@ pub struct EvictAttempt {
     pub reason: String,
 }
 
-/// Preempts attempts in favour of a queued task of a higher priority class. Either all victims are
-/// asked to stop or none.
+/// Records that attempts were placed on resources that are reserved for a queued task, which may
+/// therefore preempt them. It follows their `Place` in the same entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LendReservation {
+    pub task: TaskKey,
+    pub borrowers: BTreeSet<AttemptKey>,
+}
+
+/// Preempts attempts in favour of a queued task. Either all victims are asked to stop or none.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preempt {
     pub task: TaskKey,

@@ -60,7 +60,7 @@ pub(crate) struct RunSourceArgs {
     /// Reject the run if it has a stage that no node in the cluster could run
     #[arg(long)]
     pub(super) strict: bool,
-    /// Priority relative to the project's other runs; may be negative, and defaults to 0
+    /// Priority relative to your other runs in the project; may be negative, and defaults to 0
     #[arg(
         long,
         value_name = "N",

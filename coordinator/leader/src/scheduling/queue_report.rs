@@ -1,0 +1,40 @@
+//! Reports the order of the queue, its reservations and each user's share.
+
+use runyard_scheduler::{AccountShare, Reservation, schedule, shares};
+use runyard_state::State;
+use runyard_types::{DurationMs, TaskKey};
+
+use super::demands::whole_queue;
+use super::placement::{pass_options, present};
+use crate::soft_state::LeaderSoftState;
+
+/// The queue as the next scheduling pass would see it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QueueReport {
+    /// The tasks that may be placed, in the order in which they are expected to start.
+    pub waiting: Vec<TaskKey>,
+    /// How many of the first tasks in `waiting` fit now.
+    pub starting: usize,
+    /// The number of queued tasks that may not be placed yet, for example because of `max-parallel`
+    /// or a retry's backoff.
+    pub omitted: usize,
+    pub reservations: Vec<Reservation>,
+    /// One entry for each user with recent use or waiting tasks, ordered by project and user.
+    pub shares: Vec<AccountShare>,
+}
+
+/// Runs a pass over the whole queue at `now`, on the state's elapsed clock, and changes nothing.
+pub fn queue_report(live: &LeaderSoftState, state: &State, now: DurationMs) -> QueueReport {
+    let (fleet, queue) = (present(live, state, now), whole_queue(state, now));
+    let plan = schedule(&fleet, &queue, &pass_options(state, now));
+    let listed = queue.iter().filter(|demand| state.queued.contains(&demand.key)).count();
+    let starting = plan.placements.len();
+    let placed = plan.placements.into_iter().map(|placement| placement.task);
+    QueueReport {
+        waiting: placed.chain(plan.waiting.into_iter().map(|waiting| waiting.task)).collect(),
+        starting,
+        omitted: state.queued.size().saturating_sub(listed),
+        reservations: plan.reservations,
+        shares: shares(&fleet, &queue),
+    }
+}

@@ -1,0 +1,118 @@
+//! Adds what fair share and reservations need to the scheduler's view of the cluster.
+
+use std::collections::BTreeMap;
+
+use runyard_scheduler::{
+    AccountUsage, ClusterSnapshot, ReleaseTime, ResourceUse, RunningAllocation, SharingSnapshot,
+};
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Liveness, Node, Task};
+use runyard_types::{AttemptKey, DurationMs, NodeName, TaskKey, WHOLE_GPU, WorkerKey};
+
+use super::demands::stage_of;
+use crate::soft_state::LeaderSoftState;
+
+/// Sets `fleet.sharing` as a pass at `now`, on the state's elapsed clock, would see it.
+pub fn add_sharing(
+    live: &LeaderSoftState,
+    state: &State,
+    now: DurationMs,
+    fleet: &mut ClusterSnapshot,
+) {
+    let mut newest = state.clock.newest;
+    newest.0 = newest.0.saturating_add(now.0.saturating_sub(state.clock.elapsed.0));
+    let usage = state.recent_usage(newest).into_iter().map(|(account, used)| {
+        let gpu = ResourceUse { recent_ms: used.gpu_ms, held: used.gpu_thousandths_held };
+        let cpu = ResourceUse { recent_ms: used.cpu_ms, held: used.cpu_milli_held };
+        (account, AccountUsage { gpu, cpu })
+    });
+    let weights =
+        state.quotas.keys().map(|project| (project.clone(), state.project_weight(project)));
+    fleet.sharing = SharingSnapshot {
+        weights: weights.collect(),
+        usage: usage.collect(),
+        workers: allocations(state, now, |_| true),
+        memory: live.queue_memory(),
+    };
+}
+
+/// Returns whether the attempt is about to release its resources.
+pub(super) fn is_stopping(attempt: &Attempt) -> bool {
+    attempt.stop.is_some() || attempt.outcome.is_some()
+}
+
+/// Removes the attempts that are stopping from `sharing`.
+pub(super) fn remove_stopping(state: &State, now: DurationMs, sharing: &mut SharingSnapshot) {
+    sharing.workers = allocations(state, now, |attempt| !is_stopping(attempt));
+    for task in state.active.iter().filter_map(|key| state.tasks.get(key)) {
+        // The usage has only the attempts that have an allocation and no outcome.
+        let is_counted = |one: &&Attempt| one.outcome.is_none() && one.after.is_none();
+        let Some(attempt) = task.attempts.last().filter(is_counted) else { continue };
+        if !is_stopping(attempt) {
+            continue;
+        }
+        let Some(used) = sharing.usage.get_mut(&state.usage_account(&task.key)) else { continue };
+        for worker in &attempt.workers {
+            if state.nodes.get(&worker.node).is_some_and(|node| node.liveness != Liveness::Lost) {
+                used.gpu.held = used.gpu.held.saturating_sub(worker.gpu_thousandths());
+                used.cpu.held = used.cpu.held.saturating_sub(task.resources.cpu.0);
+            }
+        }
+    }
+}
+
+/// Returns the waiting task from which each borrower has its resources.
+pub(super) fn lenders(state: &State) -> BTreeMap<&AttemptKey, &TaskKey> {
+    let rooms = state.rooms.iter();
+    rooms.flat_map(|(task, room)| room.borrowers.iter().map(move |one| (one, task))).collect()
+}
+
+/// Returns what the workers hold on each node, for the attempts that `is_included` selects. Wedged
+/// workers are always included.
+fn allocations(
+    state: &State,
+    now: DurationMs,
+    is_included: impl Fn(&Attempt) -> bool,
+) -> BTreeMap<NodeName, Vec<RunningAllocation>> {
+    let lenders = lenders(state);
+    let allocation = |node: &Node, key: &WorkerKey| {
+        let (task, attempt) = state.attempt(&key.attempt).filter(|(_, one)| !one.is_behind())?;
+        let (worker, is_wedged) =
+            (attempt.workers.get(key.rank as usize)?, node.wedged.contains_key(key));
+        let devices = node.devices.iter().enumerate();
+        let own = devices.filter(|(_, device)| worker.devices.contains(&device.uuid));
+        (is_wedged || is_included(attempt)).then(|| RunningAllocation {
+            devices: own.map(|(place, _)| (place, worker.share.unwrap_or(WHOLE_GPU))).collect(),
+            cpu: task.resources.cpu,
+            memory: task.resources.memory,
+            release: if is_wedged {
+                ReleaseTime::Never
+            } else {
+                release_time(state, now, task, attempt)
+            },
+            borrowed_from: lenders.get(&key.attempt).map(|&task| task.clone()),
+        })
+    };
+    let busy = state.nodes.values().filter(|node| !node.workers.is_empty());
+    busy.map(|node| {
+        (node.name.clone(), node.workers.iter().filter_map(|key| allocation(node, key)).collect())
+    })
+    .collect()
+}
+
+/// Returns when the attempt ends by its stage's timeout. The grace period is left out, because a
+/// later time would admit backfill that outlasts the attempt.
+fn release_time(state: &State, now: DurationMs, task: &Task, attempt: &Attempt) -> ReleaseTime {
+    if is_stopping(attempt) {
+        return ReleaseTime::Within(0);
+    }
+    if task.key.run().is_none() {
+        return ReleaseTime::Never;
+    }
+    let Some(timeout) = stage_of(state, &task.key).and_then(|stage| stage.timeout) else {
+        return ReleaseTime::Unknown;
+    };
+    let preparation_ms = attempt.started_at.map_or(0, |at| at.since(attempt.placed_at).0);
+    let held_ms = attempt.had_room(state.clock, now).0;
+    ReleaseTime::Within(timeout.0.saturating_add(preparation_ms).saturating_sub(held_ms))
+}
