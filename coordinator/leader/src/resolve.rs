@@ -8,7 +8,7 @@ use runyard_state::entity::{
     ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
 use runyard_state::{Resolution, State};
-use runyard_types::{Cause, Digest, ProjectName};
+use runyard_types::{Cause, Digest, ProjectName, TaskKey};
 
 use crate::expressions::TaskEnv;
 use crate::sweep::outputs as sweep_outputs;
@@ -178,7 +178,10 @@ fn inputs(
             Source::Mount { path, digest } => {
                 ResolvedSource::Mount { path: path.clone(), digest: *digest, found: None }
             }
-            Source::Model(model) => ResolvedSource::Tree(model_root(state, &run.project, model)?),
+            Source::Model(model) => match input_of_sweep(state, task, name.as_str()) {
+                Some(pinned) => pinned.source.clone(),
+                None => ResolvedSource::Tree(model_root(state, &run.project, model)?),
+            },
         };
         resolved.push(ResolvedInput {
             name: name.to_string(),
@@ -190,6 +193,14 @@ fn inputs(
         });
     }
     Ok(resolved)
+}
+
+/// Returns an input as the task's sweep resolved it when it began. Trials are comparable only if
+/// they have the same inputs, even if an alias moves in the meantime.
+fn input_of_sweep<'a>(state: &'a State, task: &Task, name: &str) -> Option<&'a ResolvedInput> {
+    task.sweep_role.as_ref()?;
+    let sweep = state.tasks.get(&TaskKey { index: None, ..task.key.clone() })?;
+    sweep.inputs.iter().find(|input| input.name == name)
 }
 
 /// Resolves an input to another stage's output: that of its only task or, for a matrix, that of

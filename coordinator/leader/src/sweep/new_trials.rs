@@ -38,8 +38,11 @@ pub(super) fn search(
     }
     let key = origin.cache_key.filter(|_| !run.no_cache);
     let remembered = key.map(|key| store.remembered(&key)).unwrap_or_default();
+    // A shorter sweep may lack the trials that beat its own, and would then have no winner.
+    let keeps_stops = remembered.iter().take(sweep.trials as usize).any(|it| it.stopped.is_none());
     let replayed = remembered.into_iter().skip(first as usize).take(count);
-    let mut points: Vec<_> = replayed.map(|trial| (trial.point, trial.stopped)).collect();
+    let mut points: Vec<_> =
+        replayed.map(|trial| (trial.point, trial.stopped.filter(|_| keeps_stops))).collect();
     if points.is_empty() {
         let given = origin.first_points.iter().skip(first as usize).take(count);
         points.extend(given.map(|point| (point.clone(), None)));

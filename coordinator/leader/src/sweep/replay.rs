@@ -38,11 +38,11 @@ pub(super) fn cache_key(
         return None;
     }
     let code = store.code_files(run, stage)?;
-    // The sweep task has no hyperparameter values, so the templates count too.
+    // The sweep task has no hyperparameter values, so the templates and `args:` count too.
     let env = TaskEnv { state, run, stage, task }.variables().ok()?;
     let work = content_key::components(run, stage, task, &task.inputs, &env, &code).key();
     let search = (tune.method, &tune.parameters, tune.seed, &tune.metric, tune.early_stop);
-    Some(Digest::of(&encode(&("sweep", work, &stage.env, search, origin))))
+    Some(Digest::of(&encode(&("sweep", work, &stage.env, stage.args, search, origin))))
 }
 
 /// Returns a finished run as it is submitted again: each sweep keeps its extensions, and one that

@@ -1,6 +1,7 @@
 //! Tests of sweeps on the real state machine, and the cluster that they share.
 
 mod control;
+mod models;
 mod reuse;
 mod search;
 

@@ -16,7 +16,8 @@ pub enum TrialStatus {
     Stopped,
     /// The trial crashed, or ended without a finite score. This counts against its point.
     Failed,
-    /// The trial was cancelled, or ran out of retries for errors that were not its fault.
+    /// The trial was cancelled, ran out of retries for errors that were not its fault, or resumed
+    /// after its last report.
     Abandoned,
 }
 
@@ -70,6 +71,7 @@ impl<'a> TrialSummary<'a> {
             TaskState::Active if has_started => TrialStatus::Running,
             TaskState::Waiting | TaskState::Queued | TaskState::Active => TrialStatus::Pending,
             TaskState::Succeeded if value.is_some_and(f64::is_finite) => TrialStatus::Complete,
+            TaskState::Succeeded if value.is_none() && has_resumed(task) => TrialStatus::Abandoned,
             TaskState::Succeeded | TaskState::Failed => TrialStatus::Failed,
             TaskState::Cancelled if task.is_stopped_early() => TrialStatus::Stopped,
             TaskState::Cancelled | TaskState::Error | TaskState::Skipped => TrialStatus::Abandoned,
@@ -102,6 +104,9 @@ impl<'a> TrialSummary<'a> {
         let metric = &tune.metric.name;
         match (self.status, self.task.state, self.value) {
             (TrialStatus::Complete, ..) => String::new(),
+            (TrialStatus::Abandoned, TaskState::Succeeded, _) => {
+                format!("it resumed from a checkpoint, and did not report `{metric}` afterwards")
+            }
             (_, TaskState::Succeeded, None) => format!("it did not report `{metric}`"),
             (_, TaskState::Succeeded, Some(value)) => format!("its last `{metric}` is {value}"),
             _ => self.task.reason.clone(),
@@ -120,6 +125,12 @@ impl<'a> TrialSummary<'a> {
         };
         Trial { point: self.task.point(), outcome }
     }
+}
+
+/// Returns whether the task's last attempt resumed from a checkpoint.
+fn has_resumed(task: &Task) -> bool {
+    let progress = task.attempts.last().and_then(|attempt| attempt.progress.as_ref());
+    progress.is_some_and(|progress| progress.from.is_some())
 }
 
 /// Returns a trial of an earlier sweep as a sampler sees it.

@@ -154,8 +154,11 @@ impl State {
         let gone_back = |stage: &&Stage| {
             let StageKind::Gate(gate) = &stage.kind else { return false };
             let Some(promote) = &gate.promote else { return false };
+            // Of a sweep, only the best trial counts: another may be the earlier champion.
             let mut left = self
                 .stage_tasks(&run.project, &run.name, &promote.stage)
+                .filter(|task| task.sweep_role.is_none())
+                .chain(self.result_task(run, &promote.stage))
                 .filter_map(|task| Some(task.result.outputs.get(promote.output.as_str())?.root));
             promote.model == deployment.model.name
                 && promote.alias == *alias

@@ -92,3 +92,34 @@ fn unusable_earlier_sweep_fails_the_sweep_with_the_cause() {
         );
     }
 }
+
+/// Runs a sweep whose first trial is stopped and whose second wins, and caches its trials.
+fn remembered_sweep(text: &str) -> SweepCluster {
+    let mut it = SweepCluster::new(text);
+    let [first, second] = [0, 1].map(|number| it.start(number));
+    it.report_rungs(&second, &[(1, 0.5)]);
+    it.report_rungs(&first, &[(1, 0.6)]);
+    it.end(first, Cause::Cancelled);
+    it.succeed(second, "loss", 0.1);
+    it.store.sweeps.extend(trials_to_remember(&it.env.state, it.task("s")));
+    it
+}
+
+#[test]
+fn stops_are_not_repeated_once_the_trials_get_their_values_another_way() {
+    let text = file(&format!("{RANDOM}, trials: 2, early-stop: asha"), "");
+    let without_args = text.replace("    args: flags\n", "");
+    let mut it = remembered_sweep(&without_args);
+    it.submit_next("p-2", &without_args);
+    assert_eq!(it.statuses(), "stopped pending");
+    it.submit_next("p-3", &text);
+    assert_eq!(it.statuses(), "pending pending");
+}
+
+#[test]
+fn shorter_sweep_runs_its_trials_if_all_of_them_were_stopped() {
+    let text = file(&format!("{RANDOM}, trials: 2, early-stop: asha"), "");
+    let mut it = remembered_sweep(&text);
+    it.submit_next("p-2", &text.replace("trials: 2", "trials: 1"));
+    assert_eq!(it.statuses(), "pending");
+}

@@ -1,6 +1,6 @@
 //! Tests how a sweep opens, stops and ranks its trials, and what later stages receive.
 
-use runyard_state::entity::{ResolvedSource, RunState};
+use runyard_state::entity::{CheckpointProgress, CheckpointRef, ResolvedSource, RunState};
 use runyard_state::{SetQuota, entity::Quota};
 use runyard_test_state::submission;
 use runyard_types::{ProjectName, Uid};
@@ -201,4 +201,18 @@ fn sweep_of_4096_trials_takes_commands_of_bounded_size() {
         runyard_types::encode(it.task("s")).len() < 2 << 10,
         "the sweep does not grow with its trials"
     );
+}
+
+#[test]
+fn trial_that_resumed_after_its_last_report_does_not_count_against_its_point() {
+    let mut it = SweepCluster::new(&file(&format!("{RANDOM}, trials: 3"), ""));
+    for number in 0..2 {
+        let attempt = it.start(number);
+        it.succeed(attempt, "other", 0.1);
+    }
+    let from = CheckpointRef { attempt: 1, step: "last".into(), saved_at: TimestampMs(0) };
+    let progress = CheckpointProgress { from: Some(from), ..CheckpointProgress::default() };
+    let resumed = it.env.state.tasks.get_mut(&task("p-1/s[1]")).expect("a trial");
+    std::sync::Arc::make_mut(resumed).attempts[0].progress = Some(Box::new(progress));
+    assert_eq!(it.statuses(), "failed abandoned pending");
 }

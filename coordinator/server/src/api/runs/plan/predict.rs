@@ -77,8 +77,7 @@ pub(crate) fn predict(
     let mut tallies: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
     let sweeps = ProjectSweepStore::for_plan(&ctx.store, &checked.project, &checked.code_files);
     // Each round resolves at least one task or advances a sweep, or is the last.
-    loop {
-        let Some(run) = state.run(&checked.project, &name).cloned() else { break };
+    while let Some(run) = state.run(&checked.project, &name).cloned() {
         let items = dry_run(&ctx.controller_context(), &state, &run, &checked.code_files);
         if items.is_empty() {
             let step = sweep_step(ctx, &state, &run, &sweeps);
