@@ -31,6 +31,8 @@ pub(crate) struct NodeHold {
     /// The least that was ever missing on the node.
     pub(crate) missing: u64,
     pub(crate) held: NodeResources,
+    /// The CPU and the memory that it would withhold if they were free.
+    pub(crate) wanted: [u64; 2],
     /// Whether anything was withheld at some point of the pass.
     pub(crate) has_withheld: bool,
 }
@@ -106,13 +108,14 @@ impl NodeHold {
             per_device.reduce(|a, b| (a.0.min(b.0), a.1.min(b.1))).unwrap_or((0, 0));
         let rest =
             |wanted: u64, each: u64| wanted.saturating_sub(each.saturating_mul(lacking as u64));
+        let wanted = [rest(class.cpu, cpu), rest(class.memory, memory)];
         let held = NodeResources {
-            cpu: rest(class.cpu, cpu).min(node.cpu_free),
-            memory: rest(class.memory, memory).min(node.memory_free),
+            cpu: wanted[0].min(node.cpu_free),
+            memory: wanted[1].min(node.memory_free),
             devices: parts.filter(|&(_, part)| part > 0).collect(),
         };
         let has_withheld = held.cpu > 0 || held.memory > 0 || !held.devices.is_empty();
-        Self { number, missing, held, has_withheld }
+        Self { number, missing, held, wanted, has_withheld }
     }
 
     /// Subtracts the held resources from the node. The caller records the change in `touched`.

@@ -102,17 +102,22 @@ pub fn preempt(
     for unplaced in std::mem::take(&mut pass.waiting) {
         let (demand, charge) = (&queue[unplaced.demand], pass.accounts.charges[unplaced.demand]);
         let rank = class(demand);
-        // The project's quota would not let the demand use the freed capacity.
-        if rank == i32::MIN || unplaced.is_over_quota || !pass.quotas.has_room(demand) {
-            continue;
-        }
         let is_below_share = charge.resource == GPU
             && matches!(demand.key.parent, Parent::Stage { .. })
             && pass.accounts.is_below_share(charge.user);
+        // Freed capacity is of no use beyond the project's quota, but the trials of the project's other
+        // users can give quota back.
+        let is_over_quota = unplaced.is_over_quota || !pass.quotas.has_room(demand);
+        let may_claim_quota = unplaced.is_over_quota && is_below_share;
+        let lacking_quota =
+            may_claim_quota.then(|| pass.quotas.lacking_for_first(demand)).flatten();
+        if rank == i32::MIN || is_over_quota && lacking_quota.is_none() {
+            continue;
+        }
         // Each preemption only reduces the capacity that can still be freed, so a search that has
-        // failed would fail again.
-        let lender = demand.has_borrowers.then_some(unplaced.demand);
-        let search = (unplaced.class, rank, unplaced.behind, is_below_share, lender);
+        // failed would fail again. Borrowers and quota make a search apply to its demand alone.
+        let alone = (demand.has_borrowers || is_over_quota).then_some(unplaced.demand);
+        let search = (unplaced.class, rank, unplaced.behind, is_below_share, alone);
         if hopeless.contains(&search) {
             continue;
         }
@@ -120,7 +125,11 @@ pub fn preempt(
         let reserved = reserved_ahead(&pass, unplaced, &served);
         let preemptor =
             Preemptor { task: &demand.key, shape: &shape, rank, is_below_share, reserved };
-        let Some((nodes, victims)) = planner.clear(&pass, &preemptor) else {
+        let cleared = match lacking_quota {
+            Some(lacking) => planner.clear_quota(&pass, &preemptor, lacking),
+            None => planner.clear(&pass, &preemptor),
+        };
+        let Some((nodes, victims)) = cleared else {
             hopeless.insert(search);
             continue;
         };
@@ -152,15 +161,20 @@ fn reserved_ahead(
     served: &BTreeSet<usize>,
 ) -> BTreeMap<usize, NodeAccess> {
     let resource = |demand: usize| pass.accounts.charges[demand].resource;
+    let add = |sum: &mut [u64; 2], more: [u64; 2]| {
+        *sum = [0, 1].map(|at| sum[at].saturating_add(more[at]));
+    };
     let mut nodes = BTreeMap::new();
     for hold in pass.holds[..unplaced.behind].iter().filter(|hold| !served.contains(&hold.demand)) {
+        let request = &pass.queue[hold.demand].resources;
         let is_higher = pass.queue[hold.demand].priority > pass.queue[unplaced.demand].priority;
         let is_rival = is_higher || resource(hold.demand) == resource(unplaced.demand);
         for node in hold.nodes.iter().filter(|_| is_higher || hold.is_lasting) {
-            match nodes.entry(node.number).or_insert(NodeAccess::Except { cpu: 0, memory: 0 }) {
-                NodeAccess::Except { cpu, memory } if !is_rival => {
-                    *cpu += node.held.cpu;
-                    *memory += node.held.memory;
+            let all = NodeAccess::Except { wanted: [0; 2], requested: [0; 2] };
+            match nodes.entry(node.number).or_insert(all) {
+                NodeAccess::Except { wanted, requested } if !is_rival => {
+                    add(wanted, node.wanted);
+                    add(requested, [request.cpu.get(), request.memory.get()]);
                 }
                 access => *access = NodeAccess::Closed,
             }

@@ -113,6 +113,14 @@ impl<'a> QuotaTracker<'a> {
         share.is_none_or(|share| share.has_room(0, wanted))
     }
 
+    /// Returns how many thousandths of its project's quota a demand lacks, if it is the first that
+    /// waits for them.
+    pub(crate) fn lacking_for_first(&self, demand: &Demand) -> Option<u64> {
+        let share = self.projects.get(&demand.key.project)?;
+        let needed = share.quota.held.saturating_add(self.gpus_of(demand));
+        needed.checked_sub(share.quota.most).filter(|_| share.kept_for == Some(&demand.key))
+    }
+
     /// Returns the wait reason for a demand that was not admitted.
     pub(crate) fn reason(&self, demand: &Demand) -> Option<WaitReason> {
         let (wanted, share) = (self.gpus_of(demand), self.projects.get(&demand.key.project)?);

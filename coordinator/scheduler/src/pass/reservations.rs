@@ -209,8 +209,8 @@ impl SchedulingPass<'_> {
             for node in &mut hold.nodes {
                 if found.iter().flatten().any(|&number| number == node.number) {
                     let place = (node.number, node.missing);
-                    node.held =
-                        NodeHold::new(&self.view, self.sharing, self.queue, reserved, place).held;
+                    let new = NodeHold::new(&self.view, self.sharing, self.queue, reserved, place);
+                    (node.held, node.wanted) = (new.held, new.wanted);
                 }
                 node.withhold(&mut self.view);
             }

@@ -1,5 +1,7 @@
 //! Finds the cheapest attempts whose preemption lets one demand start.
 
+mod within_quota;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +31,11 @@ pub(super) struct Preemptor<'p> {
 pub(super) enum NodeAccess {
     /// Nothing, because what it frees there is due to a reservation.
     Closed,
+    /// All but some CPU and memory, which the reservations take as soon as they are free.
     Except {
-        cpu: u64,
-        memory: u64,
+        wanted: [u64; 2],
+        /// What they take at most. They want more once a device is freed.
+        requested: [u64; 2],
     },
 }
 
@@ -218,7 +222,8 @@ impl<'a> PreemptionPlanner<'a> {
         let leaves_reserved = match by.reserved.get(&number) {
             None => true,
             Some(NodeAccess::Closed) => false,
-            Some(&NodeAccess::Except { cpu, memory }) => {
+            Some(&NodeAccess::Except { wanted, requested }) => {
+                let [cpu, memory] = if freed.devices.is_empty() { wanted } else { requested };
                 (node.cpu_free + freed.cpu).saturating_sub(cpu) >= class.cpu
                     && (node.memory_free + freed.memory).saturating_sub(memory) >= class.memory
             }

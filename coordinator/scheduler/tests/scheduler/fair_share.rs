@@ -168,6 +168,36 @@ fn trials_are_preempted_down_to_their_owners_share_and_those_without_checkpoints
 }
 
 #[test]
+fn trials_give_their_projects_quota_back_down_to_their_owners_share() {
+    for nodes in [1, 2] {
+        let mut fleet = FleetModel::new(nodes, 4, 16);
+        let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
+        fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
+        (0..12).for_each(|_| _ = submit_trial(&mut fleet, "ann", 1, Interruption::Resumes));
+        fleet.settle();
+        fleet.submit("ann", 1, HOUR);
+        fleet.settle();
+        assert_eq!((held(&fleet, "ann"), fleet.preempted.len()), (4, 0));
+        backlog(&mut fleet, "bob", 1);
+        assert_eq!((held(&fleet, "ann"), held(&fleet, "bob"), fleet.preempted.len()), (2, 2, 2));
+    }
+}
+
+#[test]
+fn no_trial_is_preempted_for_quota_if_the_task_would_then_find_no_node() {
+    let mut fleet = FleetModel::new(2, 4, 4);
+    let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
+    fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
+    (0..2).for_each(|_| fleet.submit("other/eve", 0, HOUR).resources.cpu.0 = 2_500);
+    fleet.settle();
+    (0..2).for_each(|_| _ = submit_trial(&mut fleet, "ann", 2, Interruption::Resumes));
+    fleet.settle();
+    fleet.submit("bob", 2, HOUR).resources.cpu.0 = 2_000;
+    fleet.settle();
+    assert_eq!((held(&fleet, "ann"), fleet.preempted.len()), (4, 0));
+}
+
+#[test]
 fn neither_other_work_nor_a_users_own_trials_are_preempted_for_fair_share() {
     let mut fleet = FleetModel::new(1, 4, 16);
     (0..2).for_each(|_| fleet.submit("ann", 1, HOUR).interruption = Interruption::Resumes);
@@ -198,5 +228,50 @@ proptest! {
             let once: std::collections::BTreeSet<_> = fleet.preempted.iter().collect();
             prop_assert_eq!(once.len(), fleet.preempted.len(), "{:?}", fleet.preempted);
         }
+    }
+}
+
+/// A job's user, GPUs, nodes, CPUs, minutes and class, and whether it is a trial, has checkpoints and
+/// has a timeout.
+type MixedJob = (usize, u32, u32, u64, u64, i32, [bool; 3]);
+
+fn mixed_jobs() -> impl Strategy<Value = Vec<MixedJob>> {
+    let job = (0..4usize, 0..4u32, 1..3u32, 1..7u64, 1..60u64, -1..2i32, any::<[bool; 3]>());
+    prop::collection::vec(job, 1..40)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(30)
+    })]
+
+    /// `settle` panics if preemptions do not come to an end, and `snapshot` if a node is overfull.
+    #[test]
+    fn every_job_of_any_mix_finishes_within_its_quota(jobs in mixed_jobs(), quota in 6..10u64) {
+        let mut fleet = FleetModel::new(3, 4, 8);
+        let (project, most) = (account("a/ann").0, quota * 1_000);
+        fleet.cluster.gpu_quotas.insert(project.clone(), GpuQuota { most, ..GpuQuota::default() });
+        let mut jobs = jobs.into_iter();
+        loop {
+            for (user, gpus, nodes, cpus, minutes, class, flags) in jobs.by_ref().take(6) {
+                let [is_trial, resumes, has_timeout] = flags;
+                let user = ["a/ann", "a/bob", "a/eve", "b/kim"][user];
+                let job = fleet.submit(user, gpus, minutes * MINUTE);
+                (job.nodes, job.resources.cpu.0, job.is_trial) = (nodes, cpus * 1_000, is_trial);
+                job.priority = if is_trial { class.min(0) } else { class };
+                job.time_limit_ms = has_timeout.then_some(minutes * MINUTE);
+                if resumes {
+                    job.interruption = Interruption::Resumes;
+                }
+                fleet.settle();
+            }
+            fleet.settle();
+            prop_assert!(fleet.snapshot().gpu_quotas[&project].held <= most);
+            if !fleet.finish_next() {
+                break;
+            }
+        }
+        prop_assert!(fleet.queue.is_empty(), "the fleet is idle, but {:?} wait", fleet.queue);
     }
 }

@@ -82,6 +82,23 @@ fn preemption_for_a_later_reservation_does_not_count_on_what_an_earlier_one_hold
 }
 
 #[test]
+fn nothing_is_preempted_for_cpus_that_an_earlier_reservation_would_take() {
+    let mut fleet = FleetModel::new(1, 2, 8);
+    fleet.submit("ann", 0, HOUR).resources.cpu = CpuMilli(3_000);
+    let low = fleet.submit("eve", 0, 9 * HOUR);
+    (low.resources.cpu, low.priority) = (CpuMilli(4_000), -1);
+    fleet.settle();
+    // An earlier preemption for this job was in vain, but it still goes first.
+    let promised = fleet.cluster.nodes.keys().cloned().collect();
+    let large = fleet.submit("bob", 0, HOUR);
+    (large.resources.cpu, large.promised) = (CpuMilli(6_000), promised);
+    fleet.settle();
+    fleet.submit("kim", 1, HOUR);
+    fleet.settle();
+    assert_eq!(fleet.preempted, []);
+}
+
+#[test]
 fn job_that_cannot_fit_or_is_blocked_by_a_replica_reserves_nothing() {
     let mut fleet = FleetModel::new(1, 4, 16);
     fleet.submit("ann", 1, HOUR);
