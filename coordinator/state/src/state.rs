@@ -16,7 +16,8 @@ use crate::compact_serde::{self, is_default};
 use crate::entity::{
     Archive, Attempt, BackupStatus, CaBundle, CiState, ClusterSettings, Deployment,
     EncryptionKeyChain, Liveness, Maintenance, Model, ModelRollback, Node, Peer,
-    PreemptionReservation, Quota, Run, Secret, Task, Token, Upgrade, User, Worker, WorkerPhase,
+    PreemptionReservation, Quota, Run, Secret, Task, Token, Upgrade, UsageLedger, User, Worker,
+    WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -139,6 +140,8 @@ pub struct State {
     pub upgrade: Option<Arc<Upgrade>>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub ci: CiState,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub usage: UsageLedger,
     pub events: RedBlackTreeMapSync<EventNumber, Arc<Event>>,
     /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
@@ -218,6 +221,7 @@ impl Default for State {
             maintenance_number: 0,
             upgrade: None,
             ci: CiState::default(),
+            usage: UsageLedger::default(),
             events: RedBlackTreeMapSync::new_sync(),
             events_floor: (0, 0),
             events_lost: (0, 0),

@@ -305,6 +305,7 @@ impl State {
                 Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. } => {}
             }
         }
+        self.record_usage(key);
         self.record_lost_work(key, &outcome);
         self.settle(key);
         Ok(AttemptEnd { outcome, reason, given_back })

@@ -42,6 +42,9 @@ impl State {
         if !kept_out && self.keeps_rolled_back_out() {
             self.record_earlier_rollbacks();
         }
+        if self.records_usage() {
+            self.usage.since.get_or_insert(self.clock.wall);
+        }
         self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
         Ok(CommandReply::Done)
     }
