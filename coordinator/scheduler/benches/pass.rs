@@ -21,7 +21,8 @@ const PROJECTS: usize = 20;
 const RUNS: usize = 21;
 /// The options that the leader uses. Wait reasons are off, because `why` computes them on demand
 /// for one task.
-const LIMITS: PassOptions = PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false };
+const LIMITS: PassOptions =
+    PassOptions { now_ms: 0, reserve_after_ms: 600_000, reasons: false, listed_max: 1_024 };
 
 fn main() {
     beside_limit("steady, one shape", &cluster(true), &queue(1), STEADY_MAX);

@@ -34,7 +34,7 @@ fn main() {
 }
 
 fn beside_limit(what: &str, cluster: &ClusterSnapshot, queue: &[Demand], limit: Duration) {
-    let options = PassOptions { reasons: false, ..PassOptions::default() };
+    let options = PassOptions { reasons: false, listed_max: 1_024, ..PassOptions::default() };
     let mut placed = 0;
     let times = (0..RUNS).map(|_| {
         let start = Instant::now();

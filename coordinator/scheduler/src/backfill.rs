@@ -97,7 +97,8 @@ impl NodeHold {
         // that much need not be withheld.
         let lacking = class.devices.saturating_sub(devices_with_room(view, number, class, |_| 0));
         let running = workers_on(view, sharing, number).iter();
-        let running = running.filter(|one| one.release != ReleaseTime::Never);
+        let running = running
+            .filter(|one| !matches!(one.release, ReleaseTime::Never | ReleaseTime::OnDemand));
         let running =
             running.map(|one| (one.devices.len() as u64, one.cpu.get(), one.memory.get()));
         let placed = node.given_to.iter().map(|&demand| &queue[demand].resources);
@@ -148,7 +149,7 @@ pub(crate) fn latest_start_ms(
     number: usize,
 ) -> Option<u64> {
     let end = |worker: &RunningAllocation| match worker.release {
-        ReleaseTime::Never => None,
+        ReleaseTime::Never | ReleaseTime::OnDemand => None,
         _ if worker.borrowed_from.as_ref() == Some(task) => Some(0),
         ReleaseTime::Within(ms) => Some(ms),
         ReleaseTime::Unknown => None,

@@ -14,7 +14,7 @@ pub fn gain(
     queue: &[Demand],
     limits: &PassOptions,
 ) -> Vec<TaskKey> {
-    let limits = PassOptions { reasons: false, ..*limits };
+    let limits = PassOptions { reasons: false, listed_max: usize::MAX, ..*limits };
     let waiting = schedule(now, queue, &limits).waiting;
     if waiting.is_empty() {
         return Vec::new();

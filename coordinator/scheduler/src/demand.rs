@@ -119,11 +119,14 @@ pub struct PassOptions {
     /// Whether to compute wait reasons for unplaced demands. This costs a check of every node for
     /// every demand shape.
     pub reasons: bool,
+    /// How many of the first waiting demands the plan lists. It affects no decision, but ordering
+    /// and listing a long queue takes a third of a pass.
+    pub listed_max: usize,
 }
 
 impl Default for PassOptions {
-    /// Allows a second reservation after ten minutes, and computes wait reasons.
+    /// Allows a second reservation after ten minutes, and lists all waiting demands with reasons.
     fn default() -> Self {
-        Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true }
+        Self { now_ms: 0, reserve_after_ms: 600_000, reasons: true, listed_max: usize::MAX }
     }
 }

@@ -156,10 +156,13 @@ impl<'a> SchedulingPass<'a> {
         let mut accounts = self.accounts.clone();
         self.waiting.iter().for_each(|one| accounts.charge(one.demand));
         let mut order = FairOrder::new(entries.into_iter(), with_quota, &accounts);
-        while let Some(QueueEntry { demand, .. }) = order.next(&accounts) {
+        while self.waiting.len() < self.limits.listed_max
+            && let Some(QueueEntry { demand, .. }) = order.next(&accounts)
+        {
             accounts.charge(demand);
-            self.waiting.extend(by_demand[demand]);
+            self.waiting.extend(by_demand[demand].take());
         }
+        self.waiting.extend(by_demand.into_iter().flatten());
     }
 
     /// Places the demand and returns `true`, or adds it to the waiting demands.
@@ -237,7 +240,8 @@ impl<'a> SchedulingPass<'a> {
         let mut known = BTreeMap::<_, Arc<[ReasonCount]>>::new();
         let queue = self.queue;
         let none: Arc<[ReasonCount]> = Arc::new([]);
-        let waiting = self.waiting.iter().enumerate().map(|(ahead, &unplaced)| {
+        let listed = self.waiting.iter().take(self.limits.listed_max);
+        let waiting = listed.enumerate().map(|(ahead, &unplaced)| {
             let demand = &queue[unplaced.demand];
             let of_quota = unplaced.is_over_quota.then_some(&demand.key.project);
             let reasons = match with_reasons {

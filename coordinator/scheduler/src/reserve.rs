@@ -60,16 +60,23 @@ impl ReservationSearch<'_, '_> {
             .map(rank)
             .collect();
         ranked.sort_unstable();
-        let numbers = ranked.iter().map(|&(.., number)| number);
-        let gang = first_gang(view, class, numbers.filter(|&one| self.fits_beside_replicas(one)))?;
+        let beside = |staying: &[ReleaseTime]| {
+            let numbers = ranked.iter().map(|&(.., number)| number);
+            first_gang(view, class, numbers.filter(|&one| self.fits_beside(one, staying)))
+        };
+        // The leader keeps a serving revision while the task could fit elsewhere, so a reservation
+        // counts on its end only as a last resort.
+        let gang = beside(&[ReleaseTime::Never, ReleaseTime::OnDemand])
+            .or_else(|| beside(&[ReleaseTime::Never]))?;
         Some(gang.into_iter().map(|number| (number, rank(number).0)).collect())
     }
 
-    fn fits_beside_replicas(&self, number: usize) -> bool {
+    /// Returns whether a worker fits once all work has ended whose release time is not in `kinds`.
+    fn fits_beside(&self, number: usize, kinds: &[ReleaseTime]) -> bool {
         let Self { view, class, .. } = *self;
         let (node, mut staying) = (&view.nodes[number], NodeResources::default());
         let workers = workers_on(view, self.sharing, number).iter();
-        workers.filter(|one| one.release == ReleaseTime::Never).for_each(|one| staying.add(one));
+        workers.filter(|one| kinds.contains(&one.release)).for_each(|one| staying.add(one));
         let others = |place: usize| node.devices[place].used.saturating_sub(staying.of(place));
         node.cpu.saturating_sub(staying.cpu) >= class.cpu
             && node.memory.saturating_sub(staying.memory) >= class.memory

@@ -56,7 +56,9 @@ pub enum ReleaseTime {
     Within(u64),
     #[default]
     Unknown,
-    /// The worker is a replica or cannot be killed.
+    /// The worker is a replica that the leader stops once that lets a waiting task start.
+    OnDemand,
+    /// The worker is any other replica, or cannot be killed.
     Never,
 }
 

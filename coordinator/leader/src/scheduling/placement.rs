@@ -30,6 +30,8 @@ const OF_STAGE_NODE: usize = 16;
 const FULL_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of placements per Raft log entry.
 const BATCH: usize = 256;
+/// Maximum number of tasks that one pass prefetches.
+const PREFETCHED_MAX: usize = 1_024;
 
 /// Places queued tasks at `now` on the state's elapsed clock. Returns the log entries to propose
 /// and when to run the next pass.
@@ -118,7 +120,8 @@ fn placements(
     if demands.is_empty() {
         return Default::default();
     }
-    let mut plan = schedule(fleet, demands, &pass_options(state, now));
+    let options = PassOptions { listed_max: PREFETCHED_MAX, ..pass_options(state, now) };
+    let mut plan = schedule(fleet, demands, &options);
     // Other reservations need no protection from prefetching, which stops at the first waiting task
     // that cannot be prefetched itself.
     let being_freed = demands.iter().filter(|demand| demand.is_made_room);

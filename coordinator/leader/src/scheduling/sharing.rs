@@ -6,8 +6,8 @@ use runyard_scheduler::{
     AccountUsage, ClusterSnapshot, ReleaseTime, ResourceUse, RunningAllocation, SharingSnapshot,
 };
 use runyard_state::State;
-use runyard_state::entity::{Attempt, Liveness, Node, Task};
-use runyard_types::{AttemptKey, DurationMs, NodeName, TaskKey, WHOLE_GPU, WorkerKey};
+use runyard_state::entity::{Attempt, Deployment, Liveness, Node, RevisionState, Task};
+use runyard_types::{AttemptKey, DurationMs, NodeName, Parent, TaskKey, WHOLE_GPU, WorkerKey};
 
 use super::demands::stage_of;
 use crate::soft_state::LeaderSoftState;
@@ -100,14 +100,26 @@ fn allocations(
     .collect()
 }
 
+/// Returns whether a revision is stopped for capacity: it is warm, or its successor is starting.
+fn can_give_way(deployment: &Deployment, revision: u32) -> bool {
+    let is_warm = deployment.revision(revision).is_some_and(|one| one.state == RevisionState::Warm);
+    let is_replaced =
+        deployment.rolling().is_some_and(|next| next.state == RevisionState::Starting);
+    is_warm || (is_replaced && deployment.serving == Some(revision))
+}
+
 /// Returns when the attempt ends by its stage's timeout. The grace period is left out, because a
 /// later time would admit backfill that outlasts the attempt.
 fn release_time(state: &State, now: DurationMs, task: &Task, attempt: &Attempt) -> ReleaseTime {
     if is_stopping(attempt) {
         return ReleaseTime::Within(0);
     }
-    if task.key.run().is_none() {
-        return ReleaseTime::Never;
+    if let Parent::Revision { deployment, revision } = &task.key.parent {
+        let deployment = state.deployment(&task.key.project, deployment);
+        return match deployment.is_some_and(|deployment| can_give_way(deployment, *revision)) {
+            true => ReleaseTime::OnDemand,
+            false => ReleaseTime::Never,
+        };
     }
     let Some(timeout) = stage_of(state, &task.key).and_then(|stage| stage.timeout) else {
         return ReleaseTime::Unknown;

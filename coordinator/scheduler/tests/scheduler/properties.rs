@@ -139,8 +139,12 @@ fn queue() -> impl Strategy<Value = Vec<Demand>> {
     })
 }
 
-const LIMITS: PassOptions =
-    PassOptions { now_ms: 1_000_000, reserve_after_ms: 600_000, reasons: true };
+const LIMITS: PassOptions = PassOptions {
+    now_ms: 1_000_000,
+    reserve_after_ms: 600_000,
+    reasons: true,
+    listed_max: usize::MAX,
+};
 
 /// Applies the plan's placements, checking each one, and returns the resulting fleet.
 fn carry_out(
@@ -346,6 +350,13 @@ proptest! {
             waiting.reasons = std::sync::Arc::new([]);
         }
         prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { reasons: false, ..LIMITS }), plan);
+    }
+
+    #[test]
+    fn listing_fewer_waiting_demands_does_not_change_plan(cluster in cluster(), queue in queue()) {
+        let mut plan = schedule(&cluster, &queue, &LIMITS);
+        plan.waiting.truncate(2);
+        prop_assert_eq!(schedule(&cluster, &queue, &PassOptions { listed_max: 2, ..LIMITS }), plan);
     }
 
     #[test]

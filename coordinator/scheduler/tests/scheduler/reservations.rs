@@ -114,6 +114,19 @@ fn job_that_cannot_fit_or_is_blocked_by_a_replica_reserves_nothing() {
 }
 
 #[test]
+fn job_gathers_gpus_beside_a_replica_that_will_give_way() {
+    let mut fleet = FleetModel::new(1, 4, 16);
+    fleet.submit("ann", 1, HOUR);
+    fleet.settle();
+    let keys = [4, 1].map(|gpus| fleet.submit("bob", gpus, HOUR).key.clone());
+    let mut cluster = fleet.snapshot();
+    let workers = cluster.sharing.workers.values_mut().flatten();
+    workers.for_each(|one| one.release = ReleaseTime::OnDemand);
+    let plan = schedule(&cluster, &fleet.demands(), &fleet.options());
+    assert_eq!((&plan.reservations[0].task, plan.placements.len()), (&keys[0], 0));
+}
+
+#[test]
 fn job_for_a_whole_gpu_keeps_new_shares_off_it() {
     let mut fleet = FleetModel::new(1, 1, 16);
     fleet.submit("ann", 1, HOUR);
