@@ -74,9 +74,9 @@ fn summary(verb: &clap::Command) -> String {
 /// the right command.
 const ELSEWHERE: [(&[&str], &str); 9] = [
     (
-        &["status", "queue", "squeue", "jobs", "runs", "list", "sacct", "history"],
-        "`runyard ps` lists runs (-a includes finished runs), `runyard why RUN` explains why a run is \
-         waiting, `runyard top` shows the cluster",
+        &["status", "squeue", "jobs", "runs", "list", "sacct", "history"],
+        "`runyard ps` lists runs (-a includes finished runs), `runyard queue` lists waiting tasks, \
+         `runyard why RUN` explains why a run is waiting, `runyard top` shows the cluster",
     ),
     (
         &["sbatch", "srun", "apply", "launch", "train"],
