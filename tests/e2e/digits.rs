@@ -72,8 +72,7 @@ fn digits_example_is_served_after_every_component_is_killed() {
     assert_eq!(over["state"], "succeeded", "{over}");
     let train = over["stages"].as_array().into_iter().flatten().find(|s| s["name"] == "train");
     let trials = train.and_then(|train| train["tasks"].as_array()).expect("a stage");
-    // The first task is the sweep itself.
-    let statuses: Vec<_> = trials.iter().skip(1).map(|trial| &trial["trial"]).collect();
+    let statuses: Vec<_> = trials.iter().map(|trial| &trial["trial"]).collect();
     assert_eq!(statuses, ["complete"; 16], "no kill loses, repeats or fails a trial: {over}");
 
     let warm_up = std::fs::read_to_string(example.join("warmup.jsonl")).expect("the example");
