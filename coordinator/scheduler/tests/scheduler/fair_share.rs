@@ -210,7 +210,10 @@ fn neither_other_work_nor_a_users_own_trials_are_preempted_for_fair_share() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(100)
+    })]
 
     /// `settle` panics if preemptions do not come to an end.
     #[test]

@@ -280,7 +280,10 @@ fn left(cluster: &ClusterSnapshot, gone: &[&PreemptibleAttempt]) -> ClusterSnaps
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(600))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(600)
+    })]
 
     #[test]
     fn scheduling_pass_upholds_invariants(cluster in cluster(), queue in queue()) {

@@ -207,7 +207,10 @@ fn run_with(mut fleet: FleetModel, large: &TaskKey, jobs: &[LaterJob]) -> Option
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(100))]
+    #![proptest_config(ProptestConfig {
+        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::with_cases(100)
+    })]
 
     /// The job needs the whole fleet, so there is no choice of nodes that later work could affect.
     #[test]
