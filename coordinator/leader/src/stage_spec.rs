@@ -38,7 +38,7 @@ pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
     task.values_in.iter().filter(|_| task.trial().is_none())
 }
 
-/// Returns the variables that tell a trial its number and its seed. Empty for any other task.
+/// Returns the variables with a trial's number and seed. Empty for any other task.
 pub(crate) fn trial_variables(task: &Task) -> Vec<(String, String)> {
     let Some((trial, number)) = task.trial().zip(task.key.index) else { return Vec::new() };
     let variables = [("RUNYARD_TRIAL", number), ("RUNYARD_TRIAL_SEED", trial.seed)];

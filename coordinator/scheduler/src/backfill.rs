@@ -9,7 +9,7 @@ use crate::class::DemandClass;
 use crate::predicate::devices_with_room;
 use crate::reserve::{NodeResources, usable_devices, workers_on};
 use crate::view::{ClusterView, DeviceOccupant};
-use crate::{Demand, Interruption, ReleaseTime, RunningAllocation, SharingSnapshot};
+use crate::{Demand, PreemptionBehavior, ReleaseTime, RunningAllocation, SharingSnapshot};
 
 /// The resources that are reserved for one waiting demand during a pass.
 pub(crate) struct ResourceHold {
@@ -53,11 +53,13 @@ impl ResourceHold {
         }
         let can_preempt = match (&reserved.key.parent, later.interruption) {
             _ if !reserved.lends_reservation => false,
-            (_, Interruption::Forbidden) => false,
+            (_, PreemptionBehavior::Forbidden) => false,
             // Replicas preempt only the low class.
             (Parent::Revision { .. }, _) => later.priority < 0,
-            (Parent::Stage { .. }, Interruption::Resumes) => true,
-            (Parent::Stage { .. }, Interruption::Restarts) => later.priority < reserved.priority,
+            (Parent::Stage { .. }, PreemptionBehavior::Resumes) => true,
+            (Parent::Stage { .. }, PreemptionBehavior::Restarts) => {
+                later.priority < reserved.priority
+            }
         };
         let ends_in_time =
             later.time_limit_ms.zip(self.starts_within_ms).is_some_and(|(own, left)| own <= left);

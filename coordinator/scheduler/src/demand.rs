@@ -45,7 +45,7 @@ pub struct Demand {
     /// The longest time from placement to release, or `None` if unknown. Unlike `lasts_ms`, it
     /// decides only whether the task may use reserved resources.
     pub time_limit_ms: Option<u64>,
-    pub interruption: Interruption,
+    pub interruption: PreemptionBehavior,
     /// Whether the task is a sweep trial, which runs beyond its owner's share only on idle GPUs.
     pub is_trial: bool,
     /// Whether preemptible work may use the resources that are reserved for this demand.
@@ -62,7 +62,7 @@ pub struct Demand {
 
 /// What preemption does to a task.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Interruption {
+pub enum PreemptionBehavior {
     /// The task is never preempted.
     #[default]
     Forbidden,
@@ -93,7 +93,7 @@ impl Demand {
             lasts_ms: None,
             expected_ms: 0,
             time_limit_ms: None,
-            interruption: Interruption::Forbidden,
+            interruption: PreemptionBehavior::Forbidden,
             is_trial: false,
             lends_reservation: false,
             has_borrowers: false,

@@ -38,7 +38,7 @@ struct ResourceQueue {
     projects: BinaryHeap<Reverse<TurnKey>>,
 }
 
-/// Yields demands one at a time. The order follows what is charged to the accounts in between.
+/// Yields demands one at a time. The order reflects charges to the accounts between calls.
 pub(crate) struct FairOrder<'q> {
     with_quota_reserved: &'q BTreeSet<usize>,
     resources: [ResourceQueue; 2],

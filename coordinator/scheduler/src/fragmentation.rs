@@ -145,8 +145,8 @@ impl DeviceRequest {
         Self { count: gpu.count as usize, thousandths: thousandths.collect() }
     }
 
-    /// Returns the free thousandths of the devices that have room for the request, and the
-    /// thousandths that one worker takes. Returns `None` if too few devices have room.
+    /// Returns the free thousandths of the devices that can take the request, and the
+    /// thousandths that one worker takes. Returns `None` if too few devices can.
     fn usable(&self, free: &FreeCapacity) -> Option<(u64, u64)> {
         let (mut count, mut usable, mut largest) = (0, 0, 1);
         for &(kind, part) in &free.devices {

@@ -45,7 +45,7 @@ pub use cluster::{
     Availability, ClusterSnapshot, DEFAULT_NETWORK, Device, DeviceShare, GpuQuota, Node,
     RunningWorkers, WorkerAllocation,
 };
-pub use demand::{Demand, Interruption, PassOptions};
+pub use demand::{Demand, PassOptions, PreemptionBehavior};
 pub use explain::{ContendedNode, Explanation, NodeSummary, explain};
 pub use feasibility::{NodeExclusions, Unschedulable, check_ever_schedulable};
 pub use pass::schedule;

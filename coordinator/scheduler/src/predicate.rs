@@ -183,9 +183,9 @@ struct DeviceFilterCounts {
     /// Devices that meet all requirements.
     fit: usize,
     avoided: usize,
-    /// Devices that fit, are not avoided and have room for the worker.
+    /// Devices that fit, are not avoided and have enough free capacity.
     free: usize,
-    /// Devices that fit, are not avoided and lack room because of other workers.
+    /// Devices that fit, are not avoided and are occupied by other workers.
     held: usize,
     /// The memory of the largest GPU that failed only the last filter and is not a MIG instance.
     largest_refused: Option<u64>,

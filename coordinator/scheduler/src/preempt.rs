@@ -14,7 +14,7 @@ use runyard_types::{AttemptKey, ByteSize, CpuMilli, NodeName, Parent, TaskKey};
 use self::planner::{NodeAccess, PreemptionPlanner, Preemptor};
 use crate::accounts::GPU;
 use crate::pass::{SchedulingPass, UnplacedDemand};
-use crate::{ClusterSnapshot, Demand, Interruption, PassOptions, WorkerPlacement};
+use crate::{ClusterSnapshot, Demand, PassOptions, PreemptionBehavior, WorkerPlacement};
 
 /// Maximum number of demands to preempt for in one pass. The others wait until the effect of those
 /// preemptions is known.
@@ -47,7 +47,7 @@ pub struct PreemptibleAttempt {
     pub memory: ByteSize,
     pub loss: PreemptionCost,
     /// What preemption does to the attempt if it is a sweep trial, or else `None`.
-    pub trial: Option<Interruption>,
+    pub trial: Option<PreemptionBehavior>,
     /// The waiting task whose reserved resources the attempt uses.
     pub borrowed_from: Option<TaskKey>,
     /// Whether the task was preempted so recently that only `borrowed_from` may preempt it again.
@@ -154,7 +154,7 @@ pub fn preempt(
 }
 
 /// Returns what the reservations ahead of a demand leave to it on their nodes. The demands in
-/// `served` have been given room already.
+/// `served` already have resources freed for them.
 fn reserved_ahead(
     pass: &SchedulingPass<'_>,
     unplaced: UnplacedDemand,

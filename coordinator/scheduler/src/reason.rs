@@ -122,7 +122,7 @@ pub enum WaitReason {
     Unreachable,
     Lost,
     Reconciling,
-    /// What is free on the nodes is reserved for a demand that is ahead in the queue.
+    /// The nodes' free resources are reserved for a demand that is ahead in the queue.
     Reserved {
         task: String,
     },

@@ -62,7 +62,7 @@ pub enum ReleaseTime {
     Never,
 }
 
-/// What one pass hands to the next. Without it, reservations are chosen anew.
+/// State that is kept between passes. Without it, reservations are chosen again.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueMemory {
     /// The reservations that last until their task starts, in order of precedence.

@@ -17,7 +17,7 @@ use crate::pass::{SchedulingPass, UnplacedDemand};
 use crate::predicate::{Blocker, blockers};
 use crate::reason::largest_gang;
 use crate::view::DeviceState;
-use crate::{Availability, Demand, Interruption, reserve};
+use crate::{Availability, Demand, PreemptionBehavior, reserve};
 
 /// Allowance for preparing a task's environment and inputs, because its timeout starts only once it
 /// runs.
@@ -274,8 +274,9 @@ impl SuggestionFinder<'_, '_> {
     }
 
     fn suggest_checkpoint(&self) -> Option<SuggestedChange> {
-        (self.demand.interruption == Interruption::Restarts && self.is_only_a_matter_of_time())
-            .then_some(SuggestedChange::Checkpoint)
+        (self.demand.interruption == PreemptionBehavior::Restarts
+            && self.is_only_a_matter_of_time())
+        .then_some(SuggestedChange::Checkpoint)
     }
 
     /// Returns whether the demand is a stage's task that would fit if it gave its resources back at

@@ -4,7 +4,7 @@ use runyard_types::GpuShare;
 
 use crate::pass::SchedulingPass;
 use crate::suggestion::{SuggestedChange, time_limit_ms};
-use crate::{Availability, ClusterSnapshot, Demand, Interruption, PassOptions};
+use crate::{Availability, ClusterSnapshot, Demand, PassOptions, PreemptionBehavior};
 
 /// Returns whether a pass would place the demand at `index` of `queue` after `change`.
 pub(crate) fn starts_after_change(
@@ -38,7 +38,7 @@ pub(crate) fn starts_after_change(
         SuggestedChange::FewerDevices { to } => demand.resources.gpu.count = *to as u32,
         SuggestedChange::FewerNodes { to } => demand.nodes = *to as u32,
         SuggestedChange::Checkpoint => {
-            (demand.interruption, demand.expected_ms) = (Interruption::Resumes, 0);
+            (demand.interruption, demand.expected_ms) = (PreemptionBehavior::Resumes, 0);
         }
         SuggestedChange::Share { thousandths } => {
             demand.resources.gpu.share = Some(GpuShare::Thousandths(*thousandths));

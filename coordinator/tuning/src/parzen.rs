@@ -6,7 +6,7 @@ use statrs::function::erf::erfc_inv;
 
 use crate::axis::{Axis, normal_cdf};
 use crate::random::TrialRng;
-use crate::space::Positions;
+use crate::space::AxisPositions;
 
 /// A kernel's density on one axis, relative to the uniform prior.
 #[derive(Debug, Clone, Copy)]
@@ -64,7 +64,7 @@ impl AxisKernel {
 pub(crate) struct Bandwidth {
     /// The standard deviation on an ordered axis.
     pub(crate) sigma: f64,
-    /// The probability of drawing a category anew.
+    /// The probability of redrawing a category.
     pub(crate) category_spread: f64,
 }
 
@@ -78,13 +78,13 @@ impl ParzenEstimator {
     /// Fits weighted trials. `bandwidth` takes the index of an axis.
     pub(crate) fn new(
         axes: &[Axis<'_>],
-        trials: &[(f64, Positions)],
+        trials: &[(f64, AxisPositions)],
         prior_weight: f64,
         bandwidth: impl Fn(usize) -> Bandwidth,
     ) -> Self {
         let total = prior_weight + trials.iter().map(|(weight, _)| weight).sum::<f64>();
         let bandwidths: Vec<Bandwidth> = (0..axes.len()).map(bandwidth).collect();
-        let kernel = |(weight, positions): &(f64, Positions)| {
+        let kernel = |(weight, positions): &(f64, AxisPositions)| {
             let on_axes = axes.iter().zip(positions).zip(&bandwidths);
             let on_axes = on_axes.map(|((axis, at), reach)| AxisKernel::new(axis, *at, *reach));
             (weight / total, on_axes.collect())
@@ -94,7 +94,7 @@ impl ParzenEstimator {
     }
 
     /// Returns the density at a point. It is positive, because the prior's is.
-    pub(crate) fn density(&self, positions: &Positions) -> f64 {
+    pub(crate) fn density(&self, positions: &AxisPositions) -> f64 {
         let of_kernel = |(weight, on_axes): &(f64, Vec<AxisKernel>)| {
             let terms = on_axes.iter().zip(positions);
             let terms = terms.filter_map(|(kernel, at)| Some(kernel.ln_density((*at)?)));

@@ -5,7 +5,7 @@ use runyard_pipeline::{SearchPoint, TuneParameter};
 use crate::axis::Axis;
 
 /// A position on each axis; `None` for a hyperparameter that the point does not have.
-pub(crate) type Positions = Vec<Option<f64>>;
+pub(crate) type AxisPositions = Vec<Option<f64>>;
 
 #[derive(Debug)]
 pub(crate) struct SearchSpace<'a> {
@@ -37,7 +37,7 @@ impl<'a> SearchSpace<'a> {
         point
     }
 
-    pub(crate) fn positions(&self, point: &SearchPoint) -> Positions {
+    pub(crate) fn positions(&self, point: &SearchPoint) -> AxisPositions {
         let position = |(parameter, axis): (&TuneParameter, &Axis<'_>)| {
             axis.position(point.get(&parameter.name)?)
         };

@@ -9,7 +9,7 @@ use runyard_pipeline::SearchPoint;
 
 use crate::parzen::{Bandwidth, ParzenEstimator};
 use crate::random::TrialRng;
-use crate::space::{Positions, SearchSpace};
+use crate::space::{AxisPositions, SearchSpace};
 use crate::trial::{FAILED, Trial, TrialOutcome, ranked};
 
 /// The number of results that are needed before the first estimate.
@@ -65,7 +65,7 @@ pub(crate) fn suggest(
 }
 
 /// Returns the weighted standard deviation of the trials' positions on an axis.
-fn deviation(trials: &[(f64, Positions)], axis: usize) -> f64 {
+fn deviation(trials: &[(f64, AxisPositions)], axis: usize) -> f64 {
     let known = || trials.iter().filter_map(|(weight, at)| Some((*weight, at[axis]?)));
     let total = known().map(|(weight, _)| weight).sum::<f64>().max(f64::MIN_POSITIVE);
     let mean = known().map(|(weight, at)| weight * at).sum::<f64>() / total;

@@ -185,7 +185,7 @@ impl WorkerHandle {
     pub(crate) fn take_workspace_fingerprint(&self) -> Option<WorkspaceFingerprint> {
         self.with(|inner| inner.marks.take())
     }
-    /// Reads or changes what is known about the worker's share of a GPU.
+    /// Reads or changes the observed state of the worker's GPU share.
     pub(super) fn with_share<T>(&self, f: impl FnOnce(&mut ShareState) -> T) -> T {
         self.with(|inner| f(&mut inner.gpu_share))
     }

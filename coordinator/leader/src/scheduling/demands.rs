@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_pipeline::Stage;
-use runyard_scheduler::{Demand, Interruption, time_limit_ms};
+use runyard_scheduler::{Demand, PreemptionBehavior, time_limit_ms};
 use runyard_state::entity::{ResolvedSource, Task, TaskState};
 use runyard_state::{State, is_trial, needs_new_agent};
 use runyard_types::{DurationMs, Parent, TaskKey};
@@ -240,7 +240,7 @@ pub fn demand(state: &State, task: &Task) -> Demand {
         owner: state.usage_account(&task.key).1,
         own_priority: task.priority,
         time_limit_ms: stage.and_then(lasts_ms),
-        interruption: stage.map_or(Interruption::Forbidden, interruption),
+        interruption: stage.map_or(PreemptionBehavior::Forbidden, interruption),
         is_trial: is_trial(state, task),
         // The replacement of a lost attempt is not queued, and so cannot preempt.
         lends_reservation: state.preempts_within_class() && task.state == TaskState::Queued,
@@ -256,11 +256,11 @@ pub fn demand(state: &State, task: &Task) -> Demand {
     }
 }
 
-pub(super) fn interruption(stage: &Stage) -> Interruption {
+pub(super) fn interruption(stage: &Stage) -> PreemptionBehavior {
     match (stage.lease, &stage.checkpoint) {
-        (Some(_), _) => Interruption::Forbidden,
-        (None, None) => Interruption::Restarts,
-        (None, Some(_)) => Interruption::Resumes,
+        (Some(_), _) => PreemptionBehavior::Forbidden,
+        (None, None) => PreemptionBehavior::Restarts,
+        (None, Some(_)) => PreemptionBehavior::Resumes,
     }
 }
 

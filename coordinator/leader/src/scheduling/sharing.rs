@@ -100,8 +100,8 @@ fn allocations(
     .collect()
 }
 
-/// Returns whether a revision is stopped for capacity: it is warm, or its successor is starting.
-fn can_give_way(deployment: &Deployment, revision: u32) -> bool {
+/// Returns whether a revision may be stopped to free capacity: it is warm, or its successor is starting.
+fn is_evictable_revision(deployment: &Deployment, revision: u32) -> bool {
     let is_warm = deployment.revision(revision).is_some_and(|one| one.state == RevisionState::Warm);
     let is_replaced =
         deployment.rolling().is_some_and(|next| next.state == RevisionState::Starting);
@@ -116,7 +116,9 @@ fn release_time(state: &State, now: DurationMs, task: &Task, attempt: &Attempt) 
     }
     if let Parent::Revision { deployment, revision } = &task.key.parent {
         let deployment = state.deployment(&task.key.project, deployment);
-        return match deployment.is_some_and(|deployment| can_give_way(deployment, *revision)) {
+        return match deployment
+            .is_some_and(|deployment| is_evictable_revision(deployment, *revision))
+        {
             true => ReleaseTime::OnDemand,
             false => ReleaseTime::Never,
         };

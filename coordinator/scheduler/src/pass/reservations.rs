@@ -235,11 +235,11 @@ impl SchedulingPass<'_> {
     }
 
     /// Ends the pass. Gives all withheld resources back and marks their nodes as reserved, so that
-    /// wait reasons tell reserved resources from busy ones.
+    /// wait reasons distinguish reserved resources from busy ones.
     pub(super) fn release_holds(&mut self) {
         let mut lasting_class = None;
         for (at, hold) in self.holds.iter_mut().enumerate().rev() {
-            // A lasting reservation goes first in the next pass, and must not pass one that is ahead.
+            // A lasting reservation goes first in the next pass, and must not overtake an earlier one.
             let class = Some(self.queue[hold.demand].priority);
             hold.is_lasting |= class == lasting_class;
             if hold.is_lasting {

@@ -14,7 +14,7 @@ use crate::class::DemandClass;
 use crate::pass::SchedulingPass;
 use crate::reserve::{NodeResources, is_only_busy};
 use crate::view::ClusterView;
-use crate::{Interruption, RunningAllocation};
+use crate::{PreemptionBehavior, RunningAllocation};
 
 /// A demand that looks for attempts to preempt.
 pub(super) struct Preemptor<'p> {
@@ -130,9 +130,9 @@ impl<'a> PreemptionPlanner<'a> {
             .trial
             .filter(|_| by.is_below_share && self.candidates[one].gpu_thousandths > 0)?
         {
-            Interruption::Resumes => Some(VictimGround::ResumingTrial),
-            Interruption::Restarts => Some(VictimGround::RestartingTrial),
-            Interruption::Forbidden => None,
+            PreemptionBehavior::Resumes => Some(VictimGround::ResumingTrial),
+            PreemptionBehavior::Restarts => Some(VictimGround::RestartingTrial),
+            PreemptionBehavior::Forbidden => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! Tests the order between users and projects, and the preemption of trials beyond their share.
 
 use proptest::prelude::*;
-use runyard_scheduler::{GpuQuota, Interruption, schedule, shares};
+use runyard_scheduler::{GpuQuota, PreemptionBehavior, schedule, shares};
 use runyard_types::{ProjectName, TaskKey};
 
 use crate::backlogs::CASES;
@@ -22,7 +22,7 @@ fn submit_trial(
     fleet: &mut FleetModel,
     user: &str,
     gpus: u32,
-    interruption: Interruption,
+    interruption: PreemptionBehavior,
 ) -> TaskKey {
     let trial = fleet.submit(user, gpus, 10 * HOUR);
     (trial.is_trial, trial.interruption) = (true, interruption);
@@ -150,7 +150,7 @@ fn large_job_keeps_its_projects_quota_while_the_order_changes() {
 #[test]
 fn trials_are_preempted_down_to_their_owners_share_and_those_without_checkpoints_last() {
     let mut fleet = FleetModel::new(2, 4, 16);
-    let kinds = [Interruption::Restarts, Interruption::Resumes];
+    let kinds = [PreemptionBehavior::Restarts, PreemptionBehavior::Resumes];
     let trials: Vec<TaskKey> =
         (0..12).map(|at| submit_trial(&mut fleet, "ann", 1, kinds[at % 2])).collect();
     fleet.settle();
@@ -173,7 +173,7 @@ fn trials_give_their_projects_quota_back_down_to_their_owners_share() {
         let mut fleet = FleetModel::new(nodes, 4, 16);
         let quota = GpuQuota { most: 4_000, ..GpuQuota::default() };
         fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
-        (0..12).for_each(|_| _ = submit_trial(&mut fleet, "ann", 1, Interruption::Resumes));
+        (0..12).for_each(|_| _ = submit_trial(&mut fleet, "ann", 1, PreemptionBehavior::Resumes));
         fleet.settle();
         fleet.submit("ann", 1, HOUR);
         fleet.settle();
@@ -190,7 +190,7 @@ fn no_trial_is_preempted_for_quota_if_the_task_would_then_find_no_node() {
     fleet.cluster.gpu_quotas.insert(ProjectName::default_project(), quota);
     (0..2).for_each(|_| fleet.submit("other/eve", 0, HOUR).resources.cpu.0 = 2_500);
     fleet.settle();
-    (0..2).for_each(|_| _ = submit_trial(&mut fleet, "ann", 2, Interruption::Resumes));
+    (0..2).for_each(|_| _ = submit_trial(&mut fleet, "ann", 2, PreemptionBehavior::Resumes));
     fleet.settle();
     fleet.submit("bob", 2, HOUR).resources.cpu.0 = 2_000;
     fleet.settle();
@@ -200,8 +200,8 @@ fn no_trial_is_preempted_for_quota_if_the_task_would_then_find_no_node() {
 #[test]
 fn neither_other_work_nor_a_users_own_trials_are_preempted_for_fair_share() {
     let mut fleet = FleetModel::new(1, 4, 16);
-    (0..2).for_each(|_| fleet.submit("ann", 1, HOUR).interruption = Interruption::Resumes);
-    (0..2).for_each(|_| _ = submit_trial(&mut fleet, "bob", 1, Interruption::Resumes));
+    (0..2).for_each(|_| fleet.submit("ann", 1, HOUR).interruption = PreemptionBehavior::Resumes);
+    (0..2).for_each(|_| _ = submit_trial(&mut fleet, "bob", 1, PreemptionBehavior::Resumes));
     fleet.settle();
     fleet.submit("bob", 1, HOUR);
     fleet.submit("eve", 4, HOUR);
@@ -225,7 +225,7 @@ proptest! {
         for (number, (gpus, trials, used_hours)) in sweeps.into_iter().enumerate() {
             let user = format!("user-{number}");
             fleet.usage.entry(account(&user)).or_default().gpu.recent_ms = used_hours * HOUR;
-            (0..trials).for_each(|_| _ = submit_trial(&mut fleet, &user, gpus, Interruption::Resumes));
+            (0..trials).for_each(|_| _ = submit_trial(&mut fleet, &user, gpus, PreemptionBehavior::Resumes));
             fleet.preempted.clear();
             fleet.settle();
             let once: std::collections::BTreeSet<_> = fleet.preempted.iter().collect();
@@ -265,7 +265,7 @@ proptest! {
                 job.priority = if is_trial { class.min(0) } else { class };
                 job.time_limit_ms = has_timeout.then_some(minutes * MINUTE);
                 if resumes {
-                    job.interruption = Interruption::Resumes;
+                    job.interruption = PreemptionBehavior::Resumes;
                 }
                 fleet.settle();
             }

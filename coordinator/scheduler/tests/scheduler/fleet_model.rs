@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_scheduler::{
-    Account, AccountUsage, ClusterSnapshot, Demand, Device, Interruption, Node, PassOptions,
-    PreemptibleAttempt, PreemptionCost, ReleaseTime, RunningAllocation, WorkerPlacement, preempt,
+    Account, AccountUsage, ClusterSnapshot, Demand, Device, Node, PassOptions, PreemptibleAttempt,
+    PreemptionBehavior, PreemptionCost, ReleaseTime, RunningAllocation, WorkerPlacement, preempt,
     schedule,
 };
 use runyard_types::{AttemptKey, CpuMilli, NodeName, ProjectName, Resources, TaskKey};
@@ -78,7 +78,7 @@ impl FleetModel {
         let demand = Demand {
             owner,
             since_ms: self.now_ms,
-            interruption: Interruption::Restarts,
+            interruption: PreemptionBehavior::Restarts,
             lends_reservation: true,
             ..Demand::new(key, resources)
         };
@@ -197,7 +197,7 @@ impl FleetModel {
                 let at = self.running.iter().position(|run| run.job.demand.key == victim.task);
                 let RunningJob { mut job, since_ms, .. } =
                     self.running.remove(at.expect("it runs"));
-                if job.demand.interruption == Interruption::Resumes {
+                if job.demand.interruption == PreemptionBehavior::Resumes {
                     job.left_ms -= self.now_ms - since_ms;
                 }
                 job.demand.since_ms = self.now_ms;

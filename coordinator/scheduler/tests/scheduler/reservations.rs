@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 use runyard_scheduler::{
-    DeviceShare, Interruption, ReleaseTime, RunningAllocation, SchedulingPlan, schedule,
+    DeviceShare, PreemptionBehavior, ReleaseTime, RunningAllocation, SchedulingPlan, schedule,
 };
 use runyard_types::{CpuMilli, GpuShare, TaskKey};
 
@@ -61,10 +61,10 @@ fn only_work_that_certainly_ends_in_time_backfills() {
 #[test]
 fn borrowers_are_preempted_once_nothing_else_is_in_the_way() {
     let (mut fleet, large) = blocked(None);
-    fleet.submit("eve", 1, 9 * HOUR).interruption = Interruption::Resumes;
+    fleet.submit("eve", 1, 9 * HOUR).interruption = PreemptionBehavior::Resumes;
     fleet.submit("eve", 1, 9 * HOUR).priority = -1;
     let exclusive = fleet.submit("eve", 1, 9 * HOUR);
-    (exclusive.priority, exclusive.interruption) = (-1, Interruption::Forbidden);
+    (exclusive.priority, exclusive.interruption) = (-1, PreemptionBehavior::Forbidden);
     fleet.settle();
     assert_eq!((fleet.running.len(), fleet.preempted.len()), (3, 0));
     // A new leader knows the borrowers, but not the reservation.
@@ -77,7 +77,7 @@ fn borrowers_are_preempted_once_nothing_else_is_in_the_way() {
 fn preemption_for_a_later_reservation_does_not_count_on_what_an_earlier_one_holds() {
     let (mut fleet, large) = blocked(None);
     fleet.submit("eve", 0, 9 * HOUR).resources.cpu = CpuMilli(3_000);
-    fleet.submit("eve", 0, 9 * HOUR).interruption = Interruption::Resumes;
+    fleet.submit("eve", 0, 9 * HOUR).interruption = PreemptionBehavior::Resumes;
     assert_eq!(run_until_started(&mut fleet, &large), Some(HOUR));
 }
 
@@ -114,7 +114,7 @@ fn job_that_cannot_fit_or_is_blocked_by_a_replica_reserves_nothing() {
 }
 
 #[test]
-fn job_gathers_gpus_beside_a_replica_that_will_give_way() {
+fn job_reserves_gpus_beside_an_evictable_replica() {
     let mut fleet = FleetModel::new(1, 4, 16);
     fleet.submit("ann", 1, HOUR);
     fleet.settle();
@@ -197,7 +197,8 @@ fn run_with(mut fleet: FleetModel, large: &TaskKey, jobs: &[LaterJob]) -> Option
             let job = fleet.submit(if user == 1 { "bob" } else { &name }, gpus, minutes * MINUTE);
             job.resources.cpu = CpuMilli(cpus * 1_000);
             job.time_limit_ms = has_timeout.then_some(minutes * MINUTE);
-            job.interruption = if resumes { Interruption::Resumes } else { Interruption::Restarts };
+            job.interruption =
+                if resumes { PreemptionBehavior::Resumes } else { PreemptionBehavior::Restarts };
         }
         fleet.settle();
         fleet.finish_next();

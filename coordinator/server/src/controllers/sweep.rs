@@ -156,7 +156,7 @@ impl ProjectSweepStore {
         if is_prefix && trials.len() < known.len() {
             return;
         }
-        // A failure only makes the next identical sweep sample anew.
+        // A failure only makes the next identical sweep sample new points.
         let packed = zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
         if let Ok(Err(error)) = packed.map(|bytes| self.store.ac_put(&self.project, &key, &bytes)) {
             tracing::warn!(sweep = %task.key, %error, "failed to cache the sweep's trials");

@@ -10,7 +10,7 @@ use crate::read::ReadContext;
 use crate::script::args_obstacle;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
-/// The file that stands in for `${args_json_file}`.
+/// The file that replaces `${args_json_file}`.
 const JSON_FILE: &str = "trial-params.json";
 
 /// A macro that passes the hyperparameters.

@@ -39,7 +39,7 @@ pub struct WandbSweep {
     pub notes: Vec<String>,
 }
 
-/// What a conversion tells the user.
+/// A message to the user about a conversion.
 #[derive(Debug, Default)]
 struct ConversionRemarks {
     gaps: Vec<String>,

@@ -1,4 +1,4 @@
-//! Attributes the processes on a shared device to its workers, and decides who exceeds a share.
+//! Attributes the processes on a shared device to its workers, and finds those over their share.
 //!
 //! Invariant: no clock and no I/O.
 
@@ -55,7 +55,7 @@ impl ShareState {
 
 /// The processes of one sample, by worker.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Attribution {
+pub(super) struct MemoryAttribution {
     pub(super) pids: Vec<BTreeSet<u32>>,
     /// The bytes that each worker uses, or `None` if that is uncertain.
     pub(super) used: Option<Vec<u64>>,
@@ -69,7 +69,7 @@ pub(super) fn attribute(
     processes: &[DeviceProcess],
     known: &[BTreeSet<u32>],
     owner: impl Fn(u32) -> ProcessOwner,
-) -> Attribution {
+) -> MemoryAttribution {
     let (mut pids, mut used) = (vec![BTreeSet::new(); known.len()], vec![0_u64; known.len()]);
     let (mut is_certain, mut foreign) = (true, None);
     for process in processes {
@@ -88,7 +88,7 @@ pub(super) fn attribute(
             ProcessOwner::Invisible => is_certain = false,
         }
     }
-    Attribution { pids, used: is_certain.then_some(used), foreign }
+    MemoryAttribution { pids, used: is_certain.then_some(used), foreign }
 }
 
 #[cfg(test)]
@@ -99,7 +99,7 @@ mod tests {
 
     /// Attributes processes to two workers. PIDs 10-19 are the first's, 20-29 the second's and
     /// 30-39 foreign. PID 99 was the second's in the previous sample.
-    fn attributed(processes: &[(u32, Option<u64>)]) -> Attribution {
+    fn attributed(processes: &[(u32, Option<u64>)]) -> MemoryAttribution {
         let process = |(pid, bytes): &(u32, Option<u64>)| DeviceProcess {
             pid: *pid,
             memory_used: bytes.map(ByteSize),

@@ -1,4 +1,4 @@
-//! Workers that share a GPU: what they are told, who uses how much of its memory, and stopping the
+//! Workers that share a GPU: their variables, the device memory that each uses, and stopping the
 //! worker that exceeds its share.
 //!
 //! Invariant: only memory that is attributed to a worker's own processes counts against it. If the

@@ -9,7 +9,7 @@ use runyard_runtime::{ProcessOwner, WorkerDir, process_owner};
 use runyard_types::{ByteSize, TimestampMs};
 use tokio::sync::watch;
 
-use super::attribution::{Attribution, attribute};
+use super::attribution::{MemoryAttribution, attribute};
 use super::outcome::over_share_message;
 use crate::worker::{WorkerContext, WorkerHandle, directory, stop};
 
@@ -92,10 +92,10 @@ fn attribute_sample(
     ctx: &WorkerContext,
     sample: &DeviceSample,
     jobs: &[Arc<WorkerHandle>],
-) -> Attribution {
+) -> MemoryAttribution {
     let known: Vec<_> = jobs.iter().map(|job| job.with_share(|share| share.pids.clone())).collect();
     let Some(processes) = sample.processes.as_deref() else {
-        return Attribution { pids: known, used: None, foreign: None };
+        return MemoryAttribution { pids: known, used: None, foreign: None };
     };
     // A worker that is still being prepared has no shim directory.
     let shims =

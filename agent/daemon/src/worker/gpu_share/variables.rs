@@ -10,7 +10,7 @@ const JAX_FRACTIONS: [&str; 2] = ["XLA_PYTHON_CLIENT_MEM_FRACTION", "XLA_CLIENT_
 const JAX_PART: f64 = 0.75;
 const TENSORFLOW_GROWTH: &str = "TF_FORCE_GPU_ALLOW_GROWTH";
 
-/// Returns the variables of a worker with `share`. `is_set` tells whether the stage has set a
+/// Returns the variables of a worker with `share`. `is_set` returns whether the stage has set a
 /// variable, which then keeps its value.
 pub(in crate::worker) fn variables(
     share: &GpuShare,

@@ -21,8 +21,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use runyard_scheduler::{
-    Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Interruption, Node,
-    PassOptions, PreemptibleAttempt, PreemptionCost, SchedulingPlan, WorkerAllocation,
+    Availability, ClusterSnapshot, Demand, Device, Explanation, GpuQuota, Node, PassOptions,
+    PreemptibleAttempt, PreemptionBehavior, PreemptionCost, SchedulingPlan, WorkerAllocation,
     WorkerPlacement, check_ever_schedulable, explain, preempt, schedule,
 };
 use runyard_types::{
@@ -303,7 +303,7 @@ impl Scenario {
             promised: args.list("kept").into_iter().map(node_name).collect(),
             interruption: args
                 .get("resumes")
-                .map_or(Interruption::Restarts, |_| Interruption::Resumes),
+                .map_or(PreemptionBehavior::Restarts, |_| PreemptionBehavior::Resumes),
             lends_reservation: true,
             is_made_room: args.get("kept").is_some(),
             ..Demand::new(task(key), resources)
