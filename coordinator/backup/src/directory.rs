@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_datadir::blob_dir::remembered;
 use runyard_datadir::directory::store_dir;
 use runyard_pki::identity::ClusterIdentity;
@@ -132,7 +132,7 @@ fn is_own(path: &Path) -> bool {
 /// Fails if the backup cannot be written or fails verification when read back. A retry replaces the
 /// file.
 pub fn create_scheduled(
-    store: &LocalStore,
+    store: &BlobStore,
     group: &ClusterIdentity,
     view: &StateView,
     due: TimestampMs,
@@ -168,7 +168,7 @@ pub fn create_scheduled(
 
 /// Removes old scheduled backups, retaining `keep` of them. Backups of earlier generations are
 /// never removed, because the cluster may have been restored from the wrong backup.
-pub fn prune(store: &LocalStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
+pub fn prune(store: &BlobStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
     let mut own = list_in_store(store.dir())?;
     // Keep unreadable files: the error may be transient.
     let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);

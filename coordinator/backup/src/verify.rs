@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use runyard_blobs::segment::SegmentManifest;
-use runyard_blobs::{LocalStore, StoreError};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::StateMachine as _;
 use runyard_encryption::EncryptionKey;
 use runyard_replication::{PublishedState, RaftStateMachine};
@@ -127,7 +127,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
     if !dir.join("projects").is_dir() {
         return Err(BackupError::NoStore { dir: dir.to_owned() });
     }
-    let store = LocalStore::view(dir)?;
+    let store = BlobStore::view(dir)?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
     let (mut found, mut missing, mut failed) = (BlobCheckReport::default(), Vec::new(), None);
     state.for_each_blob_ref(|held| {
@@ -148,7 +148,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
         return Err(error.into());
     }
     // Check again with a fresh view, because a concurrent writer may have moved the blobs.
-    let store = if missing.is_empty() { store } else { LocalStore::view(dir)? };
+    let store = if missing.is_empty() { store } else { BlobStore::view(dir)? };
     for (project, digest, shape, name) in missing {
         if !has(&store, &project, digest, shape)? {
             found.missing += 1;
@@ -161,7 +161,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
 }
 
 fn has(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     digest: Digest,
     shape: BlobKind,
@@ -212,7 +212,7 @@ mod tests {
             before: Option<Digest>,
         }
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let put = |list: &SegmentList| store.put_blob(&project, encode(list)).expect("written");
         let kept = store.put_blob(&project, "a segment").expect("written");

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_encryption::reencrypt_state;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::{StateView, write_state};
@@ -13,7 +13,7 @@ use crate::header::{BackupHeader, BackupSummary, StoreSummary};
 
 /// Writes a backup of `view` to `out`.
 pub fn write(
-    store: &LocalStore,
+    store: &BlobStore,
     group: &ClusterIdentity,
     view: &StateView,
     age_ms: u64,
@@ -42,7 +42,7 @@ pub fn write(
 }
 
 fn summary(
-    store: &LocalStore,
+    store: &BlobStore,
     group: &ClusterIdentity,
     view: &StateView,
     age_ms: u64,

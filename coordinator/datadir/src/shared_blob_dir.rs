@@ -260,7 +260,7 @@ fn is_older(dir: &Path, before: &Path) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use runyard_blobs::LocalStore;
+    use runyard_blobs::BlobStore;
     use runyard_types::ProjectName;
 
     use super::*;
@@ -292,7 +292,7 @@ mod tests {
 
         /// Writes to the directory as the leader of `term`.
         fn write(&self, name: &str, term: u64) {
-            let store = LocalStore::share(self.at(name), 1).expect("a store");
+            let store = BlobStore::share(self.at(name), 1).expect("a store");
             store.take_over(term).expect("takes over");
             store.put_blob(&ProjectName::default_project(), format!("{term}")).expect("written");
         }
@@ -314,7 +314,7 @@ mod tests {
     fn local_blobs_migrate_to_shared_directory_and_setting_persists() {
         let hosts = SharedDirFixture::new();
         let (home, project) = (hosts.at("home"), ProjectName::default_project());
-        let own = LocalStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(store_dir(&home)).expect("a store");
         let id = own.put_blob(&project, "from before").expect("written");
         drop(own);
         hosts.write("others", 1);
@@ -332,7 +332,7 @@ mod tests {
             assert_eq!(remembered(&home).expect("read").as_deref(), Some(shared.as_path()));
             assert!(!store_dir(&home).exists() && moved(&home).exists());
         }
-        let store = LocalStore::share(&shared, 1).expect("a store");
+        let store = BlobStore::share(&shared, 1).expect("a store");
         store.take_over(1).expect("takes over");
         store.get_blob(&project, &id).expect("it came along");
     }
@@ -341,7 +341,7 @@ mod tests {
     fn blob_migration_works_for_coordinator_without_blobs() {
         let hosts = SharedDirFixture::new();
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
-        drop(LocalStore::open(store_dir(&home)).expect("a store"));
+        drop(BlobStore::open(store_dir(&home)).expect("a store"));
         // What the coordinator does as it restarts.
         let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: false };
         sharer.claim(&shared).expect("it is empty");
@@ -356,7 +356,7 @@ mod tests {
     fn failed_blob_migration_can_be_redirected_to_another_directory() {
         let hosts = SharedDirFixture::new();
         let (home, small, large) = (hosts.at("home"), hosts.at("small"), hosts.at("large"));
-        let own = LocalStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(store_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // Simulate a start that failed to copy the blobs.

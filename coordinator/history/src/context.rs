@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_replication::ReplicatedState;
 
 use crate::read_model::store::ReadModel;
@@ -11,6 +11,6 @@ use crate::read_model::store::ReadModel;
 #[derive(Debug, Clone)]
 pub struct HistoryContext {
     pub replicated: ReplicatedState,
-    pub store: Arc<LocalStore>,
+    pub store: Arc<BlobStore>,
     pub read_model: Arc<ReadModel>,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use globset::{Glob, GlobSetBuilder};
 use runyard_blobs::tree::TreeFile;
-use runyard_blobs::{LocalStore, StoreError};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_pipeline::Stage;
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::v1::CodeFile;
@@ -101,7 +101,7 @@ impl CacheKeyInputs {
 /// Returns the digests, by path, of the files in a code snapshot that affect a stage's cache key:
 /// those matched by its `code:`, and those that its Python environment is built from.
 pub fn code_files(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     root: Digest,
     stage: &Stage,
@@ -112,7 +112,7 @@ pub fn code_files(
 
 /// Lists the files of a code snapshot.
 pub fn listing(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     root: Digest,
 ) -> Result<Vec<CodeFile>, StoreError> {

@@ -12,7 +12,7 @@ mod workspace;
 
 use std::collections::BTreeSet;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_pipeline::git_requirements::{find, without_credentials};
 use runyard_pipeline::{Pipeline, PythonSource, Stage, StageKind};
@@ -50,7 +50,7 @@ pub fn commit_in_run<'a>(state: &'a State, run: &Run, requirement: &str) -> Opti
 /// # Errors
 /// Fails if a requirements file is not in the store, as may be the case for a plan.
 pub fn in_snapshot(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     files: &[CodeFile],
     stage: &Stage,
@@ -88,7 +88,7 @@ fn decode(bytes: &[u8]) -> Option<String> {
 
 /// Returns a warning if a version 1 file has a requirement that follows a git branch or tag.
 pub fn version_1_warning(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     files: &[CodeFile],
     pipeline: &Pipeline,

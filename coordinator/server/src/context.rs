@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::lookup;
 use runyard_history::read_model::store::ReadModel;
@@ -39,7 +39,7 @@ use crate::repositories::monitor::RepositoryMonitor;
 pub(crate) struct ServerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
     /// Requests waiting for an agent's check report.

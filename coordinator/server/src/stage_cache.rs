@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_leader::forks::is_fork_task;
 use runyard_replication::ReplicatedState;
 use runyard_state::State;
@@ -23,7 +23,7 @@ pub(crate) struct StageCacheEntry {
 
 /// Returns the cached result for `key`, if all of its outputs are still in the store.
 pub(crate) fn find(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     key: &Digest,
 ) -> Option<StageCacheEntry> {
@@ -40,7 +40,7 @@ pub(crate) fn find(
 /// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
 pub(crate) async fn remember(
     replicated: &ReplicatedState,
-    store: &Arc<LocalStore>,
+    store: &Arc<BlobStore>,
     attempts: &[AttemptKey],
 ) {
     let view = replicated.local_view();

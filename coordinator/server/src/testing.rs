@@ -8,7 +8,7 @@ use arc_swap::ArcSwap;
 use axum::body::Body;
 use axum::http::{Request, Response};
 use http_body_util::BodyExt as _;
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig};
 use runyard_encryption::EncryptionKey;
 use runyard_history::archive::write::append;
@@ -227,7 +227,7 @@ async fn coordinator_in(
     let ctx = ServerContext {
         replicated,
         live: Arc::new(LeaderSoftState::new()),
-        store: Arc::new(LocalStore::open(dir.path().join("blobs")).expect("a store")),
+        store: Arc::new(BlobStore::open(dir.path().join("blobs")).expect("a store")),
         tails: Arc::default(),
         checkups: Arc::default(),
         caches: Arc::default(),

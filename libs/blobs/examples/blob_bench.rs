@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use runyard_blobs::{
-    BlobCache, BlobService, Downloader, LocalStore, RelPath, RemoteStore, Uploader,
+    BlobCache, BlobService, BlobStore, Downloader, RelPath, RemoteStore, Uploader,
 };
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_transport::ca::Ca;
@@ -83,7 +83,7 @@ async fn rewritten(dir: &Path, from: &Path, bytes: u64) -> Result<(), Failure> {
     use std::os::unix::fs::FileExt as _;
     const RUN_BYTES: u64 = 64 << 10;
     let at = dir.join("rewritten");
-    let upload = Uploader::new(serve(Arc::new(LocalStore::open(&at)?)).await?);
+    let upload = Uploader::new(serve(Arc::new(BlobStore::open(&at)?)).await?);
     upload.publish_dir(from, &RelPath::default()).await?;
     let file = fs_err::OpenOptions::new().write(true).open(from.join("f"))?;
     let runs = bytes / 100 / RUN_BYTES;
@@ -184,7 +184,7 @@ async fn one_way(
     times: &mut [Vec<Cost>; STEPS.len()],
     sizes: Sizes,
 ) -> Result<(), Failure> {
-    let remote = serve(Arc::new(LocalStore::open(at.join("store"))?)).await?;
+    let remote = serve(Arc::new(BlobStore::open(at.join("store"))?)).await?;
     let remote = if wire { remote.without_local_fast_path() } else { remote };
     let upload = Uploader::new(remote.clone()).with_stat_cache(at.join("stat"));
     let mut root = None;
@@ -253,7 +253,7 @@ fn cpu_seconds() -> Result<f64, Failure> {
 }
 
 /// Serves the store over TLS on loopback, as a coordinator does.
-async fn serve(store: Arc<LocalStore>) -> Result<RemoteStore, Failure> {
+async fn serve(store: Arc<BlobStore>) -> Result<RemoteStore, Failure> {
     let now = SystemTime::now();
     let ca = Ca::create("bench", now)?;
     let identity = ca.issue_server(&["127.0.0.1".into()], now)?;

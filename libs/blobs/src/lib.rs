@@ -24,5 +24,5 @@ pub use client::{
     TransferProgress, Uploader,
 };
 pub use service::{BlobAccess, BlobAuthorizer, BlobService, BlobTraffic};
-pub use store::{LocalStore, StoreError};
+pub use store::{BlobStore, StoreError};
 pub use tree::{RelPath, Tree, TreeFile, TreeLink};

@@ -1,4 +1,4 @@
-//! The `Blobs` gRPC service, backed by a [`LocalStore`].
+//! The `Blobs` gRPC service, backed by a [`BlobStore`].
 //!
 //! Disk I/O and hashing run on a bounded number of blocking threads. Streamed messages carry at
 //! most [`DATA_BYTES`]. HTTP/2 window and frame sizes are configured by the server.
@@ -29,7 +29,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use crate::chunk::Chunk;
 use crate::pack::{PackId, encode_index};
-use crate::store::{LocalStore, PackStatus, PackUpload, StoreError};
+use crate::store::{BlobStore, PackStatus, PackUpload, StoreError};
 
 /// Maximum bytes of data per streamed message.
 pub const DATA_BYTES: usize = 256 << 10;
@@ -64,7 +64,7 @@ pub struct BlobTraffic {
 /// Serves a store's blobs over gRPC.
 #[derive(Clone)]
 pub struct BlobService {
-    store: Arc<LocalStore>,
+    store: Arc<BlobStore>,
     authorise: BlobAuthorizer,
     traffic: Arc<BlobTraffic>,
     streams: Arc<FairLimiter<ProjectName>>,
@@ -85,7 +85,7 @@ enum UploadEvent {
 
 impl BlobService {
     /// Creates a service for `store` that checks each request with `authorise`.
-    pub fn new(store: Arc<LocalStore>, authorise: BlobAuthorizer) -> Self {
+    pub fn new(store: Arc<BlobStore>, authorise: BlobAuthorizer) -> Self {
         let streams = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
         Self { store, authorise, traffic: Arc::default(), streams, silence: IDLE_TIMEOUT }
     }

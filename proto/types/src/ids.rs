@@ -139,6 +139,10 @@ name!(
     ModelName, "model name"
 );
 name!(
+    /// The name of a versioned dataset.
+    DatasetName, "dataset name"
+);
+name!(
     /// The name of an alias: a movable pointer to a model version.
     AliasName, "alias"
 );

@@ -26,8 +26,8 @@ pub use constraints::{
 pub use digest::{Digest, DigestError};
 pub use gpu_share::{GpuShare, WHOLE_GPU, mig_profile};
 pub use ids::{
-    AliasName, DeploymentName, IdError, ModelName, Name, NodeName, PipelineName, ProjectName,
-    StageName, Uid,
+    AliasName, DatasetName, DeploymentName, IdError, ModelName, Name, NodeName, PipelineName,
+    ProjectName, StageName, Uid,
 };
 pub use image::{ImageError, ImageRef};
 pub use keys::{AttemptKey, KeyError, Parent, RunName, TaskKey, WorkerKey};

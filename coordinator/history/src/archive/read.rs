@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef, newest_first, segments_from};
 use runyard_replication::ArchiveRecord;
 use runyard_state::Event;
@@ -14,7 +14,7 @@ use super::format::ArchiveError;
 
 /// Reads the run that starts at `offset`, with its tasks.
 pub fn run_at(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     offset: u64,
@@ -63,7 +63,7 @@ pub(super) const CLOCKS_MS: u64 = 10 * 60_000;
 /// Scans everything that was archived while the run was in the state. The run's last events were
 /// archived together with it and precede it in the log.
 pub(crate) fn read_archived_run_events(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     run: &RunName,
@@ -91,7 +91,7 @@ pub(crate) fn read_archived_run_events(
 
 /// Visits, in order, the records of all segments that overlap `span`, starting at `span.start`.
 pub(super) fn for_each_record_in_span<E: From<ArchiveError>>(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     span: Range<u64>,
@@ -106,7 +106,7 @@ pub(super) fn for_each_record_in_span<E: From<ArchiveError>>(
 
 /// Returns the segments that overlap `span`, in order.
 pub(crate) fn segments_in(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     span: Range<u64>,
@@ -118,7 +118,7 @@ pub(crate) fn segments_in(
 
 /// Visits the records of `segment` in order, starting at offset `from`.
 pub(crate) fn for_each_record_in_segment<E: From<ArchiveError>>(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     segment: &SegmentRef,
     from: u64,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::Segment;
 use runyard_pipeline::{Stage, StageKind};
 use runyard_replication::ArchiveRecord;
@@ -58,7 +58,7 @@ pub(crate) fn places(
 
 /// Reads the replica at `offset`, with all of its archived attempts.
 pub fn replica_at(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     offset: u64,
@@ -80,7 +80,7 @@ pub fn replica_at(
 }
 
 fn one(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     offset: u64,

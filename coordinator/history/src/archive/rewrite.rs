@@ -1,7 +1,7 @@
 //! Compacts the archive by rewriting it without deleted runs.
 
 use bytes::Bytes;
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::{Segment, SegmentRef, SegmentWriter};
 use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_types::{Digest, ProjectName, RunName, encode};
@@ -14,7 +14,7 @@ use super::write::{chapter, settle};
 /// digest of its manifest. The remaining records keep their offsets. The copy has no effect until
 /// the state references it.
 pub fn rewrite(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     deleted: &DeletedRuns,
@@ -41,7 +41,7 @@ pub fn rewrite(
 
 /// Replaces `segment` with a copy that omits deleted runs, if it contains any.
 fn without(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     segment: &mut SegmentRef,
     is_gone: impl Fn(&RunName) -> bool,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_replication::{ArchiveRecord, ArchiveWriteResult};
 use runyard_state::entity::{Archive, DeletedRuns, Run, Task};
 use runyard_test_state::StateFixture;
@@ -40,7 +40,7 @@ fn parts((run, tasks): &(Arc<Run>, Vec<Arc<Task>>)) -> Vec<ArchiveRecord> {
 #[test]
 fn archive_reads_back_across_segments_from_any_offset() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = LocalStore::open(dir.path()).expect("a store");
+    let store = BlobStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
     let (past, mut archive) = (past(3), Archive::default());
     let mut ends = Vec::new();
@@ -76,7 +76,7 @@ fn archive_reads_back_across_segments_from_any_offset() {
 #[test]
 fn run_larger_than_one_blob_is_archived_across_several() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = LocalStore::open(dir.path()).expect("a store");
+    let store = BlobStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
     let mut past = past(3);
     // Nearly incompressible text.
@@ -114,7 +114,7 @@ fn run_larger_than_one_blob_is_archived_across_several() {
 #[test]
 fn deleting_archived_runs_leaves_gaps_and_preserves_offsets() {
     let dir = tempfile::tempdir().expect("a folder");
-    let store = LocalStore::open(dir.path()).expect("a store");
+    let store = BlobStore::open(dir.path()).expect("a store");
     let project = ProjectName::default_project();
     let (past, mut archive) = (past(3), Archive::default());
     let hour = 3_600_000;

@@ -1,6 +1,6 @@
 //! Appends segments to the archive.
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::{SegmentRecord, SegmentRef, SegmentWriter};
 use runyard_replication::{ArchiveRecord, ArchiveWriteResult};
 use runyard_state::entity::Archive;
@@ -17,7 +17,7 @@ const SEGMENT_BYTES: usize = 8 << 20;
 /// Durably appends `parts` to the archive. The write has no effect until the state references the
 /// new manifest. The first record must not be a task.
 pub fn append(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     archive: &Archive,
     parts: impl IntoIterator<Item = ArchiveRecord>,
@@ -60,7 +60,7 @@ pub fn append(
 
 /// Makes the archive's current contents visible to the other coordinators, which also list archived
 /// runs and serve them when there is no leader.
-pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
+pub(super) fn settle(store: &BlobStore, project: &ProjectName) {
     if store.is_shared()
         && let Err(error) = store.settle(project)
     {
@@ -70,7 +70,7 @@ pub(super) fn settle(store: &LocalStore, project: &ProjectName) {
 
 /// Adds sealed segments to the newest manifest.
 struct ArchiveWriter<'a> {
-    store: &'a LocalStore,
+    store: &'a BlobStore,
     project: &'a ProjectName,
     at_ms: u64,
     chapter: ArchiveManifest,
@@ -96,7 +96,7 @@ impl ArchiveWriter<'_> {
 }
 
 pub(super) fn chapter(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     digest: &Digest,
 ) -> Result<ArchiveManifest, ArchiveError> {

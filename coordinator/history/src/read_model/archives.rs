@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::SegmentRef;
 use runyard_replication::ArchiveRecord;
 use runyard_state::State;
@@ -40,7 +40,7 @@ pub(super) struct ArchiveImporter<'a> {
     pub(super) meta: &'a mut ReadModelMeta,
     pub(super) gaps: &'a mut ArchiveGaps,
     pub(crate) state: &'a State,
-    pub(crate) store: &'a LocalStore,
+    pub(crate) store: &'a BlobStore,
 }
 
 impl ArchiveImporter<'_> {

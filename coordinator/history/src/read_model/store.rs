@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use nix::sys::statvfs::statvfs;
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_state::{Event, EventNumber, State};
 use runyard_support::{error_chain, wall_ms};
 use runyard_types::{ProjectName, Uid};
@@ -92,7 +92,7 @@ impl ReadModel {
         &self,
         source: &(String, u64),
         (state, has_all): (&State, bool),
-        store: &LocalStore,
+        store: &BlobStore,
     ) -> Result<(), ReadModelError> {
         self.with(|writer| {
             if self.is_full.load(Ordering::Relaxed) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::segment::SegmentManifest;
 use runyard_replication::ArchiveRecord;
 use runyard_state::entity::{Archive, GitInfo, TokenKind};
@@ -24,7 +24,7 @@ pub(super) struct ReadModelFixture {
     pub(super) index: u64,
     pub(crate) source: (String, u64),
     pub(super) project: ProjectName,
-    pub(crate) store: LocalStore,
+    pub(crate) store: BlobStore,
     pub(super) _folder: tempfile::TempDir,
 }
 
@@ -32,7 +32,7 @@ impl ReadModelFixture {
     pub(super) fn new() -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         Self {
-            store: LocalStore::open(folder.path()).expect("a store"),
+            store: BlobStore::open(folder.path()).expect("a store"),
             _folder: folder,
             state: State::default(),
             index: 0,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_blobs::RelPath;
-use runyard_blobs::store::LocalStore;
+use runyard_blobs::store::BlobStore;
 use runyard_pipeline::expr::{Env as _, Reference, Template};
 use runyard_pipeline::{Deploy, Stage, StageKind, param_variable};
 use runyard_proto::v1::CodeFile;
@@ -44,7 +44,7 @@ impl CodeSnapshots for NoSnapshots {
     }
 }
 
-impl CodeSnapshots for LocalStore {
+impl CodeSnapshots for BlobStore {
     fn listing(&self, project: &ProjectName, root: Digest) -> Option<Vec<CodeFile>> {
         content_key::listing(self, project, root).ok()
     }

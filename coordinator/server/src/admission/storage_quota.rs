@@ -1,6 +1,6 @@
 //! Rejects writes to a project that has used up its storage quota.
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_replication::ReplicatedState;
 use runyard_types::{ByteSize, ProjectName};
 use tonic::Status;
@@ -13,7 +13,7 @@ use crate::grpc_status::refused;
 /// `ResourceExhausted` if the quota is used up; the message says whom to ask.
 pub(crate) fn check_stored(
     replicated: &ReplicatedState,
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
 ) -> Result<(), Status> {
     let has = ByteSize(store.stored_bytes(project));

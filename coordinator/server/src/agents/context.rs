@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::{LocalStore, StoreError};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_leader::context::LeaderContext;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
@@ -24,7 +24,7 @@ use crate::metrics::counters::EventCounters;
 pub(crate) struct ReportContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
 }
@@ -75,7 +75,7 @@ pub(crate) struct ConnectivityContext {
 pub(crate) struct LogReaderContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
 }
@@ -85,7 +85,7 @@ pub(crate) struct LogReaderContext {
 pub(crate) struct SessionContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
     /// Requests waiting for an agent's check report.

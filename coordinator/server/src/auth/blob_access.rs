@@ -1,6 +1,6 @@
 //! Decides whether a user or an agent may read or write a project's blobs.
 
-use runyard_blobs::{BlobAccess, LocalStore};
+use runyard_blobs::{BlobAccess, BlobStore};
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_leader::upgrade::is_downloading_binary;
 use runyard_proto::PROGRAMS_PROJECT;
@@ -19,7 +19,7 @@ use crate::admission::storage_quota::check_stored;
 pub(crate) fn blobs(
     replicated: &ReplicatedState,
     live: &LeaderSoftState,
-    store: &LocalStore,
+    store: &BlobStore,
     metadata: &MetadataMap,
     extensions: &Extensions,
     project: &ProjectName,

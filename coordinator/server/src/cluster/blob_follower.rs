@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use tokio_util::sync::CancellationToken;
 
 /// Minimum polling interval for the shared directory.
@@ -18,7 +18,7 @@ const REST_MAX: Duration = Duration::from_secs(120);
 
 /// Polls for new packs until `stop` is cancelled. There is nothing to find while this peer is the
 /// writer.
-pub(crate) async fn follow(store: Arc<LocalStore>, stop: CancellationToken) {
+pub(crate) async fn follow(store: Arc<BlobStore>, stop: CancellationToken) {
     let (mut failed, mut is_first) = (0_u32, true);
     loop {
         let (began, looking) = (Instant::now(), Arc::clone(&store));

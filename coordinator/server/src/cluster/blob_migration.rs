@@ -244,7 +244,7 @@ async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use runyard_blobs::LocalStore;
+    use runyard_blobs::BlobStore;
     use runyard_datadir::blob_dir::remembered;
     use runyard_datadir::directory::{load, store_dir};
     use runyard_datadir::init::init;
@@ -259,7 +259,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let (home, shared) = (dir.path().join("home"), dir.path().join("shared"));
         init(&home).expect("a group");
-        let own = LocalStore::open(store_dir(&home)).expect("a store");
+        let own = BlobStore::open(store_dir(&home)).expect("a store");
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // Recreate the state just before the restart. The obstructing file simulates a full disk.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
@@ -19,7 +19,7 @@ use crate::auth::failure_limiter::AuthFailureLimiter;
 pub(crate) struct ClusterContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     pub(crate) group: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,

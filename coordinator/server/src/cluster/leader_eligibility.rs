@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_consensus::{DiskState, PeerId};
 use runyard_proto::peer::ReachRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -40,7 +40,7 @@ impl LeaderEligibility {
 
     /// Probes the blob directory until `stop` is cancelled. If the file system hangs, so does the
     /// current probe, and no new one starts.
-    pub(crate) async fn keep(self, store: Arc<LocalStore>, stop: CancellationToken) {
+    pub(crate) async fn keep(self, store: Arc<BlobStore>, stop: CancellationToken) {
         let mut failed = 0_u32;
         loop {
             let (began, looking) = (Instant::now(), Arc::clone(&store));

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
 use runyard_state::entity::{ClusterSettings, ReleaseVersion};
@@ -32,7 +32,7 @@ pub struct PreUpgradeBackupError(#[source] std::io::Error);
 /// this version changes anything. The first start needs no backup.
 pub(crate) fn pre_upgrade_backup(
     replicated: &ReplicatedState,
-    store: &LocalStore,
+    store: &BlobStore,
     group: &ClusterIdentity,
     dir: &Path,
 ) -> Result<(), PreUpgradeBackupError> {
@@ -61,7 +61,7 @@ pub(crate) fn pre_upgrade_backup(
 
 fn save(
     replicated: &ReplicatedState,
-    store: &LocalStore,
+    store: &BlobStore,
     group: &ClusterIdentity,
     folder: &Path,
 ) -> std::io::Result<PathBuf> {

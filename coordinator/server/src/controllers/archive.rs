@@ -77,7 +77,7 @@ async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool
 #[cfg(test)]
 mod tests {
     use futures::StreamExt as _;
-    use runyard_blobs::LocalStore;
+    use runyard_blobs::BlobStore;
     use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentRef, SegmentWriter};
     use runyard_history::archive::replicas::replica_at;
     use runyard_proto::v1::LogsRequest;
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn old_attempts_of_repeatedly_restarted_replica_are_archived() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     /// Seals `text` as a worker's complete log.
-    fn seal(env: &mut StateFixture, store: &LocalStore, attempt: &AttemptKey, text: &'static str) {
+    fn seal(env: &mut StateFixture, store: &BlobStore, attempt: &AttemptKey, text: &'static str) {
         let mut writer = SegmentWriter::new(0).expect("a writer");
         let data = text.as_bytes().into();
         let record = SegmentRecord { offset: 0, at_ms: 7, stderr: false, data, cut_bytes: 0 };
@@ -156,7 +156,7 @@ mod tests {
     #[tokio::test]
     async fn logs_of_archived_replica_attempts_remain_readable() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path().join("blobs")).expect("a store");
+        let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
         let mut env = StateFixture::new();
         env.state.version = STATE_VERSION;
         env.node("n1", &[]);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::read_model::store::ReadModel;
 use runyard_leader::soft_state::LeaderSoftState;
@@ -22,7 +22,7 @@ use crate::metrics::counters::EventCounters;
 pub(crate) struct ControllerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// Lookups of mount fingerprints and image digests.

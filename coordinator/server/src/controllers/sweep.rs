@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_history::context::HistoryContext;
 use runyard_history::lookup::load_archived;
 use runyard_leader::content_key;
@@ -106,7 +106,7 @@ fn earlier_runs(stage: &Stage) -> Vec<(&RunName, Option<&StageName>)> {
 /// A project's archive and cache, as its sweeps read them.
 #[derive(Debug)]
 pub(crate) struct ProjectSweepStore {
-    store: Arc<LocalStore>,
+    store: Arc<BlobStore>,
     project: ProjectName,
     archived: BTreeMap<RunName, Result<Arc<StateView>, String>>,
     /// For a plan, the files of a code snapshot that may not be stored.
@@ -114,13 +114,13 @@ pub(crate) struct ProjectSweepStore {
 }
 
 impl ProjectSweepStore {
-    fn new(store: &Arc<LocalStore>, project: &ProjectName) -> Self {
+    fn new(store: &Arc<BlobStore>, project: &ProjectName) -> Self {
         let (store, project) = (Arc::clone(store), project.clone());
         Self { store, project, archived: BTreeMap::new(), listing: None }
     }
 
     pub(crate) fn for_plan(
-        store: &Arc<LocalStore>,
+        store: &Arc<BlobStore>,
         project: &ProjectName,
         files: &[CodeFile],
     ) -> Self {

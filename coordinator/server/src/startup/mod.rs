@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 use arc_swap::ArcSwap;
-use runyard_blobs::{LocalStore, StoreError};
+use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::{
     ClusterId, FatalError, FatalHook, OsDisk, PeerId, RaftConfig, RaftRole, StartError,
 };
@@ -168,7 +168,7 @@ pub(crate) struct BaseContext {
     group: Arc<ClusterIdentity>,
     /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
     /// writes.
-    store: Arc<LocalStore>,
+    store: Arc<BlobStore>,
     identity: Arc<ServerIdentity>,
     audit: Arc<AuditLog>,
     admission: Arc<AdmissionControl>,
@@ -482,17 +482,17 @@ fn open_store(
     sharer: &SharedDirSetup<'_>,
     shared: Option<PathBuf>,
     peer: u64,
-) -> Result<LocalStore, ServerError> {
+) -> Result<BlobStore, ServerError> {
     let (dir, opened) = match shared {
         Some(dir) => {
             sharer.settle(&dir)?;
-            let opened = LocalStore::share(&dir, peer);
+            let opened = BlobStore::share(&dir, peer);
             (dir, opened)
         }
         None => {
             let own = directory::store_dir(sharer.home);
             sharer.check_local_blob_dir(&own)?;
-            let opened = LocalStore::open(&own);
+            let opened = BlobStore::open(&own);
             (own, opened)
         }
     };

@@ -4,7 +4,7 @@
 use runyard_types::{DecodeError, Digest, ProjectName};
 
 use super::{SegmentManifest, SegmentRef};
-use crate::{LocalStore, StoreError};
+use crate::{BlobStore, StoreError};
 
 /// An error reading a log's manifests.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +18,7 @@ pub enum ManifestChainError {
 /// Iterates over a log's segments, newest first. Manifests are read lazily, and iteration ends
 /// after an error.
 pub fn newest_first<'a>(
-    store: &'a LocalStore,
+    store: &'a BlobStore,
     project: &'a ProjectName,
     newest: Option<Digest>,
 ) -> impl Iterator<Item = Result<SegmentRef, ManifestChainError>> + 'a {
@@ -39,7 +39,7 @@ pub fn newest_first<'a>(
 /// # Errors
 /// Fails if a required manifest is corrupt or missing. Older manifests are not read.
 pub fn segments_from(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     newest: Option<Digest>,
     offset: u64,
@@ -61,7 +61,7 @@ pub fn segments_from(
 }
 
 fn read(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     digest: &Digest,
 ) -> Result<SegmentManifest, ManifestChainError> {
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn long_log_is_readable_from_any_offset_and_manifests_grow_linearly() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let (mut stored, mut written) = (None, Vec::new());
         for number in 0..200 {
@@ -115,7 +115,7 @@ mod tests {
     #[test]
     fn manifest_chain_is_read_only_back_to_requested_offset() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let lost = Some(Digest::of(b"lost"));
         let list =

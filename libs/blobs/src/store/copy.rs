@@ -142,7 +142,7 @@ mod tests {
 
     use super::*;
     use crate::pack::PackBuilder;
-    use crate::{Chunk, LocalStore};
+    use crate::{BlobStore, Chunk};
 
     #[test]
     fn store_copy_runs_during_writes_and_final_pass_copies_the_rest() {
@@ -154,7 +154,7 @@ mod tests {
         let in_use = StoreCopyOptions { from: &from, to: &to, making: &making, in_use: true };
         // Include project names that match the store's own directory names.
         let projects = ["default", "uploads", "writers"].map(|n| ProjectName::new(n).expect("ok"));
-        let store = LocalStore::open(&from).expect("opens");
+        let store = BlobStore::open(&from).expect("opens");
         let mut kept: Vec<Vec<Digest>> = Vec::new();
         for round in 0..3 {
             let put = |project: &ProjectName| {
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(fs::read(to.join("backups/one.backup")).expect("read"), b"a backup");
         assert_eq!(list(&making).expect("listed"), []);
         fs::remove_dir_all(&from).expect("removed");
-        let store = LocalStore::open(&to).expect("opens");
+        let store = BlobStore::open(&to).expect("opens");
         for (put, project) in kept.iter().zip(projects.iter().cycle()) {
             for id in put {
                 store.get_blob(project, id).expect("it is there");

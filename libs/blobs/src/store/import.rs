@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use runyard_types::{Digest, ProjectName};
 
-use super::{LocalStore, StoreError};
+use super::{BlobStore, StoreError};
 use crate::chunk::{Chunk, Chunker};
 use crate::files::{FileError, FileListing};
 use crate::tree::{TreeBuilder, TreeError};
@@ -25,7 +25,7 @@ pub enum ImportError {
     Store(#[from] Arc<StoreError>),
 }
 
-impl LocalStore {
+impl BlobStore {
     /// Stores the files of `listing` and returns the root of their tree, which is durable on
     /// return. Blocks.
     pub fn import(
@@ -71,7 +71,7 @@ impl LocalStore {
 
 /// Collects the chunks that the store lacks.
 struct ChunkBatch<'a> {
-    store: &'a LocalStore,
+    store: &'a BlobStore,
     project: &'a ProjectName,
     chunks: Vec<Chunk>,
     bytes: usize,

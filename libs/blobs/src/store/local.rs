@@ -1,4 +1,4 @@
-//! `LocalStore`, the on-disk blob store for all projects.
+//! `BlobStore`, the on-disk blob store for all projects.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io::{Error, ErrorKind};
@@ -53,7 +53,7 @@ impl Default for StoreOptions {
 /// Methods block and may be called from many threads at once. When called from an async task,
 /// methods that read do not stall other tasks.
 #[derive(Debug)]
-pub struct LocalStore {
+pub struct BlobStore {
     dir: PathBuf,
     options: StoreOptions,
     /// This coordinator's peer ID if the store is shared, or `None` if it is standalone.
@@ -78,7 +78,7 @@ struct ClaimState {
     over: u64,
 }
 
-impl LocalStore {
+impl BlobStore {
     /// Opens or creates the store in `dir` with the default limits.
     pub fn open(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
         Self::open_with(dir.as_ref(), StoreOptions::default())
@@ -544,7 +544,7 @@ fn write_format(dir: &Path, claim: &WriteClaim) -> Result<(), StoreError> {
 /// A `ChunkSource` that reads from one project of a store.
 #[derive(Debug, Clone, Copy)]
 pub struct StoreSource<'a> {
-    store: &'a LocalStore,
+    store: &'a BlobStore,
     project: &'a ProjectName,
 }
 

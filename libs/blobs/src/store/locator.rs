@@ -23,7 +23,7 @@ pub struct ChunkLocator {
 }
 
 impl ChunkLocator {
-    /// Encodes the locator for [`crate::LocalStore::put_blob`].
+    /// Encodes the locator for [`crate::BlobStore::put_blob`].
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)
     }

@@ -37,7 +37,7 @@ mod upload;
 pub use copy::{CopyProgress, StoreCopyOptions};
 pub use fence::last_term;
 pub use import::ImportError;
-pub use local::{LocalStore, StoreOptions, StoreSource, store_exists};
+pub use local::{BlobStore, StoreOptions, StoreSource, store_exists};
 pub use locator::{ChunkLocator, LocatedChunk};
 pub use upload::{PackStatus, PackUpload};
 

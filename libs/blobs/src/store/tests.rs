@@ -6,7 +6,7 @@ use fs_err as fs;
 use runyard_types::{Digest, ProjectName};
 
 use super::durable::{TEMP_PREFIX, killed_after, list, meanwhile};
-use super::{LocalStore, StoreError};
+use super::{BlobStore, StoreError};
 use crate::chunk::Chunk;
 use crate::pack::PackBuilder;
 
@@ -22,7 +22,7 @@ fn chunk(text: &str) -> Chunk {
 /// successive leaders. Returns the acknowledged chunks.
 fn fill_store_from_three_writers(dir: &Path) -> Vec<Digest> {
     let mut kept = Vec::new();
-    let mut fill = |store: &LocalStore, name: &str| {
+    let mut fill = |store: &BlobStore, name: &str| {
         for text in ["one", "two"] {
             let id = store.put_blob(&project(), format!("{text} of {name}")).expect("is durable");
             kept.push(id);
@@ -41,16 +41,16 @@ fn fill_store_from_three_writers(dir: &Path) -> Vec<Digest> {
         let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size);
         upload.expect("begins").append(0, &pack.parts.concat()[..20]).expect("takes it");
     };
-    fill(&LocalStore::open(dir).expect("opens"), "one alone");
+    fill(&BlobStore::open(dir).expect("opens"), "one alone");
     for term in [1, 2] {
-        let store = LocalStore::share(dir, term).expect("opens");
+        let store = BlobStore::share(dir, term).expect("opens");
         store.take_over(term).expect("takes over");
         fill(&store, &format!("the leader of term {term}"));
     }
     kept
 }
 
-fn assert_has(store: &LocalStore, kept: &[Digest]) {
+fn assert_has(store: &BlobStore, kept: &[Digest]) {
     for id in kept {
         store.read_chunk(&project(), id).expect("what was acknowledged is there");
     }
@@ -64,12 +64,12 @@ fn f12_store_takeover_killed_at_any_step_loses_no_data() {
             let dir = tempfile::tempdir().expect("a folder");
             let kept = fill_store_from_three_writers(dir.path());
             let (taken, was_killed) = killed_after(steps, || match alone {
-                true => LocalStore::open(dir.path()).map(drop),
-                false => LocalStore::share(dir.path(), 3).and_then(|store| store.take_over(3)),
+                true => BlobStore::open(dir.path()).map(drop),
+                false => BlobStore::share(dir.path(), 3).and_then(|store| store.take_over(3)),
             });
             // Later leaders take over, and the killed one retries.
             for term in [4, 3, 5] {
-                let next = LocalStore::share(dir.path(), term).expect("opens");
+                let next = BlobStore::share(dir.path(), term).expect("opens");
                 if next.take_over(term).is_err() {
                     assert_eq!(term, 3, "killed at step {steps}");
                     continue;
@@ -100,7 +100,7 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
         let mut kept = fill_store_from_three_writers(dir.path());
         // Add a second journal, which is recovered first.
         let other = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(other.path()).expect("opens");
+        let store = BlobStore::open(other.path()).expect("opens");
         kept.push(store.put_blob(&project(), "of term 1").expect("is durable"));
         let making = dir.path().join(format!("writers/1-{:016x}/default", 1));
         fs::create_dir_all(&making).expect("creates");
@@ -113,7 +113,7 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
             builder.push(&chunk(&format!("{text} of the leader of term 2")));
         }
         let pack = builder.finish();
-        let next = LocalStore::share(dir.path(), 3).expect("opens");
+        let next = BlobStore::share(dir.path(), 3).expect("opens");
         // The old writer finishes a conversion that it started before the fence was raised.
         let act = move || {
             fs::write(packs.join(format!("{}.pack", pack.id)), pack.parts.concat())
@@ -138,12 +138,12 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
     let mut tried = 0;
     for steps in 0.. {
         let dir = tempfile::tempdir().expect("a folder");
-        let alone = LocalStore::open(dir.path()).expect("opens");
+        let alone = BlobStore::open(dir.path()).expect("opens");
         for name in &names {
             alone.put_blob(name, "one").expect("is durable");
         }
         drop(alone);
-        let store = LocalStore::share(dir.path(), 1).expect("opens");
+        let store = BlobStore::share(dir.path(), 1).expect("opens");
         let (taken, _) = killed_after(steps, || store.take_over(3));
         if taken.is_ok() {
             break;
@@ -172,12 +172,12 @@ fn f12_retried_takeover_leaves_no_writer_that_outlives_the_term() {
 #[test]
 fn f12_journal_is_recovered_when_project_directory_was_lost() {
     let dir = tempfile::tempdir().expect("a folder");
-    let one = LocalStore::share(dir.path(), 1).expect("opens");
+    let one = BlobStore::share(dir.path(), 1).expect("opens");
     one.take_over(1).expect("takes over");
     let id = one.put_blob(&project(), "acknowledged").expect("is durable");
     drop(one);
     fs::remove_dir_all(dir.path().join("projects")).expect("removes");
-    let two = LocalStore::share(dir.path(), 2).expect("opens");
+    let two = BlobStore::share(dir.path(), 2).expect("opens");
     two.take_over(2).expect("takes over");
     assert_has(&two, &[id]);
 }
@@ -187,7 +187,7 @@ fn f12_journal_is_recovered_when_project_directory_was_lost() {
 fn concurrent_takeovers_do_not_share_temporary_files() {
     for step in 0.. {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::share(dir.path(), 1).expect("opens");
+        let store = BlobStore::share(dir.path(), 1).expect("opens");
         let root = dir.path().to_owned();
         let act = move || {
             let names = list(&root).expect("lists").into_iter().map(|(name, _)| name);

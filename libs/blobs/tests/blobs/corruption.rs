@@ -6,11 +6,11 @@ use crate::common::{noise, project};
 use runyard_blobs::pack::{Pack, PackBuilder, PackId};
 use runyard_blobs::store::StoreOptions;
 use runyard_blobs::tree::{DirEntry, DirEntryKind, encode_dir};
-use runyard_blobs::{Chunk, LocalStore, StoreError};
+use runyard_blobs::{BlobStore, Chunk, StoreError};
 use runyard_types::Digest;
 
-fn open(dir: &Path) -> LocalStore {
-    LocalStore::open(dir).expect("the store opens")
+fn open(dir: &Path) -> BlobStore {
+    BlobStore::open(dir).expect("the store opens")
 }
 
 fn chunks(seed: u64, sizes: &[usize]) -> Vec<Chunk> {
@@ -24,7 +24,7 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
     builder.finish()
 }
 
-fn upload(store: &LocalStore, pack: &Pack) -> Result<u64, StoreError> {
+fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
     upload.append(0, &pack.parts.concat())?;
     upload.finish()
@@ -34,7 +34,7 @@ fn ids(chunks: &[Chunk]) -> Vec<Digest> {
     chunks.iter().map(|chunk| chunk.id).collect()
 }
 
-fn assert_has(store: &LocalStore, chunks: &[Chunk]) {
+fn assert_has(store: &BlobStore, chunks: &[Chunk]) {
     for chunk in chunks {
         let read = store.read_chunk(&project(), &chunk.id).expect("the chunk is there");
         assert_eq!(read, chunk.data);
@@ -91,7 +91,7 @@ fn f41_unreadable_pack_fails_store_open_and_nothing_is_quarantined() {
     change(&damaged, |bytes| bytes.truncate(2_000));
     let aside = unreadable(&path);
     let before = names(&packs_dir(dir.path()));
-    let error = LocalStore::open(dir.path()).expect_err("a pack cannot be read");
+    let error = BlobStore::open(dir.path()).expect_err("a pack cannot be read");
     assert!(matches!(&error, StoreError::Unreadable { path: named, .. } if *named == path));
     let text = error.to_string();
     assert!(text.contains(&*path.to_string_lossy()) && text.contains("ulimit -n"), "{text}");
@@ -103,7 +103,7 @@ fn f41_unreadable_pack_fails_store_open_and_nothing_is_quarantined() {
         change(&path, |bytes| (bytes[6], bytes[len - 8]) = (header, footer));
     };
     version(2, 2);
-    let error = LocalStore::open(dir.path()).expect_err("a pack is newer");
+    let error = BlobStore::open(dir.path()).expect_err("a pack is newer");
     assert!(matches!(&error, StoreError::Newer { path: named, version: 2 } if *named == path));
     let text = error.to_string();
     assert!(text.contains(&*path.to_string_lossy()) && text.contains("upgrade"), "{text}");
@@ -148,7 +148,7 @@ fn f41_corrupt_journal_byte_loses_only_its_own_record() {
         fs_err::write(packs_dir(dir.path()).join("0.journal"), rotten).expect("writes");
         if at == 6 {
             // The version byte: refusing to open is safer than treating it as corruption.
-            assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::Newer { .. })));
+            assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::Newer { .. })));
             continue;
         }
         let hit = ends.iter().position(|&end| at < end).filter(|_| at >= 8);
@@ -174,13 +174,13 @@ fn f41_newer_or_unreadable_journal_fails_store_open_and_is_kept() {
     let junk = pack_path(dir.path(), PackId::for_pack_index(b"junk"));
     fs_err::write(&junk, b"junk").expect("writes");
     let before = names(&packs_dir(dir.path()));
-    let error = LocalStore::open(dir.path()).expect_err("a journal is newer");
+    let error = BlobStore::open(dir.path()).expect_err("a journal is newer");
     assert!(matches!(&error, StoreError::Newer { path: named, version: 2 } if *named == path));
     assert!(error.to_string().contains("0.journal"), "{error}");
     assert_eq!(names(&packs_dir(dir.path())), before);
     change(&path, |bytes| bytes[6] = 1);
     let aside = unreadable(&path);
-    let error = LocalStore::open(dir.path()).expect_err("a journal cannot be read");
+    let error = BlobStore::open(dir.path()).expect_err("a journal cannot be read");
     assert!(error.to_string().contains("0.journal"), "{error}");
     readable(&path, &aside);
     assert_has(&open(dir.path()), &chunks);
@@ -324,7 +324,7 @@ fn f40_bad_partial_upload_does_not_block_correct_pack_upload() {
 fn f40_partial_uploads_stay_within_their_disk_limit() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StoreOptions { part_bytes_max: 25_000, ..StoreOptions::default() };
-    let store = LocalStore::open_with(dir.path(), options).expect("opens");
+    let store = BlobStore::open_with(dir.path(), options).expect("opens");
     let pack = |n: u64| pack_of(&chunks(n, &[60_000]));
     let begin = |n: u64| {
         let pack = pack(n);

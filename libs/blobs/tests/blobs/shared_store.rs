@@ -8,11 +8,11 @@ use crate::common::{noise, project};
 use proptest::prelude::*;
 use runyard_blobs::pack::{Pack, PackBuilder};
 use runyard_blobs::store::PackUpload;
-use runyard_blobs::{Chunk, LocalStore, StoreError};
+use runyard_blobs::{BlobStore, Chunk, StoreError};
 use runyard_types::{Digest, ProjectName};
 
-fn share(dir: &Path, peer: u64) -> LocalStore {
-    LocalStore::share(dir, peer).expect("the store opens")
+fn share(dir: &Path, peer: u64) -> BlobStore {
+    BlobStore::share(dir, peer).expect("the store opens")
 }
 
 fn chunk(seed: u64, len: usize) -> Chunk {
@@ -25,13 +25,13 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
     builder.finish()
 }
 
-fn begin(store: &LocalStore, pack: &Pack) -> Result<PackUpload, StoreError> {
+fn begin(store: &BlobStore, pack: &Pack) -> Result<PackUpload, StoreError> {
     let upload = store.upload_pack(&project(), pack.id, &pack.index, pack.size)?;
     upload.append(0, &pack.parts.concat())?;
     Ok(upload)
 }
 
-fn assert_has<'a>(store: &LocalStore, chunks: impl IntoIterator<Item = &'a Chunk>) {
+fn assert_has<'a>(store: &BlobStore, chunks: impl IntoIterator<Item = &'a Chunk>) {
     for chunk in chunks {
         let read = store.read_chunk(&project(), &chunk.id).expect("the chunk is there");
         assert_eq!(read, chunk.data);
@@ -137,7 +137,7 @@ fn follower_sees_leader_packs_and_resigned_writer_is_fenced() {
 fn store_keeps_its_data_when_switching_between_standalone_and_shared() {
     let dir = tempfile::tempdir().expect("a directory");
     let (first, second, third) = (chunk(1, 900), chunk(2, 800), chunk(3, 700));
-    let alone = LocalStore::open(dir.path()).expect("opens");
+    let alone = BlobStore::open(dir.path()).expect("opens");
     alone.put_chunks(&project(), vec![first.clone()]).expect("is durable");
     // Followers can open the store regardless of the writer, even if that is an older leader that
     // locks it exclusively.
@@ -145,14 +145,14 @@ fn store_keeps_its_data_when_switching_between_standalone_and_shared() {
     assert!(matches!(one.take_over(8), Err(StoreError::InUse(_))));
     drop(alone);
     one.take_over(8).expect("takes over");
-    assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::InUse(_))));
+    assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::InUse(_))));
     assert_has(&one, [&first]);
     one.put_chunks(&project(), vec![second.clone()]).expect("is durable");
     // The format changes, because a version without shared stores would miss that write.
     let format = fs_err::read_to_string(dir.path().join("format")).expect("reads");
     assert_eq!(format, "runyard blobs 2\n");
     drop((one, two));
-    let alone = LocalStore::open(dir.path()).expect("opens");
+    let alone = BlobStore::open(dir.path()).expect("opens");
     assert_has(&alone, [&first, &second]);
     alone.put_chunks(&project(), vec![third.clone()]).expect("is durable");
     assert!(files(&dir.path().join("writers")).is_empty());
@@ -169,7 +169,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
     let mut all = Vec::new();
     for term in [0, 4] {
         let writer = match term {
-            0 => LocalStore::open(dir.path()).expect("opens"),
+            0 => BlobStore::open(dir.path()).expect("opens"),
             term => share(dir.path(), 7 + term),
         };
         writer.take_over(term).expect("takes over");
@@ -181,7 +181,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
         all.extend([small, packed]);
 
         let before = files(dir.path());
-        let seen = LocalStore::view(dir.path()).expect("it can be seen");
+        let seen = BlobStore::view(dir.path()).expect("it can be seen");
         assert_has(&seen, &all);
         assert!(is_fenced(seen.put_chunks(&project(), vec![chunk(9, 9)])));
         drop(seen);
@@ -191,7 +191,7 @@ fn read_only_view_opens_store_in_use_without_modifying_it() {
         all.push(more);
     }
     let nowhere = dir.path().join("nowhere");
-    assert!(LocalStore::view(&nowhere).is_err() && !nowhere.exists());
+    assert!(BlobStore::view(&nowhere).is_err() && !nowhere.exists());
 }
 
 #[test]
@@ -304,7 +304,7 @@ proptest! {
     #[test]
     fn f12_newest_writer_has_every_acknowledged_chunk(acts in prop::collection::vec(act(), 1..40)) {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut stores: Vec<LocalStore> = (0..3).map(|peer| share(dir.path(), peer)).collect();
+        let mut stores: Vec<BlobStore> = (0..3).map(|peer| share(dir.path(), peer)).collect();
         let mut sending: Vec<Vec<(PackUpload, Chunk)>> = (0..3).map(|_| Vec::new()).collect();
         let (mut acknowledged, mut term, mut newest) = (Vec::new(), 0, None);
         for (n, act) in acts.into_iter().enumerate() {
@@ -375,7 +375,7 @@ fn f12_writer_takeovers_under_load_lose_no_data() {
     // Each coordinator leads two terms in a row.
     let leader = |term: u64| &stores[(term / 2 % 2) as usize];
     let (is_over, base) = (AtomicBool::new(false), noise(1, LEN));
-    let write = |store: &LocalStore, who: u64| {
+    let write = |store: &BlobStore, who: u64| {
         let (mut data, mut kept) = (base.clone(), Vec::new());
         for n in 0_u64.. {
             if is_over.load(Ordering::Relaxed) {

@@ -7,11 +7,11 @@ use crate::common::{noise, project};
 use runyard_blobs::pack::{Pack, PackBuilder, PackId};
 use runyard_blobs::store::{PackUpload, StoreOptions};
 use runyard_blobs::tree::{TreeBuilder, TreeError};
-use runyard_blobs::{Chunk, LocalStore, StoreError};
+use runyard_blobs::{BlobStore, Chunk, StoreError};
 use runyard_types::{Digest, ProjectName};
 
-fn open(dir: &Path) -> LocalStore {
-    LocalStore::open(dir).expect("the store opens")
+fn open(dir: &Path) -> BlobStore {
+    BlobStore::open(dir).expect("the store opens")
 }
 
 fn chunks(seed: u64, sizes: &[usize]) -> Vec<Chunk> {
@@ -25,17 +25,17 @@ fn pack_of(chunks: &[Chunk]) -> Pack {
     builder.finish()
 }
 
-fn begin(store: &LocalStore, pack: &Pack) -> Result<PackUpload, StoreError> {
+fn begin(store: &BlobStore, pack: &Pack) -> Result<PackUpload, StoreError> {
     store.upload_pack(&project(), pack.id, &pack.index, pack.size)
 }
 
-fn upload(store: &LocalStore, pack: &Pack) -> Result<u64, StoreError> {
+fn upload(store: &BlobStore, pack: &Pack) -> Result<u64, StoreError> {
     let upload = begin(store, pack)?;
     upload.append(0, &pack.parts.concat())?;
     upload.finish()
 }
 
-fn assert_has(store: &LocalStore, chunks: &[Chunk]) {
+fn assert_has(store: &BlobStore, chunks: &[Chunk]) {
     for chunk in chunks {
         let read = store.read_chunk(&project(), &chunk.id).expect("the chunk is there");
         assert_eq!(read, chunk.data);
@@ -425,7 +425,7 @@ fn locator_maps_tree_chunks_to_pack_positions() {
 fn action_cache_evicts_least_recently_used_and_survives_restart() {
     let dir = tempfile::tempdir().expect("a directory");
     let options = StoreOptions { action_bytes_max: 3_300, ..StoreOptions::default() };
-    let store = LocalStore::open_with(dir.path(), options).expect("opens");
+    let store = BlobStore::open_with(dir.path(), options).expect("opens");
     let key = |n: u8| Digest::of(&[n]);
     for n in 0..3 {
         store.ac_put(&project(), &key(n), &[n; 1_000]).expect("puts");
@@ -452,10 +452,10 @@ fn action_cache_evicts_least_recently_used_and_survives_restart() {
 fn store_open_rejects_second_process_and_unknown_format() {
     let dir = tempfile::tempdir().expect("a directory");
     let store = open(dir.path());
-    assert!(matches!(LocalStore::open(dir.path()), Err(StoreError::InUse(_))));
+    assert!(matches!(BlobStore::open(dir.path()), Err(StoreError::InUse(_))));
     drop(store);
     fs_err::write(dir.path().join("format"), "runyard blobs 9\n").expect("writes");
-    let error = LocalStore::open(dir.path()).expect_err("refuses").to_string();
+    let error = BlobStore::open(dir.path()).expect_err("refuses").to_string();
     assert!(error.contains("blobs 9"), "{error}");
 }
 

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use runyard_blobs::files::ScanLimits;
 use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, encode_dir};
 use runyard_blobs::{
-    BlobCache, BlobService, Chunk, Downloader, LocalStore, RemoteStore, TransferError, Uploader,
+    BlobCache, BlobService, BlobStore, Chunk, Downloader, RemoteStore, TransferError, Uploader,
 };
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_types::Digest;
@@ -460,7 +460,7 @@ async fn blobs_of_any_size_round_trip_and_progress_is_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a15_blob_service_reveals_nothing_to_unauthorized_client() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(LocalStore::open(dir.path()).expect("opens"));
+    let store = Arc::new(BlobStore::open(dir.path()).expect("opens"));
     let id = store.put_blob(&project(), b"secret".to_vec()).expect("stores");
     let service = BlobService::new(
         store,
@@ -494,7 +494,7 @@ async fn a12_stalled_chunk_readers_are_disconnected_to_free_capacity() {
     use tonic::{Code, Request};
 
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(LocalStore::open(dir.path()).expect("opens"));
+    let store = Arc::new(BlobStore::open(dir.path()).expect("opens"));
     let chunks: Vec<Chunk> = (0..40).map(|n| Chunk::new(noise(n, 10).into())).collect();
     store.put_chunks(&project(), chunks.clone()).expect("puts");
     let ask = async |service: &BlobService| {

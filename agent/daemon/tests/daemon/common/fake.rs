@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_proto::agent::agent_server::Agent;
 use runyard_proto::agent::enrol_server::Enrol;
 use runyard_proto::agent::{
@@ -262,7 +262,7 @@ impl Heard {
 #[derive(Clone)]
 pub(crate) struct Fake {
     pub(crate) heard: Arc<Heard>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     pub(crate) ca: Arc<Ca>,
     pub(crate) token: JoinToken,
     pub(crate) address: String,

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use runyard_blobs::segment::Segment;
-use runyard_blobs::{BlobService, LocalStore};
+use runyard_blobs::{BlobService, BlobStore};
 use runyard_proto::agent::agent_server::AgentServer;
 use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::agent::{Channel, DesiredWorker, Phase, WorkerReport, WorkerSpec};
@@ -29,7 +29,7 @@ pub(crate) const AGENT: &str = env!("CARGO_BIN_EXE_runyard-agent-test");
 /// A cluster of one fake coordinator, with a temporary directory for agents.
 pub(crate) struct Group {
     pub(crate) heard: Arc<Heard>,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     pub(crate) token: JoinToken,
     pub(crate) ca: Arc<Ca>,
     pub(crate) address: String,
@@ -42,7 +42,7 @@ impl Group {
         let folder = visible_folder();
         let ca = Arc::new(Ca::create("test", SystemTime::now()).expect("a CA"));
         let identity = ca.issue_server(&["localhost".into()], SystemTime::now()).expect("issued");
-        let store = Arc::new(LocalStore::open(folder.path().join("store")).expect("a store"));
+        let store = Arc::new(BlobStore::open(folder.path().join("store")).expect("a store"));
         let token = JoinToken::generate(ca.pin());
         let any = "127.0.0.1:0".parse().expect("an address");
         let listener = listen(any, Audience::UsersAndAgents, &identity).await.expect("a port");

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_leader::{content_key, stage_spec};
 use runyard_pipeline::{Pipeline, param_variable};
@@ -24,7 +24,7 @@ const CHUNKS_MAX: usize = 4;
 /// Scans the code for parameters that some stages reference and others do not, the only ones for
 /// which it matters. Files that are not in the store, as may be the case for a plan, are skipped.
 pub(crate) fn param_usage(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     files: &[CodeFile],
     pipeline: &Pipeline,
@@ -62,7 +62,7 @@ pub(crate) fn param_usage(
 }
 
 /// Returns the file's text if it mentions any parameter variable.
-fn text(store: &LocalStore, project: &ProjectName, file: &CodeFile) -> Option<String> {
+fn text(store: &BlobStore, project: &ProjectName, file: &CodeFile) -> Option<String> {
     if file.chunks.len() > CHUNKS_MAX {
         return None;
     }
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn parameter_read_by_script_counts_as_used_by_its_stage() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let project = ProjectName::default_project();
         let file = |path: &str, text: &str| CodeFile {
             path: path.to_owned(),

@@ -7,7 +7,7 @@ use runyard_blobs::files::{
     FileError, FileListing, FileOrigin, ScanLimits, scan_checkout, scan_user_path,
 };
 use runyard_blobs::store::ImportError;
-use runyard_blobs::{LocalStore, RelPath};
+use runyard_blobs::{BlobStore, RelPath};
 use runyard_pipeline::{Code, Diagnostic, Severity, Source, snapshot_warnings};
 use runyard_support::{error_chain, shortened};
 use runyard_types::{Digest, ProjectName};
@@ -32,7 +32,7 @@ pub(super) struct Snapshot {
 
 /// Stores what the pipeline file at `path` in `checkout` needs. Blocks.
 pub(super) fn store(
-    store: &LocalStore,
+    store: &BlobStore,
     project: &ProjectName,
     checkout: &Path,
     (path, file): (&str, &ValidFile),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_leader::content_key;
 use runyard_leader::expressions::TaskEnv;
 use runyard_leader::resolve::model_version;
@@ -19,7 +19,7 @@ use super::stored_rows::stored;
 
 /// The evaluation stage whose results a gate checks.
 pub(super) struct Evaluation<'a> {
-    pub(super) store: &'a LocalStore,
+    pub(super) store: &'a BlobStore,
     pub(super) state: &'a State,
     pub(super) run: &'a Run,
     pub(super) stage: &'a Stage,

@@ -1,6 +1,6 @@
 //! Works out a gate's next step: wait, evaluate the champion or the anchor, or judge.
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, IfNone};
 use runyard_state::entity::{ResolvedSource, Run, Task};
@@ -22,7 +22,7 @@ pub(super) enum GateStep {
 /// Returns the gate's next step. The two states include the runs whose gates passed the champion
 /// and the anchor, if their stored results are needed.
 pub(super) fn prepare(
-    store: &LocalStore,
+    store: &BlobStore,
     [state, anchor_state]: [&State; 2],
     run: &Run,
     gate: &Gate,

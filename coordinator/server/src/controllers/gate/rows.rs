@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
 use runyard_blobs::tree::ChunkSource as _;
-use runyard_blobs::{ChunkRef, LocalStore};
+use runyard_blobs::{BlobStore, ChunkRef};
 use runyard_evaluation::gate::ResultsSource;
 use runyard_state::entity::{OutputRoot, Task, TaskState};
 use runyard_types::ProjectName;
@@ -40,7 +40,7 @@ fn no_results(task: &Task) -> String {
 }
 
 /// Lists the results files of `tasks`, which together are one model's evaluation.
-pub(super) fn list(store: &LocalStore, tasks: &[&Task]) -> Result<Vec<JobPart>, String> {
+pub(super) fn list(store: &BlobStore, tasks: &[&Task]) -> Result<Vec<JobPart>, String> {
     let mut parts = Vec::new();
     let mut bytes = 0u64;
     for task in tasks {
@@ -59,7 +59,7 @@ pub(super) fn list(store: &LocalStore, tasks: &[&Task]) -> Result<Vec<JobPart>, 
     Ok(parts)
 }
 
-fn part(store: &LocalStore, task: &Task) -> Result<JobPart, String> {
+fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
     let root = results(task)?.root;
     let tree = store
         .tree(&task.key.project, root)
@@ -87,7 +87,7 @@ fn part(store: &LocalStore, task: &Task) -> Result<JobPart, String> {
 
 /// Returns the input of the gate's child process: the job, then the contents of its files.
 pub(super) fn child_input<'a>(
-    store: &'a Arc<LocalStore>,
+    store: &'a Arc<BlobStore>,
     project: &'a ProjectName,
     job: &GateJob,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
@@ -103,7 +103,7 @@ pub(super) fn child_input<'a>(
     stream::iter([job.to_header().map(Bytes::from)]).chain(contents)
 }
 
-fn read_chunk(store: &LocalStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {
+fn read_chunk(store: &BlobStore, project: &ProjectName, chunk: ChunkRef) -> Result<Bytes, String> {
     let bytes = store.source(project).chunk(&chunk.id).map_err(|error| error.to_string())?;
     // The child splits its input by the listed sizes.
     if bytes.len() != chunk.len as usize {

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::LocalStore;
+use runyard_blobs::BlobStore;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_history::lookup::load_archived;
 use runyard_leader::resolve::model_version;
@@ -55,7 +55,7 @@ fn archived_gate_run<'a>(
 /// Returns the evaluation key and rows that the model's own gate evaluated. Returns `None` if they
 /// are gone or no gate evaluated the model.
 pub(super) fn stored(
-    store: &LocalStore,
+    store: &BlobStore,
     state: &State,
     project: &ProjectName,
     model: &ModelRef,

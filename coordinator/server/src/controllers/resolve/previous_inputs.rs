@@ -139,7 +139,7 @@ fn place(task: &TaskKey) -> (Digest, u32) {
 
 #[cfg(test)]
 mod tests {
-    use runyard_blobs::LocalStore;
+    use runyard_blobs::BlobStore;
 
     use super::*;
 
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn cache_key_inputs_of_large_repository_are_stored_and_diffed() {
         let dir = tempfile::tempdir().expect("a folder");
-        let store = LocalStore::open(dir.path()).expect("a store");
+        let store = BlobStore::open(dir.path()).expect("a store");
         let (project, key) = (ProjectName::default_project(), Digest::of(b"key"));
         for (files, told) in
             [(15_000, "file src/package7/module700.py"), (60_000, "files in src/package7")]

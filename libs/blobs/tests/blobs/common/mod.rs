@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use runyard_blobs::client::TransferRetryPolicy;
-use runyard_blobs::{BlobService, LocalStore, RelPath, RemoteStore};
+use runyard_blobs::{BlobService, BlobStore, RelPath, RemoteStore};
 use runyard_proto::v1::blobs_server::{Blobs, BlobsServer};
 use runyard_proto::v1::*;
 use runyard_types::ProjectName;
@@ -138,7 +138,7 @@ impl Blobs for Faulty {
 
 pub(crate) struct Served {
     pub(crate) dir: tempfile::TempDir,
-    pub(crate) store: Arc<LocalStore>,
+    pub(crate) store: Arc<BlobStore>,
     pub(crate) faults: Arc<Faults>,
     pub(crate) remote: RemoteStore,
 }
@@ -146,7 +146,7 @@ pub(crate) struct Served {
 /// Starts a server with a new store.
 pub(crate) async fn serve() -> Served {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Arc::new(LocalStore::open(dir.path().join("store")).expect("opens"));
+    let store = Arc::new(BlobStore::open(dir.path().join("store")).expect("opens"));
     let inner = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
     let faults = Arc::<Faults>::default();
     let service = BlobsServer::new(Faulty { inner, faults: faults.clone() });

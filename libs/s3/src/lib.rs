@@ -1,0 +1,1 @@
+//! Connects to S3-compatible object stores.

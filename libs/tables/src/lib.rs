@@ -1,0 +1,1 @@
+//! Summarizes and checks CSV, JSON Lines and Parquet tables.
