@@ -5,7 +5,7 @@ use std::sync::Arc;
 use runyard_types::ProjectName;
 
 use crate::command::SetAlias;
-use crate::entity::{Alias, AliasMove, Model, RevisionSpec};
+use crate::entity::{Alias, AliasMove, Model, RevisionSpec, WatchedData};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -96,6 +96,10 @@ impl State {
                 by,
             },
         );
+        if let Some(to) = version.filter(|to| Some(*to) != from) {
+            let moved = WatchedData::Model(name.clone(), alias.clone());
+            self.fire_alias_triggers(ctx, project, (moved, to), Some(Vec::new()));
+        }
         Ok(CommandReply::Version(version.unwrap_or(0)))
     }
 
@@ -135,5 +139,7 @@ impl State {
             by: by.to_owned(),
         };
         self.emit(ctx, Some(project), kind);
+        let moved = WatchedData::Model(spec.model.clone(), name.clone());
+        self.fire_alias_triggers(ctx, project, (moved, to), None);
     }
 }

@@ -77,10 +77,12 @@ impl State {
             let members = self.ci.groups.get(&key).into_iter().flatten();
             let rest: rpds::VectorSync<RunName> =
                 members.filter(|member| *member != name).cloned().collect();
-            if rest.is_empty() {
-                self.ci.groups.remove_mut(&key);
-            } else {
-                self.ci.groups.insert_mut(key, rest);
+            match rest.first().cloned() {
+                None => drop(self.ci.groups.remove_mut(&key)),
+                Some(next) => {
+                    self.ci.groups.insert_mut(key, rest);
+                    self.pin_models(project, &next);
+                }
             }
         }
     }

@@ -7,8 +7,8 @@ use runyard_types::{Digest, ModelName, Outcome, Parent, ProjectName, StageName, 
 
 use crate::command::{ApproveGate, DecideGate, FailTask, Promotion};
 use crate::entity::{
-    Alias, AliasMove, GateDecision, GateOutcome, GateVerdict, Model, ModelVersion, ResolvedSource,
-    Task, TaskState, VersionStatus,
+    Alias, AliasMove, Ancestor, GateDecision, GateOutcome, GateVerdict, Model, ModelVersion,
+    ResolvedSource, Task, TaskState, WatchedData,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -344,31 +344,17 @@ impl State {
         if let Some(number) = self.protect_already_promoted_version(&key, promotion) {
             return Some(number);
         }
-        let mut model = self.models.get(&key).map_or_else(
-            || Model {
-                project: project.clone(),
-                name: promotion.model.clone(),
-                versions: Vec::new(),
-                aliases: Default::default(),
-            },
-            |model| Model::clone(model),
-        );
-        let number = model.versions.len() as u64 + 1;
-        let run = promotion.from.run().and_then(|run| self.run(project, run));
-        let commit = run.map_or_else(String::new, |run| run.git.commit.clone());
-        let point = self.tasks.get(&promotion.from).map(|task| task.point()).unwrap_or_default();
-        model.versions.push(ModelVersion {
-            number,
-            root: promotion.root,
-            task: promotion.from.clone(),
-            gate: Some(gate.clone()),
-            gate_record: Some(record),
-            approver,
-            created_at: wall,
-            commit,
-            status: VersionStatus::Registered,
-            tuned_params: point.into_iter().map(|(name, it)| (name.to_string(), it)).collect(),
+        let mut model = self.model_or_new(&key);
+        let number = self.registered_by_own_run(&model, promotion).unwrap_or_else(|| {
+            let number = model.versions.len() as u64 + 1;
+            let version = self.model_version_of(&promotion.from, promotion.root);
+            model.versions.push_back_mut(ModelVersion { number, ..version });
+            number
         });
+        if let Some(version) = model.version_mut(number) {
+            (version.gate, version.gate_record) = (Some(gate.clone()), Some(record));
+            version.approver = approver;
+        }
         let by = format!("gate {gate}");
         let alias = model.aliases.entry(promotion.alias.clone()).or_insert_with(|| Alias {
             version: 0,
@@ -401,7 +387,22 @@ impl State {
                 by,
             },
         );
+        let causes = gate.run().and_then(|run| self.run(project, run)).map(|run| run.causes());
+        let moved = WatchedData::Model(promotion.model.clone(), promotion.alias.clone());
+        self.fire_alias_triggers(ctx, project, (moved, number), causes);
         None
+    }
+
+    /// Returns the version that `register:` made of the promoted output, unless a gate has promoted
+    /// it before. The gate then needs no second version of the same model.
+    fn registered_by_own_run(&self, model: &Model, promotion: &Promotion) -> Option<u64> {
+        let run = self.run(&model.project, promotion.from.run()?)?;
+        let versions = run.registered.values().filter_map(|output| match output.version()? {
+            Ancestor::Model { name, version } if name == model.name => model.version(version),
+            _ => None,
+        });
+        let mut unjudged = versions.filter(|version| version.gate.is_none());
+        unjudged.find(|version| version.root == promotion.root).map(|version| version.number)
     }
 }
 

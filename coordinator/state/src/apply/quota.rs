@@ -254,6 +254,8 @@ mod tests {
                 priority: 0,
                 again: None,
                 policy: Default::default(),
+                pinned: BTreeMap::new(),
+                data_trigger: None,
             })))?;
             let CommandReply::Run { name, .. } = answer else { panic!("{answer:?}") };
             Ok(name.to_string())

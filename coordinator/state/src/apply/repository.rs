@@ -49,6 +49,7 @@ impl State {
             }
             RepositoryChange::Remove => {
                 self.repository_mut(&key)?;
+                self.remove_repository_triggers(ctx, &key, |_| true);
                 self.ci.repositories.remove_mut(&key);
                 "removed"
             }

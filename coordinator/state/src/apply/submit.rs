@@ -33,6 +33,7 @@ impl State {
         if let Some(name) = self.already_triggered(&command)? {
             return Ok(CommandReply::Run { name, uid: key.1, existed: true });
         }
+        self.check_data_trigger_change(&command)?;
         match &command.again {
             Some(archived) => {
                 self.check_not_superseded(&command.project, archived, &command.policy)?;
@@ -41,6 +42,7 @@ impl State {
         }
         self.check_key_age(key.1)?;
         let (count, points) = expand(&command.pipeline, self.limits.open_tasks)?;
+        let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
         self.check_room(&command.project, count)?;
 
         self.expire_idempotency_keys();
@@ -103,8 +105,11 @@ impl State {
             cancelled: None,
             retries: 0,
             retried_by: None,
+            logs_expired_until: None,
             again: command.again,
             policy: command.policy,
+            pinned,
+            registered: BTreeMap::new(),
         };
         // Like any retry, that of an archived run only queues.
         if run.again.is_none() {
@@ -116,7 +121,11 @@ impl State {
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
         self.update_unfinished_run_count(&command.project, true);
-        self.runs.insert_mut((command.project, name.clone()), Arc::new(run));
+        if let Some(change) = command.data_trigger {
+            self.change_data_trigger(ctx, &run, change);
+        }
+        self.runs.insert_mut((command.project.clone(), name.clone()), Arc::new(run));
+        self.pin_models(&command.project, &name);
         Ok(CommandReply::Run { name, uid: key.1, existed: false })
     }
 

@@ -71,6 +71,9 @@ impl State {
         if let Some(kind) = kind {
             self.emit(ctx, Some(&key.project), kind);
         }
+        if to == TaskState::Succeeded && !from.is_final() {
+            self.register_outputs(ctx, key);
+        }
         if let Parent::Stage { run, stage } = &key.parent {
             self.count_task_transition(ctx, (&key.project, run, stage), (from, to), is_trial);
         }

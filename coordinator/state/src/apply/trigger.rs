@@ -91,6 +91,7 @@ impl State {
             (None, TriggerEvent::Push) => "push".to_owned(),
             (None, TriggerEvent::PullRequest(pull)) => format!("pull request #{}", pull.number),
             (None, TriggerEvent::Schedule { .. }) => "schedule".to_owned(),
+            (None, TriggerEvent::Data(firing)) => firing.to_string(),
         };
         let decision = TriggerDecision {
             at: now,
@@ -123,6 +124,7 @@ impl State {
                 return Err(CommandError::precondition(message));
             }
         }
+        self.pin_models(&project, &name);
         self.emit(ctx, Some(&project), EventKind::RunApproved { run: name, principal });
         Ok(CommandReply::Done)
     }

@@ -6,8 +6,9 @@ use runyard_pipeline::Pipeline;
 use runyard_types::{Cause, Digest, Name, ProjectName, RunName, StageName, TaskKey, Uid};
 use serde::{Deserialize, Serialize};
 
+use super::DataTriggerChange;
 use crate::compact_serde::is_default;
-use crate::entity::{GitInfo, ResolvedInput, RunPolicy, TaskResult};
+use crate::entity::{GitInfo, PinnedVersion, ResolvedInput, RunPolicy, TaskResult};
 
 /// Identifies a submission that may arrive more than once.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +39,12 @@ pub struct SubmitRun {
     pub again: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,
+    /// The versions that the proposer chose for `dataset://` and `model://` inputs, by source.
+    /// `apply` checks them and pins the other inputs.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pinned: BTreeMap<String, PinnedVersion>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_trigger: Option<DataTriggerChange>,
 }
 
 /// Cancels a run.

@@ -2,8 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use rpds::VectorSync;
+use runyard_pipeline::ModelAt;
 use runyard_types::{AliasName, Digest, ModelName, ProjectName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
+
+use super::Ancestor;
+use crate::compact_serde::is_default;
 
 /// A registered model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -11,7 +16,7 @@ pub struct Model {
     pub project: ProjectName,
     pub name: ModelName,
     /// The versions, with version n at index n - 1. Versions are never removed.
-    pub versions: Vec<ModelVersion>,
+    pub versions: VectorSync<ModelVersion>,
     pub aliases: BTreeMap<AliasName, Alias>,
 }
 
@@ -20,6 +25,18 @@ impl Model {
     pub fn version(&self, number: u64) -> Option<&ModelVersion> {
         self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
     }
+
+    pub(crate) fn version_mut(&mut self, number: u64) -> Option<&mut ModelVersion> {
+        self.versions.get_mut(usize::try_from(number.checked_sub(1)?).ok()?)
+    }
+
+    /// Returns the version that a number or an alias selects.
+    pub fn version_at(&self, at: &ModelAt) -> Option<&ModelVersion> {
+        match at {
+            ModelAt::Version(number) => self.version(*number),
+            ModelAt::Alias(alias) => self.version(self.aliases.get(alias)?.version),
+        }
+    }
 }
 
 /// A numbered model artifact with its lineage.
@@ -27,8 +44,9 @@ impl Model {
 pub struct ModelVersion {
     pub number: u64,
     pub root: Digest,
-    /// The task that produced the artifact.
-    pub task: TaskKey,
+    /// The task that produced the artifact. `None` for a model that a user added.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskKey>,
     /// The gate that promoted the version.
     pub gate: Option<TaskKey>,
     pub gate_record: Option<Digest>,
@@ -41,6 +59,49 @@ pub struct ModelVersion {
     /// The hyperparameter values of the trial that produced the artifact. Empty unless a sweep did.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub tuned_params: BTreeMap<String, String>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub description: String,
+    /// Labels that users set. A value may be empty.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tags: BTreeMap<String, String>,
+    /// For a model that a user added, where it came from: a path or `hf://…@COMMIT`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub source: Option<String>,
+    /// The user who added the version, or the owner of the run that registered it. Like the fields
+    /// below, it is not recorded before state version 4.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub principal: String,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub bytes: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub files: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub made_from: Vec<Ancestor>,
+}
+
+impl ModelVersion {
+    /// Returns a version about which nothing else is known.
+    pub fn new(number: u64, root: Digest, created_at: TimestampMs) -> Self {
+        Self {
+            number,
+            root,
+            task: None,
+            gate: None,
+            gate_record: None,
+            approver: None,
+            created_at,
+            commit: String::new(),
+            status: VersionStatus::Registered,
+            tuned_params: BTreeMap::new(),
+            description: String::new(),
+            tags: BTreeMap::new(),
+            source: None,
+            principal: String::new(),
+            bytes: 0,
+            files: 0,
+            made_from: Vec::new(),
+        }
+    }
 }
 
 /// The deployment status of a model version.

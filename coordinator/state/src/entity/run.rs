@@ -7,7 +7,7 @@ use runyard_pipeline::Pipeline;
 use runyard_types::{Digest, Name, ProjectName, RunName, StageName, TimestampMs, Uid};
 use serde::{Deserialize, Serialize};
 
-use super::{RunPolicy, TaskState};
+use super::{PinnedVersion, Registration, RunPolicy, TaskState};
 use crate::compact_serde::is_default;
 
 /// The Git provenance of a run's code.
@@ -62,6 +62,15 @@ pub struct Run {
     pub again: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,
+    /// The versions of the `dataset://` and `model://` inputs, by source. See [`Run::pin_for`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub pinned: BTreeMap<String, PinnedVersion>,
+    /// What became of the outputs with `register:`, by `STAGE.OUTPUT`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub registered: BTreeMap<String, Registration>,
+    /// The logs and metrics of attempts placed up to this time had expired when the run was retried.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logs_expired_until: Option<TimestampMs>,
 }
 
 impl Run {

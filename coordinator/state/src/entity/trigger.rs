@@ -7,6 +7,8 @@ use runyard_pipeline::{IfRunning, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
+use super::DataFiring;
+
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RunPolicy {
@@ -15,6 +17,9 @@ pub struct RunPolicy {
     pub no_promote: Option<String>,
     /// The run starts when it is the oldest unfinished run of each of these groups.
     pub groups: Vec<ConcurrencyGroup>,
+    /// The new data that started the run. A repository's run also has a `trigger`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub firing: Option<Box<DataFiring>>,
 }
 
 impl RunPolicy {
@@ -27,7 +32,7 @@ impl RunPolicy {
     pub fn pull_request(&self) -> Option<&PullRequestOrigin> {
         match &self.trigger.as_ref()?.event {
             TriggerEvent::PullRequest(pull) => Some(pull),
-            TriggerEvent::Push | TriggerEvent::Schedule { .. } => None,
+            TriggerEvent::Push | TriggerEvent::Schedule { .. } | TriggerEvent::Data(_) => None,
         }
     }
 
@@ -110,6 +115,7 @@ pub enum TriggerEvent {
         schedule: String,
         firing: TimestampMs,
     },
+    Data(DataFiring),
 }
 
 impl TriggerEvent {
@@ -119,6 +125,15 @@ impl TriggerEvent {
             Self::Push => "push",
             Self::PullRequest(_) => "pull_request",
             Self::Schedule { .. } => "schedule",
+            Self::Data(firing) => firing.data.kind(),
+        }
+    }
+
+    /// Returns the new data, if that is the event.
+    pub fn firing(&self) -> Option<&DataFiring> {
+        match self {
+            Self::Data(firing) => Some(firing),
+            Self::Push | Self::PullRequest(_) | Self::Schedule { .. } => None,
         }
     }
 
@@ -129,6 +144,7 @@ impl TriggerEvent {
             Self::Push => encode(&("push", file, git_ref, commit)),
             Self::PullRequest(pull) => encode(&("pull", file, git_ref, commit, &pull.base)),
             Self::Schedule { schedule, firing } => encode(&("schedule", file, schedule, firing)),
+            Self::Data(firing) => encode(&("data", firing.number)),
         })
     }
 }

@@ -18,11 +18,11 @@ use super::common::{TestEnv, project};
 const ONE: &str = "version: 1\nname: one\nstages: { a: { run: 'true' } }\n";
 const PULL_REQUEST: u64 = 7;
 
-fn repository() -> RepositoryRef {
+pub(crate) fn repository() -> RepositoryRef {
     (project(), "ml".parse().expect("a name"))
 }
 
-fn settings() -> RepositorySettings {
+pub(crate) fn settings() -> RepositorySettings {
     RepositorySettings {
         url: "https://git.example/team/ml.git".into(),
         forge: Some(ForgeKind::Gitea),
@@ -38,7 +38,7 @@ fn settings() -> RepositorySettings {
     }
 }
 
-fn change(change: RepositoryChange) -> Command {
+pub(crate) fn change(change: RepositoryChange) -> Command {
     let command = ChangeRepository { repository: repository(), change, principal: "ops".into() };
     Command::ChangeRepository(Box::new(command))
 }
@@ -63,7 +63,7 @@ fn triggered(git_ref: &str, commit: &str, event: TriggerEvent) -> RunPolicy {
         warnings: Vec::new(),
     };
     let no_promote = (git_ref != "refs/heads/main").then(|| "not a release ref".to_owned());
-    RunPolicy { trigger: Some(Box::new(trigger)), no_promote, groups: Vec::new() }
+    RunPolicy { trigger: Some(Box::new(trigger)), no_promote, ..RunPolicy::default() }
 }
 
 /// Returns the policy of a push. Only `main` is a release branch.

@@ -206,6 +206,8 @@ impl TestEnv {
             priority: 0,
             again: None,
             policy: Default::default(),
+            pinned: BTreeMap::new(),
+            data_trigger: None,
         }
     }
 

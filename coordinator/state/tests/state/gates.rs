@@ -87,7 +87,7 @@ fn a_promotion_registers_the_version_with_its_lineage() {
     let model = env.state.models.first().expect("a model").1;
     let version = model.version(1).expect("a version");
     assert_eq!(version.root, model_root("digits-1/train"));
-    assert_eq!(version.task, task("digits-1/train"));
+    assert_eq!(version.task, Some(task("digits-1/train")));
     assert_eq!(version.gate, Some(task("digits-1/gate")));
     assert!(model.aliases["champion"].protected);
 }

@@ -292,7 +292,7 @@ fn an_alias_never_moves_to_the_version_of_another_model() {
     let digits = env.state.models.first().expect("a model").1.clone();
     let mut letters = runyard_state::entity::Model::clone(&digits);
     letters.name = "letters".parse().expect("a name");
-    letters.versions.truncate(1);
+    letters.versions = letters.versions.iter().take(1).cloned().collect();
     letters.aliases.get_mut("champion").expect("promoted").version = 1;
     let key = (letters.project.clone(), letters.name.clone());
     env.state.models.insert_mut(key.clone(), std::sync::Arc::new(letters));

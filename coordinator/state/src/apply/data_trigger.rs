@@ -1,0 +1,319 @@
+//! Declares data triggers, queues their firings, and records what became of each firing.
+
+use std::sync::Arc;
+
+use runyard_types::{PipelineName, ProjectName, RunName};
+
+use crate::command::{
+    DataTriggerChange, RefuseFiring, RemoveDataTrigger, SetRepositoryTriggers, SubmitRun,
+};
+use crate::entity::{
+    DataFiring, DataTrigger, DataTriggerKey, FiringRecord, RepositoryRef, Run, RunTemplate,
+    TriggerDeclaration, TriggerOwner, WatchedData,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+/// Maximum number of submitted pipelines with a data trigger per project. Each keeps its file.
+const SUBMITTED_TRIGGERS_MAX: usize = 200;
+/// Maximum number of firings that wait for one trigger. Beyond it the oldest is refused.
+const PENDING_MAX: usize = 100;
+/// Number of firings whose outcome a trigger keeps. The events have all of them.
+const RECENT_MAX: usize = 10;
+
+impl State {
+    /// Queues a firing for each trigger that watches `data`, except for the pipelines in `causes`.
+    pub(super) fn fire_data_triggers(
+        &mut self,
+        ctx: &mut ApplyContext,
+        project: &ProjectName,
+        data: &WatchedData,
+        version: u64,
+        causes: &[PipelineName],
+    ) {
+        let watching =
+            self.data_triggers_of(project).filter(|(_, it)| it.declaration.watched.contains(data));
+        let keys: Vec<DataTriggerKey> =
+            watching.map(|(owner, _)| (project.clone(), owner.clone())).collect();
+        for key in keys {
+            self.data_triggers.firings += 1;
+            let number = self.data_triggers.firings;
+            let Some(trigger) = self.data_trigger_mut(&key) else { continue };
+            let firing =
+                DataFiring { number, data: data.clone(), version, causes: causes.to_vec() };
+            trigger.pending.push_back(firing);
+            let pipeline = &trigger.declaration.pipeline;
+            if let Some(first) = causes.iter().position(|cause| cause == pipeline) {
+                let cycle = causes.iter().skip(first).chain([pipeline]);
+                let cycle: Vec<&str> = cycle.map(PipelineName::as_str).collect();
+                let reason = format!("a pipeline does not trigger itself ({})", cycle.join(" → "));
+                self.end_firing(ctx, &key, number, Err(reason));
+            } else if let Some(oldest) = trigger.pending.front().map(|oldest| oldest.number)
+                && trigger.pending.len() > PENDING_MAX
+            {
+                self.end_firing(
+                    ctx,
+                    &key,
+                    oldest,
+                    Err(format!("{PENDING_MAX} newer changes are waiting")),
+                );
+            }
+        }
+    }
+
+    /// Fires the triggers of a model alias that now points to another version. `causes` is `None`
+    /// for a rollback, which has the causes of the move that it undoes. Otherwise a pipeline whose
+    /// model is always rolled back would start itself forever.
+    pub(super) fn fire_alias_triggers(
+        &mut self,
+        ctx: &mut ApplyContext,
+        project: &ProjectName,
+        (alias, version): (WatchedData, u64),
+        causes: Option<Vec<PipelineName>>,
+    ) {
+        if !self.has_registry() {
+            return;
+        }
+        let (known, key) = (&mut self.data_triggers.alias_causes, (project.clone(), alias));
+        let causes = causes.or_else(|| known.get(&key).cloned()).unwrap_or_default();
+        if causes.is_empty() {
+            known.remove_mut(&key);
+        } else {
+            known.insert_mut(key.clone(), causes.clone());
+        }
+        self.fire_data_triggers(ctx, project, &key.1, version, &causes);
+    }
+
+    fn data_trigger_mut(&mut self, key: &DataTriggerKey) -> Option<&mut DataTrigger> {
+        self.data_triggers.triggers.get_mut(key).map(Arc::make_mut)
+    }
+
+    /// Moves a pending firing to the trigger's record.
+    fn end_firing(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &DataTriggerKey,
+        number: u64,
+        outcome: Result<RunName, String>,
+    ) {
+        let at = self.clock.wall;
+        let Some(trigger) = self.data_trigger_mut(key) else { return };
+        let position = trigger.pending.iter().position(|firing| firing.number == number);
+        let Some(firing) = position.and_then(|at| trigger.pending.remove(at)) else { return };
+        if position == Some(0) {
+            trigger.delay = None;
+        }
+        let (pipeline, cause) = (trigger.declaration.pipeline.clone(), firing.to_string());
+        let kind = match outcome.clone() {
+            Ok(run) => EventKind::TriggerFired { run, cause },
+            Err(reason) => EventKind::TriggerRefused { pipeline, cause, reason },
+        };
+        trigger.recent.push_back(FiringRecord { firing, at, outcome });
+        if trigger.recent.len() > RECENT_MAX {
+            trigger.recent.pop_front();
+        }
+        self.emit(ctx, Some(&key.0), kind);
+    }
+
+    fn check_pending(&self, key: &DataTriggerKey, number: Option<u64>) -> Result<(), CommandError> {
+        let mut pending =
+            self.data_triggers.triggers.get(key).into_iter().flat_map(|it| &it.pending);
+        if pending.any(|firing| Some(firing.number) == number) {
+            return Ok(());
+        }
+        Err(CommandError::precondition("the data trigger has already handled this change"))
+    }
+
+    pub(crate) fn refuse_firing(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: RefuseFiring,
+    ) -> Result<CommandReply, CommandError> {
+        let RefuseFiring { trigger: key, firing, reason, is_temporary } = command;
+        self.check_pending(&key, Some(firing))?;
+        if !is_temporary {
+            self.end_firing(ctx, &key, firing, Err(reason));
+        } else if let Some(trigger) = self.data_trigger_mut(&key)
+            && trigger.delay.replace(reason.clone()).is_none()
+        {
+            let pipeline = trigger.declaration.pipeline.clone();
+            self.emit(ctx, Some(&key.0), EventKind::TriggerDelayed { pipeline, reason });
+        }
+        Ok(CommandReply::Done)
+    }
+
+    /// Checks that a submission's change to the data triggers can be made.
+    pub(super) fn check_data_trigger_change(
+        &self,
+        command: &SubmitRun,
+    ) -> Result<(), CommandError> {
+        let project = &command.project;
+        match &command.data_trigger {
+            Some(DataTriggerChange::Fire(owner)) => {
+                let number = command.policy.firing.as_ref().map(|firing| firing.number);
+                self.check_pending(&(project.clone(), owner.clone()), number)
+            }
+            Some(DataTriggerChange::Declare(declaration, _)) => {
+                let others = self.data_triggers_of(project).filter(|(_, other)| {
+                    other.template.is_some() && other.declaration.pipeline != declaration.pipeline
+                });
+                if others.count() < SUBMITTED_TRIGGERS_MAX {
+                    return Ok(());
+                }
+                let what = format!(
+                    "project {project} has reached its limit of {SUBMITTED_TRIGGERS_MAX} pipelines \
+                     with data triggers; remove one with `runyard triggers rm PIPELINE`"
+                );
+                Err(CommandError::Exhausted { what })
+            }
+            Some(DataTriggerChange::Withdraw) | None => Ok(()),
+        }
+    }
+
+    /// Makes the change that came with the new `run`.
+    pub(super) fn change_data_trigger(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        change: DataTriggerChange,
+    ) {
+        let policy = &run.policy;
+        let own = (run.project.clone(), TriggerOwner::Submitted(run.name.pipeline.clone()));
+        match change {
+            DataTriggerChange::Fire(owner) => {
+                let number = policy.firing.as_ref().map_or(0, |firing| firing.number);
+                self.end_firing(ctx, &(own.0, owner), number, Ok(run.name.clone()));
+            }
+            _ if policy.no_promote.is_some() || policy.trigger.is_some() => {}
+            _ if self.repository_with_trigger(&run.project, &run.name.pipeline).is_some() => {}
+            DataTriggerChange::Withdraw => {
+                self.remove_trigger(ctx, &own, &format!("run {}", run.name))
+            }
+            DataTriggerChange::Declare(declaration, file) => {
+                let template = RunTemplate {
+                    run: run.name.clone(),
+                    principal: run.principal.clone(),
+                    file,
+                    code_root: run.code_root,
+                    files: run.files.clone(),
+                    git: run.git.clone(),
+                    priority: run.priority,
+                };
+                self.set_trigger(
+                    ctx,
+                    &own,
+                    (declaration, Some(template)),
+                    &format!("run {}", run.name),
+                );
+            }
+        }
+    }
+
+    fn set_trigger(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &DataTriggerKey,
+        (declaration, template): (TriggerDeclaration, Option<RunTemplate>),
+        by: &str,
+    ) {
+        let is_dropped = |firing: &DataFiring| !declaration.watched.contains(&firing.data);
+        self.refuse_pending(ctx, key, is_dropped, "the pipeline no longer watches it");
+        let before = self.data_triggers.triggers.get(key).cloned();
+        if before.as_ref().is_none_or(|before| before.declaration.watched != declaration.watched) {
+            let watched = declaration.watched.iter().map(ToString::to_string).collect();
+            let (pipeline, by) = (declaration.pipeline.clone(), by.to_owned());
+            self.emit(ctx, Some(&key.0), EventKind::TriggerChanged { pipeline, watched, by });
+        }
+        let (pending, recent) =
+            before.map(|it| (it.pending.clone(), it.recent.clone())).unwrap_or_default();
+        let template = template.map(Arc::new);
+        let trigger = DataTrigger { declaration, template, pending, delay: None, recent };
+        self.data_triggers.triggers.insert_mut(key.clone(), Arc::new(trigger));
+    }
+
+    fn refuse_pending(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &DataTriggerKey,
+        pick: impl Fn(&DataFiring) -> bool,
+        reason: &str,
+    ) {
+        let Some(trigger) = self.data_triggers.triggers.get(key).cloned() else { return };
+        for firing in trigger.pending.iter().filter(|firing| pick(firing)) {
+            self.end_firing(ctx, key, firing.number, Err(reason.to_owned()));
+        }
+    }
+
+    fn remove_trigger(&mut self, ctx: &mut ApplyContext, key: &DataTriggerKey, by: &str) {
+        self.refuse_pending(ctx, key, |_| true, "the trigger was removed");
+        let Some(trigger) = self.data_triggers.triggers.get(key) else { return };
+        let (pipeline, by) = (trigger.declaration.pipeline.clone(), by.to_owned());
+        self.data_triggers.triggers.remove_mut(key);
+        self.emit(
+            ctx,
+            Some(&key.0),
+            EventKind::TriggerChanged { pipeline, watched: Vec::new(), by },
+        );
+    }
+
+    pub(crate) fn remove_data_trigger(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: RemoveDataTrigger,
+    ) -> Result<CommandReply, CommandError> {
+        let RemoveDataTrigger { project, pipeline, principal } = command;
+        if let Some(repository) = self.repository_with_trigger(&project, &pipeline) {
+            return Err(CommandError::precondition(format!(
+                "the trigger of {pipeline} comes from repository `{repository}`; remove it from the \
+                 file on the default branch, or use `runyard repos pause {repository}`"
+            )));
+        }
+        let key = (project, TriggerOwner::Submitted(pipeline.clone()));
+        if !self.data_triggers.triggers.contains_key(&key) {
+            return Err(CommandError::not_found("data trigger", pipeline));
+        }
+        self.remove_trigger(ctx, &key, &principal);
+        Ok(CommandReply::Done)
+    }
+
+    pub(crate) fn set_repository_triggers(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: SetRepositoryTriggers,
+    ) -> Result<CommandReply, CommandError> {
+        let SetRepositoryTriggers { repository: key, files } = command;
+        self.repository_mut(&key)?;
+        self.remove_repository_triggers(ctx, &key, |file| !files.contains_key(file));
+        let (project, repository) = key;
+        let by = format!("repository {repository}");
+        for (file, declaration) in files {
+            // The repository takes over, or one version would start the pipeline twice.
+            let submitted =
+                (project.clone(), TriggerOwner::Submitted(declaration.pipeline.clone()));
+            self.remove_trigger(ctx, &submitted, &by);
+            let owner = TriggerOwner::Repository { repository: repository.clone(), file };
+            self.set_trigger(ctx, &(project.clone(), owner), (declaration, None), &by);
+        }
+        Ok(CommandReply::Done)
+    }
+
+    /// Removes the triggers of those files of a repository that `pick` selects.
+    pub(super) fn remove_repository_triggers(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &RepositoryRef,
+        pick: impl Fn(&String) -> bool,
+    ) {
+        let files: Vec<String> = self
+            .repository_triggers(key)
+            .map(|(file, _)| file)
+            .filter(|file| pick(file))
+            .cloned()
+            .collect();
+        for file in files {
+            let owner = TriggerOwner::Repository { repository: key.1.clone(), file };
+            self.remove_trigger(ctx, &(key.0.clone(), owner), &format!("repository {}", key.1));
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Adds and removes dataset versions, and moves their aliases.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{DatasetAt, DatasetRef};
+use runyard_types::{DatasetName, PipelineName, ProjectName};
+
+use crate::command::{AddDatasetVersion, RemoveDataset, SetDatasetAlias};
+use crate::entity::{Ancestor, Dataset, DatasetAlias, DatasetVersion, VersionRemoval, WatchedData};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+/// Maximum number of datasets per project. A list of all of them fits in one response.
+const DATASETS_MAX: usize = 1_000;
+/// Maximum number of versions of a dataset or of an added model, including removed ones.
+pub(super) const VERSIONS_MAX: usize = 100_000;
+const ALIASES_MAX: usize = 32;
+const MESSAGE_BYTES_MAX: usize = 4 << 10;
+/// Maximum length of an in-place location and of an added model's source.
+pub(super) const LOCATION_BYTES_MAX: usize = 2 << 10;
+
+/// Checks the length of a text that a user gave.
+pub(super) fn check_length(what: &str, text: &str, limit: usize) -> Result<(), CommandError> {
+    if text.len() <= limit {
+        return Ok(());
+    }
+    let what =
+        format!("{what} is {} bytes long, over the limit of {limit}; shorten it", text.len());
+    Err(CommandError::Invalid { what })
+}
+
+impl State {
+    pub(crate) fn add_dataset_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: AddDatasetVersion,
+    ) -> Result<CommandReply, CommandError> {
+        let AddDatasetVersion { project, dataset, content, in_place, message, principal } = command;
+        check_length("the message", &message, MESSAGE_BYTES_MAX)?;
+        check_length("the location", in_place.as_deref().unwrap_or(""), LOCATION_BYTES_MAX)?;
+        let version = DatasetVersion {
+            in_place,
+            message,
+            ..DatasetVersion::new(
+                content.root,
+                (content.bytes, content.files),
+                self.clock.wall,
+                principal,
+            )
+        };
+        let (version, existed) =
+            self.push_dataset_version(ctx, (project, dataset), version, &[])?;
+        Ok(CommandReply::Registered { version, existed })
+    }
+
+    /// Gives `version` the dataset's next number and fires the triggers that watch the dataset. If
+    /// the latest version has the same content, returns its number and `true` instead.
+    pub(super) fn push_dataset_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: (ProjectName, DatasetName),
+        version: DatasetVersion,
+        causes: &[PipelineName],
+    ) -> Result<(u64, bool), CommandError> {
+        let (project, name) = key.clone();
+        let known = self.dataset(&project, &name);
+        match known.and_then(Dataset::latest) {
+            Some(latest)
+                if (latest.root, &latest.in_place) == (version.root, &version.in_place) =>
+            {
+                return Ok((latest.number, true));
+            }
+            Some(_) => {}
+            None => self.check_dataset_count(&project)?,
+        }
+        let mut dataset = known.cloned().unwrap_or_else(|| Dataset {
+            project: project.clone(),
+            name: name.clone(),
+            versions: Default::default(),
+            aliases: Default::default(),
+        });
+        if dataset.versions.len() >= VERSIONS_MAX {
+            let what = format!(
+                "dataset `{name}` has reached the limit of {VERSIONS_MAX} versions; continue under \
+                 another name"
+            );
+            return Err(CommandError::Exhausted { what });
+        }
+        let number = dataset.versions.len() as u64 + 1;
+        let kind = EventKind::DatasetVersionAdded {
+            dataset: name.clone(),
+            version: number,
+            principal: version.principal.clone(),
+            task: version.task.clone(),
+        };
+        dataset.versions.push_back_mut(DatasetVersion { number, ..version });
+        self.datasets.insert_mut(key, Arc::new(dataset));
+        self.emit(ctx, Some(&project), kind);
+        self.fire_data_triggers(ctx, &project, &WatchedData::Dataset(name), number, causes);
+        Ok((number, false))
+    }
+
+    fn check_dataset_count(&self, project: &ProjectName) -> Result<(), CommandError> {
+        let own = self.datasets.values().filter(|dataset| dataset.project == *project);
+        if own.filter(|dataset| dataset.latest().is_some()).count() < DATASETS_MAX {
+            return Ok(());
+        }
+        let what = format!(
+            "project {project} has reached its limit of {DATASETS_MAX} datasets; remove one with \
+             `runyard datasets rm NAME`"
+        );
+        Err(CommandError::Exhausted { what })
+    }
+
+    /// Returns a copy of the dataset, if it has `version`.
+    fn dataset_to_change(
+        &self,
+        project: &ProjectName,
+        name: &DatasetName,
+        version: Option<u64>,
+    ) -> Result<Dataset, CommandError> {
+        let dataset = self.dataset(project, name).filter(|dataset| dataset.latest().is_some());
+        let dataset = dataset.ok_or_else(|| CommandError::not_found("dataset", name))?;
+        if let Some(number) = version {
+            let reference = DatasetRef { name: name.clone(), at: DatasetAt::Version(number) };
+            self.dataset_version(project, &reference)?;
+        }
+        Ok(dataset.clone())
+    }
+
+    pub(crate) fn set_dataset_alias(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: SetDatasetAlias,
+    ) -> Result<CommandReply, CommandError> {
+        let SetDatasetAlias { project, dataset: name, alias, version, principal } = command;
+        if alias.as_str() == "latest" || alias.as_str().bytes().all(|byte| byte.is_ascii_digit()) {
+            let what = format!(
+                "`{alias}` cannot be an alias: `latest` is always the newest version, and a number \
+                 is a version; choose a name such as `train`"
+            );
+            return Err(CommandError::Invalid { what });
+        }
+        let mut dataset = self.dataset_to_change(&project, &name, version)?;
+        let from = dataset.aliases.get(&alias).map(|known| known.version);
+        match (from, version) {
+            (None, None) => {
+                return Err(CommandError::not_found("alias", format!("{name}@{alias}")));
+            }
+            (None, Some(_)) if dataset.aliases.len() >= ALIASES_MAX => {
+                let what = format!(
+                    "dataset `{name}` has reached its limit of {ALIASES_MAX} aliases; remove one first"
+                );
+                return Err(CommandError::Exhausted { what });
+            }
+            (Some(from), Some(to)) if from == to => return Ok(CommandReply::Version(to)),
+            (_, Some(version)) => {
+                let (moved_at, principal) = (self.clock.wall, principal.clone());
+                dataset
+                    .aliases
+                    .insert(alias.clone(), DatasetAlias { version, moved_at, principal });
+            }
+            (Some(_), None) => drop(dataset.aliases.remove(&alias)),
+        }
+        self.datasets.insert_mut((project.clone(), name.clone()), Arc::new(dataset));
+        let alias = alias.to_string();
+        let kind =
+            EventKind::DatasetAliasMoved { dataset: name, alias, from, to: version, principal };
+        self.emit(ctx, Some(&project), kind);
+        Ok(CommandReply::Version(version.unwrap_or(0)))
+    }
+
+    /// Replies with the number of versions that it removed.
+    pub(crate) fn remove_dataset(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: RemoveDataset,
+    ) -> Result<CommandReply, CommandError> {
+        let RemoveDataset { project, dataset: name, version, principal } = command;
+        let mut dataset = self.dataset_to_change(&project, &name, version)?;
+        if let Some((number, reason)) = self.why_versions_are_needed(&dataset, version) {
+            let what = format!("cannot remove dataset version {name}@{number}: {reason}");
+            return Err(CommandError::precondition(what));
+        }
+        let numbers: Vec<u64> = match version {
+            Some(number) => vec![number],
+            None => dataset.live_versions().map(|version| version.number).collect(),
+        };
+        let removal = VersionRemoval { at: self.clock.wall, principal: principal.clone() };
+        for number in &numbers {
+            if let Some(version) = dataset.version_mut(*number) {
+                version.removed = Some(removal.clone());
+            }
+        }
+        self.datasets.insert_mut((project.clone(), name.clone()), Arc::new(dataset));
+        self.emit(
+            ctx,
+            Some(&project),
+            EventKind::DatasetRemoved { dataset: name, version, principal },
+        );
+        Ok(CommandReply::Version(numbers.len() as u64))
+    }
+
+    /// Returns a version that must stay, with the reason and the remedy. It looks at the version
+    /// `only`, or else at all versions, which then do not keep each other.
+    fn why_versions_are_needed(
+        &self,
+        dataset: &Dataset,
+        only: Option<u64>,
+    ) -> Option<(u64, String)> {
+        let Dataset { project, name, .. } = dataset;
+        let is_asked = |number: &u64| only.is_none_or(|only| only == *number);
+        let source_of = |made_from: &[Ancestor]| {
+            made_from.iter().find_map(|ancestor| match ancestor {
+                Ancestor::Dataset { name: other, version }
+                    if other == name && is_asked(version) =>
+                {
+                    Some(*version)
+                }
+                _ => None,
+            })
+        };
+        // First the reason that nothing lifts, so that users do not remove aliases in vain.
+        for model in self.models.values().filter(|model| model.project == *project) {
+            let mut versions = model.versions.iter();
+            if let Some((used, by)) =
+                versions.find_map(|it| Some((source_of(&it.made_from)?, it.number)))
+            {
+                let model = &model.name;
+                let reason =
+                    format!("model {model}@{by} was made from it, and must stay reproducible");
+                return Some((used, reason));
+            }
+        }
+        let others = self.datasets.values().filter(|other| other.project == *project);
+        for other in others.filter(|other| only.is_some() || other.name != *name) {
+            let mut versions = other.live_versions();
+            if let Some((used, by)) =
+                versions.find_map(|it| Some((source_of(&it.made_from)?, it.number)))
+            {
+                let other = &other.name;
+                return Some((
+                    used,
+                    format!("dataset {other}@{by} was made from it; remove that first"),
+                ));
+            }
+        }
+        let runs =
+            self.runs.values().filter(|run| run.project == *project && !run.state.is_final());
+        for run in runs {
+            if let Some(used) = source_of(&run.dataset_versions()) {
+                let run = &run.name;
+                let reason =
+                    format!("run {run} uses it; wait for the run, or use `runyard cancel {run}`");
+                return Some((used, reason));
+            }
+        }
+        let (alias, to) = dataset.aliases.iter().find(|(_, to)| is_asked(&to.version))?;
+        let reason = format!(
+            "the alias `{alias}` points to it; move or remove it with `runyard datasets alias`"
+        );
+        Some((to.version, reason))
+    }
+}

@@ -1,0 +1,161 @@
+//! Registers model versions that no gate promoted, and changes descriptions and tags.
+
+use std::sync::Arc;
+
+use runyard_types::{ModelName, ProjectName};
+
+use super::dataset::{LOCATION_BYTES_MAX, VERSIONS_MAX, check_length};
+use crate::command::{AddModelVersion, ModelNotes, SetAlias, UpdateModelVersion};
+use crate::entity::{Model, ModelVersion};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+/// The number of models in a project at which only a gate can create another.
+const MODELS_MAX: usize = 1_000;
+const DESCRIPTION_BYTES_MAX: usize = 4 << 10;
+const TAGS_MAX: usize = 32;
+const TAG_KEY_BYTES_MAX: usize = 63;
+const TAG_VALUE_BYTES_MAX: usize = 255;
+
+impl State {
+    pub(crate) fn add_model_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: AddModelVersion,
+    ) -> Result<CommandReply, CommandError> {
+        let AddModelVersion { project, model, content, source, notes, alias, principal } = command;
+        check_length("the source", &source, LOCATION_BYTES_MAX)?;
+        let version = ModelVersion {
+            source: Some(source),
+            principal: principal.clone(),
+            bytes: content.bytes,
+            files: content.files,
+            ..ModelVersion::new(0, content.root, self.clock.wall)
+        };
+        // The alias or a tag can be refused after the version was added.
+        self.all_or_nothing(ctx, |state, ctx| {
+            let key = (project.clone(), model.clone());
+            let (version, existed) = state.push_model_version(ctx, key.clone(), version)?;
+            state.change_notes(&key, version, notes)?;
+            let aliases = state.model_or_new(&key).aliases;
+            let alias = alias.filter(|it| aliases.get(it).is_none_or(|to| to.version != version));
+            if let Some(alias) = alias {
+                let set = SetAlias {
+                    project,
+                    model,
+                    alias,
+                    version: Some(version),
+                    principal,
+                    override_reason: None,
+                    expected_revision: None,
+                };
+                state.set_alias(ctx, &set)?;
+            }
+            Ok(CommandReply::Registered { version, existed })
+        })
+    }
+
+    /// Gives `version` the model's next number. If the latest version has the same content, returns
+    /// its number and `true` instead.
+    pub(super) fn push_model_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: (ProjectName, ModelName),
+        version: ModelVersion,
+    ) -> Result<(u64, bool), CommandError> {
+        let (project, name) = key.clone();
+        let mut model = self.model_or_new(&key);
+        let count = || self.models.keys().filter(|(other, _)| *other == project).count();
+        let full = match model.versions.last() {
+            Some(latest) if latest.root == version.root => return Ok((latest.number, true)),
+            Some(_) => (model.versions.len() >= VERSIONS_MAX).then(|| {
+                format!(
+                    "model `{name}` has reached the limit of {VERSIONS_MAX} versions; continue under \
+                     another name"
+                )
+            }),
+            None => (count() >= MODELS_MAX).then(|| {
+                format!(
+                    "project {project} has reached its limit of {MODELS_MAX} models; add a version \
+                     to one of them, or use another project"
+                )
+            }),
+        };
+        if let Some(what) = full {
+            return Err(CommandError::Exhausted { what });
+        }
+        let number = model.versions.len() as u64 + 1;
+        let kind = EventKind::ModelVersionAdded {
+            model: name,
+            version: number,
+            principal: version.principal.clone(),
+            task: version.task.clone(),
+        };
+        model.versions.push_back_mut(ModelVersion { number, ..version });
+        self.models.insert_mut(key, Arc::new(model));
+        self.emit(ctx, Some(&project), kind);
+        Ok((number, false))
+    }
+
+    /// Returns a copy of the model, which shares its versions, or a model without versions.
+    pub(super) fn model_or_new(&self, key: &(ProjectName, ModelName)) -> Model {
+        let (project, name) = key.clone();
+        let new =
+            || Model { project, name, versions: Default::default(), aliases: Default::default() };
+        self.models.get(key).map_or_else(new, |model| Model::clone(model))
+    }
+
+    pub(crate) fn update_model_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        command: UpdateModelVersion,
+    ) -> Result<CommandReply, CommandError> {
+        let UpdateModelVersion { project, model, version, notes, principal } = command;
+        self.change_notes(&(project.clone(), model.clone()), version, notes)?;
+        self.emit(
+            ctx,
+            Some(&project),
+            EventKind::ModelVersionUpdated { model, version, principal },
+        );
+        Ok(CommandReply::Version(version))
+    }
+
+    fn change_notes(
+        &mut self,
+        key: &(ProjectName, ModelName),
+        number: u64,
+        notes: ModelNotes,
+    ) -> Result<(), CommandError> {
+        let mut model = self.model_or_new(key);
+        let missing = || CommandError::not_found("model version", format!("{}@{number}", key.1));
+        let version = model.version_mut(number).ok_or_else(missing)?;
+        if let Some(description) = notes.description {
+            check_length("the description", &description, DESCRIPTION_BYTES_MAX)?;
+            version.description = description;
+        }
+        for (tag, value) in notes.tags {
+            check_tag(&tag, value.as_deref().unwrap_or(""))?;
+            match value {
+                Some(value) => drop(version.tags.insert(tag, value)),
+                None if version.tags.remove(&tag).is_some() => {}
+                None => return Err(CommandError::not_found("tag", tag)),
+            }
+        }
+        if version.tags.len() > TAGS_MAX {
+            let what = format!("a model version can have at most {TAGS_MAX} tags; remove some");
+            return Err(CommandError::Invalid { what });
+        }
+        self.models.insert_mut(key.clone(), Arc::new(model));
+        Ok(())
+    }
+}
+
+fn check_tag(key: &str, value: &str) -> Result<(), CommandError> {
+    check_length("a tag's key", key, TAG_KEY_BYTES_MAX)?;
+    if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c)) {
+        let what = format!("invalid tag {key:?}; use ASCII letters, digits, `-`, `_`, `.` and `/`");
+        return Err(CommandError::Invalid { what });
+    }
+    check_length(&format!("the value of tag `{key}`"), value, TAG_VALUE_BYTES_MAX)
+}

@@ -1,0 +1,57 @@
+//! Checks the rights of the user for whom a run acts.
+
+use runyard_types::ProjectName;
+
+use crate::entity::{Role, Run};
+use crate::state::State;
+
+impl State {
+    /// Checks that the run's owner still has at least `role`. It was checked at submission, but that
+    /// may have been days ago.
+    ///
+    /// # Errors
+    /// Returns a message that says what the owner lacks.
+    pub fn check_owner_has_role(&self, run: &Run, role: Role) -> Result<(), String> {
+        // The state predates users: any token had full access.
+        if self.users.is_empty() {
+            return Ok(());
+        }
+        let (owner, project) = (run.owner(), &run.project);
+        // A triggered run acts for its repository until a user retries it.
+        if let Some(trigger) =
+            run.policy.trigger.as_ref().filter(|_| run.retried_by.is_none() && run.again.is_none())
+        {
+            let name = &trigger.repository;
+            if role > Role::Submitter && self.repository(project, name).is_none() {
+                return Err(format!(
+                    "repository `{name}`, which started the run, has been removed"
+                ));
+            }
+            return Ok(());
+        }
+        self.check_user_has_role(owner, project, role).map_err(|lacks| format!("run owner {lacks}"))
+    }
+
+    /// Checks that a user exists, is enabled and has at least `role` in `project`.
+    ///
+    /// # Errors
+    /// Returns a message that starts with the user's name.
+    pub fn check_user_has_role(
+        &self,
+        name: &str,
+        project: &ProjectName,
+        role: Role,
+    ) -> Result<(), String> {
+        let user = self.users.get(name);
+        let lacks = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
+            (None, _) => "is no longer a user".to_owned(),
+            (Some(user), _) if user.disabled => "is disabled".to_owned(),
+            (_, None) => format!("no longer has a role in project {project}"),
+            (_, Some(held)) if held < role => {
+                format!("now has only the {} role in project {project}", held.as_str())
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{name} {lacks}, but the {} role is required", role.as_str()))
+    }
+}

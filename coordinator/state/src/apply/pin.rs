@@ -1,0 +1,188 @@
+//! Pins a run's `dataset://` and `model://` inputs, so that all its stages, retries and trials read
+//! the same versions.
+//!
+//! Datasets are pinned at submission, because a version decides which stages prepare it. Models are
+//! pinned once no concurrency group or approval holds the run, because the run ahead of it may move
+//! their aliases.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind};
+use runyard_types::{ProjectName, RunName, StageName};
+
+use super::retry::needs;
+use crate::entity::{Ancestor, DataFiring, ModelVersion, PinnedVersion, Run, WatchedData};
+use crate::error::CommandError;
+use crate::state::State;
+
+/// Pinned versions by source.
+type Pins = BTreeMap<String, PinnedVersion>;
+
+fn sources(pipeline: &Pipeline) -> impl Iterator<Item = &Source> {
+    pipeline.stages.iter().flat_map(|stage| stage.inputs.values()).map(|input| &input.source)
+}
+
+/// Returns the model inputs that are pinned, with their stages. A version 1 file resolves a model
+/// for each task, as release 0.1.0 does.
+fn pinned_models(pipeline: &Pipeline) -> impl Iterator<Item = (&StageName, &Source, &ModelRef)> {
+    let stages = pipeline.stages.iter().filter(|_| pipeline.version > 1);
+    stages.flat_map(|stage| {
+        stage.inputs.values().filter_map(|input| match &input.source {
+            Source::Model(model) => Some((&stage.name, &input.source, model)),
+            _ => None,
+        })
+    })
+}
+
+/// Returns whether `stage` runs after a gate that moves the alias `model`.
+fn follows_promotion(pipeline: &Pipeline, stage: &StageName, model: &ModelRef) -> bool {
+    let ModelAt::Alias(alias) = &model.at else { return false };
+    pipeline.stages.iter().any(|other| {
+        let StageKind::Gate(gate) = &other.kind else { return false };
+        gate.promote.as_ref().is_some_and(|to| to.model == model.name && to.alias == *alias)
+            && needs(pipeline, stage, &other.name)
+    })
+}
+
+impl Run {
+    /// Returns the version that `stage` gets for an input. `None` for a model that is resolved when
+    /// the task starts: one that is not pinned, or whose alias an earlier gate of this run moves.
+    pub fn pin_for(&self, stage: &StageName, source: &Source) -> Option<&PinnedVersion> {
+        let pin = self.pinned.get(&source.to_string())?;
+        let is_moved = self.policy.no_promote.is_none()
+            && matches!(source, Source::Model(model) if follows_promotion(&self.pipeline, stage, model));
+        (!is_moved).then_some(pin)
+    }
+
+    /// Returns the dataset versions that the run reads, and those that it has registered, which its
+    /// later stages may read.
+    pub(crate) fn dataset_versions(&self) -> Vec<Ancestor> {
+        let read = sources(&self.pipeline).filter_map(|source| {
+            let Source::Dataset(dataset) = source else { return None };
+            let version = self.pinned.get(&source.to_string())?.number;
+            Some(Ancestor::Dataset { name: dataset.name.clone(), version })
+        });
+        let registered = self.registered.values().filter_map(|output| output.version());
+        read.chain(registered).filter(|it| matches!(it, Ancestor::Dataset { .. })).collect()
+    }
+}
+
+impl State {
+    /// Returns the pins that a submission of `pipeline` has: those of `given` that it reads, and its
+    /// other datasets as they are now.
+    ///
+    /// # Errors
+    /// Fails, naming the input, if a version is missing or was removed.
+    pub fn resolve_pins(
+        &self,
+        project: &ProjectName,
+        pipeline: &Pipeline,
+        given: &Pins,
+    ) -> Result<Pins, CommandError> {
+        let mut pins = Pins::new();
+        for source in sources(pipeline) {
+            let number = || given.get(&source.to_string()).map(|pin| pin.number);
+            let pin = match source {
+                Source::Dataset(DatasetRef { name, at }) => {
+                    let at = number().map_or_else(|| at.clone(), DatasetAt::Version);
+                    let dataset = DatasetRef { name: name.clone(), at };
+                    self.dataset_version(project, &dataset).map(PinnedVersion::from)
+                }
+                Source::Model(model) => {
+                    let Some(number) = number() else { continue };
+                    let model = ModelRef { name: model.name.clone(), at: ModelAt::Version(number) };
+                    self.usable_model_version(project, &model).map(PinnedVersion::from)
+                }
+                _ => continue,
+            };
+            pins.insert(source.to_string(), pin.map_err(|error| unusable(source, &error))?);
+        }
+        for (stage, source, model) in pinned_models(pipeline) {
+            if !pins.contains_key(&source.to_string()) && !follows_promotion(pipeline, stage, model)
+            {
+                self.usable_model_version(project, model)
+                    .map_err(|error| unusable(source, &error))?;
+            }
+        }
+        Ok(pins)
+    }
+
+    fn usable_model_version(
+        &self,
+        project: &ProjectName,
+        reference: &ModelRef,
+    ) -> Result<&ModelVersion, CommandError> {
+        let ModelRef { name, at } = reference;
+        let model = self.model(project, name).ok_or_else(|| {
+            CommandError::precondition(format!(
+                "model `{name}` not found in project {project}; add it with `runyard models add \
+                 {name} PATH`"
+            ))
+        })?;
+        model.version_at(at).ok_or_else(|| {
+            CommandError::precondition(format!(
+                "model `{name}` has no version or alias `{at}`; `runyard models get {name}` lists them"
+            ))
+        })
+    }
+
+    /// Returns the pin that makes a triggered run read the version that started it.
+    pub fn pins_of_firing(&self, project: &ProjectName, firing: &DataFiring) -> Pins {
+        let pin = match &firing.data {
+            WatchedData::Dataset(name) => self
+                .dataset(project, name)
+                .and_then(|dataset| dataset.version(firing.version))
+                .map(PinnedVersion::from),
+            WatchedData::Model(name, _) => self
+                .model(project, name)
+                .and_then(|model| model.version(firing.version))
+                .map(PinnedVersion::from),
+        };
+        pin.map(|pin| (firing.data.source().to_string(), pin)).into_iter().collect()
+    }
+
+    /// Pins the models of a run that is new or has waited, unless it is still held.
+    pub(super) fn pin_models(&mut self, project: &ProjectName, name: &RunName) {
+        let Some(run) = self.run(project, name) else { return };
+        let open = pinned_models(&run.pipeline)
+            .filter(|(_, source, _)| !run.pinned.contains_key(&source.to_string()));
+        let pins: Pins = open
+            .filter(|(stage, _, model)| {
+                run.policy.no_promote.is_some() || !follows_promotion(&run.pipeline, stage, model)
+            })
+            .filter_map(|(_, source, model)| {
+                Some((source.to_string(), self.usable_model_version(project, model).ok()?.into()))
+            })
+            .collect();
+        if !pins.is_empty()
+            && self.hold_on(run).is_none()
+            && let Ok(run) = self.run_mut(project, name)
+        {
+            run.pinned.extend(pins);
+        }
+    }
+
+    /// Checks that the dataset versions of a finished run still exist, before it is retried.
+    pub(super) fn check_pins_remain(&self, run: &Run) -> Result<(), CommandError> {
+        for used in run.dataset_versions() {
+            if self.is_removed(&run.project, &used) {
+                return Err(CommandError::precondition(format!(
+                    "cannot retry {}: {used} has been removed; start a new run",
+                    run.name
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether `ancestor` is a dataset version that is not available.
+    pub(crate) fn is_removed(&self, project: &ProjectName, ancestor: &Ancestor) -> bool {
+        let Ancestor::Dataset { name, version } = ancestor else { return false };
+        let version = self.dataset(project, name).and_then(|dataset| dataset.version(*version));
+        version.is_none_or(|version| version.removed.is_some())
+    }
+}
+
+fn unusable(source: &Source, error: &CommandError) -> CommandError {
+    CommandError::Invalid { what: format!("cannot use the input `{source}`: {error}") }
+}

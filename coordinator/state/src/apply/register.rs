@@ -1,0 +1,187 @@
+//! Turns the outputs with `register:` into versions, and finds what a version was made from.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::{Preparation, PreparationStep, RegisterAs, Source, Stage};
+use runyard_types::{Digest, Name, PipelineName, TaskKey};
+
+use crate::entity::{
+    Ancestor, DatasetVersion, ModelVersion, OutputRoot, Registration, RegistrationOutcome,
+    ResolvedSource, Role, Run,
+};
+use crate::event::EventKind;
+use crate::state::{ApplyContext, State};
+
+impl Run {
+    /// Returns the pipelines that a change made by this run goes back to, ending with its own.
+    pub(super) fn causes(&self) -> Vec<PipelineName> {
+        let earlier = self.policy.firing.iter().flat_map(|firing| &firing.causes);
+        earlier.chain([&self.name.pipeline]).cloned().collect()
+    }
+}
+
+impl State {
+    /// Registers the outputs of a task that has just succeeded or was restored from the cache.
+    pub(super) fn register_outputs(&mut self, ctx: &mut ApplyContext, key: &TaskKey) {
+        let Some(run) = key.run().and_then(|run| self.run(&key.project, run)) else { return };
+        // A reference task runs the stage on another model, and its outputs are not the run's.
+        let Some(task) = self.tasks.get(key).filter(|task| task.variant.is_none()) else { return };
+        let stage = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()));
+        let mut wanted = Vec::new();
+        for (name, output) in stage.iter().flat_map(|stage| &stage.outputs) {
+            if let (Some(target), Some(stage)) = (&output.register, stage) {
+                let content = task.result.outputs.get(name.as_str()).cloned();
+                wanted.push((format!("{}.{name}", stage.name), target.clone(), content));
+            }
+        }
+        if wanted.is_empty() {
+            return;
+        }
+        let run = run.clone();
+        for (output, target, content) in wanted {
+            let outcome = match self.register(ctx, (&run, key), &target, content) {
+                Ok((number, false)) => RegistrationOutcome::Added(number),
+                Ok((number, true)) => RegistrationOutcome::Unchanged(number),
+                Err(reason) => RegistrationOutcome::Skipped(reason),
+            };
+            let registration = Registration { target, outcome };
+            if matches!(registration.outcome, RegistrationOutcome::Skipped(_)) {
+                let (task, message) = (key.clone(), format!("{output} is {registration}"));
+                self.emit(
+                    ctx,
+                    Some(&key.project),
+                    EventKind::RegistrationSkipped { task, message },
+                );
+            }
+            if let Ok(run) = self.run_mut(&key.project, &run.name) {
+                run.registered.insert(output, registration);
+            }
+        }
+    }
+
+    /// Returns the output's version and whether it existed, or why it has none.
+    fn register(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (run, task): (&Run, &TaskKey),
+        target: &RegisterAs,
+        content: Option<OutputRoot>,
+    ) -> Result<(u64, bool), String> {
+        self.check_may_register(run, target)?;
+        let output = content.ok_or("the task did not produce it")?;
+        if output.files == 0 {
+            return Err("it has no files".to_owned());
+        }
+        let project = run.project.clone();
+        let pushed = match target.clone() {
+            RegisterAs::Dataset(name) => {
+                let (size, owner) = ((output.bytes, output.files), run.owner().to_owned());
+                let version = DatasetVersion {
+                    task: Some(task.clone()),
+                    made_from: self.made_from(run, task),
+                    ..DatasetVersion::new(output.root, size, self.clock.wall, owner)
+                };
+                self.push_dataset_version(ctx, (project, name), version, &run.causes())
+            }
+            RegisterAs::Model(name) => {
+                let version = self.model_version_of(task, output.root);
+                self.push_model_version(ctx, (project, name), version)
+            }
+        };
+        pushed.map_err(|error| error.to_string())
+    }
+
+    /// Checks the run's policy and its owner's role, which may have changed since the submission.
+    fn check_may_register(&self, run: &Run, target: &RegisterAs) -> Result<(), String> {
+        if let Some(reason) = &run.policy.no_promote {
+            return Err(reason.clone());
+        }
+        let is_protected = matches!(target, RegisterAs::Dataset(name)
+            if self.dataset_protector(&run.project, name).is_some());
+        let role = if is_protected { Role::Operator } else { Role::Submitter };
+        self.check_owner_has_role(run, role)
+    }
+
+    /// Returns a model version, still without a number, for the output `root` of `task`.
+    pub(super) fn model_version_of(&self, key: &TaskKey, root: Digest) -> ModelVersion {
+        let run = key.run().and_then(|run| self.run(&key.project, run));
+        let task = self.tasks.get(key);
+        let point = task.map(|task| task.point()).unwrap_or_default();
+        let mut version = ModelVersion {
+            task: Some(key.clone()),
+            commit: run.map_or_else(String::new, |run| run.git.commit.clone()),
+            tuned_params: point.into_iter().map(|(name, it)| (name.to_string(), it)).collect(),
+            ..ModelVersion::new(0, root, self.clock.wall)
+        };
+        if let Some((run, task)) = run.zip(task).filter(|_| self.has_registry()) {
+            version.principal = run.owner().to_owned();
+            version.made_from = self.made_from(run, key);
+            let output = task.result.outputs.values().find(|output| output.root == root);
+            (version.bytes, version.files) = output.map_or((0, 0), |it| (it.bytes, it.files));
+        }
+        version
+    }
+
+    /// Returns the data that the task read, and the data of all stages whose results it used.
+    fn made_from(&self, run: &Run, task: &TaskKey) -> Vec<Ancestor> {
+        let own: BTreeSet<_> =
+            self.tasks.get(task).and_then(|it| it.stage.clone()).into_iter().collect();
+        let names = &run.pipeline.lenders(&own) | &own;
+        let mut found = BTreeSet::new();
+        for stage in run.pipeline.stages.iter().filter(|stage| names.contains(&stage.name)) {
+            // The tasks of a stage nearly always share their inputs, and a skipped task has none.
+            let tasks = self.stage_tasks(&run.project, &run.name, &stage.name);
+            let read: BTreeSet<(&str, Option<Digest>)> = tasks
+                .flat_map(|task| &task.inputs)
+                .map(|input| match input.source {
+                    ResolvedSource::Tree(root) => (input.name.as_str(), Some(root)),
+                    _ => (input.name.as_str(), None),
+                })
+                .collect();
+            for (name, root) in read {
+                let input = stage.inputs.iter().find(|(other, _)| other.as_str() == name);
+                found
+                    .extend(input.and_then(|(name, it)| {
+                        self.ancestor(run, stage, (name, &it.source), root)
+                    }));
+            }
+        }
+        found.into_iter().collect()
+    }
+
+    /// Describes an input that was resolved to the tree `root`.
+    fn ancestor(
+        &self,
+        run: &Run,
+        stage: &Stage,
+        (input, source): (&Name, &Source),
+        root: Option<Digest>,
+    ) -> Option<Ancestor> {
+        let pinned = run.pin_for(&stage.name, source).map(|pin| pin.number);
+        match source {
+            Source::Dataset(dataset) => {
+                Some(Ancestor::Dataset { name: dataset.name.clone(), version: pinned? })
+            }
+            Source::Model(reference) => {
+                // The alias may have moved since the task read it.
+                let model = self.model(&run.project, &reference.name)?;
+                let mut versions =
+                    model.version_at(&reference.at).into_iter().chain(model.versions.iter().rev());
+                let version =
+                    pinned.or_else(|| Some(versions.find(|it| Some(it.root) == root)?.number))?;
+                Some(Ancestor::Model { name: reference.name.clone(), version })
+            }
+            Source::Remote(_) => {
+                let pinning =
+                    run.pipeline.preparing_stage(&stage.name, input, PreparationStep::Pin);
+                let task = pinning.and_then(|stage| self.result_task(run, &stage.name));
+                let pin = task.and_then(|task| task.result.values.get(Preparation::PIN_VALUE));
+                let pin = pin.cloned().unwrap_or_default();
+                Some(Ancestor::Remote { source: source.to_string(), pin, root })
+            }
+            Source::File(path) => Some(Ancestor::File { path: path.clone(), root: root? }),
+            Source::Output { .. } => run.registered.get(&source.to_string())?.version(),
+            Source::Mount { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => None,
+        }
+    }
+}

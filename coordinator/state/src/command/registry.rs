@@ -1,0 +1,125 @@
+//! Commands for datasets, added models and data triggers.
+
+use std::collections::BTreeMap;
+
+use runyard_types::{AliasName, DatasetName, Digest, ModelName, PipelineName, ProjectName};
+use serde::{Deserialize, Serialize};
+
+use crate::entity::{
+    DataTriggerKey, OutputRoot, RepositoryRef, SubmittedFile, TriggerDeclaration, TriggerOwner,
+};
+
+/// A stored tree with its size, which the proposer has measured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionContent {
+    pub root: Digest,
+    pub bytes: u64,
+    pub files: u64,
+}
+
+impl From<&OutputRoot> for VersionContent {
+    fn from(output: &OutputRoot) -> Self {
+        Self { root: output.root, bytes: output.bytes, files: output.files }
+    }
+}
+
+/// Adds the next version of a dataset, unless the latest version has the same content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddDatasetVersion {
+    pub project: ProjectName,
+    pub dataset: DatasetName,
+    pub content: VersionContent,
+    pub in_place: Option<String>,
+    pub message: String,
+    pub principal: String,
+}
+
+/// Creates, moves or removes a dataset's alias.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetDatasetAlias {
+    pub project: ProjectName,
+    pub dataset: DatasetName,
+    pub alias: AliasName,
+    /// The version to point to, or `None` to remove the alias.
+    pub version: Option<u64>,
+    pub principal: String,
+}
+
+/// Removes one version of a dataset, or all of them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveDataset {
+    pub project: ProjectName,
+    pub dataset: DatasetName,
+    /// `None` removes all versions.
+    pub version: Option<u64>,
+    pub principal: String,
+}
+
+/// Registers a model that no run produced, unless the latest version has the same content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddModelVersion {
+    pub project: ProjectName,
+    pub model: ModelName,
+    pub content: VersionContent,
+    pub source: String,
+    pub notes: ModelNotes,
+    /// An alias to point to the version. If it may not move, nothing is added.
+    pub alias: Option<AliasName>,
+    pub principal: String,
+}
+
+/// Changes to a model version's description and tags.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ModelNotes {
+    /// `None` keeps the description.
+    pub description: Option<String>,
+    /// The new value of each tag, or `None` to remove it.
+    pub tags: BTreeMap<String, Option<String>>,
+}
+
+/// Changes a model version's description and tags.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateModelVersion {
+    pub project: ProjectName,
+    pub model: ModelName,
+    pub version: u64,
+    pub notes: ModelNotes,
+    pub principal: String,
+}
+
+/// What a submission does to the data triggers, together with creating its run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataTriggerChange {
+    /// New data repeats this submission from now on.
+    Declare(TriggerDeclaration, SubmittedFile),
+    /// The pipeline no longer has a data trigger.
+    Withdraw,
+    /// The run is for this trigger's pending firing, which is in the run's policy.
+    Fire(TriggerOwner),
+}
+
+/// Replaces a repository's data triggers with those of its default branch.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetRepositoryTriggers {
+    pub repository: RepositoryRef,
+    /// The declarations by pipeline file.
+    pub files: BTreeMap<String, TriggerDeclaration>,
+}
+
+/// Records why a pending firing starts no run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefuseFiring {
+    pub trigger: DataTriggerKey,
+    pub firing: u64,
+    pub reason: String,
+    /// Whether the firing stays pending, because the obstacle may go away.
+    pub is_temporary: bool,
+}
+
+/// Removes the data trigger of a submitted pipeline at a user's request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveDataTrigger {
+    pub project: ProjectName,
+    pub pipeline: PipelineName,
+    pub principal: String,
+}

@@ -1,0 +1,237 @@
+//! Data triggers: pipelines that a new dataset version or a moved model alias starts.
+//!
+//! The command that adds a version also queues a firing for each trigger that watches it. The
+//! `SubmitRun` that starts the run removes the firing, so each one starts at most one run, and a new
+//! leader finds those that have not.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync;
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelAt, ModelRef, Pipeline, Source, StageKind};
+use runyard_types::{
+    AliasName, DatasetName, Digest, ModelName, Name, PipelineName, ProjectName, RunName,
+    TimestampMs,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{GitInfo, RepositoryRef, Role};
+use crate::state::State;
+
+/// All data triggers. Empty before state version 4.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct DataTriggers {
+    pub triggers: RedBlackTreeMapSync<DataTriggerKey, Arc<DataTrigger>>,
+    /// The highest firing number assigned.
+    pub(crate) firings: u64,
+    /// The pipelines that caused the last move of each alias, if a gate made it. A rollback of that
+    /// move has the same causes.
+    pub(crate) alias_causes: RedBlackTreeMapSync<(ProjectName, WatchedData), Vec<PipelineName>>,
+}
+
+/// Identifies a data trigger.
+pub type DataTriggerKey = (ProjectName, TriggerOwner);
+
+/// The pipeline file that declares a data trigger.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TriggerOwner {
+    /// A file that a user submitted.
+    Submitted(PipelineName),
+    /// A file on the default branch of a connected repository.
+    Repository { repository: Name, file: String },
+}
+
+/// A dataset or a model alias that a trigger watches.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum WatchedData {
+    Dataset(DatasetName),
+    Model(ModelName, AliasName),
+}
+
+impl WatchedData {
+    /// Returns the value of `trigger.kind`.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Dataset(_) => "dataset",
+            Self::Model(..) => "model",
+        }
+    }
+
+    /// Returns the name of the dataset or the model.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Dataset(name) => name.as_str(),
+            Self::Model(name, _) => name.as_str(),
+        }
+    }
+
+    /// Returns the input source that a triggered run has pinned to the firing's version.
+    pub fn source(&self) -> Source {
+        match self.clone() {
+            Self::Dataset(name) => Source::Dataset(DatasetRef { name, at: DatasetAt::Latest }),
+            Self::Model(name, alias) => Source::Model(ModelRef { name, at: ModelAt::Alias(alias) }),
+        }
+    }
+}
+
+impl fmt::Display for WatchedData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Dataset(name) => write!(f, "dataset://{name}"),
+            Self::Model(name, alias) => write!(f, "model://{name}@{alias}"),
+        }
+    }
+}
+
+/// What a pipeline file's `triggers:` block says about data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TriggerDeclaration {
+    pub pipeline: PipelineName,
+    pub watched: BTreeSet<WatchedData>,
+    /// Whether the pipeline promotes, deploys or registers anything.
+    pub publishes: bool,
+}
+
+impl TriggerDeclaration {
+    /// Returns the pipeline's declaration, or `None` if it has no data trigger.
+    pub fn of(pipeline: &Pipeline) -> Option<Self> {
+        let datasets = pipeline.triggers.dataset.iter().cloned().map(WatchedData::Dataset);
+        let models = pipeline.triggers.model.iter().filter_map(|model| match &model.at {
+            ModelAt::Alias(alias) => Some(WatchedData::Model(model.name.clone(), alias.clone())),
+            ModelAt::Version(_) => None,
+        });
+        let watched: BTreeSet<WatchedData> = datasets.chain(models).collect();
+        let publishes = pipeline.stages.iter().any(|stage| {
+            matches!(&stage.kind, StageKind::Deploy(_))
+                || matches!(&stage.kind, StageKind::Gate(gate) if gate.promote.is_some())
+                || stage.outputs.values().any(|output| output.register.is_some())
+        });
+        (!watched.is_empty()).then(|| Self { pipeline: pipeline.name.clone(), watched, publishes })
+    }
+}
+
+/// A pipeline that waits for new data.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct DataTrigger {
+    pub declaration: TriggerDeclaration,
+    /// The run that is submitted again. `None` for a repository's trigger.
+    pub template: Option<Arc<RunTemplate>>,
+    /// The firings that have not started a run yet, oldest first.
+    pub pending: VecDeque<DataFiring>,
+    /// Why the oldest pending firing could not start its run. The leader keeps trying.
+    pub delay: Option<String>,
+    /// What became of the most recent firings, oldest first.
+    pub recent: VecDeque<FiringRecord>,
+}
+
+/// A user's submission, kept so that a trigger can repeat it. Its trees must stay in the store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunTemplate {
+    pub run: RunName,
+    pub principal: String,
+    pub file: SubmittedFile,
+    pub code_root: Option<Digest>,
+    pub files: BTreeMap<String, Digest>,
+    pub git: GitInfo,
+    pub priority: i32,
+}
+
+/// A pipeline file as a user submitted it. The stages of a run depend on the versions that it reads,
+/// so each triggered run is built from the text.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SubmittedFile {
+    pub name: String,
+    pub text: String,
+    pub params: BTreeMap<String, String>,
+}
+
+/// A new dataset version or an alias move that starts one run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataFiring {
+    /// Unique within the state.
+    pub number: u64,
+    pub data: WatchedData,
+    pub version: u64,
+    /// The pipelines whose runs led to the change, first cause first. Empty if a user made it.
+    pub causes: Vec<PipelineName>,
+}
+
+impl fmt::Display for DataFiring {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.data {
+            WatchedData::Dataset(_) => write!(f, "{}@{}", self.data, self.version),
+            WatchedData::Model(..) => write!(f, "{} (version {})", self.data, self.version),
+        }
+    }
+}
+
+/// The run that a firing started, or why it started none.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FiringRecord {
+    pub firing: DataFiring,
+    pub at: TimestampMs,
+    pub outcome: Result<RunName, String>,
+}
+
+impl State {
+    /// Returns the data triggers of a project.
+    pub fn data_triggers_of<'a>(
+        &'a self,
+        project: &'a ProjectName,
+    ) -> impl Iterator<Item = (&'a TriggerOwner, &'a DataTrigger)> {
+        let all = self.data_triggers.triggers.iter();
+        all.filter(move |(key, _)| key.0 == *project).map(|(key, trigger)| (&key.1, &**trigger))
+    }
+
+    /// Returns the data triggers of a repository, by pipeline file.
+    pub fn repository_triggers<'a>(
+        &'a self,
+        (project, name): &'a RepositoryRef,
+    ) -> impl Iterator<Item = (&'a String, &'a DataTrigger)> {
+        self.data_triggers_of(project).filter_map(move |(owner, trigger)| match owner {
+            TriggerOwner::Repository { repository, file } if repository == name => {
+                Some((file, trigger))
+            }
+            TriggerOwner::Repository { .. } | TriggerOwner::Submitted(_) => None,
+        })
+    }
+
+    /// Returns the repository whose default branch gives `pipeline` a data trigger.
+    pub fn repository_with_trigger<'a>(
+        &'a self,
+        project: &'a ProjectName,
+        pipeline: &PipelineName,
+    ) -> Option<&'a Name> {
+        let mut own =
+            self.data_triggers_of(project).filter(|(_, it)| it.declaration.pipeline == *pipeline);
+        own.find_map(|(owner, _)| match owner {
+            TriggerOwner::Repository { repository, .. } => Some(repository),
+            TriggerOwner::Submitted(_) => None,
+        })
+    }
+
+    /// Returns whether the trigger's runs can do more than a submitter: they are a repository's, or
+    /// they publish their results with an operator's rights.
+    pub fn is_privileged_trigger(&self, project: &ProjectName, trigger: &DataTrigger) -> bool {
+        let Some(template) = &trigger.template else { return true };
+        let user = self.users.get(&template.principal);
+        let role = user.and_then(|user| user.grants.role_in(Some(project)));
+        trigger.declaration.publishes && role >= Some(Role::Operator)
+    }
+
+    /// Returns a pipeline with a privileged trigger on the dataset. Only operators may then add
+    /// versions, or a submitter could have production retrained on any data.
+    pub fn dataset_protector<'a>(
+        &'a self,
+        project: &'a ProjectName,
+        name: &DatasetName,
+    ) -> Option<&'a PipelineName> {
+        let data = WatchedData::Dataset(name.clone());
+        self.data_triggers_of(project)
+            .map(|(_, trigger)| trigger)
+            .filter(|trigger| self.is_privileged_trigger(project, trigger))
+            .find(|trigger| trigger.declaration.watched.contains(&data))
+            .map(|trigger| &trigger.declaration.pipeline)
+    }
+}

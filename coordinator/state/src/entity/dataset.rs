@@ -1,0 +1,156 @@
+//! Datasets, their immutable versions and aliases.
+
+use std::collections::BTreeMap;
+
+use rpds::VectorSync;
+use runyard_pipeline::{DatasetAt, DatasetRef};
+use runyard_types::{AliasName, DatasetName, Digest, ProjectName, TaskKey, TimestampMs};
+use serde::{Deserialize, Serialize};
+
+use super::Ancestor;
+use crate::error::CommandError;
+use crate::state::State;
+
+/// A named sequence of versions. It stays in the state after its last version is removed, so that
+/// lineage can show the versions and their numbers are never reused.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Dataset {
+    pub project: ProjectName,
+    pub name: DatasetName,
+    /// The versions, with version n at index n - 1, including the removed ones.
+    pub versions: VectorSync<DatasetVersion>,
+    pub aliases: BTreeMap<AliasName, DatasetAlias>,
+}
+
+impl Dataset {
+    /// Returns the version with this number, even if it was removed.
+    pub fn version(&self, number: u64) -> Option<&DatasetVersion> {
+        self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
+    }
+
+    pub(crate) fn version_mut(&mut self, number: u64) -> Option<&mut DatasetVersion> {
+        self.versions.get_mut(usize::try_from(number.checked_sub(1)?).ok()?)
+    }
+
+    /// Returns the versions that have not been removed, oldest first.
+    pub fn live_versions(&self) -> impl DoubleEndedIterator<Item = &DatasetVersion> {
+        self.versions.iter().filter(|version| version.removed.is_none())
+    }
+
+    /// Returns the newest version that has not been removed.
+    pub fn latest(&self) -> Option<&DatasetVersion> {
+        self.live_versions().next_back()
+    }
+}
+
+/// The content of a dataset at one time.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatasetVersion {
+    pub number: u64,
+    /// The tree of the data. For an in-place version, a tree whose only file is the manifest.
+    pub root: Digest,
+    /// Where the data of an in-place version lies: `s3://…` or `mount:/…`.
+    pub in_place: Option<String>,
+    /// The size of the data, also for an in-place version.
+    pub bytes: u64,
+    pub files: u64,
+    pub message: String,
+    pub created_at: TimestampMs,
+    /// The user who added the version, or the owner of the run that registered it.
+    pub principal: String,
+    /// The task whose output it is. `None` if a user added it.
+    pub task: Option<TaskKey>,
+    pub made_from: Vec<Ancestor>,
+    /// Set once the version is removed. The store may then have deleted its content.
+    pub removed: Option<VersionRemoval>,
+}
+
+impl DatasetVersion {
+    /// Returns a version of stored data that has no number yet.
+    pub(crate) fn new(
+        root: Digest,
+        (bytes, files): (u64, u64),
+        created_at: TimestampMs,
+        principal: String,
+    ) -> Self {
+        Self {
+            number: 0,
+            root,
+            in_place: None,
+            bytes,
+            files,
+            message: String::new(),
+            created_at,
+            principal,
+            task: None,
+            made_from: Vec::new(),
+            removed: None,
+        }
+    }
+}
+
+/// Who removed a version, and when.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VersionRemoval {
+    pub at: TimestampMs,
+    pub principal: String,
+}
+
+/// A movable name for a dataset version.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DatasetAlias {
+    pub version: u64,
+    pub moved_at: TimestampMs,
+    pub principal: String,
+}
+
+impl State {
+    /// Returns a dataset by name, even if all its versions were removed.
+    pub fn dataset(&self, project: &ProjectName, name: &DatasetName) -> Option<&Dataset> {
+        self.datasets.get(&(project.clone(), name.clone())).map(|dataset| &**dataset)
+    }
+
+    /// Resolves a reference to a version that can be used.
+    ///
+    /// # Errors
+    /// Fails, with a remedy, if the dataset, the alias or the version is missing or was removed.
+    pub fn dataset_version(
+        &self,
+        project: &ProjectName,
+        reference: &DatasetRef,
+    ) -> Result<&DatasetVersion, CommandError> {
+        let name = &reference.name;
+        let missing = || {
+            CommandError::precondition(format!(
+                "dataset `{name}` not found in project {project}; add it with `runyard datasets add \
+                 {name} PATH`"
+            ))
+        };
+        let unusable = |what: String| {
+            CommandError::precondition(format!(
+                "{what}; `runyard datasets get {name}` lists its versions and aliases"
+            ))
+        };
+        let dataset = self.dataset(project, name).ok_or_else(missing)?;
+        let number = match &reference.at {
+            DatasetAt::Latest => return dataset.latest().ok_or_else(missing),
+            DatasetAt::Version(number) => *number,
+            DatasetAt::Alias(alias) => {
+                let found = dataset.aliases.get(alias);
+                found
+                    .ok_or_else(|| unusable(format!("dataset `{name}` has no alias `{alias}`")))?
+                    .version
+            }
+        };
+        let version = dataset.version(number);
+        let version =
+            version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;
+        match &version.removed {
+            None => Ok(version),
+            Some(removal) => Err(unusable(format!(
+                "dataset version {name}@{number} was removed by {}",
+                removal.principal
+            ))),
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! The invariants of datasets, registered versions and data triggers.
+
+use std::collections::BTreeSet;
+
+use runyard_pipeline::Source;
+
+use crate::entity::{Ancestor, TriggerOwner};
+use crate::state::State;
+
+pub(crate) fn check_registry(state: &State, mut violation: impl FnMut(String)) {
+    check_versions(state, &mut violation);
+    check_runs(state, &mut violation);
+    check_triggers(state, &mut violation);
+}
+
+/// Checks that versions are numbered by position, and that nothing needs a removed version.
+fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
+    for ((project, name), dataset) in state.datasets.iter() {
+        if dataset.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
+            violation(format!("the versions of dataset {name} are not numbered in order"));
+        }
+        let aliased = dataset
+            .aliases
+            .values()
+            .map(|to| Ancestor::Dataset { name: name.clone(), version: to.version });
+        let sources = dataset.live_versions().flat_map(|version| version.made_from.iter().cloned());
+        for needed in aliased.chain(sources).filter(|it| state.is_removed(project, it)) {
+            violation(format!("dataset {name} needs {needed}, which is removed"));
+        }
+    }
+    for ((project, name), model) in state.models.iter() {
+        if model.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
+            violation(format!("the versions of model {name} are not numbered in order"));
+        }
+        let sources = model.versions.iter().flat_map(|version| &version.made_from);
+        for needed in sources.filter(|it| state.is_removed(project, it)) {
+            violation(format!("model {name} needs {needed}, which is removed"));
+        }
+    }
+}
+
+/// Checks that an unfinished run has all its datasets, and that only a run that may promote has
+/// registered anything.
+fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
+    for run in state.runs.values() {
+        let name = &run.name;
+        if run.policy.no_promote.is_some()
+            && run.registered.values().any(|it| it.version().is_some())
+        {
+            violation(format!("{name} may not promote, but has registered a version"));
+        }
+        if run.state.is_final() {
+            continue;
+        }
+        for input in run.pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
+            if matches!(input.source, Source::Dataset(_))
+                && !run.pinned.contains_key(&input.source.to_string())
+            {
+                violation(format!("{name} has not pinned {}", input.source));
+            }
+        }
+        for used in run.dataset_versions().iter().filter(|it| state.is_removed(&run.project, it)) {
+            violation(format!("{name} uses {used}, which is removed"));
+        }
+    }
+}
+
+/// Checks that no firing starts a run twice or closes a loop.
+fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
+    let first_runs =
+        state.runs.values().filter(|run| run.again.is_none() && run.policy.no_promote.is_none());
+    let started =
+        first_runs.filter_map(|run| Some((&run.name.pipeline, &**run.policy.firing.as_ref()?)));
+    let pending = state.data_triggers.triggers.values().flat_map(|trigger| {
+        trigger.pending.iter().map(|firing| (&trigger.declaration.pipeline, firing))
+    });
+    let mut seen = BTreeSet::new();
+    for (pipeline, firing) in started.chain(pending) {
+        if !seen.insert(firing.number) || firing.number > state.data_triggers.firings {
+            violation(format!("firing {} for {firing} is not unique", firing.number));
+        }
+        if firing.causes.contains(pipeline) {
+            violation(format!("{pipeline} triggers itself through {firing}"));
+        }
+    }
+    for ((project, owner), trigger) in state.data_triggers.triggers.iter() {
+        let pipeline = &trigger.declaration.pipeline;
+        let is_sound = match owner {
+            TriggerOwner::Submitted(_) => {
+                trigger.template.is_some()
+                    && state.repository_with_trigger(project, pipeline).is_none()
+            }
+            TriggerOwner::Repository { repository, .. } => {
+                trigger.template.is_none() && state.repository(project, repository).is_some()
+            }
+        };
+        if !is_sound {
+            violation(format!("the data trigger of {pipeline} does not fit its owner {owner:?}"));
+        }
+    }
+}
