@@ -1,1 +1,23 @@
 //! Pins and fetches remote inputs from S3, HTTPS servers and the Hugging Face Hub.
+//!
+//! Pinning lists a source into a [`RemoteManifest`]. Fetching writes exactly the pinned content or
+//! fails, and never writes outside its directory.
+
+mod bucket;
+mod bucket_listing;
+mod client;
+mod directory;
+mod download;
+mod error;
+mod https;
+mod hub;
+mod manifest;
+mod partial_file;
+#[cfg(test)]
+mod tests;
+mod web;
+
+pub use client::{RemoteClient, variables_for};
+pub use directory::{pin_directory, verify_directory, verify_directory_at};
+pub use error::{RemoteError, RemoteErrorKind};
+pub use manifest::{HubCacheLayout, RemoteFile, RemoteManifest};

@@ -1,0 +1,184 @@
+//! One object, or all objects below a prefix, in an S3 bucket.
+
+use std::collections::BTreeMap;
+
+use futures::{StreamExt, TryStreamExt, stream};
+use reqwest::header::{HeaderMap, HeaderValue, IF_MATCH};
+use reqwest::{Method, Response};
+use runyard_pipeline::IncludeFilter;
+use runyard_s3::{S3Client, S3Location, S3Settings, connect};
+
+use crate::bucket_listing::{BucketListing, is_version};
+use crate::download::{ContentCheck, FileDownload, REQUESTS_MAX, header, strong_etag};
+use crate::error::{RemoteError, RemoteErrorKind, retrying};
+use crate::manifest::{RemoteFile, RemoteManifest};
+
+pub(crate) struct BucketSource {
+    client: S3Client,
+    key: String,
+    /// `key` as a folder: empty, or ending with `/`.
+    prefix: String,
+}
+
+impl BucketSource {
+    pub(crate) async fn new(
+        bucket: &str,
+        key: &str,
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Self, RemoteError> {
+        let location = S3Location { bucket: bucket.to_owned(), prefix: String::new() };
+        let mut client = connect(&location, &S3Settings::from_variables(variable)?)?;
+        // AWS names a bucket's region in every answer, so the buckets of one project need not share
+        // AWS_REGION. If this request fails, the next one reports why.
+        if let Ok(response) = client.send(Method::HEAD, "", &[], HeaderMap::new()).await
+            && !response.status().is_success()
+            && let Some(region) = header(&response, "x-amz-bucket-region")
+            && let Some(settings) = client.settings().in_region(region)
+        {
+            client = connect(&location, &settings)?;
+        }
+        let slash = if key.is_empty() || key.ends_with('/') { "" } else { "/" };
+        Ok(Self { client, key: key.to_owned(), prefix: format!("{key}{slash}") })
+    }
+
+    pub(crate) async fn pin(
+        &self,
+        source: String,
+        filter: &IncludeFilter,
+    ) -> Result<RemoteManifest, RemoteError> {
+        // Credentials can allow reading one object but not listing, or only listing and reading
+        // below a prefix, so a refusal of one request is not yet an error.
+        let mut refusal = None;
+        if self.key != self.prefix {
+            match retrying(|| self.head(&self.key, None)).await {
+                Ok(file) => return self.pin_object(source, file).await,
+                Err(error) if error.is_transient() => return Err(error),
+                Err(error) if error.kind() == RemoteErrorKind::NotFound => {}
+                Err(error) => refusal = Some(error),
+            }
+        }
+        let (mut listing, mut files) =
+            (BucketListing::new(&self.client, &self.prefix, true), Vec::new());
+        while let Some(page) = listing.next_page().await? {
+            refusal = refusal.filter(|_| page.is_empty());
+            files.extend(page.into_iter().filter(|file| filter.matches(&file.path)));
+        }
+        refusal.map_or_else(|| RemoteManifest::of_folder(source, files), Err)
+    }
+
+    async fn pin_object(
+        &self,
+        source: String,
+        file: RemoteFile,
+    ) -> Result<RemoteManifest, RemoteError> {
+        match BucketListing::new(&self.client, &self.prefix, false).next_page().await {
+            Ok(Some(page)) if !page.is_empty() => Err(RemoteError::new(
+                RemoteErrorKind::Invalid,
+                format!("{source} is both an object and a folder"),
+                "end the name with `/` for the folder, or rename the object",
+            )),
+            Err(error) if error.is_transient() => Err(error),
+            _ => RemoteManifest::of_file(source, file),
+        }
+    }
+
+    async fn head(&self, key: &str, version_id: Option<&str>) -> Result<RemoteFile, RemoteError> {
+        let response = self.request(Method::HEAD, key, version_id, HeaderMap::new()).await?;
+        let size = header(&response, "content-length").and_then(|size| size.parse().ok());
+        let (Some(size), Some(etag)) = (size, strong_etag(&response)) else {
+            return Err(RemoteError::invalid_answer(key, "it has no size or no ETag"));
+        };
+        let version_id = header(&response, "x-amz-version-id").filter(|id| is_version(id));
+        Ok(RemoteFile {
+            path: key.rsplit('/').next().unwrap_or(key).to_owned(),
+            size,
+            version_id: version_id.map(str::to_owned),
+            etag: Some(etag.to_owned()),
+            sha256: None,
+        })
+    }
+
+    /// Requests a version of an object. If the version has expired or may not be read, it requests
+    /// the current object, which the caller accepts only with the pinned ETag.
+    async fn request(
+        &self,
+        method: Method,
+        key: &str,
+        version_id: Option<&str>,
+        headers: HeaderMap,
+    ) -> Result<Response, RemoteError> {
+        let query: Vec<_> = version_id.map(|id| ("versionId", id)).into_iter().collect();
+        let mut response = self.client.send(method.clone(), key, &query, headers.clone()).await?;
+        if version_id.is_some() && matches!(response.status().as_u16(), 400 | 403 | 404) {
+            response = self.client.send(method, key, &[], headers).await?;
+        }
+        match response.status().as_u16() {
+            200 | 206 => Ok(response),
+            412 | 416 => {
+                let name = format!("s3://{}/{key}", self.client.location().bucket);
+                Err(RemoteError::changed(&name, "it was overwritten"))
+            }
+            _ => Err(self.client.response_error("read", key, response).await.into()),
+        }
+    }
+
+    fn key_of(&self, manifest: &RemoteManifest, file: &RemoteFile) -> String {
+        if manifest.is_file { self.key.clone() } else { format!("{}{}", self.prefix, file.path) }
+    }
+
+    pub(crate) fn download<'a>(
+        &'a self,
+        manifest: &RemoteManifest,
+        file: &'a RemoteFile,
+    ) -> FileDownload<'a> {
+        let (key, etag) = (self.key_of(manifest, file), file.etag.clone().unwrap_or_default());
+        let condition = HeaderValue::try_from(format!("\"{etag}\"")).ok();
+        FileDownload {
+            name: manifest.name_of(&file.path),
+            size: Some(file.size),
+            check: ContentCheck::Etag(etag),
+            has_ranges: true,
+            send: Box::new(move |mut headers| {
+                if let Some(condition) = &condition {
+                    headers.insert(IF_MATCH, condition.clone());
+                }
+                let (key, version_id) = (key.clone(), file.version_id.as_deref());
+                Box::pin(async move { self.request(Method::GET, &key, version_id, headers).await })
+            }),
+        }
+    }
+
+    /// Checks that the pinned objects can still be fetched. Only those that a listing does not
+    /// confirm take a request each.
+    pub(crate) async fn verify(
+        &self,
+        manifest: &RemoteManifest,
+        files: Vec<&RemoteFile>,
+    ) -> Result<(), RemoteError> {
+        let is_same = |a: &RemoteFile, b: &RemoteFile| (a.size, &a.etag) == (b.size, &b.etag);
+        let mut open = BTreeMap::new();
+        for file in files {
+            open.insert(file.path.as_str(), file);
+        }
+        if !manifest.is_file {
+            let mut listing = BucketListing::new(&self.client, &self.prefix, false);
+            while let Some(page) = listing.next_page().await? {
+                for found in page {
+                    if open.get(found.path.as_str()).is_some_and(|pinned| is_same(pinned, &found)) {
+                        open.remove(found.path.as_str());
+                    }
+                }
+            }
+        }
+        let open: &[&RemoteFile] = &open.into_values().collect::<Vec<_>>();
+        let check = |index: usize| async move {
+            let (file, key) = (open[index], self.key_of(manifest, open[index]));
+            let found = retrying(|| self.head(&key, file.version_id.as_deref())).await?;
+            if is_same(file, &found) {
+                return Ok(());
+            }
+            Err(RemoteError::changed(&manifest.name_of(&file.path), "it was overwritten"))
+        };
+        stream::iter(0..open.len()).map(Ok).try_for_each_concurrent(REQUESTS_MAX, check).await
+    }
+}

@@ -1,0 +1,142 @@
+//! Errors of pinning and fetching, with their cause and remedy.
+
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use runyard_s3::{S3Error, S3ErrorKind};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RemoteErrorKind {
+    /// A setting, a name, a manifest or a server's answer is invalid.
+    Invalid,
+    /// Credentials are missing, wrong or expired.
+    Denied,
+    NotFound,
+    /// The data differs from what was pinned.
+    Changed,
+    /// A download ended early, also after retries.
+    Truncated,
+    /// The server is unreachable or overloaded.
+    Unavailable,
+    /// A local file cannot be read or written.
+    Disk,
+}
+
+/// A failure to pin, fetch or verify data. It displays as `CAUSE; REMEDY`, and never contains a
+/// credential, a URL's query or a control character.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{cause}; {remedy}")]
+pub struct RemoteError {
+    kind: RemoteErrorKind,
+    cause: String,
+    remedy: String,
+}
+
+impl RemoteError {
+    pub(crate) fn new(kind: RemoteErrorKind, cause: impl AsRef<str>, remedy: &str) -> Self {
+        let cause = cause.as_ref().replace(char::is_control, "\u{fffd}");
+        Self { kind, cause, remedy: remedy.to_owned() }
+    }
+
+    pub(crate) fn changed(name: &str, how: &str) -> Self {
+        Self::new(
+            RemoteErrorKind::Changed,
+            format!("{name} has changed since it was pinned: {how}"),
+            "restore the data, or add a new version or start a new run to use it as it is now",
+        )
+    }
+
+    pub(crate) fn invalid_answer(name: &str, fault: &str) -> Self {
+        Self::new(
+            RemoteErrorKind::Invalid,
+            format!("the server's answer for {name} is invalid: {fault}"),
+            "check the address of the server, and any proxy in between",
+        )
+    }
+
+    pub(crate) fn truncated(name: &str, received: u64, why: &str) -> Self {
+        Self::new(
+            RemoteErrorKind::Truncated,
+            format!("the download of {name} was truncated after {received} bytes: {why}"),
+            "check the connection to the server, and try again",
+        )
+    }
+
+    pub(crate) fn disk(operation: &str, path: &Path, error: &io::Error) -> Self {
+        let remedy = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                "the disk is full: free space, or select fewer files with `include`"
+            }
+            _ => "check the path and its permissions",
+        };
+        let cause = format!("cannot {operation} {}: {error}", path.display());
+        Self::new(RemoteErrorKind::Disk, cause, remedy)
+    }
+
+    pub fn kind(&self) -> RemoteErrorKind {
+        self.kind
+    }
+
+    pub fn cause(&self) -> &str {
+        &self.cause
+    }
+
+    pub fn remedy(&self) -> &str {
+        &self.remedy
+    }
+
+    /// Returns whether a later attempt can succeed without any change.
+    pub fn is_transient(&self) -> bool {
+        matches!(self.kind, RemoteErrorKind::Truncated | RemoteErrorKind::Unavailable)
+    }
+}
+
+impl From<S3Error> for RemoteError {
+    fn from(error: S3Error) -> Self {
+        use S3ErrorKind::*;
+        let kind = match error.kind() {
+            WrongCredentials | ExpiredCredentials | AccessDenied => RemoteErrorKind::Denied,
+            MissingBucket | NotFound => RemoteErrorKind::NotFound,
+            PreconditionFailed | InvalidRange => RemoteErrorKind::Changed,
+            Unreachable | Unavailable => RemoteErrorKind::Unavailable,
+            InvalidSettings | WrongRegion | Full | Other => RemoteErrorKind::Invalid,
+        };
+        Self::new(kind, error.cause(), error.remedy())
+    }
+}
+
+/// Bounds the retries of one request: eight attempts, with 25 s of waiting in all.
+#[derive(Debug, Default)]
+pub(crate) struct RetryBudget {
+    failures: u32,
+}
+
+impl RetryBudget {
+    const RETRIES_MAX: u32 = 7;
+    const FIRST_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
+
+    /// Waits before the next attempt, or returns `error` if it is final.
+    pub(crate) async fn wait(&mut self, error: RemoteError) -> Result<(), RemoteError> {
+        if !error.is_transient() || self.failures == Self::RETRIES_MAX {
+            return Err(error);
+        }
+        tokio::time::sleep(Self::FIRST_DELAY * (1 << self.failures)).await;
+        self.failures += 1;
+        Ok(())
+    }
+}
+
+/// Repeats `attempt` after transient failures.
+pub(crate) async fn retrying<T, F>(attempt: impl Fn() -> F) -> Result<T, RemoteError>
+where
+    F: Future<Output = Result<T, RemoteError>>,
+{
+    let mut budget = RetryBudget::default();
+    loop {
+        match attempt().await {
+            Ok(value) => return Ok(value),
+            Err(error) => budget.wait(error).await?,
+        }
+    }
+}

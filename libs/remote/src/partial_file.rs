@@ -1,0 +1,96 @@
+//! A file that gets its name only when it is complete.
+
+use std::fs::{self, File};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crate::error::RemoteError;
+
+/// A temporary file beside its destination, which is removed unless it is finished. All methods
+/// block.
+#[derive(Debug)]
+pub(crate) struct PartialFile {
+    file: File,
+    temporary: PathBuf,
+    destination: PathBuf,
+}
+
+impl PartialFile {
+    /// Starts the file `path` below `root`. `path` must have passed the manifest's check.
+    pub(crate) fn create(root: &Path, path: &str) -> Result<Self, RemoteError> {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let destination = root.join(path);
+        let fail = |error| RemoteError::disk("create", &destination, &error);
+        let mut folder = root.to_owned();
+        for part in path.rsplit_once('/').into_iter().flat_map(|(folders, _)| folders.split('/')) {
+            folder.push(part);
+            // A link that was already in `root` could lead out of it.
+            if let Err(error) = fs::create_dir(&folder)
+                && !folder.symlink_metadata().is_ok_and(|found| found.is_dir())
+            {
+                return Err(RemoteError::disk("create the directory", &folder, &error));
+            }
+        }
+        loop {
+            let number = NEXT.fetch_add(1, Ordering::Relaxed);
+            let temporary =
+                folder.join(format!(".runyard-partial-{}-{number}", std::process::id()));
+            match File::create_new(&temporary) {
+                Ok(file) => return Ok(Self { file, temporary, destination }),
+                Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
+                Err(error) => return Err(fail(error)),
+            }
+        }
+    }
+
+    pub(crate) fn write_at(&self, data: &[u8], offset: u64) -> Result<(), RemoteError> {
+        let written = self.file.write_all_at(data, offset);
+        written.map_err(|error| RemoteError::disk("write", &self.destination, &error))
+    }
+
+    pub(crate) fn finish(&self) -> Result<(), RemoteError> {
+        fs::rename(&self.temporary, &self.destination)
+            .map_err(|error| RemoteError::disk("create", &self.destination, &error))
+    }
+}
+
+impl Drop for PartialFile {
+    fn drop(&mut self) {
+        // After `finish`, nothing has this name.
+        let _ = fs::remove_file(&self.temporary);
+    }
+}
+
+/// Runs file I/O or hashing off the async threads.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(value) => value,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        // The runtime is shutting down, and will drop this future.
+        Err(_) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_names_the_file_and_leaves_nothing() {
+        let root = tempfile::tempdir().unwrap();
+        let mut partial = PartialFile::create(root.path(), "big.bin").unwrap();
+        partial.file = File::options().write(true).open("/dev/full").unwrap();
+        let error = partial.write_at(b"x", 0).unwrap_err().to_string();
+        assert!(error.contains("big.bin") && error.contains("the disk is full"), "{error}");
+        drop(partial);
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn existing_link_is_not_followed() {
+        let (root, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        std::os::unix::fs::symlink(other.path(), root.path().join("a")).unwrap();
+        assert!(PartialFile::create(root.path(), "a/b").is_err());
+    }
+}

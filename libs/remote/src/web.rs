@@ -1,0 +1,103 @@
+//! GET requests that follow redirects and keep a token to one origin.
+
+use reqwest::Response;
+use reqwest::header::{ACCEPT_ENCODING, AUTHORIZATION, HeaderMap, HeaderValue};
+use runyard_s3::{HttpClients, describe_http_error};
+use url::{Origin, Url};
+
+use crate::download::header;
+use crate::error::{RemoteError, RemoteErrorKind};
+
+const REDIRECTS_MAX: usize = 10;
+
+/// A web server, with the bearer token for it.
+pub(crate) struct WebServer {
+    http: HttpClients,
+    origin: Origin,
+    authorization: Option<HeaderValue>,
+    /// The remedy for status 401 and 403.
+    access_remedy: String,
+}
+
+impl WebServer {
+    pub(crate) fn new(
+        http: &HttpClients,
+        url: &Url,
+        token: Option<String>,
+        access_remedy: String,
+    ) -> Result<Self, RemoteError> {
+        let header = token.map(|token| HeaderValue::try_from(format!("Bearer {token}")));
+        let mut authorization = header.transpose().map_err(|_| {
+            let cause = "the token has a control character";
+            RemoteError::new(RemoteErrorKind::Invalid, cause, &access_remedy)
+        })?;
+        authorization.iter_mut().for_each(|value| value.set_sensitive(true));
+        Ok(Self { http: http.clone(), origin: url.origin(), authorization, access_remedy })
+    }
+
+    /// Returns a successful response, without retrying. `name` stands for the URL in errors.
+    pub(crate) async fn get(
+        &self,
+        mut url: Url,
+        name: &str,
+        mut headers: HeaderMap,
+    ) -> Result<Response, RemoteError> {
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        // Once another server has chosen the address, the token is not sent again.
+        let mut authorization = self.authorization.clone();
+        for _ in 0..=REDIRECTS_MAX {
+            authorization = authorization.filter(|_| url.origin() == self.origin);
+            let mut headers = headers.clone();
+            if let Some(value) = &authorization {
+                headers.insert(AUTHORIZATION, value.clone());
+            }
+            let unreachable = |error: reqwest::Error| {
+                let (host, why) = (url.host_str().unwrap_or_default(), describe_http_error(&error));
+                RemoteError::new(
+                    RemoteErrorKind::Unavailable,
+                    format!("cannot reach {host} for {name}: {why}"),
+                    "check the address and the network; set HTTPS_PROXY for a proxy, or \
+                     SSL_CERT_FILE for a private CA",
+                )
+            };
+            let client = self.http.client(&url, 0).map_err(unreachable)?;
+            let response =
+                client.get(url.clone()).headers(headers).send().await.map_err(unreachable)?;
+            match (response.status().as_u16(), header(&response, "location")) {
+                (200 | 206, _) => return Ok(response),
+                (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location, name)?,
+                _ => return Err(self.status_error(&response, name)),
+            }
+        }
+        Err(RemoteError::invalid_answer(name, "it redirects more than 10 times"))
+    }
+
+    fn status_error(&self, response: &Response, name: &str) -> RemoteError {
+        use RemoteErrorKind::*;
+        let (kind, remedy) = match response.status().as_u16() {
+            401 | 403 => (Denied, self.access_remedy.as_str()),
+            404 | 410 => (NotFound, "check the name"),
+            416 => (Changed, "the file has become shorter; start a new run to use it as it is now"),
+            408 | 429 | 500 | 502.. => (Unavailable, "try again later"),
+            _ => (Invalid, "check the address"),
+        };
+        // The Hub says here whether the repository, the revision or the file is missing.
+        let code = header(response, "x-error-code").map(|code| format!(" ({code:.60})"));
+        let (status, code) = (response.status(), code.unwrap_or_default());
+        RemoteError::new(kind, format!("cannot get {name}: HTTP {status}{code}"), remedy)
+    }
+}
+
+/// Resolves a link that a server sent. It must not drop TLS or bring a password.
+pub(crate) fn follow(from: &Url, link: &str, name: &str) -> Result<Url, RemoteError> {
+    let is_safe = |url: &Url| {
+        [from.scheme(), "https"].contains(&url.scheme())
+            && (url.username(), url.password()) == ("", None)
+    };
+    from.join(link).ok().filter(is_safe).ok_or_else(|| {
+        RemoteError::invalid_answer(
+            name,
+            "it points to an address that is not a plain https:// URL",
+        )
+    })
+}
