@@ -54,6 +54,10 @@ pub struct ClusterOptions {
     pub log: String,
     /// Environment variables for the processes, in addition to the inherited ones.
     pub env: BTreeMap<String, String>,
+    /// Further environment variables that only the coordinator gets.
+    pub coordinator_env: BTreeMap<String, String>,
+    /// Further flags of `runyard server`.
+    pub coordinator_flags: Vec<String>,
 }
 
 /// The configuration of one agent.

@@ -79,7 +79,9 @@ impl Cluster {
         for name in INHERITED.into_iter().filter(|name| !self.options.env.contains_key(*name)) {
             command.envs(std::env::var_os(name).map(|value| (name, value)));
         }
+        command.envs(&self.options.coordinator_env);
         command.arg("server").arg("--dir").arg(&dir).arg("--listen").arg(listen.to_string());
+        command.args(&self.options.coordinator_flags);
         let mut process = self.spawn(COORDINATOR, command)?;
         let pid = process.pid();
         let address = self.wait_for(COORDINATOR, &mut process, || {

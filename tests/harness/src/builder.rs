@@ -19,6 +19,8 @@ pub struct ClusterBuilder {
     mounts: Vec<PathBuf>,
     flags: Vec<String>,
     env: BTreeMap<String, String>,
+    coordinator_env: BTreeMap<String, String>,
+    coordinator_flags: Vec<String>,
     /// A directory outside `/tmp` that persists across tests.
     lasting: Option<PathBuf>,
 }
@@ -34,6 +36,8 @@ impl ClusterBuilder {
             mounts: Vec::new(),
             flags: Vec::new(),
             env: BTreeMap::new(),
+            coordinator_env: BTreeMap::new(),
+            coordinator_flags: Vec::new(),
             lasting: None,
         }
     }
@@ -70,6 +74,19 @@ impl ClusterBuilder {
     pub fn env(mut self, name: &str, value: impl Into<String>) -> Self {
         self.env.insert(name.to_owned(), value.into());
         self
+    }
+
+    /// Sets environment variables for the coordinator only.
+    pub fn coordinator_env(mut self, variables: BTreeMap<String, String>) -> Self {
+        self.coordinator_env.extend(variables);
+        self
+    }
+
+    /// Keeps the blobs at an `s3://` URL, which the coordinator reaches with `variables`.
+    pub fn blobs_in(mut self, url: impl Into<String>, variables: BTreeMap<String, String>) -> Self {
+        self.coordinator_flags =
+            vec!["--peer-listen=127.0.0.1:0".into(), "--blobs".into(), url.into()];
+        self.coordinator_env(variables)
     }
 
     /// Builds Python environments under a directory that outlives the test, so that the suite
@@ -116,6 +133,8 @@ impl ClusterBuilder {
             },
             log: "info".into(),
             env: self.env.clone(),
+            coordinator_env: self.coordinator_env.clone(),
+            coordinator_flags: self.coordinator_flags.clone(),
         };
         let inner =
             cluster::Cluster::open(options).unwrap_or_else(|error| panic!("{}", chain(&error)));

@@ -17,7 +17,8 @@ pub struct CliOutput {
 }
 
 impl CliOutput {
-    pub(crate) fn new(call: String, output: Output) -> Self {
+    /// Wraps the output of a command. `call` names it in failure messages.
+    pub fn new(call: String, output: Output) -> Self {
         Self {
             call,
             code: output.status.code(),

@@ -44,10 +44,19 @@ pub struct HaClusterOptions {
     pub authority: Option<(PathBuf, PathBuf)>,
     /// Omits `--blobs`, so that the first coordinator starts with a private blob directory.
     pub own_blobs: bool,
+    /// The value of `--blobs`. If unset, it is a directory that all coordinators share.
+    pub blobs: Option<String>,
+}
+
+impl HaClusterOptions {
+    /// Keeps the blobs at an `s3://` URL, which the coordinators reach with `variables`.
+    pub fn with_blobs(url: impl Into<String>, variables: BTreeMap<String, String>) -> Self {
+        Self { blobs: Some(url.into()), coordinators_env: variables, ..Self::default() }
+    }
 }
 
 /// A cluster of coordinators (`c1` onward) and agents (`node-1` onward) with one shared blob
-/// directory. All processes stop on drop. If the test panics, the directory is kept.
+/// store. All processes stop on drop. If the test panics, the directory is kept.
 #[derive(Debug)]
 pub struct HaCluster {
     dir: Option<TempDir>,
@@ -157,7 +166,7 @@ impl HaCluster {
         let text = |value: &Value| value.as_str().expect("a text").to_owned();
         let addresses = made["addresses"].as_array().expect("addresses").iter().map(text);
         let addresses: Vec<String> = addresses.collect();
-        assert_eq!(text(&made["blobs"]), self.root().join("blobs").display().to_string());
+        assert_eq!(text(&made["blobs"]), self.blobs());
         self.join(name, &format!("{}@{}", text(&made["token"]), addresses.join(",")));
     }
 
@@ -219,7 +228,7 @@ impl HaCluster {
         let (listen, peer_listen) =
             self.coordinators.get(name).cloned().unwrap_or_else(|| (any.clone(), any.clone()));
         let peer_listen = if peer_listen.is_empty() { any } else { peer_listen };
-        let (home, blobs) = (self.home(name), self.root().join("blobs"));
+        let (home, blobs) = (self.home(name), self.blobs());
         let announced = home.join("address.json");
         // Remove the file left by a killed process.
         let _ = fs_err::remove_file(&announced);
@@ -233,6 +242,17 @@ impl HaCluster {
             clocks.give(&mut command, &home);
         }
         self.spawn(name, command);
+    }
+
+    /// Returns the location of the shared blob store.
+    fn blobs(&self) -> String {
+        let folder = || self.root().join("blobs").display().to_string();
+        self.surroundings.blobs.clone().unwrap_or_else(folder)
+    }
+
+    /// Returns the options that apply to all processes started from now on.
+    pub fn options_mut(&mut self) -> &mut HaClusterOptions {
+        &mut self.surroundings
     }
 
     /// Uses `binary` for all processes started from now on, including the CLI.

@@ -23,6 +23,7 @@ mod network;
 mod power;
 mod processes;
 mod rng;
+mod s3;
 mod scored_model;
 mod test_cluster;
 mod wait;
@@ -48,6 +49,7 @@ pub use processes::{
 };
 pub use rng::SeededRng;
 pub use runyard_testkit::{AllowedSkip, skip, skip_allowed, skip_without};
+pub use s3::{FaultProxy, ProxiedRequest, ProxyFaults, S3Object, S3Server};
 pub use scored_model::{SERVED, scored_model_pipeline, scored_model_rows};
 pub use test_cluster::Cluster;
 pub use wait::{scaled_timeout, wait_for};

@@ -131,6 +131,8 @@ fn options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
         .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
     Ok(ClusterOptions {
+        coordinator_env: Default::default(),
+        coordinator_flags: Vec::new(),
         binary,
         dir: dir.join("cluster"),
         listen: any_port,

@@ -214,6 +214,8 @@ fn options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
         agent.cpu_milli = agent.cpu_milli.map(|milli| milli.max(CPU_LEAST));
     }
     Ok(ClusterOptions {
+        coordinator_env: Default::default(),
+        coordinator_flags: Vec::new(),
         binary,
         dir: args.dir.clone(),
         listen: local_address(args.port, 7443, known),
