@@ -30,6 +30,10 @@ const HEAD_BYTES: usize = 4 + 4 + 4 + 32;
 pub(super) const ACTION_BYTES_MAX: usize = 1 << 20;
 /// Number of full files that fit within the size limit.
 const FILES: u64 = 64;
+/// The size of a full file that is mirrored to a bucket, where every change uploads all of it.
+const MIRRORED_FILE_BYTES: u64 = 512 << 10;
+/// The numbers reserved for the mirrored files of one term.
+const FILES_PER_TERM: u64 = 10_000_000;
 
 /// One project's action objects.
 #[derive(Debug)]
@@ -37,6 +41,10 @@ pub(super) struct ActionCache {
     dir: PathBuf,
     /// Maximum total size of all files, in bytes.
     limit: u64,
+    /// The size at which a new file is started.
+    file_bytes: u64,
+    /// The lowest number for a new file.
+    first_file: u64,
     /// The index, loaded on first use.
     known: Option<ActionIndex>,
 }
@@ -78,7 +86,31 @@ struct ActionLocation {
 
 impl ActionCache {
     pub(super) fn new(dir: PathBuf, limit: u64) -> Self {
-        Self { dir, limit, known: None }
+        Self { dir, limit, file_bytes: limit / FILES, first_file: 0, known: None }
+    }
+
+    /// Makes new files suitable for mirroring to a bucket by the writer of `term`.
+    pub(super) fn mirror_in_term(&mut self, term: u64) {
+        self.file_bytes = self.file_bytes.min(MIRRORED_FILE_BYTES);
+        self.first_file = term.saturating_mul(FILES_PER_TERM);
+    }
+
+    /// Returns all objects without recording a use. Fails if a file is temporarily unreadable.
+    pub(super) fn entries(&self) -> Result<Vec<(Digest, Vec<u8>)>, StoreError> {
+        let mut values = HashMap::new();
+        for file in self.file_numbers()? {
+            let bytes = match fs::read(self.path(file)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                read => read.map_err(StoreError::io("read", self.path(file)))?,
+            };
+            for (key, place) in records(file, &bytes) {
+                match value_of(&key, &bytes[place.at as usize..][..place.length]) {
+                    Some(value) => values.insert(key, value.to_vec()),
+                    None => values.remove(&key),
+                };
+            }
+        }
+        Ok(values.into_iter().collect())
     }
 
     /// Drops the index so that it is reloaded on next use, since another process may have written.
@@ -131,13 +163,18 @@ impl ActionCache {
         self.known.as_mut().expect("the index was just loaded")
     }
 
-    fn find(&self) -> Result<ActionIndex, StoreError> {
-        let mut known = ActionIndex::default();
+    /// Returns the numbers of the files, oldest first.
+    fn file_numbers(&self) -> Result<Vec<u64>, StoreError> {
         let names = list(&self.dir)?;
         let number = |name: &str| name.strip_suffix(".log").and_then(|stem| stem.parse().ok());
         let mut files: Vec<u64> = names.iter().filter_map(|(name, _)| number(name)).collect();
         files.sort_unstable();
-        for file in files {
+        Ok(files)
+    }
+
+    fn find(&self) -> Result<ActionIndex, StoreError> {
+        let mut known = ActionIndex::default();
+        for file in self.file_numbers()? {
             let path = self.path(file);
             match fs::read(&path) {
                 Ok(bytes) => {
@@ -159,9 +196,7 @@ impl ActionCache {
         let mut record = vec![0; place.length];
         let file = File::open(self.path(place.file)).ok()?;
         file.file().read_exact_at(&mut record, place.at).ok()?;
-        let head = ActionHeader::parse(&record).filter(|head| head.key == *key)?;
-        let value = record.split_off(HEAD_BYTES);
-        (crc32c::crc32c(&value) == head.value_crc).then_some(value)
+        value_of(key, &record).map(<[u8]>::to_vec)
     }
 
     /// Returns whether a record is in the older half of the files.
@@ -190,14 +225,14 @@ impl ActionCache {
 
     /// Returns the number of the file to append to, creating a new file if necessary.
     fn open_file(&mut self) -> Result<u64, StoreError> {
-        let full = self.limit / FILES;
+        let (full, first_file) = (self.file_bytes, self.first_file);
         let known = self.known();
         if let Some((file, _)) = &known.open
             && known.files.get(file).is_some_and(|bytes| *bytes < full)
         {
             return Ok(*file);
         }
-        let mut next = known.files.last_key_value().map_or(0, |(last, _)| last + 1);
+        let mut next = known.files.last_key_value().map_or(0, |(last, _)| last + 1).max(first_file);
         create_dir_unsynced(&self.dir)?;
         let (path, made) = loop {
             let path = self.path(next);
@@ -263,6 +298,13 @@ impl ActionHeader {
         let key = Digest::from_slice(&head[12..]).ok()?;
         whole.then_some(Self { value_crc: number(4), length, key })
     }
+}
+
+/// Returns the value in `record`, if that is intact and has the key `key`.
+fn value_of<'a>(key: &Digest, record: &'a [u8]) -> Option<&'a [u8]> {
+    let head = ActionHeader::parse(record).filter(|head| head.key == *key)?;
+    let value = &record[HEAD_BYTES..];
+    (crc32c::crc32c(value) == head.value_crc).then_some(value)
 }
 
 fn record(key: &Digest, value: &[u8]) -> Vec<u8> {

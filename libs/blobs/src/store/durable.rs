@@ -3,22 +3,21 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use fs_err::{self as fs, File};
 
 use super::StoreError;
+use super::pack_name::random_number;
 use crate::files::write_slices;
 
 /// Name prefix of temporary files. The next writer removes leftovers.
 pub(super) const TEMP_PREFIX: &str = ".tmp-";
 
-/// Returns a temporary path in `dir` that is unique within this process.
+/// Returns an unused temporary path in `dir`. A PID would not do: in containers, coordinators often
+/// have the same one.
 pub(super) fn temp_path(dir: &Path) -> PathBuf {
-    static NEXT: AtomicU64 = AtomicU64::new(0);
-    let n = NEXT.fetch_add(1, Ordering::Relaxed);
-    dir.join(format!("{TEMP_PREFIX}{}-{n}", std::process::id()))
+    dir.join(format!("{TEMP_PREFIX}{:016x}", random_number()))
 }
 
 /// Fsyncs `dir`, making its entries durable.
@@ -34,10 +33,20 @@ pub(super) fn write_atomic(
     parts: &[Bytes],
     durable: bool,
 ) -> Result<(), StoreError> {
+    fill_atomic(path, making, durable, |file| write_slices(file, parts))
+}
+
+/// Like [`write_atomic`], with the contents that `fill` writes.
+pub(super) fn fill_atomic(
+    path: &Path,
+    making: &Path,
+    durable: bool,
+    fill: impl FnOnce(&mut File) -> io::Result<()>,
+) -> Result<(), StoreError> {
     let temp = temp_path(making);
     let written = (|| {
         let mut file = create(&temp)?;
-        write_slices(&mut file, parts)?;
+        fill(&mut file)?;
         if durable {
             file.sync_data()?;
         }

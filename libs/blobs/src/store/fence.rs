@@ -13,9 +13,9 @@
 //!   directories again and found none higher than its own. Every acknowledged write was therefore
 //!   durable before the fence was raised, and the new writer reads after that.
 //! * Data moves in only one direction: a journal is removed only once packs durably hold its
-//!   contents, and packs are never removed. The new writer scans journals first, then packs, and
-//!   scans packs again if a journal vanished before it could be read. It therefore finds the data
-//!   at any point of the move.
+//!   contents, and a pack only once other packs hold its live chunks. The new writer scans journals
+//!   first, then packs, and scans packs again if a journal or pack vanished before it could be
+//!   read. It therefore finds the data at any point of the move.
 //! * A writer's directory is removed only by a higher term, or by a standalone coordinator that
 //!   holds the lock. The highest directory remains, so the fence is never lowered, even if a
 //!   process that was stopped during a takeover resumes years later.
@@ -26,15 +26,26 @@
 //!
 //! On NFS this relies on close-to-open consistency, so that opening a directory shows its current
 //! contents. The `nocto` mount option breaks this guarantee.
+//!
+//! In a bucket, `writers/TERM-PEER` is an empty object, and the directory of that name is in the
+//! local scratch directory. The argument is the same, and needs no conditional write.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{PoisonError, RwLock, RwLockReadGuard};
 
 use runyard_types::ProjectName;
 
-use super::StoreError;
 use super::durable::{create_dir_durably, create_dir_unsynced, list, remove_all, sync_dir};
+use super::{PackName, StoreError, StoreFiles};
+use crate::pack::PackId;
+
+/// The directory that names all current and former writers.
+pub(super) const WRITERS_DIR: &str = "writers";
+/// How many markers stay in a bucket. A listing there is not a snapshot: if each writer deleted its
+/// predecessor's marker, a listing that overlaps two takeovers could miss both new ones.
+const MARKERS_KEPT: usize = 8;
 
 /// The fencing token of a current or former leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,17 +71,17 @@ impl fmt::Display for FenceOwner {
 
 /// Returns the directory that contains the directories of all current and former writers.
 pub(super) fn folder(store: &Path) -> PathBuf {
-    store.join("writers")
+    store.join(WRITERS_DIR)
 }
 
-fn owners(store: &Path) -> Result<Vec<FenceOwner>, StoreError> {
-    let all = list(&folder(store))?;
-    Ok(all.iter().filter_map(|(name, _)| FenceOwner::parse(name)).collect())
+fn owners(files: &StoreFiles) -> Result<Vec<FenceOwner>, StoreError> {
+    let all = files.backend.names(WRITERS_DIR)?;
+    Ok(all.iter().filter_map(|name| FenceOwner::parse(name)).collect())
 }
 
 /// Returns the current writer of a shared store: the one with the highest term.
-pub(super) fn highest(store: &Path) -> Result<Option<FenceOwner>, StoreError> {
-    Ok(owners(store)?.into_iter().max())
+pub(super) fn highest(files: &StoreFiles) -> Result<Option<FenceOwner>, StoreError> {
+    Ok(owners(files)?.into_iter().max())
 }
 
 /// Returns the term of the last cluster leader that wrote to the store in `dir`, or 0 if there was
@@ -79,13 +90,13 @@ pub(super) fn highest(store: &Path) -> Result<Option<FenceOwner>, StoreError> {
 /// # Errors
 /// Fails if the directory cannot be read.
 pub fn last_term(dir: &Path) -> Result<u64, StoreError> {
-    Ok(highest(dir)?.map_or(0, |writer| writer.term))
+    StoreFiles::folder(dir).last_term()
 }
 
 /// Returns the error for a write that this process has no claim to make.
-pub(super) fn fenced_write_error(store: &Path) -> StoreError {
-    match last_term(store) {
-        Ok(term) => StoreError::Fenced { dir: store.to_owned(), term },
+pub(super) fn fenced_write_error(files: &StoreFiles) -> StoreError {
+    match files.last_term() {
+        Ok(term) => StoreError::Fenced { dir: files.location().describe(""), term },
         Err(error) => error,
     }
 }
@@ -94,26 +105,39 @@ pub(super) fn fenced_write_error(store: &Path) -> StoreError {
 /// claim or not at all.
 #[derive(Debug)]
 pub(super) struct WriteClaim {
+    files: StoreFiles,
+    /// The store's directory, or the scratch directory of a bucket.
     store: PathBuf,
     /// `None` for a standalone coordinator, which holds the store's exclusive lock.
     owner: Option<FenceOwner>,
     resigned: AtomicBool,
+    has_unique_names: AtomicBool,
+    /// Uploads hold it for reading from choosing a pack's name until they have indexed the pack.
+    naming: RwLock<()>,
 }
 
 impl WriteClaim {
     /// Creates the claim of a standalone coordinator.
-    pub(super) fn alone(store: &Path) -> Self {
-        Self { store: store.to_owned(), owner: None, resigned: AtomicBool::new(false) }
+    pub(super) fn alone(files: &StoreFiles, store: &Path) -> Self {
+        Self {
+            files: files.clone(),
+            store: store.to_owned(),
+            owner: None,
+            resigned: AtomicBool::new(false),
+            has_unique_names: AtomicBool::new(false),
+            naming: RwLock::default(),
+        }
     }
 
     /// Raises the fence to `owner`. Fails if it is already higher.
-    pub(super) fn raise(store: &Path, owner: FenceOwner) -> Result<Self, StoreError> {
-        let claim = Self { owner: Some(owner), ..Self::alone(store) };
-        let all = folder(store);
-        create_dir_durably(&all)?;
-        create_dir_durably(&all.join(owner.to_string()))?;
-        // The directory may have existed already without being durable.
-        sync_dir(&all)?;
+    pub(super) fn raise(
+        files: &StoreFiles,
+        store: &Path,
+        owner: FenceOwner,
+    ) -> Result<Self, StoreError> {
+        let claim = Self { owner: Some(owner), ..Self::alone(files, store) };
+        files.backend.create_marker(&format!("{WRITERS_DIR}/{owner}"))?;
+        create_dir_durably(&folder(store).join(owner.to_string()))?;
         claim.confirm()?;
         Ok(claim)
     }
@@ -128,14 +152,35 @@ impl WriteClaim {
         self.owner.is_some()
     }
 
+    /// Makes [`Self::name_pack`] return names that are never reused, and waits for the uploads
+    /// that have chosen a plain name. One of them could otherwise bring back a condemned name.
+    pub(super) fn use_unique_names(&self) {
+        if !self.has_unique_names.swap(true, Ordering::AcqRel) {
+            drop(self.naming.write());
+        }
+    }
+
+    /// Delays [`Self::use_unique_names`] until the result is dropped.
+    pub(super) fn hold_naming(&self) -> RwLockReadGuard<'_, ()> {
+        self.naming.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the name under which to store the pack `id`.
+    pub(super) fn name_pack(&self, id: PackId) -> PackName {
+        match self.has_unique_names.load(Ordering::Acquire) {
+            true => PackName::unique(id),
+            false => PackName::plain(id),
+        }
+    }
+
     /// Checks that this writer has not been fenced. Call after the data is durable and before
     /// acknowledging it.
     pub(super) fn confirm(&self) -> Result<(), StoreError> {
         let Some(own) = self.owner else { return Ok(()) };
-        let highest = highest(&self.store)?;
+        let highest = highest(&self.files)?;
         if self.resigned.load(Ordering::Acquire) || highest != Some(own) {
             let term = highest.map_or(0, |highest| highest.term);
-            return Err(StoreError::Fenced { dir: self.store.clone(), term });
+            return Err(StoreError::Fenced { dir: self.files.location().describe(""), term });
         }
         Ok(())
     }
@@ -151,6 +196,10 @@ impl WriteClaim {
     /// Replaces a write error with `Fenced` if this writer has been fenced, which takes precedence
     /// over the symptom.
     pub(super) fn explain(&self, error: StoreError) -> StoreError {
+        // Being fenced makes no request to a bucket fail, and asking would double the wait.
+        if matches!(error, StoreError::Bucket(_) | StoreError::Overloaded) {
+            return error;
+        }
         match self.confirm() {
             Err(fenced_write_error @ StoreError::Fenced { .. }) => fenced_write_error,
             _ => error,
@@ -183,9 +232,9 @@ impl WriteClaim {
     /// Includes this writer's own directory, because a peer whose disk was rolled back may lead a
     /// term that was already used.
     pub(super) fn before(&self) -> Result<Vec<PathBuf>, StoreError> {
-        let all = owners(&self.store)?.into_iter();
-        let before = all.filter(|owner| self.owner.is_none_or(|own| *owner <= own));
         let folder = folder(&self.store);
+        let all = list(&folder)?.into_iter().filter_map(|(name, _)| FenceOwner::parse(&name));
+        let before = all.filter(|owner| self.owner.is_none_or(|own| *owner <= own));
         Ok(before.map(|owner| folder.join(owner.to_string())).collect())
     }
 
@@ -200,6 +249,19 @@ impl WriteClaim {
                 tracing::warn!(%error, "failed to remove unfinished files of a previous writer");
             }
         }
+        if self.files.is_bucket()
+            && let Err(error) = self.sweep_markers()
+        {
+            tracing::warn!(%error, "failed to remove markers of previous writers");
+        }
+    }
+
+    fn sweep_markers(&self) -> Result<(), StoreError> {
+        let mut owners = owners(&self.files)?;
+        owners.sort_unstable();
+        let old = &owners[..owners.len().saturating_sub(MARKERS_KEPT)];
+        old.iter()
+            .try_for_each(|owner| self.files.backend.delete(&format!("{WRITERS_DIR}/{owner}")))
     }
 }
 
@@ -210,7 +272,8 @@ mod tests {
     #[test]
     fn write_fence_term_only_increases() {
         let dir = tempfile::tempdir().expect("a folder");
-        let raise = |term, peer| WriteClaim::raise(dir.path(), FenceOwner { term, peer });
+        let files = StoreFiles::folder(dir.path());
+        let raise = |term, peer| WriteClaim::raise(&files, dir.path(), FenceOwner { term, peer });
         let five = raise(5, 1).expect("the first");
         five.confirm().expect("nobody else");
         let ten = raise(10, 2).expect("higher, though it sorts lower as text");

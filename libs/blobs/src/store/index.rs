@@ -1,16 +1,25 @@
-//! The in-memory index from chunk digests to their locations on disk.
+//! The in-memory index from chunk digests to their locations in the store.
+//!
+//! Every lookup that can tell a caller "the store has this chunk" also records the time. Collection
+//! removes a chunk only under the index's write lock, and only if it was not used recently.
+
+mod removal;
+mod use_time;
 
 use std::collections::hash_map::Entry as Slot;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use runyard_types::Digest;
 
+use super::PackName;
 use crate::pack::{ChunkEncoding, PackEntry, PackId};
+pub(super) use use_time::UseTime;
 
 /// A file that holds chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ChunkFile {
-    Pack(PackId),
+    Pack(PackName),
     /// A journal of this process, identified by the term in which it was created (0 if standalone)
     /// and its number in that term.
     Journal {
@@ -25,17 +34,56 @@ impl ChunkFile {
     }
 }
 
-/// A chunk's location. Kept to 16 bytes, because there is one per chunk of the project.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ChunkLocation {
+/// A chunk's location and last use. Kept to 24 bytes, because there is one per chunk of the project.
+#[derive(Debug)]
+struct ChunkLocation {
     home: u32,
     offset: u32,
     stored: u32,
     /// The uncompressed length. The highest bit is set if the chunk is compressed.
     raw: u32,
+    /// A [`UseTime`]. It is atomic, so that lookups need only the read lock.
+    used: AtomicU64,
 }
 
 const COMPRESSED_FLAG: u32 = 1 << 31;
+
+impl ChunkLocation {
+    fn new(home: u32, entry: &PackEntry, used: UseTime) -> Self {
+        let compressed = if entry.encoding == ChunkEncoding::Zstd { COMPRESSED_FLAG } else { 0 };
+        let (offset, stored, raw) = (entry.offset, entry.stored, entry.raw | compressed);
+        Self { home, offset, stored, raw, used: AtomicU64::new(used.0) }
+    }
+
+    fn record_use(&self) {
+        // The index's lock orders this before any removal.
+        self.used.fetch_max(UseTime::now().0, Ordering::Relaxed);
+    }
+
+    fn used(&self) -> UseTime {
+        UseTime(self.used.load(Ordering::Relaxed))
+    }
+
+    /// Points to another copy of the chunk, and corrects the index's total size in `bytes`.
+    fn move_to(&mut self, home: u32, entry: &PackEntry, bytes: &mut u64) {
+        *bytes = *bytes + u64::from(entry.stored) - u64::from(self.stored);
+        *self = Self::new(home, entry, self.used());
+    }
+}
+
+/// What the index knows about a file.
+#[derive(Debug)]
+struct IndexedFile {
+    file: ChunkFile,
+    added: UseTime,
+    /// Total stored size of a pack's entries, or `None` if its index could not be read.
+    entry_bytes: Option<u64>,
+    /// Whether some of its chunks are served from other files.
+    has_duplicates: bool,
+    /// Whether some of its chunks may be absent from the index, because they are corrupt or were
+    /// collected with another pack. Its other chunks are still served.
+    is_partial: bool,
+}
 
 /// A project's chunk index.
 #[derive(Debug, Default)]
@@ -43,59 +91,79 @@ pub(super) struct ChunkIndex {
     chunks: HashMap<Digest, ChunkLocation>,
     /// Total stored size of the chunks, counting each once.
     bytes: u64,
-    homes: Vec<ChunkFile>,
-    numbers: HashMap<ChunkFile, u32>,
-    /// Files in which a corrupt chunk was found. Their other chunks are still served.
-    damaged: HashSet<ChunkFile>,
+    /// The files by number. The numbers in `free` are unused.
+    homes: Vec<IndexedFile>,
+    free: Vec<u32>,
+    packs: BTreeMap<PackName, u32>,
+    journals: HashMap<ChunkFile, u32>,
+    /// Packs that collection has removed from the index, but not deleted yet.
+    evicted: BTreeSet<PackName>,
+    /// Counts this process's takeovers, so that a collection of an earlier term changes nothing.
+    takeovers: u64,
 }
 
 impl ChunkIndex {
     /// Adds a file's chunks. A known chunk keeps its location, except that a pack takes precedence
     /// over a journal, because journals are deleted.
     pub(super) fn add(&mut self, home: ChunkFile, entries: &[PackEntry]) {
-        let number = self.number(home);
+        let (number, now) = (self.number(home), UseTime::now());
+        let mut has_duplicates = false;
         for entry in entries {
             match self.chunks.entry(entry.id) {
                 Slot::Vacant(slot) => {
-                    slot.insert(place(number, entry));
+                    slot.insert(ChunkLocation::new(number, entry, now));
                     self.bytes += u64::from(entry.stored);
                 }
-                Slot::Occupied(mut slot) => {
-                    let known = self.homes[slot.get().home as usize];
-                    if known.is_journal() && !home.is_journal() {
-                        let before = slot.insert(place(number, entry));
-                        self.bytes += u64::from(entry.stored);
-                        self.bytes -= u64::from(before.stored);
+                Slot::Occupied(slot) => {
+                    let known = slot.into_mut();
+                    if self.homes[known.home as usize].file.is_journal() && !home.is_journal() {
+                        known.move_to(number, entry, &mut self.bytes);
+                    } else {
+                        known.record_use();
+                        has_duplicates |= known.home != number;
                     }
                 }
             }
         }
+        let file = &mut self.homes[number as usize];
+        file.has_duplicates |= has_duplicates;
+        file.entry_bytes = file.entry_bytes.max(Some(stored_bytes(entries)));
     }
 
-    /// Adds the chunks of a newly written file, which may replace a corrupt one.
+    /// Adds all chunks of a newly written or discovered file, which may replace a corrupt one.
     pub(super) fn renew(&mut self, home: ChunkFile, entries: &[PackEntry]) {
-        self.damaged.remove(&home);
+        let number = self.number(home) as usize;
+        (self.homes[number].is_partial, self.homes[number].has_duplicates) = (false, false);
         self.add(home, entries);
     }
 
+    /// Adds the intact copy of a chunk that was found corrupt elsewhere, unless `pack` has left the
+    /// index since it was read.
+    pub(super) fn add_copy(&mut self, pack: PackName, entry: PackEntry) {
+        if self.knows_pack(pack) {
+            self.add(ChunkFile::Pack(pack), &[entry]);
+        }
+    }
+
     /// Records a pack as unreadable, so that it is not scanned repeatedly.
-    pub(super) fn add_damaged(&mut self, pack: PackId) {
-        self.number(ChunkFile::Pack(pack));
-        self.damaged.insert(ChunkFile::Pack(pack));
+    pub(super) fn add_damaged(&mut self, pack: PackName) {
+        let number = self.number(ChunkFile::Pack(pack));
+        self.homes[number as usize].is_partial = true;
     }
 
     /// Removes chunks that are only in journals. All journals have been converted to packs by now,
     /// so such chunks are lost.
     pub(super) fn drop_journal_only_chunks(&mut self) {
-        if self.homes.iter().any(|home| home.is_journal()) {
-            self.chunks.retain(|_, place| !self.homes[place.home as usize].is_journal());
-            self.bytes = self.chunks.values().map(|place| u64::from(place.stored)).sum();
+        if !self.journals.is_empty() {
+            let journals = self.journals.drain().map(|(_, number)| number).collect();
+            self.drop_files(&journals);
         }
     }
 
-    /// Returns the file that holds a chunk, and the chunk's entry.
+    /// Returns the file that holds a chunk, and the chunk's entry. Records a use.
     pub(super) fn find(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
         let place = self.chunks.get(id)?;
+        place.record_use();
         let encoding =
             if place.raw & COMPRESSED_FLAG == 0 { ChunkEncoding::Raw } else { ChunkEncoding::Zstd };
         let entry = PackEntry {
@@ -105,39 +173,49 @@ impl ChunkIndex {
             raw: place.raw & !COMPRESSED_FLAG,
             encoding,
         };
-        Some((self.homes[place.home as usize], entry))
+        Some((self.homes[place.home as usize].file, entry))
     }
 
+    /// Returns whether the project has a chunk. Records a use.
     pub(super) fn contains(&self, id: &Digest) -> bool {
-        self.chunks.contains_key(id)
+        self.chunks.get(id).inspect(|place| place.record_use()).is_some()
     }
 
     /// Removes a chunk that was found corrupt in `home`, unless it has moved since. The file is
     /// then reported as absent, so that it can be uploaded again.
     pub(super) fn forget(&mut self, id: &Digest, home: ChunkFile) {
-        if self.find(id).is_some_and(|(at, _)| at == home) {
-            let gone = self.chunks.remove(id);
-            self.bytes -= gone.map_or(0, |place| u64::from(place.stored));
-            self.damaged.insert(home);
+        if let Slot::Occupied(slot) = self.chunks.entry(*id)
+            && self.homes[slot.get().home as usize].file == home
+        {
+            let gone = slot.remove();
+            self.bytes -= u64::from(gone.stored);
+            self.homes[gone.home as usize].is_partial = true;
         }
     }
 
     /// Returns whether a pack's index has been read or found corrupt.
-    pub(super) fn knows_pack(&self, pack: PackId) -> bool {
-        self.numbers.contains_key(&ChunkFile::Pack(pack))
+    pub(super) fn knows_pack(&self, pack: PackName) -> bool {
+        self.packs.contains_key(&pack)
     }
 
-    /// Returns whether a pack is present and has no known corruption.
-    pub(super) fn has_pack(&self, pack: PackId) -> bool {
-        let home = ChunkFile::Pack(pack);
-        self.numbers.contains_key(&home) && !self.damaged.contains(&home)
+    /// Returns whether all chunks of a stored pack are in the index.
+    pub(super) fn is_intact(&self, pack: PackName) -> bool {
+        self.packs.get(&pack).is_some_and(|number| !self.homes[*number as usize].is_partial)
     }
 
-    pub(super) fn packs(&self) -> impl Iterator<Item = PackId> {
-        self.homes.iter().filter_map(|home| match home {
-            ChunkFile::Pack(id) => Some(*id),
-            ChunkFile::Journal { .. } => None,
-        })
+    /// Returns the name of an intact copy of the pack `id`.
+    pub(super) fn pack_name(&self, id: PackId) -> Option<PackName> {
+        let copies = self.packs.range(PackName::plain(id)..).take_while(|(name, _)| name.id == id);
+        copies.map(|(name, _)| *name).find(|name| self.is_intact(*name))
+    }
+
+    /// Returns whether the project has an intact copy of the pack `id`.
+    pub(super) fn has_pack(&self, id: PackId) -> bool {
+        self.pack_name(id).is_some()
+    }
+
+    pub(super) fn packs(&self) -> impl Iterator<Item = PackName> {
+        self.packs.keys().copied()
     }
 
     pub(super) fn chunk_count(&self) -> usize {
@@ -149,38 +227,76 @@ impl ChunkIndex {
         self.bytes
     }
 
-    fn number(&mut self, home: ChunkFile) -> u32 {
-        *self.numbers.entry(home).or_insert_with(|| {
-            self.homes.push(home);
-            u32::try_from(self.homes.len() - 1).expect("a store has far fewer than 2^32 packs")
-        })
+    /// Returns a file's number, adding the file if it is new.
+    fn number(&mut self, file: ChunkFile) -> u32 {
+        let known = match file {
+            ChunkFile::Pack(pack) => self.packs.get(&pack),
+            ChunkFile::Journal { .. } => self.journals.get(&file),
+        };
+        if let Some(number) = known {
+            return *number;
+        }
+        let added = UseTime::now();
+        let new = IndexedFile {
+            file,
+            added,
+            entry_bytes: None,
+            has_duplicates: false,
+            is_partial: false,
+        };
+        let number = match self.free.pop() {
+            Some(number) => {
+                self.homes[number as usize] = new;
+                number
+            }
+            None => {
+                self.homes.push(new);
+                u32::try_from(self.homes.len() - 1).expect("a store has far fewer than 2^32 packs")
+            }
+        };
+        match file {
+            ChunkFile::Pack(pack) => {
+                self.evicted.remove(&pack);
+                self.packs.insert(pack, number)
+            }
+            ChunkFile::Journal { .. } => self.journals.insert(file, number),
+        };
+        number
+    }
+
+    /// Removes the chunks that are served from the files with these numbers, and frees the numbers.
+    fn drop_files(&mut self, numbers: &BTreeSet<u32>) {
+        self.chunks.retain(|_, place| !numbers.contains(&place.home));
+        self.bytes = self.chunks.values().map(|place| u64::from(place.stored)).sum();
+        self.free.extend(numbers);
     }
 }
 
-fn place(home: u32, entry: &PackEntry) -> ChunkLocation {
-    let squeezed = if entry.encoding == ChunkEncoding::Zstd { COMPRESSED_FLAG } else { 0 };
-    ChunkLocation { home, offset: entry.offset, stored: entry.stored, raw: entry.raw | squeezed }
+fn stored_bytes(entries: &[PackEntry]) -> u64 {
+    entries.iter().map(|entry| u64::from(entry.stored)).sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn entry(name: &[u8], stored: u32) -> PackEntry {
+        let (id, encoding) = (Digest::of(name), ChunkEncoding::Raw);
+        PackEntry { id, offset: 0, stored, raw: stored, encoding }
+    }
+
+    fn pack(name: &[u8]) -> PackName {
+        PackName::plain(PackId::for_pack_index(name))
+    }
+
     #[test]
     fn index_size_counts_each_chunk_once() {
-        let entry = |name: &[u8], stored| PackEntry {
-            id: Digest::of(name),
-            offset: 0,
-            stored,
-            raw: stored,
-            encoding: ChunkEncoding::Raw,
-        };
         let journal = |number| ChunkFile::Journal { term: 0, number };
         let mut index = ChunkIndex::default();
         index.add(journal(1), &[entry(b"a", 10), entry(b"b", 20), entry(b"a", 10)]);
         assert_eq!(index.bytes(), 30);
         // The pack compresses chunk `a` better than the journal did.
-        let pack = ChunkFile::Pack(PackId::from_slice(&[7; 32]).expect("an id"));
+        let pack = ChunkFile::Pack(pack(b"one"));
         index.add(pack, &[entry(b"a", 4), entry(b"c", 5)]);
         assert_eq!(index.bytes(), 29);
         index.drop_journal_only_chunks();
@@ -188,5 +304,19 @@ mod tests {
         index.forget(&Digest::of(b"a"), pack);
         index.forget(&Digest::of(b"a"), pack);
         assert_eq!(index.bytes(), 5);
+    }
+
+    #[test]
+    fn pack_whose_chunk_was_collected_with_another_pack_can_be_uploaded_again() {
+        let (first, second, entries) = (pack(b"first"), pack(b"second"), [entry(b"a", 10)]);
+        let mut index = ChunkIndex::default();
+        index.add(ChunkFile::Pack(first), &entries);
+        index.add(ChunkFile::Pack(second), &entries);
+        assert!(index.has_pack(second.id));
+        assert!(index.evict(first, &entries, |_, _| false));
+        assert!(!index.contains(&entries[0].id) && !index.has_pack(second.id));
+        // A reader that was repairing the chunk must not bring the evicted pack back.
+        index.add_copy(first, entries[0]);
+        assert_eq!((index.chunk_count(), index.evicted()), (0, vec![first]));
     }
 }

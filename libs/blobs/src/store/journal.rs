@@ -107,14 +107,16 @@ pub(super) struct Journal {
     pub(super) entries: Vec<PackEntry>,
 }
 
-pub(super) fn journal_path(making: &Path, number: u64) -> PathBuf {
-    making.join(format!("{number}.journal"))
+pub(super) const JOURNAL_SUFFIX: &str = ".journal";
+
+pub(super) fn journal_name(number: u64) -> String {
+    format!("{number}{JOURNAL_SUFFIX}")
 }
 
 impl Journal {
     /// Creates a journal in the writer's directory `making` and fsyncs the directory.
     pub(super) fn create(making: &Path, number: u64) -> Result<Self, StoreError> {
-        let path = journal_path(making, number);
+        let path = making.join(journal_name(number));
         let io = StoreError::io("create", &path);
         let file = (|| {
             let file = File::create_new(&path)?;

@@ -1,32 +1,35 @@
-//! `BlobStore`, the on-disk blob store for all projects.
+//! `BlobStore`, the blob store for all projects.
 
 use std::collections::{BTreeSet, HashMap};
-use std::io::{Error, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use bytes::Bytes;
-use fs_err::{self as fs, File};
-use nix::errno::Errno;
-use nix::fcntl::{Flock, FlockArg};
+use fs_err as fs;
+use nix::fcntl::Flock;
 use runyard_types::{Digest, ProjectName};
 
-use super::blocking::run_blocking;
-use super::durable::{create_dir_durably, list, write_atomic};
+use super::availability::record_failure;
+use super::collect::GuardSet;
+use super::durable::{create_dir_durably, list};
 use super::fence::{self, FenceOwner, WriteClaim, fenced_write_error};
+use super::format::{self, StoreFormat, lock};
 use super::index::ChunkFile;
+use super::parallel::try_map;
+use super::prefetch::Prefetcher;
 use super::project::{ProjectStore, ProjectWriter};
 use super::upload::check;
-use super::{ChunkLocator, LocatedChunk, PackStatus, PackUpload, StoreError};
+use super::{
+    BlobLocation, ChunkLocator, LocatedChunk, PackStatus, PackUpload, StoreError, StoreFiles,
+};
 use crate::chunk::Chunk;
 use crate::pack::{PackEntry, PackId};
-use crate::tree::{ChunkSource, Tree, TreeLimits, is_tree_complete, merge};
 
-const FORMAT: &str = "runyard blobs 1\n";
-/// The format of a store that a cluster has written to. Older versions must reject it, because they
-/// would miss the data in the writers' directories.
-const SHARED_FORMAT: &str = "runyard blobs 2\n";
+/// The number of pack indexes that are requested from a bucket at once.
+const BUCKET_OPEN_THREADS: usize = 32;
+/// The number of projects in a bucket that are scanned at once.
+const BUCKET_PROJECT_THREADS: usize = 4;
 
 /// Limits of a store.
 #[derive(Debug, Clone, Copy)]
@@ -48,13 +51,18 @@ impl Default for StoreOptions {
     }
 }
 
-/// A blob store on a local disk, or on a file system shared by a cluster's coordinators.
+/// A blob store on a local disk, on a file system shared by a cluster's coordinators, or in an S3
+/// bucket.
 ///
 /// Methods block and may be called from many threads at once. When called from an async task,
 /// methods that read do not stall other tasks.
 #[derive(Debug)]
 pub struct BlobStore {
+    files: StoreFiles,
+    /// The store's directory, or the scratch directory of a bucket.
     dir: PathBuf,
+    /// Whether `dir` is a scratch directory. The view of a bucket has no local directory at all.
+    has_scratch: bool,
     options: StoreOptions,
     /// This coordinator's peer ID if the store is shared, or `None` if it is standalone.
     peer: Option<u64>,
@@ -68,6 +76,8 @@ pub struct BlobStore {
     /// shared mode, to exclude a standalone coordinator. Readers do not need it. The inner value is
     /// `None` if the file system does not support locks.
     lock: OnceLock<Option<Flock<std::fs::File>>>,
+    pub(super) guards: GuardSet,
+    pub(super) prefetcher: Prefetcher,
 }
 
 #[derive(Debug, Default)]
@@ -76,6 +86,8 @@ struct ClaimState {
     claim: Option<Arc<WriteClaim>>,
     /// The last term in which this process resigned as leader.
     over: u64,
+    /// The term in which this process serves although its takeover is incomplete.
+    catching_up: Option<u64>,
 }
 
 impl BlobStore {
@@ -87,9 +99,9 @@ impl BlobStore {
     /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and rebuilds
     /// the index.
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
-        let store = Self::over(dir, options, None)?;
+        let store = Self::over(StoreFiles::folder(dir), None, options, None)?;
         store.lock()?;
-        store.begin(WriteClaim::alone(&store.dir))?;
+        store.begin(WriteClaim::alone(&store.files, &store.dir))?;
         Ok(store)
     }
 
@@ -98,64 +110,101 @@ impl BlobStore {
     /// The store serves the data found by the last [scan](Self::look), and rejects writes until it
     /// [takes over](Self::take_over).
     pub fn share(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
-        Self::over(dir.as_ref(), StoreOptions::default(), Some(peer))
+        Self::over(StoreFiles::folder(dir), None, StoreOptions::default(), Some(peer))
+    }
+
+    /// Like [`Self::share`], for either kind of location.
+    ///
+    /// For a bucket, the private local directory `scratch` holds partial uploads and caches. It may
+    /// be deleted while the store is closed.
+    pub fn open_at(files: StoreFiles, peer: u64, scratch: &Path) -> Result<Self, StoreError> {
+        Self::over(files, Some(scratch), StoreOptions::default(), Some(peer))
     }
 
     /// Opens a read-only view of the store in `dir`, without modifying it or disturbing its user.
-    /// Data that is later added or moved is not visible.
+    /// Data that is added later may not be visible.
     pub fn view(dir: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let dir = dir.as_ref();
-        fs::metadata(dir).map_err(StoreError::io("access", dir))?;
-        let writer = fence::highest(dir)?;
-        let store = Self::over(dir, StoreOptions::default(), writer.map(|writer| writer.peer))?;
-        let making = writer.map(|writer| fence::folder(dir).join(writer.to_string()));
+        Self::view_at(StoreFiles::folder(dir))
+    }
+
+    /// Like [`Self::view`], for either kind of location.
+    pub fn view_at(files: StoreFiles) -> Result<Self, StoreError> {
+        let dir = files.location().folder().map(Path::to_owned);
+        if let Some(dir) = &dir {
+            fs::metadata(dir).map_err(StoreError::io("access", dir))?;
+        }
+        let writer = fence::highest(&files)?;
+        let peer = writer.map(|writer| writer.peer);
+        let store = Self::over(files, None, StoreOptions::default(), peer)?;
+        let making =
+            writer.zip(dir).map(|(writer, dir)| fence::folder(&dir).join(writer.to_string()));
         let projects = store.all_projects(making.as_slice())?;
-        projects.iter().try_for_each(|project| project.view(writer, store.options.open_threads))?;
+        store.for_each(&projects, |project| project.view(writer, store.options.open_threads))?;
         Ok(store)
     }
 
-    fn over(dir: &Path, options: StoreOptions, peer: Option<u64>) -> Result<Self, StoreError> {
-        // Use an absolute path: file paths are sent to local clients, which have a different
-        // working directory.
-        let dir = std::path::absolute(dir).map_err(StoreError::io("find", dir))?;
-        create_dir_durably(&dir)?;
-        let is_there = format(&dir)?.is_some();
+    fn over(
+        files: StoreFiles,
+        scratch: Option<&Path>,
+        mut options: StoreOptions,
+        peer: Option<u64>,
+    ) -> Result<Self, StoreError> {
+        let local = files.location().folder().or(scratch);
+        let local = local.map(|dir| std::path::absolute(dir).map_err(StoreError::io("find", dir)));
+        let local = local.transpose()?;
+        local.as_deref().map(create_dir_durably).transpose()?;
+        if files.is_bucket() {
+            options.open_threads = BUCKET_OPEN_THREADS;
+        }
         Ok(Self {
-            dir,
+            has_scratch: files.is_bucket() && local.is_some(),
+            dir: local.unwrap_or_else(|| files.location().describe("")),
+            is_there: AtomicBool::new(files.has_store()?),
+            files,
             options,
             peer,
             projects: RwLock::default(),
             right: RwLock::default(),
             looking: Mutex::default(),
-            is_there: AtomicBool::new(is_there),
             lock: OnceLock::new(),
+            guards: GuardSet::default(),
+            prefetcher: Prefetcher::default(),
         })
+    }
+
+    /// Applies `work` to each project, concurrently if it mostly waits for a bucket.
+    fn for_each(
+        &self,
+        projects: &[Arc<ProjectStore>],
+        work: impl Fn(&Arc<ProjectStore>) -> Result<(), StoreError> + Sync,
+    ) -> Result<(), StoreError> {
+        let threads = if self.files.is_bucket() { BUCKET_PROJECT_THREADS } else { 1 };
+        try_map(projects, threads, work).map(drop)
     }
 
     /// Takes the store's lock, unless this process already holds it.
     fn lock(&self) -> Result<(), StoreError> {
-        if self.lock.get().is_none() {
+        if self.lock.get().is_none() && !self.files.is_bucket() {
             // If two threads race, both acquire the lock and one releases its copy.
             let _ = self.lock.set(lock(&self.dir, self.peer.is_some())?);
         }
         Ok(())
     }
 
-    /// Checks that the store is accessible. An error or a long delay means that its file system is
-    /// unreachable.
+    /// Checks that the store is accessible. An error or a long delay means that its file system or
+    /// bucket is unreachable.
     ///
     /// If the store was seen before, an empty directory in its place means that the file system is
     /// not mounted, and is an error.
     pub fn reach(&self) -> Result<(), StoreError> {
-        list(&fence::folder(&self.dir))?;
-        if format(&self.dir)?.is_some() {
+        // This is polled, and a bucket charges far more for a listing than for a read.
+        if !self.files.is_bucket() {
+            list(&fence::folder(&self.dir))?;
+        }
+        if self.files.has_store()? {
             self.is_there.store(true, Ordering::Release);
         } else if self.is_there.load(Ordering::Acquire) {
-            let gone = Error::new(
-                ErrorKind::NotFound,
-                "the store has disappeared; check that its directory is mounted",
-            );
-            return Err(StoreError::io("find the blob store in", &self.dir)(gone));
+            return Err(StoreError::vanished(self.location()));
         }
         Ok(())
     }
@@ -167,9 +216,20 @@ impl BlobStore {
         if self.claim().is_some() {
             return Ok(());
         }
-        self.all_projects(&[])?
-            .iter()
-            .try_for_each(|project| project.look(self.options.open_threads))
+        self.for_each(&self.all_projects(&[])?, |project| project.look(self.options.open_threads))
+    }
+
+    /// Makes sure that the index of `project` is current, before a chunk is declared corrupt.
+    /// Another writer may have moved the chunk.
+    pub(super) fn refresh(&self, project: &ProjectStore) -> Result<(), StoreError> {
+        self.check_caught_up()?;
+        let _permit = self.files.admit_waiting()?;
+        let looking = self.claim().is_none().then(|| self.looking.lock());
+        match (self.claim(), looking) {
+            (Some(claim), _) => claim.confirm(),
+            (None, Some(_looking)) => project.look(self.options.open_threads),
+            (None, None) => Err(fenced_write_error(&self.files)),
+        }
     }
 
     /// Makes this process the writer, as leader of `term` (1 or higher).
@@ -184,15 +244,77 @@ impl BlobStore {
                 // Lock before raising the fence, which a standalone coordinator could otherwise
                 // remove.
                 self.lock()?;
-                self.begin(WriteClaim::raise(&self.dir, FenceOwner { term, peer })?)
+                self.begin(WriteClaim::raise(&self.files, &self.dir, FenceOwner { term, peer })?)
             }
             None => Ok(()),
         }
     }
 
-    /// Returns the store's directory.
+    /// Declares that this process serves as the leader of `term` before its takeover is complete.
+    ///
+    /// Until [`Self::finish_catching_up`], chunks in the index can be read. Everything that depends
+    /// on a complete index fails with [`StoreError::CatchingUp`], and no chunk is offered for
+    /// deduplication.
+    pub fn begin_catching_up(&self, term: u64) {
+        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
+        if term > right.over {
+            right.catching_up = right.catching_up.max(Some(term));
+        }
+    }
+
+    /// Declares that the takeover of `term` is complete.
+    pub fn finish_catching_up(&self, term: u64) {
+        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
+        right.catching_up.take_if(|awaited| *awaited <= term);
+        drop(right);
+        self.notify_pending();
+    }
+
+    pub(super) fn is_catching_up(&self) -> bool {
+        self.right.read().unwrap_or_else(PoisonError::into_inner).catching_up.is_some()
+    }
+
+    /// Fails while the store is [catching up](Self::begin_catching_up).
+    pub fn check_caught_up(&self) -> Result<(), StoreError> {
+        let checked = if self.is_catching_up() { Err(StoreError::CatchingUp) } else { Ok(()) };
+        checked.inspect_err(record_failure)
+    }
+
+    /// Durably switches to pack names that are never reused, which makes it safe to delete packs.
+    /// Release 0.1 cannot open the store afterwards. Idempotent.
+    pub fn use_unique_pack_names(&self) -> Result<(), StoreError> {
+        let claim = self.writing_claim()?;
+        claim.confirm()?;
+        let making = claim.own_folder().unwrap_or_else(|| self.dir.clone());
+        claim.judge(format::raise(&self.files, StoreFormat::UniquePackNames, Some(&making)))?;
+        claim.use_unique_names();
+        Ok(())
+    }
+
+    /// Returns the local directory that the store writes to: its own, or the scratch directory of a
+    /// bucket. Use [`Self::side_files`] for files that must last.
     pub fn dir(&self) -> &Path {
         &self.dir
+    }
+
+    pub fn location(&self) -> &BlobLocation {
+        self.files.location()
+    }
+
+    /// Returns access to the files beside the blobs, such as backups.
+    pub fn side_files(&self) -> &StoreFiles {
+        &self.files
+    }
+
+    /// Returns the projects that this process has seen in the store, sorted.
+    pub fn project_names(&self) -> Vec<ProjectName> {
+        let projects = self.projects.read().unwrap_or_else(PoisonError::into_inner);
+        projects.keys().cloned().collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Returns whether this process accepts writes, as far as it knows. Never waits for the store.
+    pub fn is_writer(&self) -> bool {
+        self.check_caught_up().is_ok() && self.claim().is_some()
     }
 
     /// Returns whether the store was opened as shared by a cluster.
@@ -205,13 +327,22 @@ impl BlobStore {
     pub fn resign(&self, term: u64) {
         let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
         right.over = right.over.max(term);
+        right.catching_up.take_if(|awaited| *awaited <= term);
         if let Some(claim) = right.claim.take_if(|claim| claim.term() <= term) {
             claim.resign();
         }
     }
 
-    fn claim(&self) -> Option<Arc<WriteClaim>> {
+    pub(super) fn claim(&self) -> Option<Arc<WriteClaim>> {
         self.right.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
+    }
+
+    /// Returns the claim for a new write.
+    pub(super) fn writing_claim(&self) -> Result<Arc<WriteClaim>, StoreError> {
+        if self.is_catching_up() {
+            return Err(StoreError::CatchingUp);
+        }
+        self.claim().ok_or_else(|| fenced_write_error(&self.files))
     }
 
     fn begin(&self, claim: WriteClaim) -> Result<(), StoreError> {
@@ -228,12 +359,20 @@ impl BlobStore {
 
     fn take_up(&self, claim: &Arc<WriteClaim>) -> Result<(), StoreError> {
         let before = claim.before()?;
-        write_format(&self.dir, claim)?;
-        let projects = self.all_projects(&before)?;
-        claim.make_room(projects.iter().map(|project| &project.name))?;
-        for project in projects {
-            project.begin(claim, &before, self.options.open_threads)?;
+        let needed = match (self.files.is_bucket(), claim.is_shared()) {
+            (true, _) => StoreFormat::UniquePackNames,
+            (false, true) => StoreFormat::Shared,
+            (false, false) => StoreFormat::Standalone,
+        };
+        // The next writer removes this directory, so a paused write cannot lower the format later.
+        let making = claim.own_folder().unwrap_or_else(|| self.dir.clone());
+        if format::raise(&self.files, needed, Some(&making))? == StoreFormat::UniquePackNames {
+            claim.use_unique_names();
         }
+        let projects = self.all_projects(if self.files.is_bucket() { &[] } else { &before })?;
+        claim.make_room(projects.iter().map(|project| &project.name))?;
+        let threads = self.options.open_threads;
+        self.for_each(&projects, |project| project.begin(claim, &before, threads).map(drop))?;
         claim.confirm()?;
         claim.sweep(&before);
         let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
@@ -241,7 +380,7 @@ impl BlobStore {
             // The term ended during the takeover. Release the lock first, so that `resign` never
             // waits for the file system.
             drop(right);
-            return Err(fenced_write_error(&self.dir));
+            return Err(fenced_write_error(&self.files));
         }
         right.claim = Some(Arc::clone(claim));
         Ok(())
@@ -251,10 +390,16 @@ impl BlobStore {
     /// of the writer directories `before`. After a power failure, either may be the only trace of a
     /// new project.
     fn all_projects(&self, before: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
-        let mut names = BTreeSet::new();
-        for folder in before.iter().chain([&self.dir.join("projects")]) {
-            let found = list(folder)?;
-            names.extend(found.iter().filter_map(|(name, _)| ProjectName::new(name).ok()));
+        let mut found = Vec::new();
+        for folder in before {
+            found.extend(list(folder)?.into_iter().map(|(name, _)| name));
+        }
+        found.extend(self.files.backend.names("projects")?);
+        let mut names: BTreeSet<_> =
+            found.iter().filter_map(|name| ProjectName::new(name).ok()).collect();
+        if self.files.is_bucket() {
+            // A project whose packs have all been collected is no longer listed.
+            names.extend(self.project_names());
         }
         let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
         let known =
@@ -263,19 +408,27 @@ impl BlobStore {
     }
 
     fn unseen(&self, name: &ProjectName) -> Arc<ProjectStore> {
-        Arc::new(ProjectStore::new(&self.dir, name, self.peer.unwrap_or(0), &self.options))
+        let peer = self.peer.unwrap_or(0);
+        Arc::new(ProjectStore::new(
+            &self.files,
+            &self.dir,
+            self.has_scratch,
+            name,
+            peer,
+            &self.options,
+        ))
     }
 
-    fn existing(&self, project: &ProjectName) -> Option<Arc<ProjectStore>> {
+    pub(super) fn existing(&self, project: &ProjectName) -> Option<Arc<ProjectStore>> {
         self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned()
     }
 
     /// Returns the project and its writer, creating the project if necessary.
-    fn writer(
+    pub(super) fn writer(
         &self,
         name: &ProjectName,
     ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
-        let claim = self.claim().ok_or_else(|| fenced_write_error(&self.dir))?;
+        let claim = self.writing_claim()?;
         let project = self.existing(name).unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
             projects.entry(name.clone()).or_insert_with(|| self.unseen(name)).clone()
@@ -284,6 +437,7 @@ impl BlobStore {
             Some(writer) => writer,
             // Everything that earlier writers acknowledged was recovered during the takeover.
             None => {
+                let _permit = self.files.admit_waiting()?;
                 // If the file system has been unmounted, the project would be created on the
                 // underlying disk.
                 claim.confirm()?;
@@ -295,7 +449,7 @@ impl BlobStore {
 
     /// Returns the chunks among `chunks` that the project lacks, in the same order.
     pub fn find_missing(&self, project: &ProjectName, chunks: &[Digest]) -> Vec<Digest> {
-        match self.existing(project) {
+        match self.existing(project).filter(|_| self.check_caught_up().is_ok()) {
             Some(project) => project.missing(chunks),
             None => chunks.to_vec(),
         }
@@ -317,6 +471,7 @@ impl BlobStore {
         project: &ProjectName,
         pack: PackId,
     ) -> Result<PackStatus, StoreError> {
+        self.check_caught_up()?;
         match self.existing(project) {
             Some(project) => project.status(pack),
             None => Ok(PackStatus { complete: false, received_bytes: 0 }),
@@ -342,12 +497,14 @@ impl BlobStore {
         project.upload(&writer, pack, check(pack, index, size)?)
     }
 
-    /// Stores small chunks and returns once they are durable. Concurrent calls share one fsync.
+    /// Stores small chunks and returns once they are durable. Concurrent calls share one fsync, or
+    /// one object in a bucket.
     pub fn put_chunks(
         &self,
         project: &ProjectName,
         chunks: Vec<Chunk>,
     ) -> Result<(), Arc<StoreError>> {
+        let _permit = self.files.admit_waiting()?;
         let (project, writer) = self.writer(project)?;
         project.put(&writer, chunks)
     }
@@ -373,83 +530,12 @@ impl BlobStore {
         project.settle(&writer)
     }
 
-    /// Reads and verifies a blob.
-    pub fn get_blob(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
-        self.read_chunk(project, id)
-    }
-
-    /// Reads and verifies a chunk.
-    pub fn read_chunk(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
-        let project = self.existing(project).ok_or(StoreError::NotFound(*id))?;
-        run_blocking(|| project.read(id))
-    }
-
-    /// Reads and verifies the first of `ids`, and as many of the following ones as are adjacent on
-    /// disk, so that a file needs few reads. Returns at least one result unless `ids` is empty.
-    pub fn read_run(
-        &self,
-        project: &ProjectName,
-        ids: &[Digest],
-    ) -> Vec<Result<Bytes, StoreError>> {
-        match self.existing(project) {
-            Some(project) => run_blocking(|| project.read_run(ids)),
-            None => ids.first().map(|id| Err(StoreError::NotFound(*id))).into_iter().collect(),
-        }
-    }
-
-    /// Returns the path of the file that holds a chunk, and the chunk's entry.
+    /// Returns the path of the file that holds a chunk, and the chunk's entry. Returns `None`
+    /// for a bucket.
     pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, PackEntry)> {
-        let project = self.existing(project)?;
+        let (dir, project) = (self.location().folder()?, self.existing(project)?);
         let (home, entry) = project.locate(id)?;
-        Some((project.path(home), entry))
-    }
-
-    /// Returns a chunk source for reading the project's trees.
-    pub fn source<'a>(&'a self, project: &'a ProjectName) -> StoreSource<'a> {
-        StoreSource { store: self, project }
-    }
-
-    /// Reads the structure of the tree at `root`, without file contents.
-    pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
-        run_blocking(|| Tree::walk(&self.source(project), root, TreeLimits::default()))
-    }
-
-    /// Returns whether the store has every chunk of the tree at `root`: nodes, chunk lists and file
-    /// data.
-    ///
-    /// Each node is read and verified once; file data is only looked up in the index. A corrupt
-    /// chunk counts as missing.
-    ///
-    /// # Errors
-    /// Fails if the tree is malicious or expands beyond the walk limits. Also fails if a node is
-    /// temporarily unreadable ([`StoreError::is_transient`]), which does not mean that it must be
-    /// uploaded again.
-    pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
-        let Some(known) = self.existing(project) else { return Ok(false) };
-        let has = |id: &Digest| known.contains(id);
-        match run_blocking(|| {
-            is_tree_complete(&self.source(project), root, TreeLimits::default(), has)
-        }) {
-            Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
-            answer => answer,
-        }
-    }
-
-    /// Stores the union of several trees and returns its root. The result is durable on return.
-    ///
-    /// # Errors
-    /// Fails if two trees conflict at a path ([`TreeError::Clash`](crate::tree::TreeError::Clash)),
-    /// or if the store is currently unavailable.
-    pub fn merge_trees(
-        &self,
-        project: &ProjectName,
-        roots: &[Digest],
-    ) -> Result<Digest, Arc<StoreError>> {
-        let trees: Result<Vec<Tree>, StoreError> =
-            roots.iter().map(|root| self.tree(project, *root)).collect();
-        let merged = merge(&trees?).map_err(StoreError::from)?;
-        run_blocking(|| self.put_chunks(project, merged.chunks))?;
-        Ok(merged.root)
+        Some((dir.join(project.file_name(home)), entry))
     }
 
     /// Returns the pack locations of the chunks of the tree at `root`. Chunks that are still in a
@@ -462,95 +548,10 @@ impl BlobStore {
             let (home, entry) = project.locate(&chunk).ok_or(StoreError::NotFound(chunk))?;
             if let ChunkFile::Pack(pack) = home {
                 let located = LocatedChunk { chunk, offset: entry.offset, length: entry.stored };
-                locator.packs.entry(pack.to_string()).or_default().push(located);
+                locator.packs.entry(pack.id.to_string()).or_default().push(located);
             }
         }
         locator.packs.values_mut().for_each(|places| places.sort_by_key(|place| place.offset));
         Ok(locator)
-    }
-
-    /// Returns the action object `ac/KEY`, if it is still cached.
-    pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
-        let project = self.existing(project)?;
-        let may_write = project.writer().is_some();
-        run_blocking(|| {
-            project.actions.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write)
-        })
-    }
-
-    /// Stores the action object `ac/KEY`, evicting the least recently used objects if the size
-    /// limit is exceeded.
-    pub fn ac_put(
-        &self,
-        project: &ProjectName,
-        key: &Digest,
-        value: &[u8],
-    ) -> Result<(), StoreError> {
-        let (project, writer) = self.writer(project)?;
-        writer.claim.confirm()?;
-        project.actions.lock().unwrap_or_else(PoisonError::into_inner).put(key, value)
-    }
-}
-
-fn lock(dir: &Path, is_shared: bool) -> Result<Option<Flock<std::fs::File>>, StoreError> {
-    let path = dir.join("lock");
-    let options = File::options().read(true).write(true).create(true).truncate(false).clone();
-    let file = options.open(&path).map_err(StoreError::io("open", &path))?.into_file();
-    let how =
-        if is_shared { FlockArg::LockSharedNonblock } else { FlockArg::LockExclusiveNonblock };
-    match Flock::lock(file, how) {
-        Ok(lock) => Ok(Some(lock)),
-        // Fencing protects a cluster's coordinators from each other even on file systems without
-        // locks.
-        Err((_, error)) if is_shared && error != Errno::EWOULDBLOCK => {
-            tracing::warn!(%error, "failed to lock shared blob store; a standalone coordinator could also open it");
-            Ok(None)
-        }
-        Err((_, error)) => Err(StoreError::of_failed_lock(dir, error)),
-    }
-}
-
-/// Returns the store's format, or `None` if it has none yet. Fails if this version does not know
-/// the format.
-fn format(dir: &Path) -> Result<Option<String>, StoreError> {
-    let path = dir.join("format");
-    match fs::read_to_string(&path) {
-        Ok(format) if format == FORMAT || format == SHARED_FORMAT => Ok(Some(format)),
-        Ok(format) => Err(StoreError::Format(dir.to_owned(), format)),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(StoreError::io("read", path)(error)),
-    }
-}
-
-/// Returns whether `dir` contains a store. If it did before and no longer does, its file system is
-/// not mounted.
-pub fn store_exists(dir: &Path) -> bool {
-    matches!(format(dir), Ok(Some(_)))
-}
-
-/// Writes the format file if necessary, before any data that requires that format.
-fn write_format(dir: &Path, claim: &WriteClaim) -> Result<(), StoreError> {
-    let known = format(dir)?;
-    let needed = if claim.is_shared() { SHARED_FORMAT } else { FORMAT };
-    if known.is_none() || (claim.is_shared() && known.as_deref() != Some(SHARED_FORMAT)) {
-        // Use the writer's own directory: several coordinators may do this at once, and in
-        // containers they may all have the same PID.
-        let making = claim.own_folder().unwrap_or_else(|| dir.to_owned());
-        write_atomic(&dir.join("format"), &making, &[needed.into()], true)?;
-    }
-    Ok(())
-}
-
-/// A `ChunkSource` that reads from one project of a store.
-#[derive(Debug, Clone, Copy)]
-pub struct StoreSource<'a> {
-    store: &'a BlobStore,
-    project: &'a ProjectName,
-}
-
-impl ChunkSource for StoreSource<'_> {
-    type Error = StoreError;
-    fn chunk(&self, id: &Digest) -> Result<Bytes, StoreError> {
-        self.store.read_chunk(self.project, id)
     }
 }

@@ -1,14 +1,19 @@
-//! The coordinator's blob store. Each project has a directory of packs, an in-memory chunk index,
+//! The coordinator's blob store. Each project has a set of packs, an in-memory chunk index,
 //! and the stage cache's action objects.
 //!
 //! ```text
 //! DIR/format, DIR/lock
 //! DIR/projects/NAME/packs/ID.pack     finished packs, named by the BLAKE3 of their index
+//! DIR/projects/NAME/packs/ID-N.pack   the same, under a name that is never reused
 //! DIR/projects/NAME/packs/N.journal   small puts, until there are enough for a pack
 //! DIR/projects/NAME/uploads/ID.part   partial pack uploads
 //! DIR/projects/NAME/actions/N.log     action objects
 //! DIR/writers/TERM-PEER/NAME/         journals and partial uploads, if a cluster shares DIR
 //! ```
+//!
+//! DIR is a directory or a prefix in an S3 bucket; see the `backend` module. A bucket has no
+//! journals, because each batch of small puts becomes a pack, and its partial uploads are in a local
+//! scratch directory.
 //!
 //! The store does not touch anything else in DIR, such as the coordinators' `backups/`.
 //!
@@ -19,32 +24,64 @@
 //! takeover loses nothing.
 
 mod actions;
+mod availability;
+mod backend;
 mod blocking;
-mod copy;
+#[cfg(test)]
+mod bucket_tests;
+mod collect;
+mod direct;
 mod durable;
 mod fence;
+mod files;
+mod format;
 mod import;
 mod index;
 mod journal;
 mod local;
+mod location;
+mod location_copy;
 mod locator;
+mod pack_name;
+mod parallel;
 mod partial_uploads;
+mod prefetch;
+mod presigned_reads;
 mod project;
+mod read_windows;
+mod reads;
+mod stage_cache;
+#[cfg(test)]
+mod test_bucket;
 #[cfg(test)]
 mod tests;
 mod upload;
 
-pub use copy::{CopyProgress, StoreCopyOptions};
+pub use availability::unless_unavailable;
+pub use backend::StoredFile;
+pub use collect::{
+    ChunkSet, ChunkWalk, CollectError, CollectReport, Collection, CollectionGuard, CollectionMode,
+    CollectionPause, CollectionTurn, GracePeriod, PackAudit, PackProblem, RootShape, WalkError,
+};
+pub use direct::{DIRECT_URL_TTL, DirectUpload};
 pub use fence::last_term;
+pub use files::StoreFiles;
+pub use format::store_exists;
 pub use import::ImportError;
-pub use local::{BlobStore, StoreOptions, StoreSource, store_exists};
+pub use local::{BlobStore, StoreOptions};
+pub use location::BlobLocation;
+pub use location_copy::{CopyProgress, StoreCopy};
 pub use locator::{ChunkLocator, LocatedChunk};
+pub use pack_name::{PackFile, PackName};
+pub use reads::StoreSource;
 pub use upload::{PackStatus, PackUpload};
 
 pub(crate) use partial_uploads::partial_upload_path;
+pub(crate) use read_windows::WINDOW_BYTES;
 
 use std::path::PathBuf;
 
+use runyard_s3::{S3Error, S3ErrorKind};
 use runyard_types::Digest;
 
 use crate::pack::{PackError, PackId};
@@ -61,6 +98,27 @@ pub enum StoreError {
         #[source]
         source: std::io::Error,
     },
+    /// A request to the bucket failed, or its settings are invalid.
+    #[error(transparent)]
+    Bucket(#[from] S3Error),
+    /// The bucket's server does not behave as the store requires.
+    #[error(
+        "{location} cannot hold a blob store: {why}; use an S3 server that supports range requests and \
+         is consistent after a write, with no cache in front of it"
+    )]
+    Unsuitable { location: String, why: &'static str },
+    /// The text is neither a path nor an S3 URL.
+    #[error("invalid location of a blob store: {0}; specify a directory or s3://BUCKET/PREFIX")]
+    InvalidLocation(String),
+    /// This coordinator leads, but does not yet know everything that the store holds.
+    #[error("the coordinator is still reading the blob store after a change of leader; try again")]
+    CatchingUp,
+    /// The call would have had to wait for the bucket. See [`BlobStore::without_waiting`].
+    #[error("the data is still being transferred to or from the blob store's bucket; try again")]
+    Pending,
+    /// Too many threads are waiting for the bucket, or a call has been pending for too long.
+    #[error("the blob store's bucket is not answering in time; try again")]
+    Overloaded,
     /// Another process has the store open.
     #[error("the blob store {0} is in use by another process; stop that process first")]
     InUse(PathBuf),
@@ -145,6 +203,17 @@ impl StoreError {
         }
     }
 
+    /// Returns the error for a store that was there before and now appears to be empty.
+    fn vanished(location: &BlobLocation) -> Self {
+        let remedy = match location {
+            BlobLocation::Folder(_) => "check that its directory is mounted",
+            BlobLocation::S3(_) => "check the bucket and AWS_ENDPOINT_URL",
+        };
+        let gone = format!("the store has disappeared; {remedy}");
+        let gone = std::io::Error::new(std::io::ErrorKind::NotFound, gone);
+        Self::io("find the blob store in", location.describe(""))(gone)
+    }
+
     pub(crate) fn io(
         what: &'static str,
         path: impl Into<PathBuf>,
@@ -155,11 +224,20 @@ impl StoreError {
     /// Returns whether the error is transient: it says nothing about the store's contents, and the
     /// caller should retry later.
     pub fn is_transient(&self) -> bool {
-        matches!(self, Self::Io { .. } | Self::Fenced { .. })
+        matches!(self, Self::Io { .. } | Self::Bucket(_) | Self::Fenced { .. } | Self::Overloaded)
+            || self.is_pending()
     }
-    /// Returns whether the disk is full or a disk quota is exceeded.
+    /// Returns whether the error only means that work in the background has not ended yet.
+    pub fn is_pending(&self) -> bool {
+        matches!(self, Self::Pending | Self::CatchingUp)
+    }
+    /// Returns whether the disk or bucket is full, or a quota is exceeded.
     pub fn is_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
-        matches!(self, Self::Io { source, .. } if matches!(source.kind(), StorageFull | QuotaExceeded))
+        match self {
+            Self::Io { source, .. } => matches!(source.kind(), StorageFull | QuotaExceeded),
+            Self::Bucket(error) => error.kind() == S3ErrorKind::Full,
+            _ => false,
+        }
     }
 }

@@ -1,81 +1,98 @@
 //! One project's part of the store: its packs and the writer's work in progress.
 
+mod action_mirror;
+mod index_cache;
 mod opening;
+mod pack_files;
 mod reading;
+mod scanning;
 mod writing;
 
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use fs_err::{self as fs, File};
+use fs_err as fs;
 use runyard_types::{Digest, ProjectName};
 
 use super::actions::ActionCache;
-use super::fence::{self, FenceOwner};
+use super::backend::is_missing;
+use super::fence::{FenceOwner, WRITERS_DIR};
 use super::index::{ChunkFile, ChunkIndex};
 use super::partial_uploads::partial_upload_path;
-use super::{PackStatus, StoreError, StoreOptions};
-use crate::blocks::BlockPool;
-use crate::pack::{PackEntry, PackId, RUN_BYTES};
-use opening::read_footer;
-pub(super) use writing::ProjectWriter;
-
-/// Maximum free read buffers retained for reuse. Kept low so that an idle coordinator uses little
-/// memory.
-const FREE_RUNS: usize = 3;
+use super::{PackName, PackStatus, StoreError, StoreFiles, StoreOptions};
+use crate::pack::{PackEntry, PackId};
+use action_mirror::ActionMirror;
+use index_cache::PackIndexCache;
+pub(super) use writing::{ProjectWriter, build_packs};
 
 #[derive(Debug)]
 pub(super) struct ProjectStore {
+    pub(super) files: StoreFiles,
+    /// The store's directory, or the scratch directory of a bucket, which has the same layout.
     store: PathBuf,
     pub(super) name: ProjectName,
     /// This coordinator's peer ID, or 0 if it is standalone.
     peer: u64,
-    pub(super) packs: PathBuf,
+    /// The directories of the packs and the action files, relative to the store.
+    packs_dir: String,
+    actions_dir: String,
+    /// `packs_dir` below `store`.
+    packs: PathBuf,
     uploads: PathBuf,
     options: StoreOptions,
-    index: RwLock<ChunkIndex>,
+    pub(super) index: RwLock<ChunkIndex>,
     /// Set when packs were found whose directory entries may not be durable yet, because their
     /// writer may not have fsynced the directory.
     is_loose: AtomicBool,
+    /// Held while a writer is being created, which can take long.
+    beginning: Mutex<()>,
     /// The writer of the last term in which this process wrote, if any.
     writer: RwLock<Option<Arc<ProjectWriter>>>,
-    files: Mutex<VecDeque<(ChunkFile, Arc<File>)>>,
-    /// Buffers for reading runs of adjacent chunks.
-    runs: BlockPool,
     pub(super) actions: Mutex<ActionCache>,
+    /// These two exist only for a bucket with a scratch directory.
+    index_cache: Option<PackIndexCache>,
+    action_mirror: Option<ActionMirror>,
 }
 
 impl ProjectStore {
-    /// Creates the project's state with an empty index, without accessing the disk.
-    pub(super) fn new(store: &Path, name: &ProjectName, peer: u64, options: &StoreOptions) -> Self {
+    /// Creates the project's state with an empty index, without accessing the store.
+    pub(super) fn new(
+        files: &StoreFiles,
+        store: &Path,
+        has_scratch: bool,
+        name: &ProjectName,
+        peer: u64,
+        options: &StoreOptions,
+    ) -> Self {
         let dir = store.join("projects").join(name.as_str());
         Self {
+            files: files.clone(),
             store: store.to_owned(),
             name: name.clone(),
             peer,
+            packs_dir: format!("projects/{name}/packs"),
+            actions_dir: format!("projects/{name}/actions"),
             packs: dir.join("packs"),
             uploads: dir.join("uploads"),
             options: *options,
             index: RwLock::default(),
             is_loose: AtomicBool::new(false),
+            beginning: Mutex::default(),
             writer: RwLock::default(),
-            files: Mutex::default(),
-            runs: BlockPool::new(RUN_BYTES as usize, FREE_RUNS),
             actions: Mutex::new(ActionCache::new(dir.join("actions"), options.action_bytes_max)),
+            index_cache: has_scratch.then(|| PackIndexCache { dir: dir.join("indexes") }),
+            action_mirror: has_scratch.then(ActionMirror::default),
         }
     }
 
-    /// Returns the directory for this process's journals and temporary files in `term`.
-    fn making(&self, term: u64) -> PathBuf {
+    /// Returns the directory for this process's journals and temporary files in `term`, relative to
+    /// the store.
+    fn making_dir(&self, term: u64) -> String {
         match term {
             // A standalone coordinator keeps them in the packs directory.
-            0 => self.packs.clone(),
-            _ => {
-                let owner = FenceOwner { term, peer: self.peer };
-                fence::folder(&self.store).join(owner.to_string()).join(self.name.as_str())
-            }
+            0 => self.packs_dir.clone(),
+            _ => format!("{WRITERS_DIR}/{}/{}", FenceOwner { term, peer: self.peer }, self.name),
         }
     }
 
@@ -84,15 +101,15 @@ impl ProjectStore {
         self.writer.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(super) fn pack_path(&self, pack: PackId) -> PathBuf {
-        self.packs.join(format!("{pack}.pack"))
-    }
-
     pub(super) fn has_pack(&self, pack: PackId) -> bool {
         self.index.read().unwrap_or_else(PoisonError::into_inner).has_pack(pack)
     }
 
-    fn knows_pack(&self, pack: PackId) -> bool {
+    fn pack_name(&self, pack: PackId) -> Option<PackName> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner).pack_name(pack)
+    }
+
+    fn knows_pack(&self, pack: PackName) -> bool {
         self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
     }
 
@@ -101,9 +118,11 @@ impl ProjectStore {
     }
 
     /// Indexes a newly written pack, which may replace a corrupt one.
-    pub(super) fn index_written_pack(&self, pack: PackId, entries: &[PackEntry]) {
+    pub(super) fn index_written_pack(&self, pack: PackName, entries: &[PackEntry]) {
         let home = ChunkFile::Pack(pack);
-        self.close(home);
+        if self.knows_pack(pack) {
+            self.close(home);
+        }
         self.index.write().unwrap_or_else(PoisonError::into_inner).renew(home, entries);
     }
 
@@ -128,22 +147,32 @@ impl ProjectStore {
         self.index.read().unwrap_or_else(PoisonError::into_inner).find(id)
     }
 
-    pub(super) fn chunks_in(&self, pack: PackId) -> Result<u64, StoreError> {
-        let path = self.pack_path(pack);
-        read_footer(&path).map(|entries| entries.len() as u64).map_err(|source| {
-            StoreError::BadPack {
-                pack,
-                why: "it is no longer readable".into(),
-                source: Some(source),
+    /// Returns the number of chunks in a pack, or `None` if the project has no intact copy of it.
+    pub(super) fn chunks_in(&self, pack: PackId) -> Result<Option<u64>, StoreError> {
+        let Some(name) = self.pack_name(pack) else { return Ok(None) };
+        match self.read_pack_index(name)? {
+            Ok(entries) => Ok(Some(entries.len() as u64)),
+            // It has just been compacted.
+            Err(error) if is_missing(&error) && !self.knows_pack(name) => Ok(None),
+            Err(source) => {
+                let why = "it is no longer readable".into();
+                Err(StoreError::BadPack { pack, why, source: Some(source) })
             }
-        })
+        }
     }
 
     pub(super) fn status(&self, pack: PackId) -> Result<PackStatus, StoreError> {
-        if self.has_pack(pack) {
-            let path = self.pack_path(pack);
-            let received_bytes = fs::metadata(&path).map_err(StoreError::io("read", &path))?.len();
-            return Ok(PackStatus { complete: true, received_bytes });
+        if let Some(name) = self.pack_name(pack) {
+            let file = self.pack_file(name);
+            match self.files.backend.size(&file)? {
+                Some(received_bytes) => return Ok(PackStatus { complete: true, received_bytes }),
+                None if self.knows_pack(name) => {
+                    let path = self.files.location().describe(&file);
+                    return Err(StoreError::io("read", path)(std::io::ErrorKind::NotFound.into()));
+                }
+                // It has just been compacted.
+                None => {}
+            }
         }
         let absent = |complete| Ok(PackStatus { complete, received_bytes: 0 });
         let Some(writer) = self.writer() else { return absent(false) };

@@ -8,9 +8,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use fs_err::{self as fs, File};
 
-use super::StoreError;
-use super::durable::{rename, sync_dir};
 use super::project::{ProjectStore, ProjectWriter};
+use super::{PackName, StoreError};
 use crate::pack::{PACK_BYTES_MAX, PackEntry, PackError, PackId, PackVerifier};
 
 /// Writeback is started each time this many bytes have arrived.
@@ -33,8 +32,6 @@ pub(super) struct PartialPack {
     path: PathBuf,
     file: Option<File>,
     check: PackVerifier,
-    /// The number of chunks, once the pack is complete.
-    done: Option<u64>,
 }
 
 /// One client's handle on a pack upload. Several clients may upload the same pack; each byte is
@@ -50,10 +47,7 @@ pub struct PackUpload {
 /// Validates a pack's size and checks its index against its ID. Returns a verifier for its data.
 pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifier, StoreError> {
     let refused = |why: String, source| StoreError::BadPack { pack, why, source };
-    if size > PACK_BYTES_MAX {
-        let why = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
-        return Err(refused(why, None));
-    }
+    check_size(pack, size)?;
     if PackId::for_pack_index(index) != pack {
         return Err(refused("its ID does not match the BLAKE3 digest of its index".into(), None));
     }
@@ -61,9 +55,17 @@ pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifie
         .map_err(|source| refused("no data was accepted".into(), Some(source)))
 }
 
+pub(super) fn check_size(pack: PackId, size: u64) -> Result<(), StoreError> {
+    if size > PACK_BYTES_MAX {
+        let why = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
+        return Err(StoreError::BadPack { pack, why, source: None });
+    }
+    Ok(())
+}
+
 impl PartialPack {
     pub(super) fn new(path: PathBuf, check: PackVerifier) -> Self {
-        Self { path, file: None, check, done: None }
+        Self { path, file: None, check }
     }
 
     /// Opens the file if necessary, re-verifying any data received earlier.
@@ -96,7 +98,11 @@ impl PartialPack {
         Ok(self.check.seen())
     }
 
-    fn append(&mut self, data: &[u8]) -> Result<Result<(), PackError>, StoreError> {
+    fn append(
+        &mut self,
+        data: &[u8],
+        will_sync: bool,
+    ) -> Result<Result<(), PackError>, StoreError> {
         let at = self.received()?;
         let written = self.ready()?.file().write_all_at(data, at);
         if let Err(source) = written {
@@ -109,7 +115,7 @@ impl PartialPack {
         }
         // Overlap writeback with the rest of the transfer.
         let (before, now) = (at / WRITEBACK_BYTES, self.check.seen() / WRITEBACK_BYTES);
-        if now > before {
+        if will_sync && now > before {
             let (from, len) = (before * WRITEBACK_BYTES, (now - before) * WRITEBACK_BYTES);
             crate::files::start_writeback(self.ready()?.file(), from, len);
         }
@@ -138,14 +144,6 @@ impl PackUpload {
         self.part.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the number of chunks if the pack is already complete.
-    fn complete(&self, part: &PartialPack) -> Result<Option<u64>, StoreError> {
-        match part.done {
-            None if self.project.has_pack(self.pack) => self.project.chunks_in(self.pack).map(Some),
-            done => Ok(done),
-        }
-    }
-
     fn refused(&self, why: String, source: Option<PackError>) -> StoreError {
         StoreError::BadPack { pack: self.pack, why, source }
     }
@@ -153,7 +151,7 @@ impl PackUpload {
     /// Returns how much of the pack has been received.
     pub fn status(&self) -> Result<PackStatus, StoreError> {
         let mut part = self.lock();
-        if self.complete(&part)?.is_some() {
+        if self.project.chunks_in(self.pack)?.is_some() {
             return Ok(PackStatus { complete: true, received_bytes: part.check.size() });
         }
         Ok(PackStatus { complete: false, received_bytes: part.received()? })
@@ -166,7 +164,7 @@ impl PackUpload {
 
     fn take(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
         let mut part = self.lock();
-        if part.done.is_some() || self.project.has_pack(self.pack) {
+        if self.project.has_pack(self.pack) {
             return Ok(());
         }
         let received = part.received()?;
@@ -183,7 +181,7 @@ impl PackUpload {
         if fresh.is_empty() {
             return Ok(());
         }
-        part.append(fresh)?.map_err(|damage| {
+        part.append(fresh, !self.project.files.is_bucket())?.map_err(|damage| {
             part.discard();
             self.refused(format!("{damage}; the upload was discarded"), None)
         })
@@ -192,33 +190,41 @@ impl PackUpload {
     /// Makes the complete pack durable and visible, and returns its number of chunks. Idempotent.
     pub fn finish(&self) -> Result<u64, StoreError> {
         let mut part = self.lock();
-        if let Some(chunks) = self.complete(&part)? {
+        if let Some(chunks) = self.project.chunks_in(self.pack)? {
             self.writer.claim.confirm()?;
             return Ok(chunks);
         }
-        let received = part.received()?;
+        let explain = |error| self.writer.claim.explain(error);
+        let received = part.received().map_err(explain)?;
         let Some(entries) = part.check.finish().map(<[PackEntry]>::to_vec) else {
-            return Err(StoreError::Gap { pack: self.pack, received, offset: part.check.size() });
+            let offset = part.check.size();
+            return Err(explain(StoreError::Gap { pack: self.pack, received, offset }));
         };
-        self.writer.claim.judge(self.keep(&mut part))?;
-        self.project.index_written_pack(self.pack, &entries);
-        part.file = None;
-        part.done = Some(entries.len() as u64);
+        let _naming = self.writer.claim.hold_naming();
+        let name = self.writer.claim.name_pack(self.pack);
+        self.writer.claim.judge(self.keep(&mut part, name))?;
+        self.project.cache_pack_index(name, &entries);
+        self.project.index_written_pack(name, &entries);
         Ok(entries.len() as u64)
     }
 
-    /// Fsyncs the received data, then renames it into the packs directory.
-    fn keep(&self, part: &mut PartialPack) -> Result<(), StoreError> {
-        if let Err(error) = part.ready()?.sync_data() {
+    /// Moves the received data durably into the pack file `name`.
+    fn keep(&self, part: &mut PartialPack, name: PackName) -> Result<(), StoreError> {
+        let backend = &self.project.files.backend;
+        if !self.project.files.is_bucket()
+            && let Err(error) = part.ready()?.sync_data()
+        {
             let error = StoreError::io("sync", &part.path)(error);
             // After a failed fsync, the page cache may still serve data that never reached the
             // disk, and a second fsync would falsely succeed.
             part.discard();
             return Err(error);
         }
-        let path = self.project.pack_path(self.pack);
-        rename(&part.path, &path).map_err(StoreError::io("rename", &part.path))?;
-        sync_dir(&self.project.packs)
+        let kept = backend.adopt_upload(&self.project.pack_file(name), self.pack, &part.path);
+        // The file is gone, or else it is verified again and the client resumes at its end.
+        part.file = None;
+        part.check.reset();
+        kept
     }
 }
 

@@ -5,18 +5,17 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::SystemTime;
 
-use fs_err::File;
-
-use super::reading::is_damage;
+use super::scanning::ScanRole;
 use super::{ProjectStore, ProjectWriter};
-use crate::pack::{PackEntry, PackError, PackId, read_index};
 use crate::store::StoreError;
 use crate::store::durable::{
     DirListing, TEMP_PREFIX, create_dir_durably, list, remove, rename, sync_dir,
 };
 use crate::store::fence::{self, FenceOwner, WriteClaim};
 use crate::store::index::ChunkFile;
-use crate::store::journal::{RecoveredJournal, is_gone, recover, reject_newer_journal_format};
+use crate::store::journal::{
+    JOURNAL_SUFFIX, RecoveredJournal, is_gone, recover, reject_newer_journal_format,
+};
 use crate::store::partial_uploads::sweep;
 
 /// A journal left by an earlier writer.
@@ -31,19 +30,8 @@ struct LeftoverJournal {
 impl ProjectStore {
     /// Reads the indexes of packs added since the last scan, using `threads` threads.
     pub(in crate::store) fn look(&self, threads: usize) -> Result<(), StoreError> {
-        let packs = self.list_packs_except(|pack| self.knows_pack(pack))?;
-        for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
-            match entries {
-                Ok(entries) => self.index_discovered_pack(*pack, &entries),
-                // The writer will deal with the corrupt pack.
-                Err(error) => {
-                    tracing::error!(path = %path.display(), %error, "pack is corrupt");
-                    let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
-                    index.add_damaged(*pack);
-                }
-            }
-        }
-        Ok(())
+        self.scan(ScanRole::Reader, threads)?;
+        self.follow_actions()
     }
 
     /// Indexes the project's current contents, including the journals of `writer`, without
@@ -53,6 +41,9 @@ impl ProjectStore {
         writer: Option<FenceOwner>,
         threads: usize,
     ) -> Result<(), StoreError> {
+        if self.files.is_bucket() {
+            return self.look(threads);
+        }
         let folder = writer.map(|writer| fence::folder(&self.store).join(writer.to_string()));
         // Scan journals before packs, because data only moves from journals to packs.
         for journal in self.leftover_journals(&list(&self.packs)?, folder.as_slice())? {
@@ -80,11 +71,11 @@ impl ProjectStore {
         threads: usize,
     ) -> Result<Arc<ProjectWriter>, StoreError> {
         // Concurrent callers wait here and then reuse the writer that this call creates.
-        let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
-        if let Some(writer) = current.as_ref().filter(|writer| writer.can_serve_claim(claim)) {
-            return Ok(writer.clone());
+        let _beginning = self.beginning.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(writer) = self.writer().filter(|writer| writer.can_serve_claim(claim)) {
+            return Ok(writer);
         }
-        let making = self.making(claim.term());
+        let making = self.store.join(self.making_dir(claim.term()));
         let uploads = if claim.is_shared() { making.clone() } else { self.uploads.clone() };
         for dir in [&self.packs, &making, &uploads] {
             create_dir_durably(dir)?;
@@ -95,15 +86,17 @@ impl ProjectStore {
         for journal in &journals {
             reject_newer_journal_format(&journal.path)?;
         }
-        self.load_pack_indexes(claim, threads)?;
+        let role = if claim.is_shared() { ScanRole::Leader } else { ScanRole::Standalone };
+        self.index.write().unwrap_or_else(PoisonError::into_inner).begin_term();
+        self.scan(role, threads)?;
         let mut is_gone = false;
         for journal in &journals {
-            is_gone |= !self.take_up(journal, &making)?;
+            is_gone |= !self.take_up(claim, journal, &making)?;
         }
         if is_gone {
             // The journal's writer, or another coordinator taking over, has just converted it to
             // packs.
-            self.load_pack_indexes(claim, threads)?;
+            self.scan(role, threads)?;
         }
         if self.is_loose.load(Ordering::Acquire) {
             sync_dir(&self.packs)?;
@@ -111,66 +104,18 @@ impl ProjectStore {
         }
         self.index.write().unwrap_or_else(PoisonError::into_inner).drop_journal_only_chunks();
         self.sweep_unfinished(&among_packs, claim)?;
-        self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
+        self.fetch_actions()?;
+        let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);
+        actions.forget();
+        if self.action_mirror.is_some() {
+            actions.mirror_in_term(claim.term());
+        }
+        drop(actions);
         let next = journals.iter().filter(|left| left.path.parent() == Some(&making));
         let next = next.map(|left| left.number + 1).max().unwrap_or(0);
         let writer = ProjectWriter::new(claim.clone(), making, uploads, self.options, next);
+        let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
         Ok(current.insert(Arc::new(writer)).clone())
-    }
-
-    fn index_discovered_pack(&self, pack: PackId, entries: &[PackEntry]) {
-        self.is_loose.store(true, Ordering::Release);
-        self.index_written_pack(pack, entries);
-    }
-
-    fn list_packs_except(
-        &self,
-        is_known: impl Fn(PackId) -> bool,
-    ) -> Result<Vec<(PackId, PathBuf)>, StoreError> {
-        let id = |name: &str| name.strip_suffix(".pack").and_then(PackId::parse);
-        let all = list(&self.packs)?.into_iter();
-        let packs = all.filter_map(|(name, path)| Some((id(&name)?, path)));
-        let mut packs: Vec<_> = packs.filter(|(pack, _)| !is_known(*pack)).collect();
-        // Sort, so that a chunk stored in two packs is read from the same one after every restart.
-        packs.sort();
-        Ok(packs)
-    }
-
-    /// Returns each pack's index or corruption error, in order.
-    ///
-    /// Fails as a whole if a pack is temporarily unreadable or has a newer format. Skipping that
-    /// pack would treat it as lost, and its chunks would be reported as missing.
-    fn read_all(
-        &self,
-        packs: &[(PackId, PathBuf)],
-        threads: usize,
-    ) -> Result<PackIndexResults, StoreError> {
-        let judged = packs.iter().zip(read_footers(packs, threads));
-        let judged = judged.map(|((_, path), read)| classify_pack_error(path, read));
-        let read = judged.collect::<Result<PackIndexResults, _>>()?;
-        if read.iter().any(Result::is_err) {
-            self.reach()?;
-        }
-        Ok(read)
-    }
-
-    /// Reads the indexes of all packs not already known to be intact. A standalone coordinator
-    /// quarantines corrupt packs.
-    fn load_pack_indexes(&self, claim: &WriteClaim, threads: usize) -> Result<(), StoreError> {
-        // A pack found corrupt earlier may have been uploaded again to another writer.
-        let packs = self.list_packs_except(|pack| self.has_pack(pack))?;
-        for ((pack, path), entries) in packs.iter().zip(self.read_all(&packs, threads)?) {
-            match entries {
-                Ok(entries) => self.index_discovered_pack(*pack, &entries),
-                // Another writer may have replaced it with a good copy since. Leave it until it is
-                // uploaded again.
-                Err(error) if claim.is_shared() => {
-                    tracing::error!(path = %path.display(), %error, "pack is corrupt");
-                }
-                Err(error) => set_aside(path, &error),
-            }
-        }
-        Ok(())
     }
 
     /// Returns the journals of a standalone coordinator, which are in the packs directory, and
@@ -183,7 +128,8 @@ impl ProjectStore {
         let mut left = Vec::new();
         let mut add = |names: &DirListing, owner: &str| {
             for (name, path) in names {
-                let number = name.strip_suffix(".journal").and_then(|number| number.parse().ok());
+                let number =
+                    name.strip_suffix(JOURNAL_SUFFIX).and_then(|number| number.parse().ok());
                 left.extend(number.map(|number| LeftoverJournal {
                     number,
                     path: path.clone(),
@@ -202,13 +148,18 @@ impl ProjectStore {
 
     /// Converts an earlier writer's journal to packs. Returns `false` if the journal no longer
     /// exists.
-    fn take_up(&self, journal: &LeftoverJournal, making: &Path) -> Result<bool, StoreError> {
+    fn take_up(
+        &self,
+        claim: &WriteClaim,
+        journal: &LeftoverJournal,
+        making: &Path,
+    ) -> Result<bool, StoreError> {
         let path = &journal.path;
         let recovered = match recover(path) {
             Err(StoreError::Io { source, .. }) if is_gone(&source) => return Ok(false),
             recovered => recovered?,
         };
-        self.write_packs(making, &recovered.chunks)?;
+        self.write_packs(claim, making, &recovered.chunks)?;
         let cleared = if recovered.is_torn_or_corrupt() {
             let RecoveredJournal { torn_bytes, damaged_bytes, .. } = recovered;
             let shown = path.display();
@@ -248,56 +199,5 @@ impl ProjectStore {
             sweep(&self.uploads, bytes_max, SystemTime::now(), |_| false)?;
         }
         Ok(())
-    }
-}
-
-pub(super) fn read_footer(path: &Path) -> Result<Vec<PackEntry>, PackError> {
-    let file = File::open(path)?;
-    let len = file.metadata()?.len();
-    read_index(file.file(), len)
-}
-
-type PackIndexResults = Vec<Result<Vec<PackEntry>, PackError>>;
-
-fn read_footers(packs: &[(PackId, PathBuf)], threads: usize) -> PackIndexResults {
-    let share = packs.len().div_ceil(threads.max(1)).max(1);
-    std::thread::scope(|scope| {
-        let parts: Vec<_> = packs
-            .chunks(share)
-            .map(|part| {
-                scope.spawn(|| {
-                    part.iter().map(|(_, path)| read_footer(path)).collect::<PackIndexResults>()
-                })
-            })
-            .collect();
-        parts
-            .into_iter()
-            .flat_map(|part| part.join().expect("reading a footer does not panic"))
-            .collect()
-    })
-}
-
-/// Separates corruption (the inner error) from packs that are temporarily unreadable or have a
-/// newer format (the outer error).
-fn classify_pack_error<T>(
-    path: &Path,
-    read: Result<T, PackError>,
-) -> Result<Result<T, PackError>, StoreError> {
-    match read {
-        Err(PackError::Io(source)) if !is_damage(&source) => {
-            Err(StoreError::Unreadable { path: path.to_owned(), source })
-        }
-        Err(PackError::Version(version)) => {
-            Err(StoreError::Newer { path: path.to_owned(), version })
-        }
-        known => Ok(known),
-    }
-}
-
-/// Quarantines a corrupt pack by renaming it, so that its chunks count as missing.
-fn set_aside(path: &Path, error: &PackError) {
-    tracing::error!(path = %path.display(), %error, "quarantining corrupt pack");
-    if let Err(error) = rename(path, &path.with_extension("damaged")) {
-        tracing::error!(%error, "failed to quarantine corrupt pack");
     }
 }

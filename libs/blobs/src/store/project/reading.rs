@@ -1,121 +1,149 @@
 //! Reads a project's chunks, singly or in runs of adjacent chunks.
 
-use std::io::ErrorKind;
-use std::path::PathBuf;
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 
 use bytes::Bytes;
-use fs_err::File;
 use runyard_types::Digest;
 
 use super::ProjectStore;
-use super::opening::read_footer;
-use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, decode_stored_chunk, joins};
-use crate::store::StoreError;
+use crate::pack::{PackEntry, decode_stored_chunk};
+use crate::store::backend::PackReadError;
 use crate::store::index::ChunkFile;
-use crate::store::journal::journal_path;
+use crate::store::journal::journal_name;
+use crate::store::parallel::try_map;
+use crate::store::{PackName, StoreError};
 
-/// Maximum number of pack and journal files kept open for reading.
-const OPEN_FILES_MAX: usize = 32;
+/// Maximum size of a run's chunks after decompression, unless it has only one.
+const RUN_RAW_BYTES_MAX: u64 = 16 << 20;
+
 impl ProjectStore {
-    /// Reads and verifies a chunk.
+    /// Reads and verifies a chunk, trusting the index to be current.
+    pub(in crate::store) fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        self.read_refreshing(id, &|| Ok(()))
+    }
+
+    /// Reads and verifies a chunk. If that fails, calls `refresh` to make sure that the index is
+    /// current, and tries again.
     ///
     /// If the chunk is corrupt, searches other packs for a copy, and removes it from the index if
     /// there is none. An I/O failure (such as running out of file descriptors, or an unreachable
-    /// store directory) does not imply corruption, and is reported as transient
+    /// store) does not imply corruption, and is reported as transient
     /// ([`StoreError::is_transient`]).
-    pub(in crate::store) fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
-        let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
-        if let Ok(data) = self.read_at(home, &entry) {
-            return Ok(data);
-        }
-        // Since the lookup, the journal may have been converted to a pack, or a corrupt pack
-        // replaced.
-        self.close(home);
-        self.reach()?;
-        let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
-        match self.read_at(home, &entry) {
-            Ok(data) => return Ok(data),
-            Err(PackError::Io(source)) if !is_damage(&source) => {
-                self.close(home);
-                return Err(StoreError::io("read", self.path(home))(source));
+    pub(in crate::store) fn read_refreshing(
+        &self,
+        id: &Digest,
+        refresh: &dyn Fn() -> Result<(), StoreError>,
+    ) -> Result<Bytes, StoreError> {
+        let mut failed_in = None;
+        let home = loop {
+            let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
+            let failure = match self.read_at(home, &entry) {
+                Ok(data) => return Ok(data),
+                Err(failure) => failure,
+            };
+            self.close(home);
+            let is_repeated = failed_in.replace(home) == Some(home);
+            match failure {
+                // The client of a bucket has already retried.
+                PackReadError::Unavailable(error) if is_repeated || self.files.is_bucket() => {
+                    return Err(error);
+                }
+                PackReadError::Damaged(error)
+                    if is_repeated && self.locate(id).is_some_and(|(now, _)| now == home) =>
+                {
+                    let path = self.files.location().describe(&self.file_name(home));
+                    tracing::error!(chunk = %id, path = %path.display(), %error, "stored chunk is corrupt");
+                    break home;
+                }
+                // Since the lookup, the journal may have been converted to a pack, or the pack
+                // compacted or replaced.
+                _ => self.reach().and_then(|()| refresh())?,
             }
-            Err(error) => {
-                let path = self.path(home);
-                tracing::error!(chunk = %id, path = %path.display(), %error, "chunk is corrupt on disk");
-            }
-        }
+        };
         // Search before updating the index: the chunk is not known to be lost while another pack is
         // temporarily unreadable.
         let another = self.find_intact_copy(id, home)?;
-        // The directory may have become unreachable in the meantime.
+        // The store may have become unreachable in the meantime.
         self.reach()?;
-        self.index.write().unwrap_or_else(PoisonError::into_inner).forget(id, home);
+        let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
+        index.forget(id, home);
         let (pack, entry, data) = another.ok_or(StoreError::Corrupt(*id))?;
-        self.add(ChunkFile::Pack(pack), &[entry]);
+        index.add_copy(pack, entry);
         Ok(data)
     }
 
-    /// Fails if the packs directory is unreachable, for example because it is not mounted. Its
-    /// files then appear to be missing but are not lost.
-    pub(super) fn reach(&self) -> Result<(), StoreError> {
-        let seen = fs_err::metadata(&self.packs);
-        seen.map(drop).map_err(StoreError::io("find", &self.packs))
+    /// Fails if the packs are unreachable, for example because their directory is not mounted. They
+    /// then appear to be missing but are not lost.
+    pub(in crate::store) fn reach(&self) -> Result<(), StoreError> {
+        self.files.backend.reach(&self.packs_dir)
     }
 
-    /// Reads and verifies the first of `ids` and the following ones that are adjacent in the same
-    /// file, with one read of at most [`RUN_BYTES`]. Returns at least one result unless `ids` is
-    /// empty.
-    pub(in crate::store) fn read_run(&self, ids: &[Digest]) -> Vec<Result<Bytes, StoreError>> {
+    /// Reads and verifies the first of `ids` and the following ones that are close to it in the
+    /// same file, with one read. Returns at least one result unless `ids` is empty.
+    ///
+    /// Falls back to `read_one`, which logs corruption and searches for another copy.
+    pub(in crate::store) fn read_run(
+        &self,
+        ids: &[Digest],
+        read_one: impl Fn(&Digest) -> Result<Bytes, StoreError>,
+    ) -> Vec<Result<Bytes, StoreError>> {
+        let first_alone = || ids.first().map(&read_one).into_iter().collect();
         let run = self.run(ids);
-        let stored = match run.as_slice() {
-            [(home, first), .., (_, last)] => {
-                self.stored(*home, first.offset, last.offset + last.stored).ok()
+        let [(home, first), .., (_, last)] = run.as_slice() else { return first_alone() };
+        let range = first.offset..last.offset + last.stored;
+        let stored = match self.files.backend.read_range(&self.file_name(*home), range) {
+            Ok(stored) => stored,
+            Err(PackReadError::Unavailable(error @ StoreError::Bucket(_))) => {
+                return vec![Err(error)];
             }
-            _ => None,
+            Err(_) => return first_alone(),
         };
-        let Some(stored) = stored else {
-            return ids.first().map(|id| self.read(id)).into_iter().collect();
-        };
-        let base = run[0].1.offset;
         let open = |(_, entry): &(ChunkFile, PackEntry)| {
-            let at = (entry.offset - base) as usize;
+            let at = (entry.offset - first.offset) as usize;
             let data = stored.slice(at..at + entry.stored as usize);
-            // Fall back to the single-chunk read, which logs the corruption and searches for
-            // another copy.
-            decode_stored_chunk(entry, data).or_else(|_| self.read(&entry.id))
+            decode_stored_chunk(entry, data).or_else(|_| read_one(&entry.id))
         };
         run.iter().map(open).collect()
     }
 
-    /// Returns the locations of the first of `ids` and of the following ones that are adjacent on
-    /// disk.
+    /// Returns the locations of the first of `ids` and of the following ones that can be read with
+    /// it.
     fn run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
+        let limits = self.files.backend.run_limits();
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let mut run: Vec<(ChunkFile, PackEntry)> = Vec::new();
-        for id in ids {
-            match index.find(id) {
-                Some(next) if joins(&run, &next) => run.push(next),
-                _ => break,
+        let (mut run, mut raw_bytes): (Vec<(ChunkFile, PackEntry)>, u64) = (Vec::new(), 0);
+        for (home, entry) in ids.iter().map_while(|id| index.find(id)) {
+            raw_bytes += u64::from(entry.raw);
+            if let (Some((run_home, first)), Some((_, last))) = (run.first(), run.last()) {
+                let gap = entry.offset.checked_sub(last.offset + last.stored);
+                let joins = home == *run_home
+                    && gap.is_some_and(|gap| gap <= limits.gap_bytes)
+                    && entry.offset + entry.stored - first.offset <= limits.bytes
+                    && raw_bytes <= RUN_RAW_BYTES_MAX;
+                if !joins {
+                    break;
+                }
             }
+            run.push((home, entry));
         }
         run
     }
 
-    fn stored(&self, home: ChunkFile, from: u32, to: u32) -> std::io::Result<Bytes> {
-        use std::os::unix::fs::FileExt as _;
-        let mut bytes = self.runs.take(RUN_BYTES as usize);
-        bytes.resize((to - from) as usize, 0);
-        self.file(home)?.file().read_exact_at(&mut bytes, u64::from(from))?;
-        Ok(self.runs.share(bytes))
+    /// Reads and verifies a chunk if it is in a bucket's cache.
+    pub(in crate::store) fn read_cached(
+        &self,
+        home: ChunkFile,
+        entry: &PackEntry,
+    ) -> Option<Bytes> {
+        let range = entry.offset..entry.offset + entry.stored;
+        let stored = self.files.backend.as_bucket()?.read_cached(&self.file_name(home), range)?;
+        decode_stored_chunk(entry, stored).ok()
     }
 
-    fn read_at(&self, home: ChunkFile, entry: &PackEntry) -> Result<Bytes, PackError> {
-        use std::os::unix::fs::FileExt as _;
-        let file = self.file(home)?;
-        let mut stored = vec![0; entry.stored as usize];
-        file.file().read_exact_at(&mut stored, u64::from(entry.offset))?;
-        decode_stored_chunk(entry, stored.into())
+    fn read_at(&self, home: ChunkFile, entry: &PackEntry) -> Result<Bytes, PackReadError> {
+        let range = entry.offset..entry.offset + entry.stored;
+        let stored = self.files.backend.read_range(&self.file_name(home), range)?;
+        Ok(decode_stored_chunk(entry, stored)?)
     }
 
     /// Searches the indexes of all other packs for an intact copy of a chunk. Slow, so it is used
@@ -124,60 +152,50 @@ impl ProjectStore {
         &self,
         id: &Digest,
         bad: ChunkFile,
-    ) -> Result<Option<(PackId, PackEntry, Bytes)>, StoreError> {
-        let packs: Vec<PackId> =
-            self.index.read().unwrap_or_else(PoisonError::into_inner).packs().collect();
+    ) -> Result<Option<(PackName, PackEntry, Bytes)>, StoreError> {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let packs: Vec<PackName> =
+            index.packs().filter(|pack| ChunkFile::Pack(*pack) != bad).collect();
+        drop(index);
+        let copy_in = |pack: PackName| {
+            let entries = self.read_pack_index(pack)?.unwrap_or_default();
+            let Some(entry) = entries.into_iter().find(|entry| entry.id == *id) else {
+                return Ok(None);
+            };
+            match self.read_at(ChunkFile::Pack(pack), &entry) {
+                Ok(data) => Ok(Some((pack, entry, data))),
+                Err(PackReadError::Damaged(_)) => Ok(None),
+                Err(PackReadError::Unavailable(error)) => Err(error),
+            }
+        };
+        // One unreadable file says nothing about the others, but an unreachable bucket does.
+        let searched = try_map(&packs, self.options.open_threads, |pack| match copy_in(*pack) {
+            Err(error @ StoreError::Bucket(_)) => Err(error),
+            copy => Ok(copy),
+        })?;
         let mut unread = None;
-        for pack in packs.into_iter().filter(|pack| ChunkFile::Pack(*pack) != bad) {
-            let path = self.pack_path(pack);
-            let copy = read_footer(&path).and_then(|entries| {
-                let entry = entries.into_iter().find(|entry| entry.id == *id);
-                entry
-                    .map(|entry| Ok((entry, self.read_at(ChunkFile::Pack(pack), &entry)?)))
-                    .transpose()
-            });
+        for copy in searched {
             match copy {
-                Ok(Some((entry, data))) => return Ok(Some((pack, entry, data))),
-                Err(PackError::Io(source)) if !is_damage(&source) => {
-                    unread = Some(StoreError::io("read", path)(source));
-                }
-                Ok(None) | Err(_) => {}
+                Ok(None) => {}
+                Ok(copy) => return Ok(copy),
+                Err(error) => unread = Some(error),
             }
         }
         unread.map_or(Ok(None), Err)
     }
 
-    fn file(&self, home: ChunkFile) -> std::io::Result<Arc<File>> {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(at) = files.iter().position(|(known, _)| *known == home) {
-            let found = files.remove(at).expect("its position was just found");
-            files.push_back(found.clone());
-            return Ok(found.1);
-        }
-        let file = Arc::new(File::open(self.path(home))?);
-        if files.len() >= OPEN_FILES_MAX {
-            files.pop_front();
-        }
-        files.push_back((home, file.clone()));
-        Ok(file)
+    /// Drops the cached file handle or blocks, so that the next read goes to the file itself.
+    pub(in crate::store) fn close(&self, home: ChunkFile) {
+        self.files.backend.close(&self.file_name(home));
     }
 
-    /// Closes the cached file handle, so that the next read reopens the file.
-    pub(super) fn close(&self, home: ChunkFile) {
-        let mut files = self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        files.retain(|(known, _)| *known != home);
-    }
-
-    pub(in crate::store) fn path(&self, home: ChunkFile) -> PathBuf {
+    /// Returns the name of a pack or journal, relative to the store.
+    pub(in crate::store) fn file_name(&self, home: ChunkFile) -> String {
         match home {
-            ChunkFile::Pack(pack) => self.pack_path(pack),
-            ChunkFile::Journal { term, number } => journal_path(&self.making(term), number),
+            ChunkFile::Pack(pack) => self.pack_file(pack),
+            ChunkFile::Journal { term, number } => {
+                format!("{}/{}", self.making_dir(term), journal_name(number))
+            }
         }
     }
-}
-
-/// Returns whether the error means that the file is missing or truncated, rather than that the read
-/// failed.
-pub(super) fn is_damage(error: &std::io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof)
 }

@@ -1,4 +1,4 @@
-//! A project's write path: small puts through the journal, and pack uploads.
+//! A project's write path: small puts through the journal or as small packs, and pack uploads.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -9,8 +9,9 @@ use fs_err::File;
 
 use super::ProjectStore;
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
-use crate::pack::{PackBuilder, PackId, PackVerifier};
-use crate::store::durable::{remove, write_atomic};
+use crate::pack::{Pack, PackBuilder, PackId, PackVerifier};
+use crate::store::direct::OpenDirectUploads;
+use crate::store::durable::remove;
 use crate::store::fence::WriteClaim;
 use crate::store::index::ChunkFile;
 use crate::store::journal::{GroupCommit, Journal, recover};
@@ -36,6 +37,7 @@ pub(in crate::store) struct ProjectWriter {
     arriving: Mutex<ActiveUploads>,
     group: GroupCommit,
     journal: Mutex<JournalSlot>,
+    pub(in crate::store) direct_uploads: Mutex<OpenDirectUploads>,
 }
 
 #[derive(Debug)]
@@ -55,6 +57,8 @@ struct ActiveUpload {
 struct JournalSlot {
     current: Option<Journal>,
     next: u64,
+    /// Journals that are no longer appended to but could not be converted to packs yet.
+    unconverted: Vec<u64>,
 }
 
 impl ProjectWriter {
@@ -73,7 +77,12 @@ impl ProjectWriter {
             options,
             arriving: Mutex::new(ActiveUploads { packs: HashMap::new(), swept: Instant::now() }),
             group: GroupCommit::default(),
-            journal: Mutex::new(JournalSlot { current: None, next: journal }),
+            journal: Mutex::new(JournalSlot {
+                current: None,
+                next: journal,
+                unconverted: Vec::new(),
+            }),
+            direct_uploads: Mutex::default(),
         }
     }
 
@@ -97,6 +106,10 @@ impl ProjectWriter {
         }
     }
 
+    pub(super) fn sweep_partial_uploads(&self) {
+        self.sweep(&mut self.arriving.lock().unwrap_or_else(PoisonError::into_inner));
+    }
+
     /// Unregisters a client from an upload. The last client drops the in-memory state; the file is
     /// retained for resumption, within limits.
     pub(in crate::store) fn leave(&self, pack: PackId) {
@@ -115,7 +128,7 @@ impl ProjectWriter {
     /// abandoned uploads.
     pub(in crate::store) fn part_file(&self, pack: PackId) -> Result<PathBuf, StoreError> {
         let path = partial_upload_path(&self.uploads, pack);
-        self.sweep(&mut self.arriving.lock().unwrap_or_else(PoisonError::into_inner));
+        self.sweep_partial_uploads();
         let made = File::options().create(true).append(true).open(&path);
         self.claim.judge(made.map(drop).map_err(StoreError::io("create", &path)))?;
         Ok(path)
@@ -167,7 +180,22 @@ impl ProjectStore {
         if fresh.is_empty() {
             return writer.claim.confirm().map_err(Arc::new);
         }
-        writer.group.commit(fresh, |group| self.write_group(writer, group))
+        writer.group.commit(fresh, |group| match self.files.is_bucket() {
+            true => self.write_group_as_packs(writer, group),
+            false => self.write_group(writer, group),
+        })
+    }
+
+    /// Objects cannot be appended to. Collection merges the resulting small packs.
+    fn write_group_as_packs(
+        &self,
+        writer: &ProjectWriter,
+        group: &[Chunk],
+    ) -> Result<(), StoreError> {
+        build_packs(group, |pack| {
+            self.index_written_pack(self.write_pack(writer, pack)?, &pack.entries);
+            Ok(())
+        })
     }
 
     fn write_group(&self, writer: &ProjectWriter, group: &[Chunk]) -> Result<(), StoreError> {
@@ -182,7 +210,8 @@ impl ProjectStore {
                     Journal::create(&writer.making, slot.next - 1)?
                 }
             };
-            let entries = journal.append(group)?;
+            let number = journal.number;
+            let entries = journal.append(group).inspect_err(|_| slot.unconverted.push(number))?;
             Ok((journal, entries))
         })())?;
         let home = ChunkFile::Journal { term: writer.claim.term(), number: journal.number };
@@ -192,20 +221,19 @@ impl ProjectStore {
             return Ok(());
         }
         // The chunks are already durable, so the put succeeds even if packing fails.
-        match self.close_journal(writer, &journal) {
-            Ok(()) => {}
-            Err(error) => {
-                tracing::warn!(%error, "failed to convert full journal to packs; keeping it")
-            }
+        if let Err(error) = self.close_journal(writer, journal.number) {
+            tracing::warn!(%error, "failed to convert full journal to packs; keeping it");
+            slot.unconverted.push(journal.number);
         }
         Ok(())
     }
 
-    /// Converts the current journal to packs.
+    /// Converts the writer's journals to packs.
     pub(in crate::store) fn settle(&self, writer: &ProjectWriter) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
+        slot.unconverted.retain(|number| self.close_journal(writer, *number).is_err());
         let Some(journal) = slot.current.take() else { return Ok(()) };
-        let closed = self.close_journal(writer, &journal);
+        let closed = self.close_journal(writer, journal.number);
         // Keep the journal, so that the conversion is retried along with later puts.
         if closed.is_err() && journal.path.exists() {
             slot.current = Some(journal);
@@ -213,32 +241,45 @@ impl ProjectStore {
         writer.claim.judge(closed)
     }
 
-    fn close_journal(&self, writer: &ProjectWriter, journal: &Journal) -> Result<(), StoreError> {
-        let recovered = recover(&journal.path)?;
+    /// Converts a journal to packs and removes it. The readable part of a torn or corrupt journal
+    /// is converted too, but the file stays for the next writer to quarantine.
+    fn close_journal(&self, writer: &ProjectWriter, number: u64) -> Result<(), StoreError> {
+        let home = ChunkFile::Journal { term: writer.claim.term(), number };
+        let path = self.store.join(self.file_name(home));
+        let recovered = recover(&path)?;
+        self.write_packs(&writer.claim, &writer.making, &recovered.chunks)?;
         if recovered.is_torn_or_corrupt() {
-            tracing::error!(path = %journal.path.display(), "journal is corrupt; leaving it in place");
+            tracing::error!(path = %path.display(), "journal is torn or corrupt; leaving it in place");
             return Ok(());
         }
-        self.write_packs(&writer.making, &recovered.chunks)?;
-        remove(&journal.path).map_err(StoreError::io("remove", &journal.path))
+        self.close(home);
+        remove(&path).map_err(StoreError::io("remove", &path))
     }
 
     /// Durably writes `chunks` as packs and indexes them.
-    pub(super) fn write_packs(&self, making: &Path, chunks: &[Chunk]) -> Result<(), StoreError> {
-        let mut builder =
-            PackBuilder::new().map_err(StoreError::io("build a pack in", &self.packs))?;
-        let mut rest = chunks.iter().peekable();
-        while rest.peek().is_some() {
-            while let Some(chunk) = rest.peek() {
-                if !builder.push(chunk) {
-                    break;
-                }
-                rest.next();
-            }
-            let pack = builder.finish();
-            write_atomic(&self.pack_path(pack.id), making, &pack.parts, true)?;
-            self.index_written_pack(pack.id, &pack.entries);
-        }
-        Ok(())
+    pub(super) fn write_packs(
+        &self,
+        claim: &WriteClaim,
+        making: &Path,
+        chunks: &[Chunk],
+    ) -> Result<(), StoreError> {
+        build_packs(chunks, |pack| {
+            self.index_written_pack(self.put_pack(claim, making, pack)?, &pack.entries);
+            Ok(())
+        })
     }
+}
+
+/// Packs `chunks` in order, and passes each pack to `store`.
+pub(in crate::store) fn build_packs(
+    chunks: &[Chunk],
+    mut store: impl FnMut(&Pack) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    let mut builder = PackBuilder::new().map_err(StoreError::io("build", "a pack"))?;
+    let mut rest = chunks.iter().peekable();
+    while rest.peek().is_some() {
+        while rest.next_if(|chunk| builder.push(chunk)).is_some() {}
+        store(&builder.finish())?;
+    }
+    Ok(())
 }

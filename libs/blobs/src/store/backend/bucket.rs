@@ -1,0 +1,332 @@
+//! The backend for an S3 bucket.
+//!
+//! It needs only that a write is visible to later reads and listings. It sends no conditional
+//! requests, and relies neither on the server's checksums nor on the order of a listing.
+
+use std::ops::Range;
+use std::path::Path;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use fs_err as fs;
+use object_store::multipart::MultipartStore;
+use object_store::path::Path as ObjectPath;
+use object_store::signer::Signer;
+use object_store::{GetOptions, GetRange, ObjectStore, ObjectStoreExt as _, PutPayload};
+use runyard_s3::S3Client;
+
+use super::block_cache::{BLOCK_BYTES, BlockCache};
+use super::runtime::{MemoryBudget, run_request};
+use super::waiting_threads::{WaitPermit, WaitingThreads};
+use super::{DirContents, PackReadError, RunLimits, StoreBackend, StoredFile, WriteOptions};
+use crate::pack::{PackEntry, PackError, PackId, encode_index, read_index_by, verify_pack};
+use crate::store::format::FORMAT_FILE;
+use crate::store::{BlobLocation, PackName, StoreError};
+
+const CACHE_BYTES: usize = 48 << 20;
+/// Memory for the uploads that are being stored or verified.
+const TRANSFER_BYTES: u64 = 256 << 20;
+/// How much of a pack's end is requested for its index. It is enough for 1,400 chunks.
+const TAIL_BYTES: u64 = 64 << 10;
+/// A request costs as much time as hundreds of KiB of transfer.
+const RUN_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
+
+/// The operations of an S3 server. Tests substitute an in-memory one.
+pub(in crate::store) trait BucketServer:
+    ObjectStore + MultipartStore + Signer
+{
+}
+
+impl<T: ObjectStore + MultipartStore + Signer> BucketServer for T {}
+
+#[derive(Debug)]
+pub(in crate::store) struct BucketBackend {
+    location: BlobLocation,
+    /// Names the objects and explains errors.
+    pub(super) client: S3Client,
+    server: Arc<dyn BucketServer>,
+    blocks: Mutex<BlockCache>,
+    pub(super) transfers: MemoryBudget,
+    waiting: WaitingThreads,
+}
+
+/// Part of an object, and the size of the whole.
+pub(super) struct ObjectPart {
+    pub(super) data: Bytes,
+    pub(super) object_size: u64,
+}
+
+impl BucketBackend {
+    pub(in crate::store) fn new(client: S3Client, server: Arc<dyn BucketServer>) -> Self {
+        Self {
+            location: BlobLocation::S3(client.location().clone()),
+            client,
+            server,
+            blocks: Mutex::new(BlockCache::new(CACHE_BYTES)),
+            transfers: MemoryBudget::new(TRANSFER_BYTES),
+            waiting: WaitingThreads::default(),
+        }
+    }
+
+    pub(in crate::store) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
+        self.waiting.admit()
+    }
+
+    /// Returns `range` of a pack, if all of it is in the cache.
+    pub(in crate::store) fn read_cached(&self, name: &str, range: Range<u32>) -> Option<Bytes> {
+        let numbers = range.start / BLOCK_BYTES..=range.end.checked_sub(1)? / BLOCK_BYTES;
+        let parts =
+            numbers.map(|number| part_in_block(&self.blocks().get(name, number)?, number, &range));
+        Some(parts.collect::<Option<Vec<Bytes>>>()?.concat().into())
+    }
+
+    /// Caches a pack that was just written, if it is small. It then holds manifests and tree nodes,
+    /// which are often read right away.
+    pub(super) fn cache_small_pack(&self, name: &str, parts: &[Bytes]) {
+        if parts.iter().map(Bytes::len).sum::<usize>() <= BLOCK_BYTES as usize {
+            let block = parts.concat().into();
+            self.blocks().insert(name, 0, block);
+        }
+    }
+
+    /// Sends a request about the file `name`. `what` is the verb for its error message.
+    pub(super) fn request<T: Send + 'static, F>(
+        &self,
+        what: &str,
+        name: &str,
+        send: impl FnOnce(Arc<dyn BucketServer>, ObjectPath) -> F,
+    ) -> Result<T, StoreError>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let _permit = self.admit_waiting()?;
+        let path = self.client.path(name);
+        let answer = run_request(send(self.server.clone(), path.clone()))?;
+        answer.map_err(|error| self.client.error(what, &path, &error).into())
+    }
+
+    /// Reads `range` of a file, or what exists of it.
+    pub(super) fn get_part(
+        &self,
+        name: &str,
+        range: GetRange,
+    ) -> Result<ObjectPart, PackReadError> {
+        let start = if let GetRange::Bounded(range) = &range { range.start } else { 0 };
+        let options = GetOptions { range: Some(range), ..GetOptions::default() };
+        let read = self.request("read", name, |server, path| async move {
+            let answer = server.get_opts(&path, options).await?;
+            Ok(ObjectPart { object_size: answer.meta.size, data: answer.bytes().await? })
+        });
+        match if_present(read) {
+            Ok(part) => part.ok_or_else(PackReadError::missing),
+            // Servers differ in how they refuse a range that starts after the end.
+            Err(StoreError::Bucket(error)) if !error.is_transient() => match self.size(name) {
+                Ok(Some(size)) if size <= start => Err(PackReadError::truncated()),
+                _ => Err(StoreError::Bucket(error).into()),
+            },
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn get_bounded(&self, name: &str, range: &Range<u32>) -> Result<Bytes, PackReadError> {
+        Ok(self.get_part(name, GetRange::Bounded(range.start.into()..range.end.into()))?.data)
+    }
+
+    fn blocks(&self) -> MutexGuard<'_, BlockCache> {
+        self.blocks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the part of `range` that is in block `number`.
+    fn read_in_block(
+        &self,
+        name: &str,
+        number: u32,
+        range: &Range<u32>,
+    ) -> Result<Bytes, PackReadError> {
+        let start = number * BLOCK_BYTES;
+        let cached = self.blocks().get(name, number);
+        let block = match cached {
+            Some(block) => block,
+            None => {
+                // A response can be a slice of a much larger network buffer.
+                let block = self.get_bounded(name, &(start..start + BLOCK_BYTES))?;
+                let block = Bytes::copy_from_slice(&block);
+                self.blocks().insert(name, number, block.clone());
+                block
+            }
+        };
+        part_in_block(&block, number, range).ok_or_else(PackReadError::truncated)
+    }
+
+    fn read_index_once(&self, name: &str, id: PackId) -> Result<Vec<PackEntry>, PackReadError> {
+        let ObjectPart { data: tail, object_size } =
+            self.get_part(name, GetRange::Suffix(TAIL_BYTES))?;
+        let tail_start = object_size.saturating_sub(tail.len() as u64) as usize;
+        let entries =
+            read_index_by(object_size, |range| match range.start.checked_sub(tail_start) {
+                Some(from) => Ok(tail.slice(from..range.end - tail_start)),
+                None => self.read_range(name, range.start as u32..range.end as u32),
+            })?;
+        if PackId::for_pack_index(&encode_index(&entries)) != id {
+            return Err(PackError::Malformed("index does not match the pack's name").into());
+        }
+        Ok(entries)
+    }
+}
+
+/// Returns the part of `range` that is in block `number`, or `None` if the block is too short.
+fn part_in_block(block: &Bytes, number: u32, range: &Range<u32>) -> Option<Bytes> {
+    let start = number * BLOCK_BYTES;
+    let (from, to) = (range.start.saturating_sub(start), (range.end - start).min(BLOCK_BYTES));
+    (block.len() >= to as usize).then(|| block.slice(from as usize..to as usize))
+}
+
+/// Turns the answer that an object does not exist into `None`.
+pub(super) fn if_present<T>(answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match answer {
+        Err(StoreError::Bucket(error)) if error.is_not_found() => Ok(None),
+        answer => answer.map(Some),
+    }
+}
+
+impl StoreBackend for BucketBackend {
+    fn location(&self) -> &BlobLocation {
+        &self.location
+    }
+
+    fn list(&self, dir: &str) -> Result<DirContents, StoreError> {
+        let listed = self.request("list", dir, |server, path| async move {
+            server.list_with_delimiter(Some(&path)).await
+        })?;
+        // Some tools create an empty object for a directory, which is listed in that directory.
+        let own = self.client.path(dir);
+        let files =
+            listed.objects.iter().filter(|object| object.location != own).filter_map(|object| {
+                let name = object.location.filename()?.to_owned();
+                Some(StoredFile { name, size: object.size, modified: object.last_modified.into() })
+            });
+        let dirs = listed.common_prefixes.iter().filter(|prefix| **prefix != own);
+        let dirs = dirs.filter_map(|prefix| prefix.filename().map(str::to_owned));
+        Ok(DirContents { files: files.collect(), dirs: dirs.collect() })
+    }
+
+    fn names(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        let DirContents { files, dirs } = self.list(dir)?;
+        Ok(files.into_iter().map(|file| file.name).chain(dirs).collect())
+    }
+
+    fn reach(&self, _: &str) -> Result<(), StoreError> {
+        // A gateway in front of a stopped server may answer 404 to everything.
+        let found = self.get(FORMAT_FILE)?;
+        found.map(drop).ok_or_else(|| StoreError::vanished(&self.location))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        if_present(self.request("read", name, |server, path| async move {
+            server.get(&path).await?.bytes().await
+        }))
+    }
+
+    fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        if_present(self.request("read", name, |server, path| async move {
+            Ok(server.head(&path).await?.size)
+        }))
+    }
+
+    fn put(&self, name: &str, parts: &[Bytes], _: WriteOptions<'_>) -> Result<(), StoreError> {
+        let payload: PutPayload = parts.iter().cloned().collect();
+        self.request(
+            "write",
+            name,
+            |server, path| async move { server.put(&path, payload).await },
+        )?;
+        if name.rsplit('/').next().and_then(PackName::of_file).is_some() {
+            self.cache_small_pack(name, parts);
+        }
+        Ok(())
+    }
+
+    fn put_file(&self, name: &str, source: &Path) -> Result<(), StoreError> {
+        let data = fs::read(source).map_err(StoreError::io("read", source))?;
+        self.put(name, &[data.into()], WriteOptions::default())
+    }
+
+    fn adopt_upload(&self, name: &str, id: PackId, part: &Path) -> Result<(), StoreError> {
+        let size = fs::metadata(part).map_err(StoreError::io("read", part))?.len();
+        let _permit = self.admit_waiting()?;
+        let _share = self.transfers.reserve(size);
+        let data = fs::read(part).map_err(StoreError::io("read", part))?;
+        // The file was never synced, so a failing disk may have changed it unnoticed.
+        verify_pack(&data, id).map_err(|damage| StoreError::BadPack {
+            pack: id,
+            why: format!("{damage}; the upload was discarded"),
+            source: None,
+        })?;
+        self.put(name, &[data.into()], WriteOptions::default())?;
+        // A leftover is swept like an abandoned upload.
+        let _ = fs::remove_file(part);
+        Ok(())
+    }
+
+    fn create_marker(&self, name: &str) -> Result<(), StoreError> {
+        self.put(name, &[], WriteOptions::default())
+    }
+
+    fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.close(name);
+        let deleted =
+            self.request("delete", name, |server, path| async move { server.delete(&path).await });
+        match if_present(deleted) {
+            // Garage reports a missing key as an error inside a successful response.
+            Err(StoreError::Bucket(error))
+                if !error.is_transient() && matches!(self.get(name), Ok(None)) =>
+            {
+                Ok(())
+            }
+            deleted => deleted.map(drop),
+        }
+    }
+
+    fn read_pack_index(&self, name: &str, id: PackId) -> Result<Vec<PackEntry>, PackReadError> {
+        match self.read_index_once(name, id) {
+            // The damage may have happened in transit.
+            Err(PackReadError::Damaged(PackError::Malformed(_))) => {
+                self.close(name);
+                self.read_index_once(name, id)
+            }
+            read => read,
+        }
+    }
+
+    fn read_range(&self, name: &str, range: Range<u32>) -> Result<Bytes, PackReadError> {
+        if range.is_empty() {
+            return Ok(Bytes::new());
+        }
+        if range.len() > BLOCK_BYTES as usize {
+            let data = self.get_bounded(name, &range)?;
+            return if data.len() == range.len() {
+                Ok(data)
+            } else {
+                Err(PackReadError::truncated())
+            };
+        }
+        let (first, last) = (range.start / BLOCK_BYTES, (range.end - 1) / BLOCK_BYTES);
+        let head = self.read_in_block(name, first, &range)?;
+        if first == last {
+            return Ok(head);
+        }
+        Ok([head, self.read_in_block(name, last, &range)?].concat().into())
+    }
+
+    fn close(&self, name: &str) {
+        self.blocks().remove_file(name);
+    }
+
+    fn run_limits(&self) -> RunLimits {
+        RUN_LIMITS
+    }
+
+    fn as_bucket(&self) -> Option<&BucketBackend> {
+        Some(self)
+    }
+}

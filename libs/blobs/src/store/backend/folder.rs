@@ -1,0 +1,219 @@
+//! The backend for a directory on a local disk or a shared file system.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use fs_err::{self as fs, File};
+
+use super::{DirContents, PackReadError, RunLimits, StoreBackend, StoredFile, WriteOptions};
+use crate::blocks::BlockPool;
+use crate::files::write_slices;
+use crate::pack::{PackEntry, PackError, PackId, RUN_BYTES, read_index};
+use crate::store::durable::{
+    TEMP_PREFIX, create_dir_durably, fill_atomic, list, remove, rename, sync_dir,
+};
+use crate::store::{BlobLocation, StoreError};
+
+/// Maximum number of pack and journal files kept open for reading.
+const OPEN_FILES_MAX: usize = 64;
+/// Maximum free read buffers retained for reuse. Kept low so that an idle coordinator uses little
+/// memory.
+const FREE_RUNS: usize = 3;
+
+type OpenFiles = VecDeque<(String, Arc<File>)>;
+
+#[derive(Debug)]
+pub(in crate::store) struct FolderBackend {
+    dir: PathBuf,
+    location: BlobLocation,
+    /// The most recently used file is last.
+    open_files: Mutex<OpenFiles>,
+    /// Buffers for reading runs of adjacent chunks.
+    runs: BlockPool,
+}
+
+impl FolderBackend {
+    pub(in crate::store) fn new(dir: PathBuf) -> Self {
+        let (location, runs) =
+            (BlobLocation::Folder(dir.clone()), BlockPool::new(RUN_BYTES as usize, FREE_RUNS));
+        Self { dir, location, open_files: Mutex::default(), runs }
+    }
+
+    fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
+        self.open_files.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<File>> {
+        let mut files = self.open_files();
+        let known = files.iter().rposition(|(known, _)| known == name);
+        if let Some((name, file)) = known.and_then(|at| files.remove(at)) {
+            files.push_back((name, file.clone()));
+            return Ok(file);
+        }
+        // A file server may hang.
+        drop(files);
+        let file = Arc::new(File::open(self.dir.join(name))?);
+        let mut files = self.open_files();
+        if files.len() >= OPEN_FILES_MAX {
+            files.pop_front();
+        }
+        files.push_back((name.to_owned(), file.clone()));
+        Ok(file)
+    }
+
+    /// Separates a missing or truncated file from a failed read.
+    fn read_error(&self, name: &str, error: PackError) -> PackReadError {
+        match error {
+            PackError::Io(source)
+                if !matches!(source.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) =>
+            {
+                StoreError::io("read", self.dir.join(name))(source).into()
+            }
+            damage => damage.into(),
+        }
+    }
+
+    fn write(
+        &self,
+        name: &str,
+        making: Option<&Path>,
+        fill: impl FnOnce(&mut File) -> io::Result<()>,
+    ) -> Result<(), StoreError> {
+        let path = self.dir.join(name);
+        let parent = path.parent().unwrap_or(&self.dir);
+        if making.is_none() {
+            create_dir_durably(parent)?;
+        }
+        fill_atomic(&path, making.unwrap_or(parent), true, fill)
+    }
+
+    /// Runs `operation` on a file, and returns `None` if the file does not exist.
+    fn if_present<T>(
+        &self,
+        what: &'static str,
+        name: &str,
+        operation: impl FnOnce(&Path) -> io::Result<T>,
+    ) -> Result<Option<T>, StoreError> {
+        let path = self.dir.join(name);
+        match operation(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            done => done.map(Some).map_err(StoreError::io(what, path)),
+        }
+    }
+}
+
+impl StoreBackend for FolderBackend {
+    fn location(&self) -> &BlobLocation {
+        &self.location
+    }
+
+    fn list(&self, dir: &str) -> Result<DirContents, StoreError> {
+        let mut contents = DirContents::default();
+        for (name, path) in list(&self.dir.join(dir))? {
+            let found = match fs::metadata(&path) {
+                _ if name.starts_with(TEMP_PREFIX) => continue,
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                found => found.map_err(StoreError::io("stat", &path))?,
+            };
+            if found.is_dir() {
+                contents.dirs.push(name);
+            } else {
+                let modified = found.modified().map_err(StoreError::io("stat", &path))?;
+                contents.files.push(StoredFile { name, size: found.len(), modified });
+            }
+        }
+        Ok(contents)
+    }
+
+    fn names(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        Ok(list(&self.dir.join(dir))?.into_iter().map(|(name, _)| name).collect())
+    }
+
+    fn reach(&self, dir: &str) -> Result<(), StoreError> {
+        let dir = self.dir.join(dir);
+        fs::metadata(&dir).map(drop).map_err(StoreError::io("find", &dir))
+    }
+
+    fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.if_present("read", name, |path| fs::read(path).map(Bytes::from))
+    }
+
+    fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
+        self.if_present("read", name, |path| fs::metadata(path).map(|found| found.len()))
+    }
+
+    fn put(
+        &self,
+        name: &str,
+        parts: &[Bytes],
+        options: WriteOptions<'_>,
+    ) -> Result<(), StoreError> {
+        self.write(name, options.making, |file| {
+            if options.is_private {
+                file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
+            }
+            write_slices(file, parts)
+        })
+    }
+
+    fn put_file(&self, name: &str, source: &Path) -> Result<(), StoreError> {
+        let source = File::open(source).map_err(StoreError::io("read", source))?;
+        self.write(name, None, |file| {
+            // Some network file systems refuse to change a mode, so do it only where it protects.
+            let permissions = source.metadata()?.permissions();
+            if permissions.mode() & 0o004 == 0 {
+                file.set_permissions(permissions)?;
+            }
+            io::copy(&mut source.file(), &mut file.file()).map(drop)
+        })
+    }
+
+    fn adopt_upload(&self, name: &str, _: PackId, part: &Path) -> Result<(), StoreError> {
+        let path = self.dir.join(name);
+        rename(part, &path).map_err(StoreError::io("rename", part))?;
+        sync_dir(path.parent().unwrap_or(&self.dir))
+    }
+
+    fn create_marker(&self, name: &str) -> Result<(), StoreError> {
+        let path = self.dir.join(name);
+        create_dir_durably(&path)?;
+        // The directory may have existed already without being durable.
+        sync_dir(path.parent().unwrap_or(&self.dir))
+    }
+
+    fn delete(&self, name: &str) -> Result<(), StoreError> {
+        // An open file would keep its disk space.
+        self.close(name);
+        self.if_present("remove", name, remove).map(drop)
+    }
+
+    fn read_pack_index(&self, name: &str, _: PackId) -> Result<Vec<PackEntry>, PackReadError> {
+        let read = || {
+            let file = File::open(self.dir.join(name))?;
+            read_index(file.file(), file.metadata()?.len())
+        };
+        read().map_err(|error| self.read_error(name, error))
+    }
+
+    fn read_range(&self, name: &str, range: Range<u32>) -> Result<Bytes, PackReadError> {
+        let mut bytes = self.runs.take(range.len());
+        bytes.resize(range.len(), 0);
+        self.open(name)
+            .and_then(|file| file.file().read_exact_at(&mut bytes, u64::from(range.start)))
+            .map_err(|error| self.read_error(name, error.into()))?;
+        Ok(self.runs.share(bytes))
+    }
+
+    fn close(&self, name: &str) {
+        self.open_files().retain(|(known, _)| known != name);
+    }
+
+    fn run_limits(&self) -> RunLimits {
+        RunLimits { bytes: RUN_BYTES, gap_bytes: 0 }
+    }
+}

@@ -1,0 +1,148 @@
+//! Coordinates collection with the rest of the process: guards, holds, pauses and turns.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::CollectError;
+use super::safeguard::Safeguard;
+use crate::store::BlobStore;
+use crate::store::index::UseTime;
+
+/// How often a collection checks whether the holds that it waits for have been released.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// A store's open guards, holds and pauses.
+#[derive(Debug, Default)]
+pub(in crate::store) struct GuardSet {
+    open: Arc<Mutex<OpenGuards>>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+#[derive(Debug, Default)]
+struct OpenGuards {
+    all: BTreeSet<GuardKey>,
+    issued: u64,
+    /// When this process last became the writer. It knows of no earlier uses.
+    writer_since: UseTime,
+}
+
+/// A guard's kind, when it was taken, and a number that makes it unique.
+type GuardKey = (GuardKind, UseTime, u64);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum GuardKind {
+    Use,
+    Hold,
+    Pause,
+}
+
+/// Restricts collection until it is dropped. See [`BlobStore::guard`].
+#[derive(Debug)]
+#[must_use = "the protection ends when the guard is dropped"]
+pub struct CollectionGuard {
+    open: Arc<Mutex<OpenGuards>>,
+    key: GuardKey,
+}
+
+/// Keeps collections from running until it is dropped.
+pub type CollectionPause = CollectionGuard;
+
+/// The exclusive right to collect a store.
+#[derive(Debug)]
+pub struct CollectionTurn {
+    _locked: tokio::sync::OwnedMutexGuard<()>,
+}
+
+fn lock(open: &Mutex<OpenGuards>) -> MutexGuard<'_, OpenGuards> {
+    open.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Drop for CollectionGuard {
+    fn drop(&mut self) {
+        lock(&self.open).all.remove(&self.key);
+    }
+}
+
+impl GuardSet {
+    fn take(&self, kind: GuardKind) -> CollectionGuard {
+        let mut open = lock(&self.open);
+        open.issued += 1;
+        let key = (kind, UseTime::now(), open.issued);
+        open.all.insert(key);
+        CollectionGuard { open: Arc::clone(&self.open), key }
+    }
+
+    fn oldest(&self, kind: GuardKind) -> Option<UseTime> {
+        let open = lock(&self.open);
+        let first = open.all.range((kind, UseTime::default(), 0)..).next();
+        first.filter(|key| key.0 == kind).map(|key| key.1)
+    }
+
+    /// Returns the time from which uses protect chunks from a collection that begins now.
+    pub(super) fn protected_since(&self) -> UseTime {
+        // Read the clock first: a guard that is not open yet is then taken at a later time.
+        let now = UseTime::now();
+        let oldest = self.oldest(GuardKind::Use).filter(|_| Safeguard::Guards.is_active());
+        oldest.map_or(now, |oldest| oldest.min(now))
+    }
+
+    pub(super) fn is_paused(&self) -> bool {
+        self.oldest(GuardKind::Pause).is_some()
+    }
+
+    pub(super) fn writer_since(&self) -> UseTime {
+        lock(&self.open).writer_since
+    }
+
+    pub(super) fn record_takeover(&self) {
+        lock(&self.open).writer_since = UseTime::now();
+    }
+}
+
+impl BlobStore {
+    /// Protects every chunk that is stored, read or reported present from now on.
+    ///
+    /// To make a blob a root, take a guard, check that the blob is complete (or store it), propose
+    /// the command, and drop the guard once the proposal has returned. A collection then either
+    /// finds the root in the state or spares its chunks. Guards are cheap and never wait.
+    pub fn guard(&self) -> CollectionGuard {
+        self.guards.take(GuardKind::Use)
+    }
+
+    /// Keeps collections from listing their roots. A backup takes a hold before it reads the state,
+    /// and drops it once the backup is listed as a root. Does not wait for a running collection.
+    pub async fn hold_collection(&self) -> CollectionGuard {
+        self.guards.take(GuardKind::Hold)
+    }
+
+    /// Waits until the [holds](Self::hold_collection) that are open now have been dropped.
+    pub async fn wait_for_holds(&self) {
+        let now = UseTime::now();
+        while self.guards.oldest(GuardKind::Hold).is_some_and(|oldest| oldest <= now) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Stops a running collection, waits for it to end, and refuses new ones until the result is
+    /// dropped.
+    pub async fn pause_collection(&self) -> CollectionPause {
+        let pause = self.guards.take(GuardKind::Pause);
+        drop(self.guards.turn.lock().await);
+        pause
+    }
+
+    /// Waits until no other collection runs.
+    ///
+    /// # Errors
+    /// Fails if collection is paused.
+    pub async fn collection_turn(&self) -> Result<CollectionTurn, CollectError> {
+        let turn = CollectionTurn { _locked: Arc::clone(&self.guards.turn).lock_owned().await };
+        if self.guards.is_paused() { Err(CollectError::Paused) } else { Ok(turn) }
+    }
+
+    /// Returns how long this process has been the writer.
+    pub fn time_as_writer(&self) -> Duration {
+        self.guards.writer_since().elapsed()
+    }
+}

@@ -1,0 +1,96 @@
+//! Deletes condemned packs, and removes packs that another writer has collected from the index.
+
+use std::collections::BTreeSet;
+
+use runyard_types::ProjectName;
+
+use super::safeguard::Safeguard;
+use super::{read_index, write_index};
+use crate::store::index::ChunkFile;
+use crate::store::project::ProjectStore;
+use crate::store::{BlobStore, PackName, StoreError};
+
+/// The number of deletions in flight. Each is a round trip on an object store.
+const DELETIONS_AT_ONCE: usize = 8;
+
+impl ProjectStore {
+    /// Removes the packs that are not `listed` from the index.
+    pub(in crate::store) fn drop_vanished_packs(
+        &self,
+        listed: &[PackName],
+    ) -> Result<(), StoreError> {
+        if !Safeguard::DropVanished.is_active() {
+            return Ok(());
+        }
+        let mut vanished: BTreeSet<PackName> = read_index(self).packs().collect();
+        listed.iter().for_each(|pack| _ = vanished.remove(pack));
+        self.drop_packs(&vanished)
+    }
+
+    /// Removes packs from the index. Their chunks that have copies in other packs stay readable.
+    fn drop_packs(&self, leaving: &BTreeSet<PackName>) -> Result<(), StoreError> {
+        if leaving.is_empty() {
+            return Ok(());
+        }
+        let others = read_index(self).packs_with_duplicates();
+        for pack in others.into_iter().filter(|pack| !leaving.contains(pack)) {
+            match self.read_pack_index(pack)? {
+                Ok(entries) => write_index(self).relocate(pack, &entries, leaving),
+                // The next takeover reads it again.
+                Err(_) => write_index(self).add_damaged(pack),
+            }
+        }
+        write_index(self).drop_packs(leaving);
+        leaving.iter().for_each(|pack| self.close(ChunkFile::Pack(*pack)));
+        Ok(())
+    }
+}
+
+impl BlobStore {
+    /// Completes a takeover: removes the packs that earlier leaders have `condemned` from the
+    /// index. They may be deleted at any moment, so call this before serving. Blocks.
+    ///
+    /// # Errors
+    /// Fails if the store is temporarily unreadable. The takeover must then be repeated.
+    pub fn drop_condemned(
+        &self,
+        condemned: &[(ProjectName, Vec<PackName>)],
+    ) -> Result<(), StoreError> {
+        for (project, packs) in condemned {
+            if let Some(project) = self.existing(project) {
+                project.drop_packs(&packs.iter().copied().collect())?;
+            }
+        }
+        self.guards.record_takeover();
+        Ok(())
+    }
+
+    /// Deletes packs whose condemnation has been committed. Idempotent, and harmless however late
+    /// it runs. Blocks.
+    ///
+    /// # Errors
+    /// Fails if a pack could not be deleted. Others may have been.
+    pub fn delete_condemned(
+        &self,
+        project: &ProjectName,
+        packs: &[PackName],
+    ) -> Result<(), StoreError> {
+        let Some(project) = self.existing(project) else { return Ok(()) };
+        // A file that is absent from an unmounted directory has not been deleted.
+        self.reach()?;
+        let delete = |packs: &[PackName]| {
+            packs.iter().try_for_each(|pack| {
+                project.delete_pack(*pack)?;
+                write_index(&project).record_deletion(*pack);
+                Ok(())
+            })
+        };
+        std::thread::scope(|scope| {
+            let shares = packs.chunks(packs.len().div_ceil(DELETIONS_AT_ONCE).max(1));
+            let threads: Vec<_> = shares.map(|share| scope.spawn(move || delete(share))).collect();
+            threads.into_iter().try_for_each(|thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+        })
+    }
+}

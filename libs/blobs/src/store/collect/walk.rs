@@ -1,0 +1,203 @@
+//! Lists the chunks below a root.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use runyard_types::{Digest, ProjectName};
+
+use super::read_index;
+use crate::segment::SegmentManifest;
+use crate::store::project::ProjectStore;
+use crate::store::{BlobStore, StoreError};
+use crate::tree::{
+    ContentRef, DirEntry, DirEntryKind, TreeNode, decode_list, decode_node, decode_plain,
+};
+
+/// How a root refers to other chunks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum RootShape {
+    /// The root node of a tree.
+    Tree,
+    /// A single chunk.
+    Blob,
+    /// A list of segments, which may link to an older list.
+    Manifest,
+}
+
+/// Why a walk could not tell which chunks are below a root.
+#[derive(Debug, thiserror::Error)]
+pub enum WalkError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("cannot decode chunk {chunk}: {why}; if a newer version of runyard wrote it, upgrade")]
+    Format { chunk: Digest, why: String },
+}
+
+/// How a chunk is interpreted. The same bytes can be both a file's content and a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum ChunkRole {
+    Data,
+    Directory,
+    /// A chunk list with this many levels of lists, itself included.
+    List(u8),
+    Manifest,
+}
+
+impl ChunkRole {
+    fn of_content(depth: u8) -> Self {
+        if depth == 0 { Self::Data } else { Self::List(depth) }
+    }
+}
+
+type ChunkReference = (Digest, ChunkRole);
+type ChunkVisitor<'a> = &'a mut dyn FnMut(Digest, Option<u32>);
+
+/// Walks roots of one project. Reads nodes, chunk lists and manifests, but no file data.
+///
+/// A subtree that the walk has completely visited is skipped when another root shares it.
+#[derive(Debug)]
+pub struct ChunkWalk {
+    project: Option<Arc<ProjectStore>>,
+    visited: HashSet<ChunkReference>,
+    unreadable: Vec<Digest>,
+}
+
+impl ChunkWalk {
+    pub fn new(store: &BlobStore, project: &ProjectName) -> Self {
+        Self { project: store.existing(project), visited: HashSet::new(), unreadable: Vec::new() }
+    }
+
+    /// Calls `found` with each chunk below `root`, itself included, and with the chunk's stored
+    /// size, or `None` if it is missing. A chunk may be reported more than once. Blocks.
+    ///
+    /// A missing or corrupt node is added to [`Self::unreadable`], and the walk continues.
+    ///
+    /// # Errors
+    /// Fails if a node is temporarily unreadable or has an unknown format.
+    pub fn visit(
+        &mut self,
+        root: Digest,
+        shape: RootShape,
+        mut found: impl FnMut(Digest, Option<u32>),
+    ) -> Result<(), WalkError> {
+        let role = match shape {
+            RootShape::Tree => ChunkRole::Directory,
+            RootShape::Blob => ChunkRole::Data,
+            RootShape::Manifest => ChunkRole::Manifest,
+        };
+        let (mut entered, unreadable) = (Vec::new(), self.unreadable.len());
+        let walked = self.descend((root, role), &mut entered, &mut found);
+        if walked.is_err() || self.unreadable.len() > unreadable {
+            // Another root that shares these nodes must be found incomplete too.
+            entered.iter().for_each(|node| _ = self.visited.remove(node));
+        }
+        walked
+    }
+
+    /// Returns the missing or corrupt nodes that all visits so far have met.
+    pub fn unreadable(&self) -> &[Digest] {
+        &self.unreadable
+    }
+
+    fn descend(
+        &mut self,
+        root: ChunkReference,
+        entered: &mut Vec<ChunkReference>,
+        found: ChunkVisitor<'_>,
+    ) -> Result<(), WalkError> {
+        let mut pending = vec![root];
+        while let Some((id, role)) = pending.pop() {
+            if role == ChunkRole::Data {
+                found(id, self.stored_size(&id));
+            } else if self.visited.insert((id, role)) {
+                entered.push((id, role));
+                if let Some(bytes) = self.read(id, found)? {
+                    pending.extend(self.references((id, role), bytes, found)?);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn references(
+        &mut self,
+        (id, role): ChunkReference,
+        bytes: Bytes,
+        found: ChunkVisitor<'_>,
+    ) -> Result<Vec<ChunkReference>, WalkError> {
+        Ok(match role {
+            ChunkRole::Data => Vec::new(),
+            ChunkRole::Directory => {
+                let entries = match decode_node(bytes).map_err(undecodable(id))? {
+                    TreeNode::Entries(entries) => entries,
+                    TreeNode::Indirect(content) => self.large_directory(&content, found)?,
+                };
+                entries.iter().filter_map(reference_of).collect()
+            }
+            ChunkRole::List(depth) => {
+                let parts = decode_list(&bytes).map_err(undecodable(id))?;
+                parts.iter().map(|part| (part.id, ChunkRole::of_content(depth - 1))).collect()
+            }
+            ChunkRole::Manifest => {
+                let manifest = SegmentManifest::decode(&bytes).map_err(undecodable(id))?;
+                let older = manifest.before.map(|before| (before, ChunkRole::Manifest));
+                let segments = manifest.segments.iter().map(|one| (one.digest, ChunkRole::Data));
+                older.into_iter().chain(segments).collect()
+            }
+        })
+    }
+
+    /// Reads a directory that spans several chunks. Returns no entries if a part is unreadable.
+    fn large_directory(
+        &mut self,
+        content: &ContentRef,
+        found: ChunkVisitor<'_>,
+    ) -> Result<Vec<DirEntry>, WalkError> {
+        let (mut pending, mut node) = (vec![(content.id, content.depth)], Vec::new());
+        while let Some((id, depth)) = pending.pop() {
+            let Some(bytes) = self.read(id, found)? else { return Ok(Vec::new()) };
+            if depth > 0 {
+                let parts = decode_list(&bytes).map_err(undecodable(id))?;
+                pending.extend(parts.iter().rev().map(|part| (part.id, depth - 1)));
+            } else if (node.len() + bytes.len()) as u64 <= content.size {
+                node.extend_from_slice(&bytes);
+            } else {
+                return Err(undecodable(content.id)("a directory is larger than its stated size"));
+            }
+        }
+        decode_plain(node.into()).map_err(undecodable(content.id))
+    }
+
+    /// Reads and reports a chunk that refers to others. Returns `None` if it is missing or corrupt.
+    fn read(&mut self, id: Digest, found: ChunkVisitor<'_>) -> Result<Option<Bytes>, WalkError> {
+        let bytes = match self.project.as_ref().map(|project| project.read(&id)) {
+            Some(Ok(bytes)) => Some(bytes),
+            None | Some(Err(StoreError::NotFound(_) | StoreError::Corrupt(_))) => None,
+            Some(Err(error)) => return Err(error.into()),
+        };
+        if bytes.is_none() {
+            self.unreadable.push(id);
+        }
+        found(id, bytes.as_ref().and_then(|_| self.stored_size(&id)));
+        Ok(bytes)
+    }
+
+    fn stored_size(&self, id: &Digest) -> Option<u32> {
+        read_index(self.project.as_ref()?).peek(id).map(|(_, stored, _)| stored)
+    }
+}
+
+fn reference_of(entry: &DirEntry) -> Option<ChunkReference> {
+    match &entry.kind {
+        DirEntryKind::Dir(node) => Some((*node, ChunkRole::Directory)),
+        // No chunk is stored for an empty file.
+        DirEntryKind::File { content, .. } => (content.size > 0 || content.depth > 0)
+            .then(|| (content.id, ChunkRole::of_content(content.depth))),
+        DirEntryKind::Link(_) => None,
+    }
+}
+
+fn undecodable<E: ToString>(chunk: Digest) -> impl FnOnce(E) -> WalkError {
+    move |why| WalkError::Format { chunk, why: why.to_string() }
+}

@@ -1,0 +1,159 @@
+//! `StoreFiles`, the files of a blob store in either kind of location.
+
+use std::io::Write as _;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use fs_err::File;
+use fs_err::os::unix::fs::OpenOptionsExt as _;
+use runyard_s3::S3Settings;
+
+use super::backend::{
+    BucketBackend, FolderBackend, PackReadError, StoreBackend, StoredFile, WaitPermit, WriteOptions,
+};
+use super::{BlobLocation, StoreError, fence, format};
+
+/// Reads and writes named files in a store's location, such as the backups beside the packs. It
+/// works whether or not the store is open, and is not fenced.
+///
+/// Names are relative and `/`-separated, and `""` is the top directory. Methods block. Clones share
+/// connections and caches.
+#[derive(Debug, Clone)]
+pub struct StoreFiles {
+    pub(super) backend: Arc<dyn StoreBackend>,
+}
+
+impl StoreFiles {
+    /// Prepares access to `location`, without sending a request.
+    pub fn connect(location: &BlobLocation, settings: &S3Settings) -> Result<Self, StoreError> {
+        match location {
+            BlobLocation::Folder(dir) => Ok(Self::folder(dir)),
+            BlobLocation::S3(location) => {
+                let client =
+                    runyard_s3::connect(location, &settings.clone().require_credentials()?)?;
+                let server = Arc::new(client.store().clone());
+                Ok(Self { backend: Arc::new(BucketBackend::new(client, server)) })
+            }
+        }
+    }
+
+    /// Like [`Self::connect`], with the process's `AWS_*` variables if `location` is a bucket.
+    pub fn from_environment(location: &BlobLocation) -> Result<Self, StoreError> {
+        match location {
+            BlobLocation::Folder(dir) => Ok(Self::folder(dir)),
+            BlobLocation::S3(_) => Self::connect(location, &S3Settings::from_env()?),
+        }
+    }
+
+    /// Prepares access to a directory, which need not exist yet.
+    pub fn folder(dir: impl AsRef<Path>) -> Self {
+        // Use an absolute path: file paths are sent to local clients, which have a different
+        // working directory. If there is none, every operation fails too.
+        let dir = std::path::absolute(&dir).unwrap_or_else(|_| dir.as_ref().to_owned());
+        Self { backend: Arc::new(FolderBackend::new(dir)) }
+    }
+
+    pub fn location(&self) -> &BlobLocation {
+        self.backend.location()
+    }
+
+    pub(super) fn is_bucket(&self) -> bool {
+        self.backend.as_bucket().is_some()
+    }
+
+    /// Call before waiting for a lock that is held during a request to a bucket.
+    pub(super) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
+        let bucket = self.backend.as_bucket();
+        bucket.map_or_else(|| Ok(WaitPermit::default()), BucketBackend::admit_waiting)
+    }
+
+    /// Checks that a bucket can be written, read in ranges and listed, and that deletion works. Does
+    /// nothing for a directory.
+    pub fn probe(&self) -> Result<(), StoreError> {
+        self.backend.as_bucket().map_or(Ok(()), BucketBackend::probe)
+    }
+
+    /// Returns the files in `dir`, sorted by name. A missing directory counts as empty.
+    pub fn list(&self, dir: &str) -> Result<Vec<StoredFile>, StoreError> {
+        let mut files = self.backend.list(checked(dir)?)?.files;
+        files.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(files)
+    }
+
+    /// Returns the names of the directories in `dir`, sorted.
+    pub fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
+        let mut dirs = self.backend.list(checked(dir)?)?.dirs;
+        dirs.sort();
+        Ok(dirs)
+    }
+
+    /// Reads a file. Returns `None` if it does not exist.
+    pub fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
+        self.backend.get(checked(name)?)
+    }
+
+    /// Reads at most the first `bytes` of a file. Returns `None` if it does not exist, or has just
+    /// been replaced by a shorter one.
+    pub fn get_start(&self, name: &str, bytes: u32) -> Result<Option<Bytes>, StoreError> {
+        let Some(size) = self.backend.size(checked(name)?)? else { return Ok(None) };
+        let read = self.backend.read_range(name, 0..size.min(bytes.into()) as u32);
+        // Unlike a pack, the file may be replaced, so it must not stay cached.
+        self.backend.close(name);
+        match read {
+            Ok(data) => Ok(Some(data)),
+            Err(PackReadError::Damaged(_)) => Ok(None),
+            Err(PackReadError::Unavailable(error)) => Err(error),
+        }
+    }
+
+    /// Copies a file to the local file `to`, which only its owner may read if it is new. Returns
+    /// `false` if `name` does not exist.
+    pub fn get_file(&self, name: &str, to: &Path) -> Result<bool, StoreError> {
+        let Some(data) = self.get(name)? else { return Ok(false) };
+        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(to);
+        opened.and_then(|mut file| file.write_all(&data)).map_err(StoreError::io("write", to))?;
+        Ok(true)
+    }
+
+    /// Creates or replaces a file, atomically and durably.
+    pub fn put(&self, name: &str, data: impl Into<Bytes>) -> Result<(), StoreError> {
+        self.backend.put(checked(name)?, &[data.into()], WriteOptions::default())
+    }
+
+    /// Like [`Self::put`], with the contents of a local file. In a directory, a private file stays
+    /// private.
+    pub fn put_file(&self, name: &str, source: &Path) -> Result<(), StoreError> {
+        self.backend.put_file(checked(name)?, source)
+    }
+
+    /// Deletes a file, if it exists.
+    pub fn delete(&self, name: &str) -> Result<(), StoreError> {
+        self.backend.delete(checked(name)?)
+    }
+
+    /// Returns whether a store has been created here.
+    pub fn has_store(&self) -> Result<bool, StoreError> {
+        Ok(format::read(self)?.is_some())
+    }
+
+    /// Returns whether blobs have been stored here.
+    pub fn has_blobs(&self) -> Result<bool, StoreError> {
+        Ok(self.backend.names("")?.iter().any(|name| name == "projects"))
+    }
+
+    /// Returns the term of the last cluster leader that wrote here, or 0 if there was none.
+    pub fn last_term(&self) -> Result<u64, StoreError> {
+        Ok(fence::highest(self)?.map_or(0, |writer| writer.term))
+    }
+}
+
+/// Rejects a name that could lead out of the store.
+fn checked(name: &str) -> Result<&str, StoreError> {
+    if name.starts_with('/') || name.split('/').any(|part| part == "..") {
+        return Err(StoreError::io("use the file name", name)(
+            std::io::ErrorKind::InvalidInput.into(),
+        ));
+    }
+    Ok(name.trim_end_matches('/'))
+}

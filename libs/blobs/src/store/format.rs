@@ -1,0 +1,84 @@
+//! The file that says which versions of runyard may open a store, and the lock beside it.
+
+use std::path::Path;
+
+use fs_err::File;
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+
+use super::backend::WriteOptions;
+use super::{StoreError, StoreFiles};
+
+pub(super) const FORMAT_FILE: &str = "format";
+
+/// A store's format only rises. Versions that do not know a format refuse the store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StoreFormat {
+    Standalone = 1,
+    /// A cluster has written to the store, so there may be data in the writers' directories.
+    Shared = 2,
+    /// Every new pack gets a name that is never reused. Every bucket has this format.
+    UniquePackNames = 3,
+}
+
+impl StoreFormat {
+    fn text(self) -> String {
+        format!("runyard blobs {}\n", self as u8)
+    }
+}
+
+/// Returns the store's format, or `None` if it has none yet. Fails if this version does not know
+/// the format.
+pub(super) fn read(files: &StoreFiles) -> Result<Option<StoreFormat>, StoreError> {
+    let Some(text) = files.backend.get(FORMAT_FILE)? else { return Ok(None) };
+    let known = [StoreFormat::Standalone, StoreFormat::Shared, StoreFormat::UniquePackNames];
+    match known.into_iter().find(|format| format.text().as_bytes() == text) {
+        Some(format) => Ok(Some(format)),
+        None => {
+            let text = String::from_utf8_lossy(&text[..text.len().min(100)]).into_owned();
+            Err(StoreError::Format(files.location().describe(""), text))
+        }
+    }
+}
+
+/// Raises the store's format to `needed`, before any data that requires it is written. Returns the
+/// resulting format.
+pub(super) fn raise(
+    files: &StoreFiles,
+    needed: StoreFormat,
+    making: Option<&Path>,
+) -> Result<StoreFormat, StoreError> {
+    if let Some(known) = read(files)?.filter(|known| *known >= needed) {
+        return Ok(known);
+    }
+    let options = WriteOptions { making, ..WriteOptions::default() };
+    files.backend.put(FORMAT_FILE, &[needed.text().into()], options)?;
+    Ok(needed)
+}
+
+/// Returns whether `dir` contains a store. If it did before and no longer does, its file system is
+/// not mounted.
+pub fn store_exists(dir: &Path) -> bool {
+    StoreFiles::folder(dir).has_store().unwrap_or(false)
+}
+
+pub(super) fn lock(
+    dir: &Path,
+    is_shared: bool,
+) -> Result<Option<Flock<std::fs::File>>, StoreError> {
+    let path = dir.join("lock");
+    let options = File::options().read(true).write(true).create(true).truncate(false).clone();
+    let file = options.open(&path).map_err(StoreError::io("open", &path))?.into_file();
+    let how =
+        if is_shared { FlockArg::LockSharedNonblock } else { FlockArg::LockExclusiveNonblock };
+    match Flock::lock(file, how) {
+        Ok(lock) => Ok(Some(lock)),
+        // Fencing protects a cluster's coordinators from each other even on file systems without
+        // locks.
+        Err((_, error)) if is_shared && error != Errno::EWOULDBLOCK => {
+            tracing::warn!(%error, "failed to lock shared blob store; a standalone coordinator could also open it");
+            Ok(None)
+        }
+        Err((_, error)) => Err(StoreError::of_failed_lock(dir, error)),
+    }
+}

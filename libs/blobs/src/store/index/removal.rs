@@ -1,0 +1,129 @@
+//! The index's operations for collection. None of them records a use.
+
+use std::collections::BTreeSet;
+use std::collections::hash_map::Entry as Slot;
+
+use runyard_types::Digest;
+
+use super::{ChunkFile, ChunkIndex, UseTime, stored_bytes};
+use crate::pack::PackEntry;
+use crate::store::PackName;
+
+impl ChunkIndex {
+    /// Prepares for a takeover. Another leader may have used the packs that this process evicted
+    /// without committing their deletion, so they are scanned like any other.
+    pub(in crate::store) fn begin_term(&mut self) {
+        self.takeovers += 1;
+        self.evicted.clear();
+    }
+
+    pub(in crate::store) fn takeovers(&self) -> u64 {
+        self.takeovers
+    }
+
+    /// Returns the file that serves a chunk, the chunk's stored size, and its last use.
+    pub(in crate::store) fn peek(&self, id: &Digest) -> Option<(ChunkFile, u32, UseTime)> {
+        let place = self.chunks.get(id)?;
+        Some((self.homes[place.home as usize].file, place.stored, place.used()))
+    }
+
+    /// Iterates over all chunks, with what [`Self::peek`] returns for each.
+    pub(in crate::store) fn chunks(
+        &self,
+    ) -> impl Iterator<Item = (&Digest, ChunkFile, u32, UseTime)> {
+        let chunks = self.chunks.iter();
+        chunks.map(|(id, at)| (id, self.homes[at.home as usize].file, at.stored, at.used()))
+    }
+
+    /// Returns when a pack was indexed and the stored size of its entries, or `None` unless its
+    /// index has been read.
+    pub(in crate::store) fn pack_summary(&self, pack: PackName) -> Option<(UseTime, u64)> {
+        let file = &self.homes[*self.packs.get(&pack)? as usize];
+        Some((file.added, file.entry_bytes?))
+    }
+
+    /// Returns the packs that hold second copies of chunks.
+    pub(in crate::store) fn packs_with_duplicates(&self) -> Vec<PackName> {
+        let packs = self.packs.iter();
+        let packs = packs.filter(|(_, number)| self.homes[**number as usize].has_duplicates);
+        packs.map(|(name, _)| *name).collect()
+    }
+
+    /// Indexes `pack`, and serves from it those of its chunks that are missing or in one of the
+    /// packs `leaving`. Chunks keep their last use.
+    pub(in crate::store) fn relocate(
+        &mut self,
+        pack: PackName,
+        entries: &[PackEntry],
+        leaving: &BTreeSet<PackName>,
+    ) {
+        let number = self.number(ChunkFile::Pack(pack));
+        let mut has_duplicates = false;
+        for entry in entries {
+            let Some(known) = self.chunks.get_mut(&entry.id) else {
+                self.add(ChunkFile::Pack(pack), &[*entry]);
+                continue;
+            };
+            let old = &mut self.homes[known.home as usize];
+            if matches!(old.file, ChunkFile::Pack(name) if leaving.contains(&name)) {
+                old.has_duplicates = true;
+                known.move_to(number, entry, &mut self.bytes);
+            }
+            has_duplicates |= known.home != number;
+        }
+        let file = &mut self.homes[number as usize];
+        (file.has_duplicates, file.entry_bytes) = (has_duplicates, Some(stored_bytes(entries)));
+    }
+
+    /// Removes `pack` and the chunks that it serves, unless one of them `is_needed`. `entries` is
+    /// the pack's index. Returns whether the pack was removed.
+    ///
+    /// `is_needed` gets a chunk's last use, or `None` if no file serves it. The pack may then hold
+    /// its only copy.
+    pub(in crate::store) fn evict(
+        &mut self,
+        pack: PackName,
+        entries: &[PackEntry],
+        is_needed: impl Fn(&Digest, Option<UseTime>) -> bool,
+    ) -> bool {
+        let Some(&number) = self.packs.get(&pack) else { return false };
+        let is_still_needed = |entry: &PackEntry| match self.chunks.get(&entry.id) {
+            Some(place) => place.home == number && is_needed(&entry.id, Some(place.used())),
+            None => is_needed(&entry.id, None),
+        };
+        if entries.iter().any(is_still_needed) {
+            return false;
+        }
+        let before = self.chunks.len();
+        for entry in entries {
+            if let Slot::Occupied(slot) = self.chunks.entry(entry.id)
+                && slot.get().home == number
+            {
+                self.bytes -= u64::from(slot.remove().stored);
+            }
+        }
+        if self.chunks.len() < before {
+            // Another pack may hold a copy of a removed chunk. It must not count as uploaded.
+            self.homes.iter_mut().for_each(|file| file.is_partial |= file.has_duplicates);
+        }
+        self.packs.remove(&pack);
+        self.free.push(number);
+        self.evicted.insert(pack);
+        true
+    }
+
+    /// Returns the packs that were evicted and still have to be deleted.
+    pub(in crate::store) fn evicted(&self) -> Vec<PackName> {
+        self.evicted.iter().copied().collect()
+    }
+
+    pub(in crate::store) fn record_deletion(&mut self, pack: PackName) {
+        self.evicted.remove(&pack);
+    }
+
+    /// Removes packs that another writer has deleted or condemned, and the chunks that they serve.
+    pub(in crate::store) fn drop_packs(&mut self, packs: &BTreeSet<PackName>) {
+        let numbers = packs.iter().filter_map(|pack| self.packs.remove(pack)).collect();
+        self.drop_files(&numbers);
+    }
+}

@@ -1,0 +1,119 @@
+//! The physical names of packs.
+//!
+//! A deletion can take effect long after it was requested: its process may be paused, or the
+//! request delayed. If the same pack were stored again under the same name, that deletion would
+//! remove live data. Wherever packs can be deleted, each write therefore gets a new name.
+
+use std::fmt;
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::SystemTime;
+
+use crate::pack::PackId;
+
+const PACK_SUFFIX: &str = ".pack";
+const MARKER_SUFFIX: &str = ".verified";
+/// The bit of a generation that is set if a client uploaded the file directly.
+const DIRECT_FLAG: u64 = 1 << 63;
+
+/// The name of one stored copy of a pack: `ID` or `ID-GENERATION`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PackName {
+    pub id: PackId,
+    /// Distinguishes copies of the same pack. Zero is the only name that release 0.1 reads.
+    pub generation: u64,
+}
+
+/// A stored pack, as found by a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PackFile {
+    pub name: PackName,
+    /// Size in bytes.
+    pub size: u64,
+    /// When the file was written, by the clock of the file or object server.
+    pub modified: SystemTime,
+}
+
+impl PackName {
+    /// Returns the name that consists of the ID alone.
+    pub const fn plain(id: PackId) -> Self {
+        Self { id, generation: 0 }
+    }
+
+    /// Returns a name that has never been used.
+    pub(super) fn unique(id: PackId) -> Self {
+        Self { id, generation: (random_number() & !DIRECT_FLAG).max(1) }
+    }
+
+    /// Returns an unused name for a direct upload.
+    pub(super) fn unique_direct(id: PackId) -> Self {
+        Self { id, generation: random_number() | DIRECT_FLAG }
+    }
+
+    /// Returns whether a client wrote the file. It is then part of the store only while its
+    /// [marker](Self::marker_name) exists.
+    pub(super) fn is_direct(self) -> bool {
+        self.generation & DIRECT_FLAG != 0
+    }
+
+    /// Parses the output of `Display`.
+    pub fn parse(text: &str) -> Option<Self> {
+        let Some((id, generation)) = text.split_once('-') else {
+            return PackId::parse(text).map(Self::plain);
+        };
+        let generation = u64::from_str_radix(generation, 16).ok()?;
+        let name = Self { id: PackId::parse(id)?, generation };
+        (name.to_string() == text).then_some(name)
+    }
+
+    pub(super) fn file_name(self) -> String {
+        format!("{self}{PACK_SUFFIX}")
+    }
+
+    pub(super) fn of_file(file_name: &str) -> Option<Self> {
+        Self::parse(file_name.strip_suffix(PACK_SUFFIX)?)
+    }
+
+    /// Returns the name of the empty file that records that a direct upload was verified.
+    pub(super) fn marker_name(self) -> String {
+        format!("{self}{MARKER_SUFFIX}")
+    }
+
+    pub(super) fn of_marker(file_name: &str) -> Option<Self> {
+        Self::parse(file_name.strip_suffix(MARKER_SUFFIX)?)
+    }
+}
+
+impl fmt::Display for PackName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.generation {
+            0 => self.id.fmt(f),
+            generation => write!(f, "{}-{generation:016x}", self.id),
+        }
+    }
+}
+
+/// Returns a number that differs between calls and between processes. Every `RandomState` has its
+/// own keys, seeded by the operating system.
+pub(super) fn random_number() -> u64 {
+    RandomState::new().hash_one(SystemTime::now())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pack_names_round_trip_and_have_one_spelling() {
+        let id = PackId::for_pack_index(b"index");
+        assert_eq!(PackName::plain(id).file_name(), format!("{id}.pack"));
+        for name in [PackName::plain(id), PackName::unique(id), PackName::unique_direct(id)] {
+            assert_eq!(PackName::of_file(&name.file_name()), Some(name));
+            assert_eq!(PackName::of_file(&name.marker_name()), None);
+        }
+        assert_ne!(PackName::unique(id), PackName::unique(id));
+        assert!(PackName::unique_direct(id).is_direct() && !PackName::unique(id).is_direct());
+        for generation in ["0000000000000000", "1", "00000000000000AB", ""] {
+            assert_eq!(PackName::parse(&format!("{id}-{generation}")), None, "{generation}");
+        }
+    }
+}

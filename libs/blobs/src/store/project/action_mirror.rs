@@ -1,0 +1,141 @@
+//! Keeps a bucket's copy of the action files, so that the stage cache survives a failover.
+//!
+//! An object cannot be appended to, so the writer appends to local files and uploads those that
+//! have grown a moment later. File numbers start with the term, so each file has one author, and of
+//! two copies the longer is the newer. What a crash loses is only a cache miss.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use fs_err as fs;
+
+use super::ProjectStore;
+use crate::store::durable::{create_dir_unsynced, write_atomic};
+use crate::store::parallel::try_map;
+use crate::store::{StoreError, StoreFiles};
+
+/// How long new action objects are collected before they are uploaded.
+const UPLOAD_DELAY: Duration = Duration::from_secs(2);
+/// How often a follower fetches new action files, which shortens its takeover.
+const FOLLOW_INTERVAL: Duration = Duration::from_secs(60);
+
+/// File sizes by name. The names sort by age.
+type FileSizes = BTreeMap<String, u64>;
+
+#[derive(Debug, Default)]
+pub(super) struct ActionMirror {
+    /// The files in the bucket. Locked for the duration of a transfer.
+    uploaded: Mutex<FileSizes>,
+    fetched_at: Mutex<Option<Instant>>,
+    is_upload_scheduled: AtomicBool,
+}
+
+impl ProjectStore {
+    fn action_file_sizes(&self, files: &StoreFiles) -> Result<FileSizes, StoreError> {
+        let listed = files.backend.list(&self.actions_dir)?.files.into_iter();
+        Ok(listed
+            .filter(|file| file.name.ends_with(".log"))
+            .map(|file| (file.name, file.size))
+            .collect())
+    }
+
+    fn local_action_files(&self) -> Result<FileSizes, StoreError> {
+        self.action_file_sizes(&StoreFiles::folder(&self.store))
+    }
+
+    /// Calls [`Self::fetch_actions`], unless that was done recently.
+    pub(super) fn follow_actions(&self) -> Result<(), StoreError> {
+        let Some(mirror) = &self.action_mirror else { return Ok(()) };
+        let fetched_at = *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if fetched_at.is_some_and(|at| at.elapsed() < FOLLOW_INTERVAL) {
+            return Ok(());
+        }
+        self.fetch_actions()
+    }
+
+    /// Downloads the action files that are new or have grown.
+    pub(super) fn fetch_actions(&self) -> Result<(), StoreError> {
+        let Some(mirror) = &self.action_mirror else { return Ok(()) };
+        let mut uploaded = mirror.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let (remote, local) = (self.action_file_sizes(&self.files)?, self.local_action_files()?);
+        let dir = self.store.join(&self.actions_dir);
+        create_dir_unsynced(&dir)?;
+        let is_newer = |(name, size): &(&String, &u64)| local.get(*name) < Some(*size);
+        let newer: Vec<&String> = remote.iter().filter(is_newer).map(|(name, _)| name).collect();
+        try_map(&newer, self.options.open_threads, |name| {
+            let data = self.files.backend.get(&format!("{}/{name}", self.actions_dir))?;
+            data.map_or(Ok(()), |data| write_atomic(&dir.join(name), &dir, &[data], false))
+        })?;
+        // The writer has evicted everything before its oldest file.
+        let oldest = remote.keys().next();
+        for name in local.keys().filter(|name| Some(*name) < oldest) {
+            let _ = fs::remove_file(dir.join(name));
+        }
+        *uploaded = remote;
+        self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
+        *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Uploads the action files that have grown, and deletes those that were evicted.
+    pub(in crate::store) fn upload_actions(&self) -> Result<(), StoreError> {
+        let (Some(mirror), Some(writer)) = (&self.action_mirror, self.writer()) else {
+            return Ok(());
+        };
+        let mut uploaded = mirror.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
+        let local = self.local_action_files()?;
+        if local == *uploaded {
+            return Ok(());
+        }
+        writer.claim.confirm()?;
+        for (name, size) in &local {
+            if uploaded.get(name) >= Some(size) {
+                continue;
+            }
+            let file = format!("{}/{name}", self.actions_dir);
+            let data = match fs::read(self.store.join(&file)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                read => read.map_err(StoreError::io("read", self.store.join(&file)))?,
+            };
+            let size = data.len() as u64;
+            self.files.put(&file, data)?;
+            uploaded.insert(name.clone(), size);
+        }
+        let evicted = uploaded.keys().filter(|name| Some(*name) < local.keys().next());
+        for name in evicted.cloned().collect::<Vec<String>>() {
+            self.files.backend.delete(&format!("{}/{name}", self.actions_dir))?;
+            uploaded.remove(&name);
+        }
+        Ok(())
+    }
+
+    /// Arranges for [`Self::upload_actions`] to run soon, and to be repeated until it succeeds.
+    pub(in crate::store) fn schedule_action_upload(self: &Arc<Self>) {
+        let Some(mirror) = &self.action_mirror else { return };
+        if mirror.is_upload_scheduled.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        let project = Arc::downgrade(self);
+        let upload = move || {
+            std::thread::sleep(UPLOAD_DELAY);
+            let Some(project) = project.upgrade() else { return };
+            let Some(mirror) = &project.action_mirror else { return };
+            // Wait for an upload in progress first, so that a slow store cannot pile up threads.
+            drop(mirror.uploaded.lock());
+            mirror.is_upload_scheduled.store(false, Ordering::Release);
+            match project.upload_actions() {
+                Ok(()) | Err(StoreError::Fenced { .. }) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "failed to upload the stage cache; will retry");
+                    project.schedule_action_upload();
+                }
+            }
+        };
+        if std::thread::Builder::new().name("stage-cache".into()).spawn(upload).is_err() {
+            mirror.is_upload_scheduled.store(false, Ordering::Release);
+        }
+    }
+}

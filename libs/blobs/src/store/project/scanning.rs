@@ -1,0 +1,112 @@
+//! Brings a project's index up to date with its stored packs.
+
+use std::path::Path;
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
+use super::ProjectStore;
+use crate::pack::PackError;
+use crate::store::backend::is_missing;
+use crate::store::durable::rename;
+use crate::store::parallel::try_map;
+use crate::store::{PackName, StoreError};
+
+/// Maximum number of listings in one scan, if packs keep vanishing before they can be read.
+const LISTINGS_MAX: usize = 3;
+
+/// Who scans, which decides what happens to corrupt packs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ScanRole {
+    /// Remembers a corrupt pack and leaves it to the writer.
+    Reader,
+    /// Reads a corrupt pack again, because it may have been uploaded again to another writer, and
+    /// leaves it in place for the same reason.
+    Leader,
+    /// Quarantines a corrupt pack.
+    Standalone,
+}
+
+impl ProjectStore {
+    /// Indexes the new packs, using `threads` threads, and drops those that have been deleted.
+    ///
+    /// Fails as a whole if a pack is temporarily unreadable or has a newer format. Skipping that
+    /// pack would treat it as lost, and its chunks would be reported as missing.
+    pub(super) fn scan(&self, role: ScanRole, threads: usize) -> Result<(), StoreError> {
+        let mut listed = Vec::new();
+        for _ in 0..LISTINGS_MAX {
+            listed = self.list_pack_names()?;
+            // The chunks of a pack that was just compacted are in a pack that is not listed yet.
+            if self.index_new_packs(&listed, role, threads)? {
+                break;
+            }
+        }
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let has_vanished = index.packs().any(|pack| listed.binary_search(&pack).is_err());
+        drop(index);
+        if has_vanished {
+            self.reach()?;
+            self.drop_vanished_packs(&listed)?;
+        }
+        if let Some(cache) = &self.index_cache
+            && (has_vanished || role != ScanRole::Reader)
+        {
+            cache.retain(&listed);
+        }
+        Ok(())
+    }
+
+    /// Returns whether all new packs still existed.
+    fn index_new_packs(
+        &self,
+        listed: &[PackName],
+        role: ScanRole,
+        threads: usize,
+    ) -> Result<bool, StoreError> {
+        let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
+        let is_known = |pack: &PackName| match role {
+            ScanRole::Reader => index.knows_pack(*pack),
+            ScanRole::Leader | ScanRole::Standalone => index.is_intact(*pack),
+        };
+        let new: Vec<PackName> = listed.iter().copied().filter(|pack| !is_known(pack)).collect();
+        drop(index);
+        let read = try_map(&new, threads, |pack| self.read_pack_index(*pack));
+        let read = read.map_err(|error| match error {
+            StoreError::Io { path, source, .. } => StoreError::Unreadable { path, source },
+            error => error,
+        })?;
+        if read.iter().any(Result::is_err) {
+            self.reach()?;
+        }
+        let mut all_exist = true;
+        for (pack, entries) in new.into_iter().zip(read) {
+            match entries {
+                Ok(entries) => {
+                    self.is_loose.store(true, Ordering::Release);
+                    self.index_written_pack(pack, &entries);
+                }
+                Err(error) if is_missing(&error) => all_exist = false,
+                Err(error) => self.record_corrupt_pack(pack, role, &error),
+            }
+        }
+        Ok(all_exist)
+    }
+
+    fn record_corrupt_pack(&self, pack: PackName, role: ScanRole, error: &PackError) {
+        let path = self.files.location().describe(&self.pack_file(pack));
+        if role == ScanRole::Standalone {
+            return set_aside(&path, error);
+        }
+        tracing::error!(path = %path.display(), %error, "pack is corrupt");
+        if role == ScanRole::Reader {
+            self.index.write().unwrap_or_else(PoisonError::into_inner).add_damaged(pack);
+        }
+    }
+}
+
+/// Quarantines a corrupt pack by renaming it, so that its chunks count as missing.
+fn set_aside(path: &Path, error: &PackError) {
+    tracing::error!(path = %path.display(), %error, "quarantining corrupt pack");
+    if let Err(error) = rename(path, &path.with_extension("damaged")) {
+        tracing::error!(%error, "failed to quarantine corrupt pack");
+    }
+}

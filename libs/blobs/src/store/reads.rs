@@ -1,0 +1,200 @@
+//! The store's methods that read chunks and trees.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use runyard_types::{Digest, ProjectName};
+
+use super::availability::record_failure;
+use super::blocking::run_blocking;
+use super::prefetch::BackgroundJob;
+use super::{BlobStore, StoreError};
+use crate::tree::{BuiltTree, ChunkSource, Tree, TreeLimits, is_tree_complete, merge};
+
+/// A `ChunkSource` that reads from one project of a store.
+#[derive(Debug, Clone, Copy)]
+pub struct StoreSource<'a> {
+    store: &'a BlobStore,
+    project: &'a ProjectName,
+}
+
+impl ChunkSource for StoreSource<'_> {
+    type Error = StoreError;
+    fn chunk(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        self.store.read_chunk(self.project, id)
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+enum ReadMode {
+    /// Reads the store, and waits for it.
+    Waiting,
+    /// Fails with [`StoreError::Pending`] if a chunk is not in memory.
+    FromMemory,
+    /// Waits, and keeps the chunks for `FromMemory`.
+    Prefetching,
+}
+
+/// Reads one project's chunks in one mode.
+struct ProjectReader<'a> {
+    store: &'a BlobStore,
+    project: &'a ProjectName,
+    mode: ReadMode,
+}
+
+impl ChunkSource for ProjectReader<'_> {
+    type Error = StoreError;
+
+    fn chunk(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        let was_catching_up = self.store.is_catching_up();
+        match self.read(id) {
+            Err(StoreError::NotFound(_)) if was_catching_up => Err(StoreError::CatchingUp),
+            read => read,
+        }
+    }
+}
+
+impl ProjectReader<'_> {
+    fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
+        let (store, missing) = (self.store, || StoreError::NotFound(*id));
+        let project = store.existing(self.project).ok_or_else(missing)?;
+        let from_store = || project.read_refreshing(id, &|| store.refresh(&project));
+        // The index decides whether the project has the chunk, and records its use.
+        let from_memory = || {
+            let (home, entry) = project.locate(id).ok_or_else(missing)?;
+            let data = store.prefetcher.get(id).or_else(|| project.read_cached(home, &entry));
+            Ok::<_, StoreError>(data)
+        };
+        match self.mode {
+            ReadMode::Waiting => from_store(),
+            ReadMode::FromMemory => from_memory()?.ok_or(StoreError::Pending),
+            ReadMode::Prefetching => {
+                let data = from_memory()?.map_or_else(from_store, Ok)?;
+                store.prefetcher.keep(*id, &data);
+                Ok(data)
+            }
+        }
+    }
+
+    fn tree(&self, root: Digest) -> Result<Tree, StoreError> {
+        Tree::walk(self, root, TreeLimits::default())
+    }
+
+    fn has_tree(&self, root: Digest) -> Result<bool, StoreError> {
+        let Some(project) = self.store.existing(self.project) else { return Ok(false) };
+        match is_tree_complete(self, root, TreeLimits::default(), |id| project.contains(id)) {
+            Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
+            answer => answer,
+        }
+    }
+}
+
+impl BlobStore {
+    /// Runs `read`. If that would have to wait and must not, starts it as `job` instead.
+    fn read_or_prefetch<T>(
+        &self,
+        project: &ProjectName,
+        job: BackgroundJob,
+        read: impl Fn(&ProjectReader<'_>) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let read_in = |mode| run_blocking(|| read(&ProjectReader { store: self, project, mode }));
+        let Some(store) = self.if_impatient() else {
+            return read_in(ReadMode::Waiting).inspect_err(record_failure);
+        };
+        let answer = match self.prefetcher.is_running(project, job) {
+            true => Err(StoreError::Pending),
+            false => read_in(ReadMode::FromMemory),
+        };
+        let answer = answer.map_err(|error| match error {
+            StoreError::Pending => store.start_job(project, job, move |store, project| {
+                let reader = ProjectReader { store, project, mode: ReadMode::Prefetching };
+                read(&reader).map(drop).map_err(Arc::new)
+            }),
+            error => error,
+        });
+        answer.inspect_err(record_failure)
+    }
+
+    /// Reads and verifies a blob.
+    pub fn get_blob(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
+        self.read_chunk(project, id)
+    }
+
+    /// Reads and verifies a chunk.
+    pub fn read_chunk(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
+        let id = *id;
+        self.read_or_prefetch(project, BackgroundJob::ReadChunk(id), move |it| it.chunk(&id))
+    }
+
+    /// Reads and verifies the first of `ids`, and as many of the following ones as are adjacent on
+    /// disk, so that a file needs few reads. Returns at least one result unless `ids` is empty.
+    pub fn read_run(
+        &self,
+        project: &ProjectName,
+        ids: &[Digest],
+    ) -> Vec<Result<Bytes, StoreError>> {
+        let read_one = |id: &Digest| self.read_chunk(project, id);
+        let run: Vec<_> = match self.existing(project).filter(|_| self.if_impatient().is_none()) {
+            Some(project) => run_blocking(|| project.read_run(ids, read_one)),
+            None => ids.first().map(read_one).into_iter().collect(),
+        };
+        run.iter().filter_map(|read| read.as_ref().err()).for_each(record_failure);
+        run
+    }
+
+    /// Returns a chunk source for reading the project's trees.
+    pub fn source<'a>(&'a self, project: &'a ProjectName) -> StoreSource<'a> {
+        StoreSource { store: self, project }
+    }
+
+    /// Reads the structure of the tree at `root`, without file contents.
+    pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
+        self.read_or_prefetch(project, BackgroundJob::ReadTree(root), move |it| it.tree(root))
+    }
+
+    /// Returns whether the store has every chunk of the tree at `root`: nodes, chunk lists and file
+    /// data.
+    ///
+    /// Each node is read and verified once; file data is only looked up in the index. A corrupt
+    /// chunk counts as missing.
+    ///
+    /// # Errors
+    /// Fails if the tree is malicious or expands beyond the walk limits. Also fails if a node is
+    /// temporarily unreadable ([`StoreError::is_transient`]), which does not mean that it must be
+    /// uploaded again.
+    pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
+        self.check_caught_up()?;
+        self.read_or_prefetch(project, BackgroundJob::CheckTree(root), move |it| it.has_tree(root))
+    }
+
+    /// Stores the union of several trees and returns its root. The result is durable on return.
+    ///
+    /// # Errors
+    /// Fails if two trees conflict at a path ([`TreeError::Clash`](crate::tree::TreeError::Clash)),
+    /// or if the store is currently unavailable.
+    pub fn merge_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[Digest],
+    ) -> Result<Digest, Arc<StoreError>> {
+        self.check_caught_up()?;
+        let trees: Result<Vec<Tree>, StoreError> =
+            roots.iter().map(|root| self.tree(project, *root)).collect();
+        let BuiltTree { root, chunks, .. } = merge(&trees?).map_err(StoreError::from)?;
+        let written = match self.if_impatient() {
+            None => run_blocking(|| self.put_chunks(project, chunks)),
+            Some(store) => {
+                let ids: Vec<Digest> = chunks.iter().map(|chunk| chunk.id).collect();
+                // In a bucket, a chunk is indexed only once its write has been acknowledged.
+                if self.find_missing(project, &ids).is_empty() {
+                    return Ok(root);
+                }
+                let job = BackgroundJob::WriteTree(root);
+                Err(Arc::new(store.start_job(project, job, move |store, project| {
+                    store.put_chunks(project, chunks.clone())
+                })))
+            }
+        };
+        written.map(|()| root).inspect_err(|error| record_failure(error))
+    }
+}

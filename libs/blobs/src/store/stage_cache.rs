@@ -1,0 +1,76 @@
+//! The store's methods for action objects, which hold the stage cache.
+
+use std::sync::{Arc, PoisonError};
+
+use runyard_types::{Digest, ProjectName};
+
+use super::blocking::run_blocking;
+use super::prefetch::BackgroundJob;
+use super::{BlobStore, StoreError};
+
+impl BlobStore {
+    /// Returns the action object `ac/KEY`, if it is still cached. Never waits for a bucket.
+    pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
+        let project = self.existing(project)?;
+        let may_write = project.writer().is_some() && !self.is_catching_up();
+        run_blocking(|| {
+            project.actions.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write)
+        })
+    }
+
+    /// Stores the action object `ac/KEY`, evicting the least recently used objects if the size
+    /// limit is exceeded. It reaches a bucket a moment later.
+    pub fn ac_put(
+        &self,
+        project: &ProjectName,
+        key: &Digest,
+        value: &[u8],
+    ) -> Result<(), StoreError> {
+        if let Some(store) = self.if_impatient().filter(|_| !self.has_writer(project)) {
+            let (key, value) = (*key, value.to_vec());
+            store.start_job(project, BackgroundJob::WriteAction(key), move |store, project| {
+                store.ac_put(project, &key, &value).map_err(Arc::new)
+            });
+            return Ok(());
+        }
+        let (project, writer) = self.writer(project)?;
+        // For a bucket, the upload confirms the claim.
+        if !project.files.is_bucket() {
+            writer.claim.confirm()?;
+        }
+        project.actions.lock().unwrap_or_else(PoisonError::into_inner).put(key, value)?;
+        project.schedule_action_upload();
+        Ok(())
+    }
+
+    /// Returns whether [`Self::writer`] would answer without a request.
+    fn has_writer(&self, project: &ProjectName) -> bool {
+        let writer = self.existing(project).and_then(|project| project.writer());
+        let is_ready =
+            writer.zip(self.claim()).is_some_and(|(it, claim)| it.can_serve_claim(&claim));
+        is_ready || self.is_catching_up()
+    }
+
+    /// Returns all action objects of a project, without counting that as a use.
+    ///
+    /// # Errors
+    /// Fails rather than omit an object. Only the writer has all objects of a bucket.
+    pub fn ac_entries(&self, project: &ProjectName) -> Result<Vec<(Digest, Vec<u8>)>, StoreError> {
+        if self.side_files().is_bucket() {
+            self.writing_claim()?;
+        }
+        let Some(project) = self.existing(project) else { return Ok(Vec::new()) };
+        run_blocking(|| project.actions.lock().unwrap_or_else(PoisonError::into_inner).entries())
+    }
+
+    /// Uploads the action objects that have not reached the bucket yet. Does nothing for a
+    /// directory, or if this process is not the writer.
+    pub fn flush_actions(&self) -> Result<(), StoreError> {
+        if self.claim().is_none() {
+            return Ok(());
+        }
+        let names = self.project_names();
+        let mut projects = names.iter().filter_map(|name| self.existing(name));
+        projects.try_for_each(|project| project.upload_actions())
+    }
+}
