@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::ops::Deref;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use http::Method;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer};
@@ -13,9 +13,10 @@ use object_store::{BackoffConfig, RetryConfig};
 use url::Url;
 
 use crate::error::{S3Error, S3ErrorKind, diagnose, diagnose_response, explain};
-use crate::http_clients::{HttpClients, describe_http_error};
+use crate::http_clients::{HttpClients, describe_http_error, is_loopback};
 use crate::location::{S3Location, is_bucket_name};
 use crate::settings::S3Settings;
+use crate::upload_url::{UploadGrant, encode};
 
 const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -35,6 +36,7 @@ struct ClientSettings {
     bucket_url: String,
     /// The scheme, host and port, for messages.
     origin: String,
+    is_on_loopback: bool,
     http: HttpClients,
 }
 
@@ -78,8 +80,12 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
         )
     })?;
     let origin = url.origin().ascii_serialization();
+    // Linux also routes these names and addresses to the machine itself.
+    let is_alias = |host: &str| host.ends_with(".localhost") || ["0.0.0.0", "[::]"].contains(&host);
+    let is_on_loopback = is_loopback(&url) || url.host_str().is_some_and(is_alias);
     let (location, settings) = (location.clone(), settings.clone());
-    let shared = Arc::new(ClientSettings { location, settings, bucket_url, origin, http });
+    let shared =
+        Arc::new(ClientSettings { location, settings, bucket_url, origin, is_on_loopback, http });
     Ok(S3Client { store, shared })
 }
 
@@ -94,6 +100,11 @@ impl S3Client {
 
     pub fn settings(&self) -> &S3Settings {
         &self.shared.settings
+    }
+
+    /// Returns whether the server's address means a different host on each machine.
+    pub fn is_on_loopback(&self) -> bool {
+        self.shared.is_on_loopback
     }
 
     /// Returns the path of `name` below the location's prefix.
@@ -157,6 +168,28 @@ impl S3Client {
         client.request(method, url).headers(headers).send().await.map_err(unreachable)
     }
 
+    /// Returns a URL that takes a PUT of exactly `size` bytes to `path`. The names in `query` must
+    /// need no escaping.
+    pub async fn presign_upload(
+        &self,
+        path: &Path,
+        query: &[(&str, &str)],
+        size: u64,
+        ttl: Duration,
+    ) -> object_store::Result<Url> {
+        let url =
+            Url::parse(&format!("{}/{}", self.shared.bucket_url, encode(path.as_ref(), b"/")));
+        let url = url
+            .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
+        let credential = self.store.credentials().get_credential().await?;
+        let date = humantime::format_rfc3339_seconds(SystemTime::now())
+            .to_string()
+            .replace(['-', ':'], "");
+        let header = ("content-length", size.to_string());
+        Ok(UploadGrant { url, query, header, date: &date, ttl }
+            .sign(&credential, &self.settings().region))
+    }
+
     /// Explains an unsuccessful response of [`Self::send`].
     pub async fn response_error(
         &self,
@@ -204,17 +237,4 @@ impl std::fmt::Debug for S3Client {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "S3Client({} at {})", self.location(), self.shared.origin)
     }
-}
-
-/// Percent-encodes as Signature Version 4 requires, except for the bytes in `keep`.
-fn encode(text: &str, keep: &[u8]) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || keep.contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
 }

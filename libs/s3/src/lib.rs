@@ -10,6 +10,7 @@ mod location;
 mod settings;
 #[cfg(test)]
 mod tests;
+mod upload_url;
 pub mod xml;
 
 pub use client::{S3Client, connect};
