@@ -20,4 +20,4 @@ mod web;
 pub use client::{RemoteClient, variables_for};
 pub use directory::{pin_directory, verify_directory, verify_directory_at};
 pub use error::{RemoteError, RemoteErrorKind};
-pub use manifest::{HubCacheLayout, RemoteFile, RemoteManifest};
+pub use manifest::{RemoteFile, RemoteManifest};

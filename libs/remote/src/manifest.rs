@@ -1,7 +1,7 @@
 //! The list of files that a source had when it was pinned.
 
 use ring::digest::{SHA256, digest};
-use runyard_pipeline::{HubRepoKind, IncludeFilter, RemoteSource};
+use runyard_pipeline::IncludeFilter;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{RemoteError, RemoteErrorKind};
@@ -14,7 +14,7 @@ const PATH_BYTES_MAX: usize = 3_000;
 /// can be part of a cache key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoteManifest {
-    /// A [`RemoteSource`] as it displays, or `mount:/PATH`.
+    /// A [`runyard_pipeline::RemoteSource`] as it displays, or `mount:/PATH`.
     pub source: String,
     /// The commit of a Hugging Face repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,17 +39,6 @@ pub struct RemoteFile {
     pub etag: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sha256: Option<String>,
-}
-
-/// Where a repository belongs in a Hugging Face cache, relative to `HF_HUB_CACHE`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HubCacheLayout {
-    /// The directory with the repository's files.
-    pub snapshot: String,
-    /// Files that hold `commit`, without a newline. `refs/main` is always among them, because code
-    /// that names no revision asks for it.
-    pub refs: Vec<String>,
-    pub commit: String,
 }
 
 impl RemoteManifest {
@@ -108,21 +97,6 @@ impl RemoteManifest {
         self.revision.clone().or_else(of_file).unwrap_or_else(|| {
             format!("manifest:{}", hex::encode(digest(&SHA256, &self.to_bytes())))
         })
-    }
-
-    /// Returns the layout that lets `from_pretrained` find an `hf://` source offline.
-    pub fn hub_cache_layout(&self) -> Option<HubCacheLayout> {
-        let RemoteSource::HuggingFace { kind, repo, revision } = self.source.parse().ok()? else {
-            return None;
-        };
-        let commit = self.revision.clone().filter(|commit| is_hex(commit, 40))?;
-        let kind = if kind == HubRepoKind::Dataset { "datasets" } else { "models" };
-        let folder = format!("{kind}--{}", repo.replace('/', "--"));
-        let mut refs = vec![format!("{folder}/refs/main")];
-        if revision != commit && revision.split('/').next() != Some("main") {
-            refs.push(format!("{folder}/refs/{revision}"));
-        }
-        Some(HubCacheLayout { snapshot: format!("{folder}/snapshots/{commit}"), refs, commit })
     }
 
     /// Returns the source for messages. A URL's query can hold a signature.

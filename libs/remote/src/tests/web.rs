@@ -112,9 +112,6 @@ async fn hub_revision_is_pinned_to_a_commit_and_its_files_are_verified() {
     let (server, client) = hub("d/w#1.bin", "hello");
     let manifest = pin(&client, SOURCE).await.unwrap();
     assert_eq!(fetch(&client, &manifest).await.unwrap(), ["hello", "hello"]);
-    let layout = manifest.hub_cache_layout().unwrap();
-    assert_eq!(layout.snapshot, format!("datasets--o--n/snapshots/{COMMIT}"));
-    assert_eq!(layout.refs, ["datasets--o--n/refs/main", "datasets--o--n/refs/refs/pr/1"]);
     assert_fails(pin(&client, "hf://datasets/o/n@v9").await, "RevisionNotFound");
     assert_fails(pin(&client_with(&[("HF_ENDPOINT", &server.url)]), SOURCE).await, "set HF_TOKEN");
 
