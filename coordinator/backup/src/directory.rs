@@ -1,33 +1,30 @@
 //! Creates, lists and prunes scheduled backups.
 //!
-//! They are plain files in a subdirectory of the blob store's directory, which the blob store never
-//! touches. Any of them can be restored without a running coordinator.
+//! They are plain files beside the blobs, in the store's directory or bucket. Any of them can be
+//! restored without a running coordinator.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::BlobStore;
-use runyard_datadir::blob_dir::remembered;
+use runyard_blobs::store::{BlobLocation, StoreFiles};
+use runyard_datadir::blob_dir::{parse_location, remembered};
 use runyard_datadir::directory::store_dir;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::v1::BackupFile;
 use runyard_replication::StateView;
 use runyard_state::entity::CompletedBackup;
-use runyard_support::{instant, replace};
+use runyard_support::instant;
 use runyard_types::TimestampMs;
 
 use crate::error::BackupError;
-use crate::format::verify_backup_file;
 use crate::header::BackupSummary;
+use crate::location::{BackupDir, SUFFIX};
 use crate::schedule::backups_to_prune;
-use crate::verify::inspect;
 use crate::write::write;
 
-/// Name of the backup directory inside the blob store's directory.
+/// Name of the backup directory inside the blob store.
 const FOLDER: &str = "backups";
-const SUFFIX: &str = ".backup";
-/// File name prefix of a backup that is being written. The next writer removes leftover files.
-const ASIDE: &str = ".tmp-";
 
 /// A backup file found in a directory.
 #[derive(Debug)]
@@ -39,6 +36,10 @@ pub struct ListedBackup {
 }
 
 impl ListedBackup {
+    fn name(&self) -> &str {
+        self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
+    }
+
     /// Returns a sort key, `(generation, log index)`, that orders a cluster's backups independently
     /// of clocks.
     fn order(&self) -> Option<(u64, u64)> {
@@ -63,43 +64,51 @@ impl From<ListedBackup> for BackupFile {
     }
 }
 
-/// Returns the backup directory for `dir`, which may be a blob directory, a coordinator's data
-/// directory, or the backup directory itself.
-pub fn resolve_backup_dir(dir: &Path) -> PathBuf {
-    // If the data directory's blob directory setting is unreadable, look in the data directory
-    // itself.
-    let shared = remembered(dir).ok().flatten();
-    let stores = [Some(dir.to_owned()), shared, Some(store_dir(dir))];
-    let mut folders = stores.into_iter().flatten().map(|store| store.join(FOLDER));
-    folders.find(|folder| folder.is_dir()).unwrap_or_else(|| dir.to_owned())
+pub(crate) fn scheduled_backups(store: &BlobStore) -> BackupDir {
+    BackupDir::new(store.side_files(), FOLDER)
 }
 
-/// Lists the backups in the blob directory `store`, newest first and unreadable ones last. Reads
-/// only their headers.
+/// Returns the backup directory for `dir`, which may be a blob store, a coordinator's data
+/// directory, or the backup directory itself. It may be an `s3://` URL.
 ///
 /// # Errors
-/// Fails if the backup directory cannot be read. A directory that does not exist yet counts as
-/// empty.
-pub fn list_in_store(store: &Path) -> Result<Vec<ListedBackup>, BackupError> {
-    let folder = store.join(FOLDER);
-    if folder.is_dir() { list(&folder) } else { Ok(Vec::new()) }
-}
-
-/// Lists the backups in the backup directory `folder`, newest first and unreadable ones last.
-///
-/// # Errors
-/// Fails if the directory cannot be read.
-pub fn list(folder: &Path) -> Result<Vec<ListedBackup>, BackupError> {
-    let mut all = Vec::new();
-    for entry in fs_err::read_dir(folder).map_err(BackupError::io(folder))? {
-        let path = entry.map_err(BackupError::io(folder))?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if name.starts_with('.') || !name.ends_with(SUFFIX) {
-            continue;
+/// Fails if the directory or the bucket cannot be read.
+pub fn resolve_backup_dir(dir: &Path) -> Result<BackupDir, BackupError> {
+    let given = parse_location(dir)?;
+    let mut stores = vec![given.clone()];
+    if let Some(dir) = given.folder() {
+        fs_err::read_dir(dir).map_err(BackupError::io(dir))?;
+        // If the data directory's blob store setting is unreadable, look in the data directory
+        // itself.
+        stores.extend(remembered(dir).ok().flatten());
+        stores.push(BlobLocation::Folder(store_dir(dir)));
+    }
+    for store in &stores {
+        let found = BackupDir::new(&StoreFiles::from_environment(store)?, FOLDER);
+        if if found.is_local() { found.path().is_dir() } else { !found.names()?.is_empty() } {
+            return Ok(found);
         }
-        let bytes = fs_err::metadata(&path).map_or(0, |meta| meta.len());
-        let summary = inspect(&path);
-        all.push(ListedBackup { path, bytes, summary });
+    }
+    Ok(BackupDir::new(&StoreFiles::from_environment(&given)?, ""))
+}
+
+/// Lists the scheduled backups in `store`, like [`list`].
+pub fn list_in_store(store: &BlobStore) -> Result<Vec<ListedBackup>, BackupError> {
+    let dir = scheduled_backups(store);
+    if dir.is_local() && !dir.path().is_dir() { Ok(Vec::new()) } else { list(&dir) }
+}
+
+/// Lists the backups in `dir`, newest first and unreadable ones last. Reads only their headers.
+///
+/// # Errors
+/// Fails if the directory cannot be read, or a request to the bucket fails.
+pub fn list(dir: &BackupDir) -> Result<Vec<ListedBackup>, BackupError> {
+    let mut all = Vec::new();
+    for (name, bytes) in dir.names()? {
+        match dir.inspect(&name) {
+            Err(unreachable @ BackupError::Blobs(_)) => return Err(unreachable),
+            summary => all.push(ListedBackup { path: dir.path().join(name), bytes, summary }),
+        }
     }
     all.sort_by_key(|one| std::cmp::Reverse(one.order()));
     Ok(all)
@@ -113,8 +122,7 @@ fn name(due: TimestampMs, generation: u64) -> String {
 }
 
 /// Returns whether the file name has the format of [`name`]. Other files are never pruned.
-fn is_own(path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
+fn is_own(name: &str) -> bool {
     let parts = name.strip_suffix(SUFFIX).and_then(|name| name.split_once("Z-"));
     let are_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     parts.is_some_and(|(due, generation)| {
@@ -140,44 +148,29 @@ pub fn create_scheduled(
     // Check that the store is mounted. Otherwise the backup would end up on a local disk, where it
     // would not be found.
     store.reach().map_err(io::Error::other)?;
-    let folder = store.dir().join(FOLDER);
-    let file = name(due, group.generation);
-    let path = folder.join(&file);
-    let made = |summary: BackupSummary| {
-        let bytes = fs_err::metadata(&path)?.len();
-        let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
-        Ok(CompletedBackup { due, saved, file: file.clone(), bytes })
-    };
-    if let Ok(summary) = verify_backup_file(&path) {
-        return made(summary);
-    }
-    if !folder.is_dir() {
-        fs_err::create_dir_all(&folder)?;
-        fs_err::File::open(store.dir())?.sync_all()?;
-    }
-    for entry in fs_err::read_dir(&folder)? {
-        let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(ASIDE) {
-            fs_err::remove_file(entry.path())?;
+    let (dir, file) = (scheduled_backups(store), name(due, group.generation));
+    let summary = match dir.verify(&file) {
+        Ok(summary) => summary,
+        Err(_) => {
+            dir.remove_unfinished(|_| true)?;
+            dir.create(&file, |out| write(store, group, view, 0, out))?;
+            dir.verify(&file).map_err(io::Error::other)?
         }
-    }
-    let aside = folder.join(format!("{ASIDE}{}", ulid::Ulid::generate()));
-    replace(&path, &aside, |file| write(store, group, view, 0, io::BufWriter::new(file)))?;
-    made(verify_backup_file(&path).map_err(io::Error::other)?)
+    };
+    let bytes = dir.size(&file).map_err(io::Error::other)?;
+    let saved = TimestampMs(summary.saved_ms.saturating_sub(summary.age_ms));
+    Ok(CompletedBackup { due, saved, file, bytes })
 }
 
 /// Removes old scheduled backups, retaining `keep` of them. Backups of earlier generations are
 /// never removed, because the cluster may have been restored from the wrong backup.
 pub fn prune(store: &BlobStore, group: &ClusterIdentity, keep: u32) -> Result<(), BackupError> {
-    let mut own = list_in_store(store.dir())?;
+    let (dir, mut own) = (scheduled_backups(store), list_in_store(store)?);
     // Keep unreadable files: the error may be transient.
     let is_of_now = |one: &ListedBackup| one.order().is_some_and(|at| at.0 == group.generation);
-    own.retain(|one| is_own(&one.path) && is_of_now(one));
-    for old in backups_to_prune(&own, keep, |one| verify_backup_file(&one.path).is_ok()) {
-        fs_err::remove_file(&old.path).map_err(BackupError::io(&old.path))?;
-        tracing::info!(file = %old.path.display(), "old backup removed");
-    }
-    Ok(())
+    own.retain(|one| is_own(one.name()) && is_of_now(one));
+    let old = backups_to_prune(&own, keep, |one| dir.verify(one.name()).is_ok());
+    old.iter().try_for_each(|old| dir.remove(old.name()))
 }
 
 #[cfg(test)]
@@ -192,13 +185,15 @@ mod tests {
         let (server, blobs) = (dir.path().join("server"), dir.path().join("server/blobs"));
         let backups = blobs.join(FOLDER);
         fs_err::create_dir_all(&backups).expect("made");
+        let resolved = |dir: &Path| resolve_backup_dir(dir).expect("it is readable").path();
         for named in [&server, &blobs, &backups] {
-            assert_eq!(resolve_backup_dir(named), backups, "{}", named.display());
+            assert_eq!(resolved(named), backups, "{}", named.display());
         }
         let shared = dir.path().join("shared");
         fs_err::create_dir_all(shared.join(FOLDER)).expect("made");
-        remember(&server, &shared).expect("written");
-        assert_eq!(resolve_backup_dir(&server), shared.join(FOLDER));
-        assert_eq!(resolve_backup_dir(dir.path()), dir.path());
+        remember(&server, &BlobLocation::Folder(shared.clone())).expect("written");
+        assert_eq!(resolved(&server), shared.join(FOLDER));
+        assert_eq!(resolved(dir.path()), dir.path());
+        resolve_backup_dir(&dir.path().join("typo")).expect_err("it does not exist");
     }
 }

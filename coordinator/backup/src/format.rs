@@ -6,7 +6,7 @@
 //! its checksum and its bytes. The first part is the [`BackupHeader`] as JSON, and the others hold
 //! the state in snapshot encoding. An empty part marks the end.
 
-use std::io::{self, BufReader, Read as _, Write};
+use std::io::{self, BufReader, Read, Write};
 use std::path::{Path, PathBuf};
 
 use runyard_encryption::EncryptionKey;
@@ -86,8 +86,8 @@ impl<W: Write> Write for BackupWriter<W> {
 
 /// Reads a backup part by part.
 pub(crate) struct BackupReader {
-    path: PathBuf,
-    from: BufReader<fs_err::File>,
+    pub(crate) path: PathBuf,
+    from: Box<dyn Read>,
     at: u64,
     crc: u32,
     digest: blake3::Hasher,
@@ -116,13 +116,16 @@ pub(crate) enum BackupPart {
 impl BackupReader {
     pub(crate) fn open(path: &Path) -> Result<(BackupHeader, Self), BackupError> {
         let file = fs_err::File::open(path).map_err(BackupError::io(path))?;
-        let mut reader = Self {
-            path: path.to_owned(),
-            from: BufReader::with_capacity(64 << 10, file),
-            at: 0,
-            crc: 0,
-            digest: blake3::Hasher::new(),
-        };
+        Self::over(path, Box::new(BufReader::with_capacity(64 << 10, file)))
+    }
+
+    /// Reads a backup from `from`. `path` is for error messages.
+    pub(crate) fn over(
+        path: &Path,
+        from: Box<dyn Read>,
+    ) -> Result<(BackupHeader, Self), BackupError> {
+        let mut reader =
+            Self { path: path.to_owned(), from, at: 0, crc: 0, digest: blake3::Hasher::new() };
         let foreign = || BackupError::Foreign { path: path.to_owned() };
         let mut magic = [0; 8];
         match reader.from.read_exact(&mut magic) {
@@ -180,6 +183,12 @@ impl BackupReader {
         Ok(bytes)
     }
 
+    /// Verifies the checksums and digest of the rest of the file.
+    pub(crate) fn skip_to_end(mut self) -> Result<(), BackupError> {
+        while let BackupPart::State(_) = self.next()? {}
+        Ok(())
+    }
+
     pub(crate) fn next(&mut self) -> Result<BackupPart, BackupError> {
         let part = self.part()?;
         if !part.is_empty() {
@@ -201,9 +210,8 @@ impl BackupReader {
 /// Reads a whole backup to verify its checksums and digest, without keeping the state in memory.
 /// Fails if the file is corrupt or truncated.
 pub fn verify_backup_file(path: &Path) -> Result<BackupSummary, BackupError> {
-    let (header, mut reader) = BackupReader::open(path)?;
-    while let BackupPart::State(_) = reader.next()? {}
-    Ok(header.summary)
+    let (header, reader) = BackupReader::open(path)?;
+    reader.skip_to_end().map(|()| header.summary)
 }
 
 #[cfg(test)]

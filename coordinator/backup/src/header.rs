@@ -34,7 +34,7 @@ pub struct BackupSummary {
 /// Describes the blob store that the state refers to. Blobs are not part of the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreSummary {
-    /// The blob directory of the coordinator that wrote the backup.
+    /// The blob directory or `s3://` URL that the coordinator used when it wrote the backup.
     pub dir: String,
     /// Whether the blob directory is shared by the cluster's coordinators.
     pub shared: bool,

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use nix::unistd::{Uid, User};
+use runyard_blobs::store::{BlobLocation, StoreFiles};
 use runyard_consensus::{
     ClusterId, OsDisk, PeerId, RaftConfig, RecoveredPeer, StartError, salvage,
 };
 use runyard_datadir::address_book::PeerAddressBook;
-use runyard_datadir::blob_dir::remember;
+use runyard_datadir::blob_dir::{parse_location, remember};
 use runyard_datadir::directory;
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, ExternalCa, InitReport, clear_unfinished};
+use runyard_datadir::store_marker::is_owned_by;
 use runyard_encryption::{EncryptionKey, reencrypt_state};
 use runyard_replication::{PublishedState, RaftStateMachine, encode_state};
 
@@ -77,6 +79,8 @@ pub struct RestoreReport {
     pub generation: u64,
     /// Summary of the restored backup.
     pub summary: BackupSummary,
+    /// The shared blob store that the coordinator will use; `None` if it keeps its own blobs.
+    pub blobs: Option<String>,
 }
 
 /// Restores the backup at `path` into `dir`, which becomes the data directory of the cluster's
@@ -113,14 +117,20 @@ pub fn restore(
     };
     let mut state = reencrypt_state(&key, &summary.group, loaded.state);
     state.rebootstrap(None);
+    // The operator chooses the store, and the target of the last move may be what was lost. Only a
+    // coordinator that had not followed that move yet still has to.
+    if summary.store.dir != state.blob_move.from {
+        state.blob_move = Default::default();
+    }
     if is_other {
         state.authorities = None;
     }
     let generation = next_generation(summary.generation.max(summary.index));
+    let blobs = shared_store(path, &summary)?;
     init::prepare(dir)?;
     clear_unfinished(dir)?;
-    if summary.store.shared {
-        remember(dir, Path::new(&summary.store.dir))?;
+    if let Some(blobs) = &blobs {
+        remember(dir, blobs)?;
     }
     let state = encode_state(state);
     let made = init::bootstrap_first_coordinator(
@@ -131,7 +141,21 @@ pub fn restore(
         generation,
         Some(&state),
     )?;
-    Ok(RestoreReport { made, generation, summary })
+    let blobs = blobs.as_ref().map(ToString::to_string);
+    Ok(RestoreReport { made, generation, summary, blobs })
+}
+
+/// Returns the shared store of the cluster that is restored from the backup at `path`.
+fn shared_store(path: &Path, summary: &BackupSummary) -> Result<Option<BlobLocation>, BackupError> {
+    // A backup that was moved to a bucket along with the blobs still names their old place.
+    let above = path.ancestors().nth(2).and_then(|above| parse_location(above).ok());
+    if let Some(bucket) = above.filter(|above| above.folder().is_none())
+        && is_owned_by(&StoreFiles::from_environment(&bucket)?, &summary.group)?
+    {
+        return Ok(Some(bucket));
+    }
+    let named = summary.store.shared.then(|| parse_location(Path::new(&summary.store.dir)));
+    Ok(named.transpose()?)
 }
 
 /// A prepared recovery from a cluster's last surviving coordinator. Its data directory stays locked

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use runyard_blobs::segment::SegmentManifest;
+use runyard_blobs::store::StoreFiles;
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::StateMachine as _;
+use runyard_datadir::blob_dir::parse_location;
 use runyard_encryption::EncryptionKey;
 use runyard_replication::{PublishedState, RaftStateMachine};
 use runyard_state::{BlobKind, State, check_invariants};
@@ -16,6 +18,7 @@ use serde::Serialize;
 use crate::error::BackupError;
 use crate::format::{BackupPart, BackupReader, BackupTrailer};
 use crate::header::{BackupHeader, BackupSummary};
+use crate::location::{BackupDir, open_backup};
 
 /// Maximum number of missing blobs that a report names. All are counted.
 const NAMED_MAX: usize = 10;
@@ -25,7 +28,10 @@ const NAMED_MAX: usize = 10;
 /// # Errors
 /// Fails if the file is not a backup or its header is corrupt.
 pub fn inspect(path: &Path) -> Result<BackupSummary, BackupError> {
-    Ok(BackupReader::open(path)?.0.summary)
+    match BackupDir::of_url(path)? {
+        Some((dir, name)) => dir.inspect(&name),
+        None => Ok(BackupReader::open(path)?.0.summary),
+    }
 }
 
 /// The result of verifying a backup.
@@ -55,7 +61,7 @@ pub struct BlobCheckReport {
 ///
 /// If `key` names the encryption key file, also checks that the backup has not been tampered with
 /// and that the CA's private key decrypts. If `blobs` names a blob store, which may be in use, also
-/// checks that it has every blob that the state references.
+/// checks that it has every blob that the state references. `path` and `blobs` may be `s3://` URLs.
 ///
 /// # Errors
 /// Fails if any check fails, except that missing blobs are reported in the result.
@@ -84,7 +90,17 @@ pub(crate) struct LoadedBackup {
 
 impl LoadedBackup {
     pub(crate) fn read(path: &Path) -> Result<Self, BackupError> {
-        let (header, mut reader) = BackupReader::open(path)?;
+        let loaded = Self::decode(open_backup(path)?)?;
+        match check_invariants(&loaded.state).into_iter().next() {
+            Some(wrong) => Err(BackupError::State { path: path.to_owned(), what: wrong.0 }),
+            None => Ok(loaded),
+        }
+    }
+
+    /// Loads an opened backup, without checking its state's invariants.
+    pub(crate) fn decode(
+        (header, mut reader): (BackupHeader, BackupReader),
+    ) -> Result<Self, BackupError> {
         let mut bytes = Vec::new();
         let ending = loop {
             match reader.next()? {
@@ -92,15 +108,12 @@ impl LoadedBackup {
                 BackupPart::End(ending) => break ending,
             }
         };
-        let unusable = |what: String| BackupError::State { path: path.to_owned(), what };
+        let unusable = |what: String| BackupError::State { path: reader.path.clone(), what };
         let mut machine = RaftStateMachine::new(PublishedState::new());
         machine.restore(&bytes).map_err(|error| unusable(error.to_string()))?;
         let state = machine.state_mut().clone();
-        if let Some(wrong) = check_invariants(&state).into_iter().next() {
-            return Err(unusable(wrong.0));
-        }
         let state_bytes = bytes.len() as u64;
-        Ok(Self { path: path.to_owned(), header, state, state_bytes, ending })
+        Ok(Self { path: reader.path, header, state, state_bytes, ending })
     }
 
     /// Authenticates the backup with `key` and decrypts the cluster's CA. `from` is the key's path,
@@ -124,10 +137,11 @@ impl LoadedBackup {
 }
 
 fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError> {
-    if !dir.join("projects").is_dir() {
+    let files = StoreFiles::from_environment(&parse_location(dir)?)?;
+    if dir.is_file() || !files.has_blobs()? {
         return Err(BackupError::NoStore { dir: dir.to_owned() });
     }
-    let store = BlobStore::view(dir)?;
+    let store = BlobStore::view_at(files.clone())?;
     let mut seen: BTreeSet<(ProjectName, Digest)> = BTreeSet::new();
     let (mut found, mut missing, mut failed) = (BlobCheckReport::default(), Vec::new(), None);
     state.for_each_blob_ref(|held| {
@@ -148,7 +162,7 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
         return Err(error.into());
     }
     // Check again with a fresh view, because a concurrent writer may have moved the blobs.
-    let store = if missing.is_empty() { store } else { BlobStore::view(dir)? };
+    let store = if missing.is_empty() { store } else { BlobStore::view_at(files)? };
     for (project, digest, shape, name) in missing {
         if !has(&store, &project, digest, shape)? {
             found.missing += 1;

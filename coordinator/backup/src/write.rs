@@ -67,7 +67,7 @@ fn summary(
         models: count(state.models.size()),
         deployments: count(state.deployments.size()),
         store: StoreSummary {
-            dir: store.dir().display().to_string(),
+            dir: store.location().to_string(),
             shared: store.is_shared(),
             references,
         },

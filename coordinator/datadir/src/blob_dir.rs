@@ -1,4 +1,4 @@
-//! Records which shared blob directory a coordinator uses.
+//! Records which shared blob store a coordinator uses. Credentials are never recorded.
 //!
 //! The setting is persisted in the data directory, so that omitting a flag never starts the
 //! coordinator with an empty store.
@@ -6,68 +6,126 @@
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
+use runyard_blobs::StoreError;
+use runyard_blobs::store::{BlobLocation, StoreFiles};
 use runyard_state::State;
-use runyard_support::replace;
+use runyard_support::{error_chain, replace};
 use serde::{Deserialize, Serialize};
 
 use crate::directory;
 use crate::error::InitError;
+use crate::store_marker::move_number;
 
 /// The contents of `blobs.json`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct BlobDirSetting {
+    /// A path or an `s3://` URL.
     dir: PathBuf,
+    /// The locations that `cluster move-blobs` has left, each with the number of that move.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    moved_from: Vec<(String, u64)>,
 }
 
 fn path(home: &Path) -> PathBuf {
     home.join("blobs.json")
 }
 
-/// Returns the shared blob directory that the coordinator in `home` uses or is about to use. `None`
-/// means that it stores blobs in its own data directory.
-pub fn remembered(home: &Path) -> Result<Option<PathBuf>, InitError> {
-    read(path(home))
+/// Interprets a path from a flag or a file, which may be an `s3://` URL. A directory becomes
+/// absolute, because the next start may have a different working directory.
+pub fn parse_location(given: &Path) -> Result<BlobLocation, StoreError> {
+    let folder = || Ok(BlobLocation::Folder(given.to_owned()));
+    Ok(match given.to_str().map_or_else(folder, str::parse)? {
+        BlobLocation::Folder(dir) => BlobLocation::Folder(std::path::absolute(&dir).unwrap_or(dir)),
+        bucket => bucket,
+    })
 }
 
-fn read(path: PathBuf) -> Result<Option<PathBuf>, InitError> {
+/// Returns the shared blob store that the coordinator in `home` uses or is about to use. `None`
+/// means that it stores blobs in its own data directory.
+pub fn remembered(home: &Path) -> Result<Option<BlobLocation>, InitError> {
+    let damaged = |error| InitError::Damaged { path: path(home), what: error_chain(&error) };
+    read(path(home))?.map(|setting| parse_location(&setting.dir).map_err(damaged)).transpose()
+}
+
+/// Returns the shared blob store to start with, given the value of `--blobs`.
+///
+/// A coordinator restarts with its old flags after a move, so a location that the blobs have left
+/// is ignored, unless they have been copied back there. Blocks.
+pub fn choose(home: &Path, flag: Option<BlobLocation>) -> Result<Option<BlobLocation>, InitError> {
+    let Some(flag) = flag else { return remembered(home) };
+    let moved_from = read(path(home))?.unwrap_or_default().moved_from;
+    let left = moved_from.iter().rfind(|(old, _)| *old == flag.to_string());
+    let found = || StoreFiles::from_environment(&flag).and_then(|files| move_number(&files));
+    if left.is_some_and(|(_, number)| found().unwrap_or(0) < *number) {
+        tracing::warn!(%flag, "ignoring --blobs, because the blobs have been moved; remove the flag");
+        return remembered(home);
+    }
+    Ok(Some(flag))
+}
+
+fn read(path: PathBuf) -> Result<Option<BlobDirSetting>, InitError> {
     let text = match fs_err::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         read => read.map_err(InitError::io(&path))?,
     };
-    match serde_json::from_slice::<BlobDirSetting>(&text) {
-        Ok(place) => Ok(Some(place.dir)),
-        Err(error) => Err(InitError::Damaged { path, what: error.to_string() }),
-    }
+    let damaged = |error: serde_json::Error| InitError::Damaged { path, what: error.to_string() };
+    serde_json::from_slice(&text).map(Some).map_err(damaged)
 }
 
-/// Durably records `dir` as the blob directory. Needs no free disk space if `dir` is already
-/// recorded or was [prepared](prepare).
-pub fn remember(home: &Path, dir: &Path) -> Result<(), InitError> {
+/// Durably records the blob store's location. Needs no free disk space if it is already recorded or
+/// was [prepared](prepare).
+pub fn remember(home: &Path, location: &BlobLocation) -> Result<(), InitError> {
+    commit(home, &updated(home, location))
+}
+
+/// Durably records that move `number` has taken the blobs from one shared store to another.
+pub fn remember_move(
+    home: &Path,
+    from: &BlobLocation,
+    to: &BlobLocation,
+    number: u64,
+) -> Result<(), InitError> {
+    let mut setting = updated(home, to);
+    setting.moved_from.push((from.to_string(), number));
+    commit(home, &setting)
+}
+
+/// Writes the setting to a temporary file that [`remember`] later renames into place.
+pub fn prepare(home: &Path, location: &BlobLocation) -> Result<(), InitError> {
+    write_prepared(home, &updated(home, location))
+}
+
+/// Returns the current setting with another location.
+fn updated(home: &Path, location: &BlobLocation) -> BlobDirSetting {
+    let dir = location.folder().map_or_else(|| location.to_string().into(), Path::to_owned);
+    BlobDirSetting { dir, ..read(path(home)).ok().flatten().unwrap_or_default() }
+}
+
+fn commit(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
     let path = path(home);
-    if says(&path, dir) {
+    if says(&path, setting) {
         return Ok(());
     }
-    prepare(home, dir)?;
+    write_prepared(home, setting)?;
     fs_err::rename(path.with_extension("new"), &path)
         .and_then(|()| fs_err::File::open(home)?.sync_all())
         .map_err(InitError::io(&path))
 }
 
-/// Writes the setting to a temporary file that [`remember`] later renames into place.
-pub fn prepare(home: &Path, dir: &Path) -> Result<(), InitError> {
+fn write_prepared(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError> {
     let path = path(home).with_extension("new");
-    if says(&path, dir) {
+    if says(&path, setting) {
         return Ok(());
     }
     // Serialization fails if the path is not valid UTF-8.
-    let text = serde_json::to_string(&BlobDirSetting { dir: dir.to_owned() })
-        .map_err(|error| InitError::io(dir)(error.into()))?;
+    let text = serde_json::to_string(setting)
+        .map_err(|error| InitError::io(&setting.dir)(error.into()))?;
     replace(&path, &path.with_extension("tmp"), |file| writeln!(file, "{text}"))
         .map_err(InitError::io(&path))
 }
 
-fn says(path: &Path, dir: &Path) -> bool {
-    matches!(read(path.to_owned()), Ok(Some(said)) if said == dir)
+fn says(path: &Path, setting: &BlobDirSetting) -> bool {
+    matches!(read(path.to_owned()), Ok(Some(said)) if said == *setting)
 }
 
 /// Removes the blob directory setting, after an interrupted attempt to join a cluster or when blobs
@@ -76,10 +134,16 @@ pub fn forget(home: &Path) -> Result<(), InitError> {
     directory::forget(&path(home))
 }
 
-/// Returns whether two paths refer to the same directory.
-pub fn is_same(one: &Path, other: &Path) -> bool {
+/// Returns whether two locations are the same.
+pub fn is_same(one: &BlobLocation, other: &BlobLocation) -> bool {
+    let (Some(one), Some(other)) = (one.folder(), other.folder()) else { return one == other };
     let whole = |path: &Path| fs_err::canonicalize(path).or_else(|_| std::path::absolute(path));
     matches!((whole(one), whole(other)), (Ok(one), Ok(other)) if one == other)
+}
+
+/// Returns whether `inner` is `outer` or lies below it.
+pub fn contains(outer: &BlobLocation, inner: &BlobLocation) -> bool {
+    Path::new(&inner.to_string()).starts_with(outer.to_string())
 }
 
 /// Returns whether the state references any blobs.
@@ -96,14 +160,42 @@ mod tests {
     #[test]
     fn known_or_prepared_blob_dir_is_recorded_on_full_disk() {
         let folder = tempfile::tempdir().expect("a folder");
-        let (home, dir) = (folder.path(), Path::new("/shared"));
+        let (home, dir) = (folder.path(), &location("/shared"));
         prepare(home, dir).expect("there is room");
         // A directory at the temporary file's path makes every write fail.
         fs_err::create_dir(home.join("blobs.tmp")).expect("made");
         for _ in 0..2 {
             remember(home, dir).expect("nothing is written");
-            assert_eq!(remembered(home).expect("read").as_deref(), Some(dir));
+            assert_eq!(remembered(home).expect("read").as_ref(), Some(dir));
         }
-        remember(home, Path::new("/other")).expect_err("that is new");
+        remember(home, &location("/other")).expect_err("that is new");
+    }
+
+    fn location(text: impl AsRef<Path>) -> BlobLocation {
+        parse_location(text.as_ref()).expect("a location")
+    }
+
+    #[test]
+    fn flag_that_names_the_source_of_a_move_is_ignored_until_blobs_are_copied_back() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let (home, dir) = (folder.path(), folder.path().join("old"));
+        let (old, new) = (location(&dir), location("s3://bucket/new"));
+        let chosen = |flag: &BlobLocation| choose(home, Some(flag.clone())).expect("read");
+        remember(home, &old).expect("written");
+        let legacy = format!("{{\"dir\":\"{old}\"}}\n");
+        assert_eq!(fs_err::read_to_string(path(home)).expect("read"), legacy);
+        remember_move(home, &old, &new, 1).expect("written");
+        assert_eq!(chosen(&old), Some(new));
+        assert_eq!(chosen(&location("/other")), Some(location("/other")));
+        StoreFiles::folder(&dir).put("move", "1\n").expect("written");
+        assert_eq!(chosen(&old), Some(old));
+    }
+
+    #[test]
+    fn nested_locations_are_recognized_by_whole_components() {
+        let outer = location("s3://bucket/a");
+        assert!(contains(&outer, &location("s3://bucket/a/b")));
+        assert!(!contains(&outer, &location("s3://bucket/ab")));
+        assert!(contains(&location("s3://bucket"), &outer));
     }
 }

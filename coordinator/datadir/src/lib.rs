@@ -6,3 +6,4 @@ pub mod directory;
 pub mod error;
 pub mod init;
 pub mod shared_blob_dir;
+pub mod store_marker;

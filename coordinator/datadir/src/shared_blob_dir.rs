@@ -1,148 +1,175 @@
-//! Validates the blob directory that all coordinators share, and migrates a coordinator's local
-//! blobs into it.
+//! Validates the blob store that all coordinators share, and migrates a coordinator's local blobs
+//! into it.
 
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::StoreError;
-use runyard_blobs::store::{StoreCopyOptions, last_term};
+use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
 
 use crate::blob_dir::{is_same, remember, remembered};
 use crate::directory::store_dir;
 use crate::error::InitError;
+use crate::store_marker::{INCOMING_DIR, StoreOwnership, mark_incoming, mark_owned, ownership};
 
-/// The reason why a directory was rejected as the cluster's blob directory.
+/// The reason why a location was rejected as the cluster's blob store. Each `dir` is a path or an
+/// `s3://` URL.
 #[derive(Debug, thiserror::Error)]
 pub enum SharedBlobDirError {
-    #[error("failed to access blob directory {}", dir.display())]
-    Io {
-        dir: PathBuf,
+    #[error("failed to access the blob store {dir}")]
+    Access {
+        dir: String,
         #[source]
-        source: std::io::Error,
+        source: Box<StoreError>,
     },
     #[error(transparent)]
     Place(#[from] InitError),
-    #[error("{} contains the blobs of cluster {found}, not of cluster {group}", dir.display())]
-    OtherGroup { dir: PathBuf, found: String, group: String },
-    /// The directory is on a local disk, or on a different mount from the one that the other
-    /// coordinators use.
+    #[error("{dir} contains the blobs of cluster {}, not of cluster {group}", found.escape_debug())]
+    OtherGroup { dir: String, found: String, group: String },
+    /// The location is on a local disk, or on a different mount or server from the one that the
+    /// other coordinators use.
+    #[error("{dir} is not this cluster's blob store: {}", how_to_share(dir))]
+    NotShared { dir: String },
+    /// The directory is not mounted, or the location is not the one used before.
+    #[error("{dir} contains none of this cluster's blobs{}: {}", last(before.as_deref()), how_to_find(dir))]
+    Empty { dir: String, before: Option<String> },
     #[error(
-        "{} is not this cluster's blob directory: all coordinators must share one, for example on NFS, and \
-         cannot use local disks; if it is mounted at another path on this host, pass --blobs DIR", dir.display()
+        "{dir} contains an older copy of this cluster's blobs than {before}, which this coordinator last \
+         used: start without --blobs, or copy the blobs again"
     )]
-    NotShared { dir: PathBuf },
-    /// The directory is not mounted, or is not the one used before.
+    Older { dir: String, before: String },
     #[error(
-        "{} contains none of this cluster's blobs{}: mount the blob directory, or specify it with --blobs \
-         DIR; if the blobs are permanently lost, run `mkdir -p {}` to continue with the work that does not \
-         need them",
-        dir.display(), last(before.as_deref()), dir.join(PROJECTS).display()
+        "this coordinator stores its blobs in {own}, but {dir} also contains blobs, which are older or belong \
+         to another coordinator; specify an empty location, or move the unneeded blobs away"
     )]
-    Empty { dir: PathBuf, before: Option<PathBuf> },
+    Twice { own: String, dir: String },
     #[error(
-        "{} contains an older copy of this cluster's blobs than {}, which this coordinator last used: start \
-         without --blobs, or copy the blobs again", dir.display(), before.display()
+        "blobs were being copied to {dir}, but the copy was not completed: start with the location that they \
+         came from, put them back in {} or, if none are missing, remove {dir}/{INCOMING_DIR}", own.display()
     )]
-    Older { dir: PathBuf, before: PathBuf },
+    Unfinished { own: PathBuf, dir: String },
     #[error(
-        "this coordinator stores its blobs in {}, but {} also contains blobs, which are older or belong to \
-         another coordinator; specify an empty directory, or move the unneeded blobs away", own.display(), dir.display()
-    )]
-    Twice { own: PathBuf, dir: PathBuf },
-    #[error(
-        "blobs were being copied from {} to {}, but are no longer in the source directory: put them back \
-         or, if none are missing, remove {}", own.display(), dir.display(), coming(dir).display()
-    )]
-    Unfinished { own: PathBuf, dir: PathBuf },
-    #[error(
-        "failed to copy blobs from {} to {}; restart to resume the copy, or pass --blobs DIR to copy them \
-         to another directory", own.display(), dir.display()
+        "failed to copy blobs from {} to {dir}; restart to resume the copy, or pass --blobs to copy them \
+         to another location", own.display()
     )]
     Copy {
         own: PathBuf,
-        dir: PathBuf,
+        dir: String,
         #[source]
         source: Box<StoreError>,
     },
 }
 
-fn last(before: Option<&Path>) -> String {
-    before.map_or_else(String::new, |before| format!(" (last stored in {})", before.display()))
+fn last(before: Option<&str>) -> String {
+    before.map_or_else(String::new, |before| format!(" (last stored in {before})"))
 }
 
-/// Name of the marker file that holds the owning cluster's ID. A coordinator that does not see the
-/// file is looking at a different directory.
-const MARK: &str = "group";
-/// The subdirectory of a blob directory that holds the blobs.
+fn how_to_share(dir: &str) -> &'static str {
+    match dir.starts_with("s3://") {
+        true => "all coordinators need the same bucket and prefix, and the same AWS_ENDPOINT_URL",
+        false => {
+            "all coordinators must share one, for example on NFS, and cannot use local disks; if it is \
+             mounted at another path on this host, pass --blobs DIR"
+        }
+    }
+}
+
+fn how_to_find(dir: &str) -> String {
+    let (find, create) = match dir.starts_with("s3://") {
+        true => (
+            "check AWS_ENDPOINT_URL and --blobs",
+            format!("create the object {dir}/{PROJECTS}/.keep"),
+        ),
+        false => (
+            "mount the blob directory, or specify it with --blobs DIR",
+            format!("run `mkdir -p {dir}/{PROJECTS}`"),
+        ),
+    };
+    format!(
+        "{find}; if the blobs are permanently lost, {create} to continue with the work that does not need them"
+    )
+}
+
+/// The subdirectory of a blob store that holds the blobs.
 const PROJECTS: &str = "projects";
 
-/// Sets up a coordinator to use a shared blob directory.
+/// Connects to a shared store with the process's credentials, and checks that it works. A full
+/// store passes, because its blobs must stay readable and collection must be able to run. Blocks.
+pub fn connect(location: &BlobLocation) -> Result<StoreFiles, SharedBlobDirError> {
+    let files = StoreFiles::from_environment(location).map_err(access(location))?;
+    match files.probe() {
+        Err(error) if error.is_full() => tracing::warn!(%location, "the blob store is full"),
+        probed => probed.map_err(access(location))?,
+    }
+    Ok(files)
+}
+
+fn access(location: &BlobLocation) -> impl Fn(StoreError) -> SharedBlobDirError {
+    move |source| SharedBlobDirError::Access { dir: location.to_string(), source: Box::new(source) }
+}
+
+/// Sets up a coordinator to use a shared blob store. All methods block.
 #[derive(Debug)]
 pub struct SharedDirSetup<'a> {
     /// The coordinator's data directory.
     pub home: &'a Path,
     pub group: &'a str,
-    /// Whether this coordinator is the cluster's only member, which allows it to choose the
-    /// directory.
+    /// Whether this coordinator is the cluster's only member, which allows it to choose the store.
     pub is_alone: bool,
     /// Whether the state references any blobs.
     pub has_blobs: bool,
-}
-
-/// What a directory's marker file says about its owner.
-enum DirOwnership {
-    Ours,
-    /// The directory belongs to this cluster, but the migration into it is incomplete.
-    Coming,
-    None,
+    /// The move number to record in a store that this setup completes.
+    pub move_number: u64,
 }
 
 impl SharedDirSetup<'_> {
-    /// Makes `dir` this coordinator's blob directory and records it for later starts, or returns
-    /// why it cannot be used. Blobs in the data directory are copied there first, which may take a
-    /// long time.
-    pub fn settle(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
-        let before = remembered(self.home)?;
-        let is_known = before.as_deref().is_some_and(|before| is_same(before, dir));
-        let own = store_dir(self.home);
-        let has_own = own.join(PROJECTS).exists() && !is_same(&own, dir);
+    /// Makes `files` this coordinator's blob store and records it for later starts, or returns why
+    /// it cannot be used. Blobs in the data directory are copied there first, which may take a long
+    /// time.
+    pub fn settle(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        use StoreOwnership::{Incoming, Ours, Unclaimed};
+        let (location, own) = (files.location(), store_dir(self.home));
+        let (dir, before) = (location.to_string(), remembered(self.home)?);
+        let is_known = before.as_ref().is_some_and(|before| is_same(before, location));
+        let has_own =
+            own.join(PROJECTS).exists() && !is_same(&BlobLocation::Folder(own.clone()), location);
         // If an earlier migration never completed, for example for lack of free space, the blobs
-        // are still local and may be migrated to a different directory.
-        let is_coming = |before: &PathBuf| matches!(self.mark(before), Ok(DirOwnership::Coming));
-        let before = before.filter(|before| is_known || !has_own || !is_coming(before));
-        match self.mark(dir)? {
-            DirOwnership::Ours if has_own && before.is_none() && self.is_alone => {
-                return Err(SharedBlobDirError::Twice { own, dir: dir.to_owned() });
+        // are still local and may be migrated to a different location.
+        let is_incoming = |before: &BlobLocation| {
+            let found = StoreFiles::from_environment(before);
+            matches!(found.and_then(|files| ownership(&files, self.group)), Ok(Incoming))
+        };
+        let before = before.filter(|before| is_known || !has_own || !is_incoming(before));
+        let is_filled = || files.has_blobs().map_err(access(location));
+        match self.ownership(files)? {
+            Ours if has_own && before.is_none() && self.is_alone => {
+                return Err(SharedBlobDirError::Twice { own: own.display().to_string(), dir });
             }
-            DirOwnership::Ours => {
-                if let Some(before) = before.filter(|before| !is_known && is_older(dir, before)) {
-                    return Err(SharedBlobDirError::Older { dir: dir.to_owned(), before });
+            Ours => {
+                if let Some(before) = before.filter(|before| !is_known && is_older(files, before)) {
+                    return Err(SharedBlobDirError::Older { dir, before: before.to_string() });
                 }
             }
-            DirOwnership::Coming | DirOwnership::None if !self.is_alone => {
-                return Err(SharedBlobDirError::NotShared { dir: dir.to_owned() });
+            _ if !self.is_alone => return Err(SharedBlobDirError::NotShared { dir }),
+            Incoming if has_own => self.copy_local_blobs_to_shared(&own, files)?,
+            Unclaimed if has_own && before.is_none() => {
+                self.copy_local_blobs_to_shared(&own, files)?
             }
-            DirOwnership::Coming if has_own => self.copy_local_blobs_to_shared(&own, dir)?,
-            DirOwnership::None if has_own && before.is_none() => {
-                self.copy_local_blobs_to_shared(&own, dir)?
-            }
-            DirOwnership::Coming if dir.join(PROJECTS).exists() => {
-                return Err(SharedBlobDirError::Unfinished { own, dir: dir.to_owned() });
-            }
-            mark @ (DirOwnership::Coming | DirOwnership::None) => {
+            Incoming if is_filled()? => return Err(SharedBlobDirError::Unfinished { own, dir }),
+            mark => {
                 // A coordinator that had no blobs yet has migrated none.
-                let had_some = self.has_blobs || (is_known && matches!(mark, DirOwnership::None));
-                if had_some && !dir.join(PROJECTS).exists() {
-                    return Err(SharedBlobDirError::Empty { dir: dir.to_owned(), before });
+                let had_some = self.has_blobs || (is_known && mark == Unclaimed);
+                if had_some && !is_filled()? {
+                    let before = before.as_ref().map(ToString::to_string);
+                    return Err(SharedBlobDirError::Empty { dir, before });
                 }
-                self.begin(dir)?;
-                self.finish(dir)?;
+                self.finish(files)?;
             }
         }
         if !is_known {
-            remember(self.home, dir)?;
+            remember(self.home, location)?;
         }
         if has_own {
-            // All blobs are now in the shared directory. If the rename fails, the old directory is
+            // All blobs are now in the shared store. If the rename fails, the old directory is
             // ignored from now on.
             let aside = moved(self.home);
             if let Err(error) = fs_err::rename(&own, &aside) {
@@ -156,94 +183,67 @@ impl SharedDirSetup<'_> {
     /// the state references any.
     pub fn check_local_blob_dir(&self, own: &Path) -> Result<(), SharedBlobDirError> {
         match self.has_blobs && !own.join(PROJECTS).exists() {
-            true => Err(SharedBlobDirError::Empty { dir: own.to_owned(), before: None }),
+            true => Err(SharedBlobDirError::Empty { dir: own.display().to_string(), before: None }),
             false => Ok(()),
         }
     }
 
-    /// Copies the coordinator's local blobs to `dir`. An interrupted copy resumes at the next
-    /// start.
-    fn copy_local_blobs_to_shared(&self, own: &Path, dir: &Path) -> Result<(), SharedBlobDirError> {
-        tracing::info!(from = %own.display(), to = %dir.display(), "copying blobs");
-        self.claim(dir)?;
-        remember(self.home, dir)?;
-        let making = coming(dir);
-        let copying = StoreCopyOptions { from: own, to: dir, making: &making, in_use: false };
+    /// Copies the coordinator's local blobs to `to`. An interrupted copy resumes at the next start.
+    fn copy_local_blobs_to_shared(
+        &self,
+        own: &Path,
+        to: &StoreFiles,
+    ) -> Result<(), SharedBlobDirError> {
+        tracing::info!(from = %own.display(), to = %to.location(), "copying blobs");
+        let from = StoreFiles::folder(own);
+        self.claim(from.location(), to)?;
+        remember(self.home, to.location())?;
+        let copying = StoreCopy { from: &from, to, in_use: false };
         copying.run(|_| true).map_err(|source| SharedBlobDirError::Copy {
             own: own.to_owned(),
-            dir: dir.to_owned(),
+            dir: to.location().to_string(),
             source: Box::new(source),
         })?;
-        self.finish(dir)
+        self.finish(to)
     }
 
-    fn mark(&self, dir: &Path) -> Result<DirOwnership, SharedBlobDirError> {
-        for (path, mark) in
-            [(dir.join(MARK), DirOwnership::Ours), (coming(dir).join(MARK), DirOwnership::Coming)]
-        {
-            match fs_err::read_to_string(&path) {
-                Ok(found) if found.trim() == self.group => return Ok(mark),
-                Ok(found) => {
-                    let (found, group) = (found.trim().to_owned(), self.group.to_owned());
-                    return Err(SharedBlobDirError::OtherGroup {
-                        dir: dir.to_owned(),
-                        found,
-                        group,
-                    });
-                }
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-                Err(source) => return Err(SharedBlobDirError::Io { dir: dir.to_owned(), source }),
+    /// Reads the store's markers. Fails if it belongs to another cluster.
+    fn ownership(&self, files: &StoreFiles) -> Result<StoreOwnership, SharedBlobDirError> {
+        match ownership(files, self.group).map_err(access(files.location()))? {
+            StoreOwnership::Other(found) => {
+                let (dir, group) = (files.location().to_string(), self.group.to_owned());
+                Err(SharedBlobDirError::OtherGroup { dir, found, group })
             }
+            mark => Ok(mark),
         }
-        Ok(DirOwnership::None)
     }
 
-    /// Marks `dir` as the destination of this coordinator's blob migration. It must not contain
-    /// blobs yet.
-    pub fn claim(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
-        match self.mark(dir)? {
-            DirOwnership::Coming => Ok(()),
-            DirOwnership::None if !dir.join(PROJECTS).exists() => self.begin(dir),
-            DirOwnership::None | DirOwnership::Ours => {
-                Err(SharedBlobDirError::Twice { own: store_dir(self.home), dir: dir.to_owned() })
+    /// Marks `to` as the target of a move from `from`. It must not contain blobs yet.
+    pub fn claim(&self, from: &BlobLocation, to: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        let location = to.location();
+        match self.ownership(to)? {
+            StoreOwnership::Incoming => Ok(()),
+            StoreOwnership::Unclaimed if !to.has_blobs().map_err(access(location))? => {
+                mark_incoming(to, self.group).map_err(access(location))
+            }
+            _ => {
+                Err(SharedBlobDirError::Twice { own: from.to_string(), dir: location.to_string() })
             }
         }
     }
 
-    fn begin(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
-        let io = |source| SharedBlobDirError::Io { dir: dir.to_owned(), source };
-        let coming = coming(dir);
-        fs_err::create_dir_all(&coming).map_err(io)?;
-        let aside = coming.join(".new");
-        fs_err::write(&aside, format!("{}\n", self.group))
-            .and_then(|()| fs_err::File::open(&aside)?.sync_all())
-            .and_then(|()| fs_err::rename(&aside, coming.join(MARK)))
-            .and_then(|()| fs_err::File::open(&coming)?.sync_all())
-            .and_then(|()| fs_err::File::open(dir)?.sync_all())
-            .map_err(io)
+    /// Checks that `files` is the store that another coordinator has [claimed](Self::claim).
+    pub fn check_claimed(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        match self.ownership(files)? {
+            StoreOwnership::Incoming | StoreOwnership::Ours => Ok(()),
+            _ => Err(SharedBlobDirError::NotShared { dir: files.location().to_string() }),
+        }
     }
 
-    /// Completes the migration by marking `dir` as the cluster's blob directory.
-    fn finish(&self, dir: &Path) -> Result<(), SharedBlobDirError> {
-        fs_err::rename(coming(dir).join(MARK), dir.join(MARK))
-            .and_then(|()| fs_err::File::open(dir)?.sync_all())
-            .map_err(|source| SharedBlobDirError::Io { dir: dir.to_owned(), source })?;
-        // Best effort: the staging directory is no longer read.
-        let _ = fs_err::remove_dir_all(coming(dir));
-        Ok(())
+    /// Completes a move by marking `files` as the cluster's blob store.
+    pub fn finish(&self, files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+        mark_owned(files, self.group, self.move_number).map_err(access(files.location()))
     }
-}
-
-/// Returns whether `dir` is marked as some cluster's blob directory. If an expected marker is
-/// missing, the directory is not mounted.
-pub fn is_marked(dir: &Path) -> bool {
-    dir.join(MARK).exists()
-}
-
-/// Returns the staging directory that exists in `dir` during a migration. It holds the future
-/// marker file and the files being copied.
-pub fn coming(dir: &Path) -> PathBuf {
-    dir.join("coming")
 }
 
 /// Returns the path to which a coordinator's local blobs are renamed after a migration. They are no
@@ -252,10 +252,11 @@ pub fn moved(home: &Path) -> PathBuf {
     store_dir(home).with_extension("moved")
 }
 
-/// Returns whether `before` was written to after `dir` was copied from it. An unreadable directory
+/// Returns whether `before` was written to after `files` was copied from it. An unreadable store
 /// counts as having nothing newer.
-fn is_older(dir: &Path, before: &Path) -> bool {
-    matches!((last_term(dir), last_term(before)), (Ok(here), Ok(there)) if there > here)
+fn is_older(files: &StoreFiles, before: &BlobLocation) -> bool {
+    let there = StoreFiles::from_environment(before).and_then(|before| before.last_term());
+    matches!((files.last_term(), there), (Ok(here), Ok(there)) if there > here)
 }
 
 #[cfg(test)]
@@ -286,8 +287,9 @@ mod tests {
             has_blobs: bool,
         ) -> Result<(), SharedBlobDirError> {
             let home = self.at("home");
-            let sharer = SharedDirSetup { home: &home, group: "G1", is_alone, has_blobs };
-            sharer.settle(&self.at(name))
+            let sharer =
+                SharedDirSetup { home: &home, group: "G1", is_alone, has_blobs, move_number: 0 };
+            sharer.settle(&files(&self.at(name)))
         }
 
         /// Writes to the directory as the leader of `term`.
@@ -324,12 +326,18 @@ mod tests {
 
         // The migration is interrupted and resumes at the next start.
         let shared = hosts.at("shared");
-        SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true }
-            .claim(&shared)
-            .expect("it is empty");
+        SharedDirSetup {
+            home: &home,
+            group: "G1",
+            is_alone: true,
+            has_blobs: true,
+            move_number: 0,
+        }
+        .claim(&at(&store_dir(&home)), &files(&shared))
+        .expect("it is empty");
         for _ in 0..2 {
             hosts.settle("shared", true, true).expect("it is copied, or was");
-            assert_eq!(remembered(&home).expect("read").as_deref(), Some(shared.as_path()));
+            assert_eq!(remembered(&home).expect("read"), Some(at(&shared)));
             assert!(!store_dir(&home).exists() && moved(&home).exists());
         }
         let store = BlobStore::share(&shared, 1).expect("a store");
@@ -343,12 +351,18 @@ mod tests {
         let (home, shared) = (hosts.at("home"), hosts.at("shared"));
         drop(BlobStore::open(store_dir(&home)).expect("a store"));
         // What the coordinator does as it restarts.
-        let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: false };
-        sharer.claim(&shared).expect("it is empty");
-        remember(&home, &shared).expect("written");
+        let sharer = SharedDirSetup {
+            home: &home,
+            group: "G1",
+            is_alone: true,
+            has_blobs: false,
+            move_number: 0,
+        };
+        sharer.claim(&at(&store_dir(&home)), &files(&shared)).expect("it is empty");
+        remember(&home, &at(&shared)).expect("written");
         for _ in 0..2 {
-            sharer.settle(&shared).expect("nothing is missing");
-            assert!(shared.join(MARK).exists() && !coming(&shared).exists());
+            sharer.settle(&files(&shared)).expect("nothing is missing");
+            assert!(shared.join("group").exists() && !shared.join(INCOMING_DIR).exists());
         }
     }
 
@@ -360,11 +374,17 @@ mod tests {
         own.put_blob(&ProjectName::default_project(), "from before").expect("written");
         drop(own);
         // Simulate a start that failed to copy the blobs.
-        let sharer = SharedDirSetup { home: &home, group: "G1", is_alone: true, has_blobs: true };
-        sharer.claim(&small).expect("it is empty");
-        remember(&home, &small).expect("written");
-        sharer.settle(&large).expect("they are copied");
-        assert_eq!(remembered(&home).expect("read"), Some(large.clone()));
+        let sharer = SharedDirSetup {
+            home: &home,
+            group: "G1",
+            is_alone: true,
+            has_blobs: true,
+            move_number: 0,
+        };
+        sharer.claim(&at(&store_dir(&home)), &files(&small)).expect("it is empty");
+        remember(&home, &at(&small)).expect("written");
+        sharer.settle(&files(&large)).expect("they are copied");
+        assert_eq!(remembered(&home).expect("read"), Some(at(&large)));
         assert!(large.join(PROJECTS).exists() && !store_dir(&home).exists());
     }
 
@@ -391,6 +411,37 @@ mod tests {
         // The operator declares the blobs lost.
         fs_err::create_dir(hosts.at("elsewhere/projects")).expect("made");
         hosts.settle("elsewhere", true, true).expect("it begins anew");
+    }
+
+    #[test]
+    fn target_of_an_uncommitted_move_is_visible_to_peers_but_cannot_be_started_with() {
+        let hosts = SharedDirFixture::new();
+        let (home, target) = (hosts.at("home"), files(&hosts.at("target")));
+        let sharer = SharedDirSetup {
+            home: &home,
+            group: "G1",
+            is_alone: false,
+            has_blobs: true,
+            move_number: 2,
+        };
+        sharer.check_claimed(&target).expect_err("this host sees another directory");
+        sharer.claim(&at(&hosts.at("old")), &target).expect("it is empty");
+        sharer.check_claimed(&target).expect("it sees the claim");
+        hosts.write("target", 1);
+        for is_alone in [true, false] {
+            hosts.settle("target", is_alone, true).expect_err("the copy may be incomplete");
+        }
+        sharer.finish(&target).expect("marked");
+        sharer.settle(&target).expect("it is complete");
+        assert_eq!(crate::store_marker::move_number(&target).expect("read"), 2);
+    }
+
+    fn at(dir: &Path) -> BlobLocation {
+        BlobLocation::Folder(dir.to_owned())
+    }
+
+    fn files(dir: &Path) -> StoreFiles {
+        StoreFiles::folder(dir)
     }
 
     fn copy(from: &Path, to: &Path) {

@@ -17,9 +17,9 @@ pub struct ServerConfig {
     pub program: PathBuf,
     /// The memory limit in bytes. `None` uses the system's limit.
     pub memory_bytes: Option<u64>,
-    /// The blob directory that all coordinators share. `None` uses the one recorded in the data
-    /// directory. If none is recorded, the coordinator is standalone and stores blobs in its data
-    /// directory.
+    /// The directory or `s3://` URL of the blob store that all coordinators share. `None` uses the
+    /// one recorded in the data directory. If none is recorded, the coordinator is standalone and
+    /// stores blobs in its data directory.
     pub blobs: Option<PathBuf>,
     /// The listen address for other coordinators. Used only with a shared blob directory.
     pub peer_listen: std::net::SocketAddr,

@@ -31,7 +31,8 @@ enum BackupCommand {
     },
     /// List the scheduled backups in the cluster's blob store
     Ls {
-        /// List the backups in this blob or backup directory instead; needs no running coordinator
+        /// List the backups in this blob directory, backup directory or s3://BUCKET/PREFIX instead;
+        /// needs no running coordinator
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
     },
@@ -49,25 +50,25 @@ enum BackupCommand {
     },
     /// Show a summary of a backup; needs no key or coordinator
     Inspect {
-        /// Backup file
+        /// Backup file, or its s3:// URL
         file: PathBuf,
     },
     /// Check that a backup is complete and that its state loads and is consistent
     Verify {
-        /// Backup file
+        /// Backup file, or its s3:// URL
         file: PathBuf,
         /// The cluster's encryption key (a copy of a coordinator's sealing.key); also checks that
         /// the key matches the backup and that the backup was not tampered with
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
-        /// Blob directory (it may be in use) or a copy of it; also checks that every blob
-        /// referenced by the state exists
+        /// Blob directory or s3://BUCKET/PREFIX (it may be in use), or a copy of it; also checks
+        /// that every blob referenced by the state exists
         #[arg(long, value_name = "DIR")]
         blobs: Option<PathBuf>,
     },
     /// Restore a backup into the data directory of a new first coordinator, ready to be started
     Restore {
-        /// Backup file
+        /// Backup file, or its s3:// URL
         file: PathBuf,
         #[command(flatten)]
         dir: ServerDirArgs,
@@ -84,6 +85,10 @@ enum BackupCommand {
     },
 }
 
+/// What happens to the blobs of a backup that the cluster does not keep.
+const COLLECTED: &str =
+    "data that was removed or is past its retention (`runyard storage retention`) is collected";
+
 fn duration(text: &str) -> std::result::Result<DurationMs, String> {
     DurationMs::parse(text).map_err(|error| error.to_string())
 }
@@ -92,14 +97,24 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         BackupCommand::Save { file } => {
-            let saved = save::save(&file, env).await?;
+            let (saved, kept) = save::save(&file, env).await?;
             let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
             let age = match saved.age_ms {
                 0 => String::new(),
                 ms => format!("; its contents may be {} s out of date", ms.div_ceil(1_000)),
             };
             env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
-            show(&saved, json!({ "file": file, "bytes": size }), env)?;
+            match &kept {
+                Ok(until) => env.printer.note(&format!(
+                    "the blobs that it names are kept until {}; after that, {COLLECTED}",
+                    time(*until)
+                )),
+                Err(why) => env.printer.warn(&format!(
+                    "the blobs that it names are not kept for it ({why}): {COLLECTED}"
+                )),
+            }
+            let more = json!({ "file": file, "bytes": size, "blobs_kept_until_ms": kept.ok() });
+            show(&saved, more, env)?;
         }
         BackupCommand::Ls { dir } => ls::list(dir.as_deref(), env).await?,
         BackupCommand::Schedule { every, keep, off } => {
@@ -108,7 +123,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         BackupCommand::Inspect { file } => {
             let summary = runyard_server::inspect(&file).map_err(explain)?;
-            let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
+            let size = runyard_server::backup_size(&file).unwrap_or(0);
             show(&summary, json!({ "file": file, "bytes": size }), env)?;
         }
         BackupCommand::Verify { file, key, blobs } => {
@@ -154,11 +169,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 env.printer.warn(&unknown(&made.pin, is_open));
             }
             let store = &summary.store;
-            match store.shared {
-                true => {
-                    env.printer.next(&format!("runyard server --dir {shown} --blobs {}", store.dir))
+            match &restored.blobs {
+                Some(blobs) => {
+                    env.printer.next(&format!("runyard server --dir {shown} --blobs {blobs}"))
                 }
-                false => {
+                None => {
                     env.printer.note(&format!(
                         "backups do not include blobs: restore {} to {shown}/blobs first",
                         store.dir
@@ -276,6 +291,12 @@ fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcom
             env.printer
                 .note(&format!("{missing} of {} {verb} missing", count(blobs.needed, "blob")));
             blobs.examples.iter().for_each(|one| env.printer.note(&format!("  {one}")));
+            if missing > 0 {
+                env.printer.note(&format!(
+                    "a backup's blobs are kept while it is in `runyard backup ls`, or for 7 days after \
+                     `backup save`; after that, {COLLECTED}"
+                ));
+            }
         }
     }
     Ok(if missing == 0 { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })

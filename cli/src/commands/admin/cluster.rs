@@ -50,17 +50,16 @@ enum ClusterCommand {
         #[arg(long)]
         two: bool,
     },
-    /// Move a single coordinator's blobs to a shared directory, so that other coordinators can join
-    #[command(
-        long_about = "Move a single coordinator's blobs to a shared directory, so that other \
-                      coordinators can join.\n\n\
-                      The coordinator keeps serving during the copy and restarts briefly at the \
-                      end. It then uses the new directory automatically. Ctrl-C does not stop \
-                      the move; run the command again to see its progress."
-    )]
+    /// Move the blobs to a shared directory or an S3 bucket, which several coordinators need
+    #[command(long_about = "Move the blobs to a shared directory or an S3 bucket, which several \
+                      coordinators need.\n\n\
+                      The coordinators keep serving during the copy and restart briefly at the \
+                      end. They then use the new location automatically. For a bucket, each needs \
+                      the AWS_* variables in its own environment. Ctrl-C does not stop the move; \
+                      run the command again to see its progress.")]
     MoveBlobs {
-        /// Path of the shared directory (on NFS, for example) on the coordinator's host; must be
-        /// empty or not exist yet
+        /// s3://BUCKET/PREFIX, or the path of a shared directory (on NFS, for example) on the
+        /// coordinators' hosts; must be empty or not exist yet
         dir: String,
     },
     /// Replace a coordinator with a new one; prints the commands to run on the new host

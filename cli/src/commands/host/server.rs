@@ -93,9 +93,10 @@ struct ServeArgs {
     /// host's memory]
     #[arg(long, value_name = "SIZE", value_parser = parse_size, env = "RUNYARD_SERVER_MEMORY", hide_env_values = true)]
     memory: Option<ByteSize>,
-    /// Blob directory shared by all coordinators, for example on NFS. Needed only once: it is
-    /// remembered, and local blobs are copied there first [default: the previous setting; for a
-    /// first coordinator, a local directory]
+    /// Blob store shared by all coordinators: a directory, for example on NFS, or
+    /// s3://BUCKET/PREFIX with the AWS_* variables. Needed only once: it is remembered, and local
+    /// blobs are copied there first [default: the previous setting; for a first coordinator, a
+    /// local directory]
     #[arg(long, value_name = "DIR")]
     blobs: Option<PathBuf>,
     /// Address to listen on for other coordinators, once the cluster can have any; port 0 picks a

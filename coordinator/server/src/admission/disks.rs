@@ -4,10 +4,11 @@
 //! themselves, not on these figures.
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use nix::sys::statvfs::statvfs;
+use runyard_blobs::BlobStore;
 use runyard_blobs::pack::PACK_BYTES_MAX;
 use runyard_blobs::store::store_exists;
 use runyard_consensus::DiskState;
@@ -16,6 +17,8 @@ use runyard_proto::v1::DiskRoom;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+
+use super::bucket_health::BucketHealth;
 
 /// Polling interval.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -36,6 +39,8 @@ pub(crate) const AWAY: &str = "away";
 pub(crate) struct DiskMonitor {
     log: CachedDiskSpace,
     blobs: CachedDiskSpace,
+    /// Takes the place of `blobs` if they are in a bucket.
+    bucket: OnceLock<BucketHealth>,
     /// The read model is stored next to the WAL, and is the first to reveal that the disk corrupts
     /// data.
     read_model: Option<Arc<ReadModel>>,
@@ -86,15 +91,22 @@ impl DiskMonitor {
     pub(crate) async fn keep(
         self: Arc<Self>,
         log: PathBuf,
-        blobs: PathBuf,
+        store: Arc<BlobStore>,
         stop: CancellationToken,
     ) {
+        let blobs = async {
+            let bucket = || BucketHealth::new(store.location().to_string());
+            match store.location().folder() {
+                Some(dir) => look(&self.blobs, dir.to_owned(), store_exists).await,
+                None => self.bucket.get_or_init(bucket).watch(&store).await,
+            }
+        };
         tokio::select! {
             // Cancel-safe: a hung poll is simply abandoned.
             () = stop.cancelled() => {}
             _ = futures::future::join(
                 look(&self.log, log, |_| true),
-                look(&self.blobs, blobs, store_exists),
+                blobs,
             ) => {}
         }
     }
@@ -103,18 +115,31 @@ impl DiskMonitor {
     pub(crate) fn log(&self, state: DiskState) -> Option<DiskRoom> {
         let (space, _) = seen(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
-        Some(DiskRoom { state: state_label(state).to_owned(), free_bytes: space.free, rebuilt_ms })
+        Some(DiskRoom {
+            state: state_label(state).to_owned(),
+            free_bytes: space.free,
+            rebuilt_ms,
+            ..DiskRoom::default()
+        })
     }
 
     /// Returns the status of the blob disk.
     pub(crate) fn blobs(&self) -> Option<DiskRoom> {
+        if let Some(bucket) = self.bucket.get() {
+            let (state, trouble) = match bucket.trouble() {
+                None => (OK, String::new()),
+                Some(trouble) => (if trouble.is_full { FULL } else { AWAY }, trouble.why),
+            };
+            let (state, bucket) = (state.to_owned(), bucket.location.clone());
+            return Some(DiskRoom { state, bucket, trouble, ..DiskRoom::default() });
+        }
         let (space, at) = seen(&self.blobs)?;
         let state = match space.has_space_for_packs() {
             _ if at.elapsed() > SILENT_MAX => AWAY,
             true => OK,
             false => FULL,
         };
-        Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, rebuilt_ms: 0 })
+        Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, ..DiskRoom::default() })
     }
 }
 

@@ -5,6 +5,7 @@
 //! of the file descriptors (enforced by the listener), a share of the memory, and a limited number of concurrent requests.
 //! A rejected client is told when to retry, which is cheaper than letting it wait.
 
+mod bucket_health;
 pub(crate) mod disks;
 pub(crate) mod memory;
 pub(crate) mod readiness;

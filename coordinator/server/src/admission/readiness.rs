@@ -34,7 +34,15 @@ pub(crate) fn readiness(
     if status.disk != DiskState::Ready {
         words.push_str("the WAL disk is full: new work is rejected\n");
     }
-    match disks.blobs().map(|room| room.state).as_deref() {
+    let blobs = disks.blobs();
+    let is_bucket = blobs.as_ref().is_some_and(|room| !room.bucket.is_empty());
+    match blobs.map(|room| room.state).as_deref() {
+        Some(FULL) if is_bucket => {
+            words.push_str("the blob bucket is full: code and results cannot be uploaded\n");
+        }
+        Some(AWAY) if is_bucket => words.push_str(
+            "the blob bucket is unusable: code and results cannot be uploaded or downloaded\n",
+        ),
         Some(FULL) => {
             words.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }

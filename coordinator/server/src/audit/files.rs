@@ -1,6 +1,6 @@
 //! Reads, writes and rotates the audit log's files: one per day, or several on a busy day.
 
-use std::io::{BufRead as _, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
+use std::io::{BufRead, BufReader, Read as _, Seek as _, SeekFrom, Write as _};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
@@ -133,23 +133,37 @@ pub(super) fn make_room(
     next: &AuditFileId,
     bytes_max: u64,
 ) -> bool {
-    let oldest = day(wall_ms().saturating_sub(KEPT.as_millis() as u64));
     let bytes = |name: &AuditFileId| fs_err::metadata(path(dir, name)).map_or(0, |m| m.len());
-    let mut total: u64 = known.iter().map(bytes).sum();
-    let mut is_full = false;
-    for old in known.iter().filter(|name| *name != next).take(REMOVED_MAX) {
-        let is_much = total > bytes_max;
-        if old.0 >= oldest && !is_much {
-            break;
-        }
-        is_full |= is_much && old.0 >= oldest;
-        total = total.saturating_sub(bytes(old));
+    let known: Vec<_> = known.iter().map(|name| (name.clone(), bytes(name))).collect();
+    let (old, is_full) = removable(&known, next, bytes_max);
+    for old in old {
         // A failed deletion must not block writing.
         if let Err(error) = fs_err::remove_file(path(dir, old)) {
             tracing::warn!(%error, "failed to delete old audit log file");
         }
     }
     is_full
+}
+
+/// Chooses the files that [`make_room`] deletes, given their sizes.
+pub(super) fn removable<'a>(
+    known: &'a [(AuditFileId, u64)],
+    next: &AuditFileId,
+    bytes_max: u64,
+) -> (Vec<&'a AuditFileId>, bool) {
+    let oldest = day(wall_ms().saturating_sub(KEPT.as_millis() as u64));
+    let mut total: u64 = known.iter().map(|(_, bytes)| bytes).sum();
+    let (mut chosen, mut is_full) = (Vec::new(), false);
+    for (old, bytes) in known.iter().filter(|(name, _)| name != next).take(REMOVED_MAX) {
+        let is_much = total > bytes_max;
+        if old.0 >= oldest && !is_much {
+            break;
+        }
+        is_full |= is_much && old.0 >= oldest;
+        total -= bytes;
+        chosen.push(old);
+    }
+    (chosen, is_full)
 }
 
 /// Passes each record in the files for the days in `times_ms` to `take`, until it returns `false`.
@@ -160,19 +174,29 @@ pub(super) fn read(
 ) -> std::io::Result<()> {
     let days = day(*times_ms.start())..=day(*times_ms.end());
     for name in list(dir)?.into_iter().filter(|name| days.contains(&name.0)) {
-        let mut lines = BufReader::new(File::open(path(dir, &name))?);
-        let mut line = Vec::new();
-        while (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
-            // Skip torn lines.
-            if let Ok(record) = serde_json::from_slice(&line)
-                && !take(record)
-            {
-                return Ok(());
-            }
-            line.clear();
+        if !read_lines(BufReader::new(File::open(path(dir, &name))?), &mut take)? {
+            break;
         }
     }
     Ok(())
+}
+
+/// Passes each record of one file to `take`. Returns `false` as soon as `take` does.
+pub(super) fn read_lines(
+    mut lines: impl BufRead,
+    take: &mut impl FnMut(AuditRecord) -> bool,
+) -> std::io::Result<bool> {
+    let mut line = Vec::new();
+    while (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
+        // Skip torn lines.
+        if let Ok(record) = serde_json::from_slice(&line)
+            && !take(record)
+        {
+            return Ok(false);
+        }
+        line.clear();
+    }
+    Ok(true)
 }
 
 /// Serializes a record as one JSON line. Also escapes the control characters that JSON leaves
@@ -224,16 +248,17 @@ pub(super) fn list(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
     };
     let mut names = Vec::new();
     for entry in entries {
-        let name = entry?.file_name();
-        let Some(stem) = name.to_str().and_then(|name| name.strip_suffix(ENDING)) else { continue };
-        let (day, number) = stem.split_once('.').unwrap_or((stem, "0"));
-        let is_day = day.len() == 10 && day.bytes().all(|b| b.is_ascii_digit() || b == b'-');
-        if let (true, Ok(number)) = (is_day, number.parse()) {
-            names.push((day.to_owned(), number));
-        }
+        names.extend(entry?.file_name().to_str().and_then(parse_name));
     }
     names.sort();
     Ok(names)
+}
+
+pub(super) fn parse_name(name: &str) -> Option<AuditFileId> {
+    let stem = name.strip_suffix(ENDING)?;
+    let (day, number) = stem.split_once('.').unwrap_or((stem, "0"));
+    let is_day = day.len() == 10 && day.bytes().all(|b| b.is_ascii_digit() || b == b'-');
+    number.parse().ok().filter(|_| is_day).map(|number| (day.to_owned(), number))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 //! It records changes, reads of secret data, and refusals. Changes are also durable as events in the replicated state;
 //! a power cut may lose the last lines here.
 
+mod bucket_copies;
 mod deduplicator;
 mod files;
 pub(crate) mod pending_record;

@@ -1,4 +1,4 @@
-//! Mirrors each coordinator's audit log to the shared blob directory, so that the records survive
+//! Mirrors each coordinator's audit log to the shared blob store, so that the records survive
 //! the loss or removal of a coordinator.
 
 use std::collections::BTreeMap;
@@ -9,46 +9,107 @@ use std::time::Duration;
 
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use fs_err::{File, OpenOptions};
-use runyard_datadir::shared_blob_dir::is_marked;
+use runyard_blobs::store::StoreFiles;
+use runyard_datadir::store_marker::is_marked;
 use tokio_util::sync::CancellationToken;
 
-use super::AuditLog;
+use super::bucket_copies::{BucketAuditCopy, BucketAuditMirror, FOLDER};
 use super::files::{AuditFileId, FOLDER_BYTES_MAX, list, make_room, path};
+use super::{AuditLog, AuditQuery, AuditRecord};
 
-/// Subdirectory of the blob store. It contains one directory per coordinator, named by ID.
-const FOLDER: &str = "audit";
 /// Records written within this time are copied together. A crash may leave this much uncopied.
 const TOGETHER: Duration = Duration::from_secs(1);
 /// Retry interval while the directory is not writable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Where a coordinator's audit log, or a copy of it, is stored.
+#[derive(Debug, Clone)]
+pub(crate) enum AuditLocation {
+    Folder(PathBuf),
+    Bucket(BucketAuditCopy),
+}
+
+impl AuditLocation {
+    /// Returns the place in the blob store that mirrors coordinator `peer`'s audit log.
+    pub(crate) fn of_copy(store: &StoreFiles, peer: u64) -> Self {
+        match store.location().folder() {
+            Some(dir) => Self::Folder(audit_mirror_dir(dir, peer)),
+            None => Self::Bucket(BucketAuditCopy::new(store, peer)),
+        }
+    }
+
+    pub(crate) fn describe(&self) -> String {
+        match self {
+            Self::Folder(dir) => dir.display().to_string(),
+            Self::Bucket(copy) => copy.describe(),
+        }
+    }
+
+    /// Blocks.
+    pub(crate) fn exists(&self) -> std::io::Result<bool> {
+        match self {
+            Self::Folder(dir) => Ok(dir.is_dir()),
+            Self::Bucket(copy) => copy.exists(),
+        }
+    }
+
+    /// Like [`super::read`]. Blocks.
+    pub(super) fn read(
+        &self,
+        query: &AuditQuery,
+        mut take: impl FnMut(AuditRecord) -> bool,
+    ) -> std::io::Result<()> {
+        match self {
+            Self::Folder(dir) => super::read(dir, query, take),
+            Self::Bucket(copy) => copy.read(query.since_ms..=query.last_ms(), |record| {
+                !query.wants(&record) || take(record)
+            }),
+        }
+    }
+
+    /// Returns a blocking function that brings this copy of `from` up to date, and says how long to
+    /// wait before the next call.
+    fn updater(self, from: PathBuf) -> Box<dyn FnMut() -> std::io::Result<Duration> + Send> {
+        match self {
+            Self::Folder(to) => {
+                let mut mirror = AuditLogMirror { from, to, done: BTreeMap::new() };
+                Box::new(move || mirror.catch_up().map(|()| TOGETHER))
+            }
+            Self::Bucket(to) => {
+                let mut mirror = BucketAuditMirror::new(from, to);
+                Box::new(move || mirror.catch_up().map(|pause| pause.max(TOGETHER)))
+            }
+        }
+    }
+}
+
 /// Returns the directory under `store` that mirrors coordinator `peer`'s audit log.
-pub(crate) fn audit_mirror_dir(store: &Path, peer: u64) -> PathBuf {
+fn audit_mirror_dir(store: &Path, peer: u64) -> PathBuf {
     store.join(FOLDER).join(format!("{peer:016x}"))
 }
 
-/// Mirrors `audit` to the directory `to` until `stop` is cancelled, then makes a final copy.
+/// Mirrors `audit` to `to` until `stop` is cancelled, then makes a final copy.
 pub(crate) fn mirror_audit_log(
     audit: &AuditLog,
-    to: PathBuf,
+    to: AuditLocation,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
     let (from, mut written) = (audit.dir().to_owned(), audit.written.clone());
     async move {
-        let (mut copying, mut failed) = (AuditLogMirror { from, to, done: BTreeMap::new() }, 0_u32);
+        let (mut copying, mut failed) = (to.updater(from), 0_u32);
         loop {
             written.mark_unchanged();
             // Make a final copy if the writer has exited, or if this task is stopped first.
             let is_last = stop.is_cancelled() || written.has_changed().is_err();
-            let copied = tokio::task::spawn_blocking(move || (copying.catch_up(), copying)).await;
+            let copied = tokio::task::spawn_blocking(move || (copying(), copying)).await;
             let Ok((result, back)) = copied else { return };
             copying = back;
-            match result {
-                Ok(()) => failed = 0,
+            match &result {
+                Ok(_) => failed = 0,
                 Err(error) => {
                     failed += 1;
                     if failed.is_power_of_two() {
-                        tracing::warn!(%error, failed, "failed to copy audit log to the shared blob directory");
+                        tracing::warn!(%error, failed, "failed to copy audit log to the shared blob store");
                     }
                 }
             }
@@ -58,7 +119,7 @@ pub(crate) fn mirror_audit_log(
             tokio::select! {
                 // Both branches are cancel-safe.
                 () = stop.cancelled() => continue,
-                () = tokio::time::sleep(if failed > 0 { RETRY_INTERVAL } else { TOGETHER }) => {}
+                () = tokio::time::sleep(result.unwrap_or(RETRY_INTERVAL)) => {}
             }
             if failed == 0 {
                 tokio::select! {
@@ -175,7 +236,7 @@ mod tests {
     use runyard_transport::task;
 
     use super::*;
-    use crate::audit::{AuditQuery, AuditRecord, files, read};
+    use crate::audit::{files, read};
 
     fn messages(dir: &Path) -> Vec<String> {
         let mut found = Vec::new();
@@ -210,7 +271,10 @@ mod tests {
         for life in ["first", "second"] {
             let audit = AuditLog::open(own.path().join("audit")).expect("a thread");
             let stop = CancellationToken::new();
-            let keeping = task::spawn("copies", mirror_audit_log(&audit, to.clone(), stop.clone()));
+            let keeping = task::spawn(
+                "copies",
+                mirror_audit_log(&audit, AuditLocation::Folder(to.clone()), stop.clone()),
+            );
             note(&audit, life);
             let copied = async {
                 while messages(&to).last().is_none_or(|last| last != life) {

@@ -7,7 +7,8 @@ use runyard_proto::v1::{AuditEntry, AuditRequest};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::{AuditQuery, AuditRecord, read};
+use super::shared_copies::AuditLocation;
+use super::{AuditQuery, AuditRecord};
 
 /// Number of entries buffered for a slow reader.
 pub(crate) const WAITING_MAX: usize = 256;
@@ -16,10 +17,18 @@ const NEWEST_MAX: u32 = 100_000;
 
 pub(crate) type AuditEntryReceiver = mpsc::Receiver<Result<AuditEntry, Status>>;
 
-/// Streams the matching audit records of coordinator `peer` from `dir`, which is either its own log
-/// or a mirror.
+/// Streams the matching audit records of coordinator `peer` from its own log in `dir`.
 pub(crate) fn of_folder(
     dir: &Path,
+    peer: u64,
+    request: &AuditRequest,
+) -> Result<AuditEntryReceiver, Status> {
+    of_location(AuditLocation::Folder(dir.to_owned()), peer, request)
+}
+
+/// Streams the matching audit records of coordinator `peer` from its own log or a mirror.
+pub(crate) fn of_location(
+    location: AuditLocation,
     peer: u64,
     request: &AuditRequest,
 ) -> Result<AuditEntryReceiver, Status> {
@@ -31,16 +40,15 @@ pub(crate) fn of_folder(
         )));
     }
     let (send, receive) = mpsc::channel(WAITING_MAX);
-    let dir = dir.to_owned();
     let project = request.in_project.clone();
     let query = AuditQuery { since_ms, until_ms, user, address, call, project, subject, result };
     drop(tokio::task::spawn_blocking(move || {
         let give = |record| send.blocking_send(Ok(shown(record, peer))).is_ok();
         let done = match limit as usize {
-            0 => read(&dir, &query, give),
+            0 => location.read(&query, give),
             limit => {
                 let mut newest = VecDeque::with_capacity(limit.min(1_000));
-                let done = read(&dir, &query, |record| {
+                let done = location.read(&query, |record| {
                     if newest.len() == limit {
                         newest.pop_front();
                     }

@@ -1,36 +1,44 @@
-//! Migrates a standalone coordinator's blobs to a shared directory while it keeps serving.
+//! Moves the blobs to another directory or bucket while the coordinators keep serving.
 //!
-//! Almost everything is copied first. The coordinator then records the new directory and restarts.
-//! Startup copies the remainder while nothing is writing. If that fails for lack of space, the
-//! blobs stay in the old directory.
+//! Almost everything is copied first, with collection paused. Then:
+//!
+//! * A standalone coordinator records the new store and restarts. Startup copies the remainder while
+//!   nothing is writing. If that fails, the blobs stay in the old directory.
+//! * The leader of a shared store stops writing, copies the remainder, and commits the move to the
+//!   replicated state in the same term. Each coordinator restarts with the new store once it sees
+//!   that, and none writes to the old store again.
+//!
+//! Invariant: nothing is deleted from the old store, which is complete until the move is recorded.
+
+mod checks;
+mod copying;
+mod following;
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
-use runyard_blobs::store::{CopyProgress, StoreCopyOptions};
-use runyard_datadir::blob_dir::{is_same, prepare, remember};
-use runyard_datadir::shared_blob_dir::{SharedDirSetup, coming, moved};
+use runyard_blobs::store::CopyProgress;
+use runyard_datadir::blob_dir::is_same;
+use runyard_datadir::shared_blob_dir::{SharedDirSetup, moved};
 use runyard_proto::v1::MoveBlobsResponse;
-use runyard_support::error_chain;
+use runyard_state::{Command, RecordBlobMove, State};
 use runyard_transport::task;
 use tokio::sync::mpsc;
-use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+pub(crate) use self::checks::answer_check;
+pub(crate) use self::following::follow_moves;
 use super::context::ClusterContext;
 use crate::grpc_status;
 
-/// Maximum number of bytes left to copy while the coordinator is down.
-const REST_MAX: u64 = 256 << 20;
-/// Maximum number of copy rounds. If more than `REST_MAX` is written during every round, the
-/// remainder never shrinks.
-const ROUNDS_MAX: usize = 8;
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+/// How long after its restart the leader waits for the others, before it reports the move as done.
+const OTHERS_MAX: Duration = Duration::from_secs(30);
 
 /// The state of this coordinator's blob migration, if one is in progress.
 #[derive(Debug)]
@@ -40,13 +48,18 @@ pub(crate) struct BlobMigration {
     peer_listen: SocketAddr,
     /// Cancelling this stops the coordinator.
     stop: CancellationToken,
+    started: Instant,
+    /// The number of the move that filled the store in use.
+    store_number: u64,
     way: Mutex<Option<MigrationProgress>>,
+    /// Why this coordinator cannot follow a committed move.
+    follow_failure: Mutex<Option<String>>,
     is_done: AtomicBool,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 struct MigrationProgress {
-    to: PathBuf,
+    to: String,
     copied: CopyProgress,
     /// The error that ended the migration; reported once.
     failed: Option<String>,
@@ -54,23 +67,49 @@ struct MigrationProgress {
 
 impl BlobMigration {
     pub(crate) fn new(home: PathBuf, peer_listen: SocketAddr, stop: CancellationToken) -> Self {
-        Self { home, peer_listen, stop, way: Mutex::default(), is_done: AtomicBool::new(false) }
+        Self {
+            home,
+            peer_listen,
+            stop,
+            started: Instant::now(),
+            store_number: 0,
+            way: Mutex::default(),
+            follow_failure: Mutex::default(),
+            is_done: AtomicBool::new(false),
+        }
     }
 
-    /// Records that startup failed to copy the remainder. `stayed` holds the target directory and
-    /// the error, which the next migration request receives.
-    pub(crate) fn after(self, stayed: Option<(PathBuf, String)>) -> Self {
+    pub(crate) fn with_store_number(self, store_number: u64) -> Self {
+        Self { store_number, ..self }
+    }
+
+    /// Records that startup failed to copy the remainder. `stayed` holds the target and the error,
+    /// which the next migration request receives.
+    pub(crate) fn after(self, stayed: Option<(String, String)>) -> Self {
         let way = stayed.map(|(to, why)| MigrationProgress {
             to,
-            copied: CopyProgress::default(),
             failed: Some(why),
+            ..Default::default()
         });
         Self { way: Mutex::new(way), ..self }
     }
 
-    /// Returns whether the coordinator stopped in order to restart with the new blob directory.
+    /// Returns whether the coordinator stopped in order to restart.
     pub(crate) fn is_done(&self) -> bool {
         self.is_done.load(Ordering::Acquire)
+    }
+
+    /// Returns whether the blobs have left the store that this coordinator has open.
+    pub(crate) fn is_outdated(&self, state: &State) -> bool {
+        state.blob_move.number > self.store_number
+    }
+
+    fn restart(&self) {
+        // A coordinator that is being stopped for another reason stays stopped.
+        if !self.stop.is_cancelled() {
+            self.is_done.store(true, Ordering::Release);
+            self.stop.cancel();
+        }
     }
 
     fn way(&self) -> MutexGuard<'_, Option<MigrationProgress>> {
@@ -78,41 +117,26 @@ impl BlobMigration {
     }
 
     /// Marks a migration as in progress. Returns `false` if one already was.
-    fn begin(&self, to: &Path) -> bool {
+    fn begin(&self, to: String) -> bool {
         let mut way = self.way();
         let is_first = way.is_none();
-        let (to, copied) = (to.to_owned(), CopyProgress::default());
-        way.get_or_insert(MigrationProgress { to, copied, failed: None });
+        way.get_or_insert(MigrationProgress { to, ..Default::default() });
         is_first
     }
 
-    /// Records progress. Returns whether copying should continue.
-    fn note(&self, copied: CopyProgress) -> bool {
-        if let Some(way) = self.way().as_mut() {
-            way.copied = copied;
-        }
-        !self.stop.is_cancelled()
+    /// Returns the setup that reads and writes the markers of a move's target.
+    fn setup<'a>(&'a self, group: &'a str, move_number: u64) -> SharedDirSetup<'a> {
+        SharedDirSetup { home: &self.home, group, is_alone: true, has_blobs: true, move_number }
     }
+}
 
-    /// Copies until little is left, then triggers a restart of the coordinator.
-    fn carry(&self, from: &Path, to: &Path) -> Result<(), String> {
-        let copying = StoreCopyOptions { from, to, making: &coming(to), in_use: true };
-        for _ in 0..ROUNDS_MAX {
-            let copied =
-                copying.run(|copied| self.note(copied)).map_err(|error| error_chain(&error))?;
-            if copied < REST_MAX || self.stop.is_cancelled() {
-                break;
-            }
-        }
-        // If the coordinator is being stopped for another reason, abandon the migration.
-        if !self.stop.is_cancelled() {
-            remember(&self.home, to).map_err(|error| error_chain(&error))?;
-            tracing::info!(to = %to.display(), "blobs copied; restarting with the new blob directory");
-            self.is_done.store(true, Ordering::Release);
-            self.stop.cancel();
-        }
-        Ok(())
-    }
+/// Runs `work` on a blocking thread. `what` names it in case it panics.
+async fn blocking<T: Send + 'static>(
+    what: &'static str,
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.unwrap_or_else(|error| Err(grpc_status::task_failure(what, &error)))
 }
 
 /// Migrates the blobs to `dir` and streams progress. The migration continues if the client
@@ -141,111 +165,81 @@ pub(crate) async fn follow(
 }
 
 async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Status> {
-    let to = PathBuf::from(dir);
-    if !to.is_absolute() {
-        return Err(Status::invalid_argument(format!(
-            "`{dir}` is not an absolute path; specify a directory on the coordinator's host"
+    let (moving, to) = (&ctx.blob_migration, checks::parse_target(dir)?);
+    let recorded = ctx.replicated.local_view().state.blob_move.clone();
+    if recorded.number > moving.store_number {
+        let failure = moving.follow_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(why) = failure else { return Ok(progress(moving.way().as_ref())) };
+        return Err(Status::failed_precondition(format!(
+            "the blobs have been moved to {}, but the leader cannot use it and keeps trying: {why}",
+            recorded.to
         )));
     }
-    let (moving, from) = (&ctx.blob_migration, ctx.store.dir().to_owned());
-    if ctx.store.is_shared() {
-        if !is_same(&from, &to) {
-            return Err(Status::failed_precondition(format!(
-                "the blobs are already in the shared directory {}; to move them elsewhere, see \
-                 docs/guide/recover.md, under `A disk is full`",
-                from.display()
-            )));
-        }
-        let left = Some(moved(&moving.home)).filter(|left| left.exists());
-        let left = left.map_or_else(String::new, |left| left.display().to_string());
-        return Ok(MoveBlobsResponse { is_done: true, left, ..Default::default() });
-    }
-    if to.starts_with(&from) {
-        return Err(Status::invalid_argument(format!(
-            "`{dir}` is inside the current blob directory; specify a directory outside it"
-        )));
+    if ctx.store.is_shared() && is_same(ctx.store.location(), &to) {
+        let left = match recorded.number {
+            0 => Some(moved(&moving.home))
+                .filter(|left| left.exists())
+                .map(|left| left.display().to_string()),
+            _ if checks::check_peers(ctx, None).await.is_ok() => Some(recorded.from),
+            _ if moving.started.elapsed() < OTHERS_MAX => return Ok(progress(None)),
+            // A coordinator that has missed the move needs the old store for one more start.
+            _ => None,
+        };
+        return Ok(MoveBlobsResponse {
+            is_done: true,
+            left: left.unwrap_or_default(),
+            ..Default::default()
+        });
     }
     let known = moving.way().clone();
     match known {
-        Some(MigrationProgress { failed: Some(why), .. }) => {
+        Some(MigrationProgress { failed: Some(why), to: tried, .. }) => {
             moving.way().take();
-            return Err(Status::failed_precondition(format!(
-                "failed to move the blobs: {why}; they remain in place, and repeating the command resumes \
-                 the move"
-            )));
+            if tried == to.to_string() {
+                return Err(failed(&why));
+            }
         }
-        Some(way) if way.to != to => {
+        Some(way) if way.to != to.to_string() => {
             return Err(Status::failed_precondition(format!(
                 "the blobs are already being moved to {}",
-                way.to.display()
+                way.to
             )));
         }
-        Some(MigrationProgress { copied: CopyProgress { there, all }, .. }) => {
-            return Ok(MoveBlobsResponse {
-                copied_bytes: there,
-                all_bytes: all,
-                ..Default::default()
-            });
-        }
+        Some(way) => return Ok(progress(Some(&way))),
         None => {}
     }
-    check(ctx, &to).await?;
+    if let Some(why) = recorded.failure {
+        let told = Command::RecordBlobMove(RecordBlobMove::SetFailure(None));
+        ctx.replicated.propose(told).await.map_err(grpc_status::status)?;
+        return Err(failed(&why));
+    }
+    if !ctx.store.is_writer() {
+        return Err(Status::unavailable("the leader is still opening the blob store; try again"));
+    }
+    checks::check_locally(ctx, &to).await?;
     // Of two concurrent requests, only one starts the migration.
-    if moving.begin(&to) {
-        drop(task::spawn("move-blobs", carry(Arc::clone(moving), from, to)));
+    if moving.begin(to.to_string()) {
+        drop(task::spawn("move-blobs", copying::carry(ctx.clone(), to)));
     }
-    Ok(MoveBlobsResponse::default())
+    Ok(progress(None))
 }
 
-async fn carry(moving: Arc<BlobMigration>, from: PathBuf, to: PathBuf) {
-    let carrying = Arc::clone(&moving);
-    let carried = spawn_blocking(move || carrying.carry(&from, &to)).await;
-    let carried =
-        carried.unwrap_or_else(|error| Err(grpc_status::task_failure("copy the blobs", &error)));
-    if let Err(why) = carried {
-        tracing::warn!(%why, "failed to move blobs");
-        if let Some(way) = moving.way().as_mut() {
-            way.failed = Some(why);
-        }
-    }
+fn progress(way: Option<&MigrationProgress>) -> MoveBlobsResponse {
+    let CopyProgress { there, all } = way.map(|way| way.copied).unwrap_or_default();
+    MoveBlobsResponse { copied_bytes: there, all_bytes: all, ..Default::default() }
 }
 
-/// Checks, while the coordinator is still serving, that it will be able to restart with its blobs
-/// in `to`.
-async fn check(ctx: &ClusterContext, to: &Path) -> Result<(), Status> {
-    let (to, group) = (to.to_owned(), ctx.group.id.clone());
-    let moving = Arc::clone(&ctx.blob_migration);
-    let checked = spawn_blocking(move || {
-        // Otherwise a typo or an unmounted file server would result in a directory on a local disk.
-        if let Some(above) = to.parent().filter(|above| !above.is_dir()) {
-            return Err(format!(
-                "directory {} does not exist on the coordinator's host; mount or create it first",
-                above.display()
-            ));
-        }
-        std::net::TcpListener::bind(moving.peer_listen).map_err(|error| {
-            format!(
-                "cannot listen for other coordinators on {}: {error}; start this one with a different \
-                 --peer-listen",
-                moving.peer_listen
-            )
-        })?;
-        let (home, is_alone, has_blobs) = (&moving.home, true, true);
-        let sharer = SharedDirSetup { home, group: &group, is_alone, has_blobs };
-        // The local disk may be full now, or by the time everything is copied.
-        prepare(home, &to).map_err(|error| error_chain(&error))?;
-        sharer.claim(&to).map_err(|error| error_chain(&error))
-    });
-    let checked = checked.await.map_err(|error| {
-        Status::aborted(grpc_status::task_failure("check the new blob directory", &error))
-    })?;
-    checked.map_err(Status::failed_precondition)
+fn failed(why: &str) -> Status {
+    Status::failed_precondition(format!(
+        "failed to move the blobs: {why}; they remain in place, and repeating the command resumes the move"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
     use runyard_blobs::BlobStore;
-    use runyard_datadir::blob_dir::remembered;
+    use runyard_blobs::store::{BlobLocation, StoreFiles};
+    use runyard_datadir::blob_dir::{remember, remembered};
     use runyard_datadir::directory::{load, store_dir};
     use runyard_datadir::init::init;
     use runyard_types::ProjectName;
@@ -253,6 +247,22 @@ mod tests {
     use super::*;
     use crate::config::ServerConfig;
     use crate::startup::{ShutdownReason, start};
+
+    #[tokio::test]
+    async fn move_to_a_bucket_is_refused_before_finalize_and_other_urls_are_no_directories() {
+        let stage = crate::testing::TestServer::new().await;
+        let ctx = stage.ctx.cluster_context();
+        let inside = format!("{}/below", ctx.store.location());
+        for (to, why) in [
+            ("s3://bucket/blobs", "runyard cluster finalize"),
+            ("gs://bucket", "`gs:` is not supported"),
+            ("shared", "not an absolute path"),
+            (inside.as_str(), "inside the current blob directory"),
+        ] {
+            let refused = ask(&ctx, to).await.expect_err(to);
+            assert!(refused.message().contains(why), "{refused}");
+        }
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn f8_blob_migration_to_full_disk_keeps_blobs_and_reports_failure() {
@@ -264,10 +274,11 @@ mod tests {
         drop(own);
         // Recreate the state just before the restart. The obstructing file simulates a full disk.
         let (identity, _) = load(&home).expect("it is there");
+        let (group, target) = (&identity.group, StoreFiles::folder(&shared));
         let sharer =
-            SharedDirSetup { home: &home, group: &identity.group, is_alone: true, has_blobs: true };
-        sharer.claim(&shared).expect("it is empty");
-        remember(&home, &shared).expect("written");
+            SharedDirSetup { home: &home, group, is_alone: true, has_blobs: true, move_number: 0 };
+        sharer.claim(&BlobLocation::Folder(store_dir(&home)), &target).expect("it is empty");
+        remember(&home, target.location()).expect("written");
         let in_the_way = shared.join("projects");
         fs_err::write(&in_the_way, "no folder").expect("written");
 
@@ -302,6 +313,6 @@ mod tests {
         ask(&ctx.cluster_context(), &to).await.expect("it begins");
         drop(ctx);
         assert_eq!(started.wait().await.expect("it stops"), ShutdownReason::BeginsAnew);
-        assert_eq!(remembered(&home).expect("read"), Some(shared));
+        assert_eq!(remembered(&home).expect("read"), Some(BlobLocation::Folder(shared)));
     }
 }

@@ -122,7 +122,7 @@ mod tests {
     #[test]
     fn peer_health_is_retained_while_peer_keeps_reporting() {
         let (told, now) = (PeerHealthTable::default(), Instant::now());
-        let room = DiskRoom { state: "ok".into(), free_bytes: 7, rebuilt_ms: 0 };
+        let room = DiskRoom { state: "ok".into(), free_bytes: 7, ..DiskRoom::default() };
         let first =
             Envelope { applied_index: 3, log_disk: Some(room.clone()), ..Envelope::default() };
         told.note(2, &first, now);

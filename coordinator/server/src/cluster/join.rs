@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_datadir::address_book;
-use runyard_datadir::blob_dir::remember;
+use runyard_datadir::blob_dir::{parse_location, remember};
 use runyard_datadir::error::InitError;
 use runyard_datadir::init::{self, PeerBootstrap, clear_unfinished};
 use runyard_encryption::EncryptionKey;
@@ -48,7 +48,7 @@ pub enum JoinClusterError {
     Refused(Box<Status>),
     #[error(
         "the existing coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
-         move-blobs DIR` moves them to a directory that all coordinators will share"
+         move-blobs DIR` moves them to a directory or an s3:// location that all coordinators will share"
     )]
     Alone,
 }
@@ -109,8 +109,8 @@ pub async fn join(
         all => all,
     };
     // Older versions do not send the blob directory; it must then be given at startup.
-    if !answer.blobs.is_empty() {
-        remember(dir, Path::new(&answer.blobs))?;
+    if let Ok(blobs) = parse_location(Path::new(&answer.blobs)) {
+        remember(dir, &blobs)?;
     }
     let book: PathBuf = address_book::path(dir);
     address_book::write(&book, &known)
@@ -209,7 +209,7 @@ impl PeerJoinService {
             peers: peers.into_iter().map(|(peer, address)| KnownPeer { peer, address }).collect(),
             sealing_key: sealing_key.expose(),
             ca_pem: authorities.shown.to_pem(),
-            blobs: self.ctx.store.dir().display().to_string(),
+            blobs: self.ctx.store.location().to_string(),
             authorities: view.state.authorities.as_deref().map(encode).unwrap_or_default().into(),
         }))
     }

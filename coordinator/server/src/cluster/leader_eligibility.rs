@@ -4,12 +4,14 @@
 //! Raft knows nothing of this. A peer that lost the directory or has a full disk could otherwise
 //! win every election and stall the cluster.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_blobs::BlobStore;
+use runyard_blobs::store::BlobLocation;
 use runyard_consensus::{DiskState, PeerId};
 use runyard_proto::peer::ReachRequest;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -22,6 +24,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leader may be without the blob directory before it steps down. A file server may be
 /// briefly slow.
 const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long another peer must have been able to use a bucket while the leader was not. A slow or
+/// recovering bucket answers the peers in no particular order, which must not move the leadership.
+const BUCKET_PATIENCE: Duration = Duration::from_secs(15);
 /// Interval between attempts to transfer leadership.
 const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for asking another peer whether it can lead.
@@ -29,13 +34,18 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// Determines whether this peer, and which other peers, are able to lead.
 #[derive(Debug, Clone)]
-pub(crate) struct LeaderEligibility(PeerTransport);
+pub(crate) struct LeaderEligibility {
+    links: PeerTransport,
+    /// See [`BUCKET_PATIENCE`]; zero for a directory.
+    patience: Duration,
+}
 
 impl LeaderEligibility {
     /// Creates the monitor for a peer that has just opened the blob store, and so is able to lead.
-    pub(crate) fn new(links: PeerTransport) -> Self {
+    pub(crate) fn new(links: PeerTransport, store: &BlobLocation) -> Self {
         links.record_able_to_lead(Instant::now());
-        Self(links)
+        let patience = if store.folder().is_some() { Duration::ZERO } else { BUCKET_PATIENCE };
+        Self { links, patience }
     }
 
     /// Probes the blob directory until `stop` is cancelled. If the file system hangs, so does the
@@ -53,7 +63,7 @@ impl LeaderEligibility {
                 Ok(Ok(())) => {
                     failed = 0;
                     if self.has_room() {
-                        self.0.record_able_to_lead(began);
+                        self.links.record_able_to_lead(began);
                     }
                 }
                 Ok(Err(error)) => {
@@ -75,13 +85,13 @@ impl LeaderEligibility {
 
     /// Returns whether the WAL disk has space for everything that a leader may have to write.
     fn has_room(&self) -> bool {
-        let consensus = self.0.consensus();
+        let consensus = self.links.consensus();
         consensus.is_none_or(|consensus| consensus.status().disk == DiskState::Ready)
     }
 
     /// Returns the transport to the other peers.
     pub(crate) fn links(&self) -> &PeerTransport {
-        &self.0
+        &self.links
     }
 
     /// Transfers leadership whenever this peer has been unable to lead for [`TIMEOUT`] or its WAL
@@ -90,19 +100,22 @@ impl LeaderEligibility {
     /// Does so only if another peer is able to lead: if the file server itself is down, a new
     /// leader would do no better.
     pub(crate) async fn step_down_when_ineligible(&self, able: impl Fn() -> Instant) -> Infallible {
-        let mut tries = 0;
+        let (mut tries, mut able_since) = (0, BTreeMap::new());
         loop {
             // A full WAL disk rejects work immediately and is unlikely to recover soon, so there is
             // no grace period.
             let due = able() + if self.has_room() { TIMEOUT } else { Duration::ZERO };
             if Instant::now() < due {
+                able_since.clear();
                 sleep_until(due.min(Instant::now() + POLL_INTERVAL)).await;
                 continue;
             }
+            let patience = if self.has_room() { self.patience } else { Duration::ZERO };
             let able = self.other_eligible_voters().await;
+            let able = steadily_able(able, &mut able_since, Instant::now(), patience);
             // Rotate through the candidates, because the previous one may not have caught up.
             let next = able.get(tries % able.len().max(1));
-            if let (Some(next), Some(consensus)) = (next, self.0.consensus()) {
+            if let (Some(next), Some(consensus)) = (next, self.links.consensus()) {
                 tries += 1;
                 tracing::warn!(
                     "shared blob directory is unusable or the WAL disk is full; transferring leadership to \
@@ -116,8 +129,8 @@ impl LeaderEligibility {
 
     /// Returns the other voters that are able to lead.
     async fn other_eligible_voters(&self) -> Vec<PeerId> {
-        let Some(consensus) = self.0.consensus() else { return Vec::new() };
-        let (own, members) = (self.0.own().peer, consensus.status().members);
+        let Some(consensus) = self.links.consensus() else { return Vec::new() };
+        let (own, members) = (self.links.own().peer, consensus.status().members);
         drop(consensus);
         let asked = in_turn(own, &members.voters)
             .into_iter()
@@ -126,14 +139,27 @@ impl LeaderEligibility {
     }
 
     async fn is_eligible_to_lead(&self, peer: u64) -> bool {
-        if let Some(can_lead) = self.0.told().can_lead(peer, Instant::now()) {
+        if let Some(can_lead) = self.links.told().can_lead(peer, Instant::now()) {
             return can_lead;
         }
         // Older versions must be asked explicitly. That is only a fallback, because it needs a
         // connection and file descriptors may be exhausted.
-        let Ok(mut client) = self.0.client(peer) else { return false };
+        let Ok(mut client) = self.links.client(peer) else { return false };
         matches!(timeout(ANSWER_MAX, client.reach(ReachRequest {})).await, Ok(Ok(_)))
     }
+}
+
+/// Returns the peers among `able` that have been able in every check for `patience`. `since` carries
+/// the start of each one's streak from check to check.
+fn steadily_able(
+    mut able: Vec<PeerId>,
+    since: &mut BTreeMap<u64, Instant>,
+    now: Instant,
+    patience: Duration,
+) -> Vec<PeerId> {
+    since.retain(|id, _| able.contains(&PeerId(*id)));
+    able.retain(|id| now - *since.entry(id.0).or_insert(now) >= patience);
+    able
 }
 
 /// Returns the other voters in ring order, starting after `own`.
@@ -161,6 +187,18 @@ mod tests {
         let voters = [3, 1, 2];
         assert_eq!([1, 2, 3].map(|own| in_turn(own, &voters)[0]), [2, 3, 1]);
         assert_eq!(in_turn(2, &voters), [3, 1]);
+    }
+
+    #[test]
+    fn peer_that_reaches_a_bucket_only_now_and_then_does_not_get_the_leadership() {
+        let (start, mut since) = (Instant::now(), BTreeMap::new());
+        let mut check = |seconds: u64, able: &[u64]| {
+            let (able, now) =
+                (able.iter().copied().map(PeerId), start + Duration::from_secs(seconds));
+            steadily_able(able.collect(), &mut since, now, BUCKET_PATIENCE)
+        };
+        assert!(check(0, &[2, 3]).is_empty() && check(9, &[3]).is_empty());
+        assert_eq!(check(15, &[2, 3]), [PeerId(3)]);
     }
 
     #[tokio::test]

@@ -12,6 +12,7 @@ pub(crate) mod certificate_renewal;
 pub(crate) mod certificates;
 pub(crate) mod client_drain;
 mod clock_gossip;
+pub(crate) mod collection_hold;
 pub(crate) mod consistency_check;
 pub(crate) mod context;
 pub(crate) mod expiry;

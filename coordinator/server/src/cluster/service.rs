@@ -7,8 +7,9 @@ use std::time::Duration;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::peer::peer_server::Peer;
 use runyard_proto::peer::{
-    Announced, Announcement, CertificatesRequest, Delivered, DigestRequest, Envelope, ReachRequest,
-    Reached, RenewRequest, Renewed, ShownCertificates, SnapshotChunk, SnapshotRequest, StateDigest,
+    Announced, Announcement, CertificatesRequest, CheckBlobsRequest, CheckedBlobs, CollectionHeld,
+    Delivered, DigestRequest, Envelope, HoldCollectionRequest, ReachRequest, Reached, RenewRequest,
+    Renewed, ShownCertificates, SnapshotChunk, SnapshotRequest, StateDigest,
 };
 use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_replication::{ReplicatedState, state_digest};
@@ -25,7 +26,7 @@ use super::context::ClusterContext;
 use super::handshake::PeerHandshakeError;
 use super::membership::has_left;
 use super::raft_transport::PeerTransport;
-use super::{removed_members, rollback_detection, snapshots};
+use super::{blob_migration, collection_hold, removed_members, rollback_detection, snapshots};
 use crate::audit::AuditLog;
 use crate::audit::stream::of_folder;
 use crate::grpc_status::status;
@@ -42,13 +43,21 @@ pub(crate) struct PeerService {
     clock: ClockGossipReceiver,
     audit: Arc<AuditLog>,
     group: Arc<ClusterIdentity>,
+    ctx: ClusterContext,
 }
 
 impl PeerService {
     pub(crate) fn new(links: PeerTransport, ctx: &ClusterContext) -> Self {
         let (replicated, audit, group) = (ctx.replicated.clone(), &ctx.audit, &ctx.group);
         let clock = ClockGossipReceiver::new(replicated.clone());
-        Self { links, replicated, clock, audit: Arc::clone(audit), group: Arc::clone(group) }
+        Self {
+            links,
+            replicated,
+            clock,
+            audit: Arc::clone(audit),
+            group: Arc::clone(group),
+            ctx: ctx.clone(),
+        }
     }
 
     /// Returns the calling peer's ID from its certificate. Rejects peers that have left the
@@ -90,6 +99,26 @@ impl Peer for PeerService {
     type SnapshotStream = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
 
     type AuditStream = ReceiverStream<Result<AuditEntry, Status>>;
+
+    type HoldCollectionStream = Pin<Box<dyn Stream<Item = Result<CollectionHeld, Status>> + Send>>;
+
+    async fn hold_collection(
+        &self,
+        request: Request<HoldCollectionRequest>,
+    ) -> Result<Response<Self::HoldCollectionStream>, Status> {
+        self.caller(&request)?;
+        Ok(Response::new(Box::pin(collection_hold::grant(&self.ctx).await?)))
+    }
+
+    async fn check_blobs(
+        &self,
+        request: Request<CheckBlobsRequest>,
+    ) -> Result<Response<CheckedBlobs>, Status> {
+        self.caller(&request)?;
+        blob_migration::answer_check(&self.ctx, request.into_inner().target)
+            .await
+            .map(Response::new)
+    }
 
     async fn audit(
         &self,

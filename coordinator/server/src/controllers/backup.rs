@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_backup::{BackupAction, create_scheduled, next_due, prune};
+use runyard_backup::{BackupAction, create_scheduled, next_due, prune, prune_saved};
 use runyard_state::entity::BackupSchedule;
 use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
@@ -24,10 +24,29 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum delay before a schedule change is noticed.
 const NOTICED: Duration = Duration::from_secs(1);
+/// Interval between removals of the expired copies of saved backups.
+const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Creates backups when they are due and prunes old ones. Runs on the leader until `stop` is
 /// cancelled.
 pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
+    // Cancel-safe: the next leader removes the remaining copies.
+    tokio::join!(follow_schedule(&ctx, &stop), stop.run_until_cancelled(expire_saved(&ctx)));
+}
+
+async fn expire_saved(ctx: &ControllerContext) {
+    tokio::time::sleep(SETTLE).await;
+    loop {
+        let store = Arc::clone(&ctx.store);
+        let expire = move || prune_saved(&store, TimestampMs(wall_ms())).map_err(Box::new);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(expire).await {
+            tracing::warn!(%error, "failed to remove expired copies of saved backups");
+        }
+        tokio::time::sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
     let begun = Instant::now();
     let mut failed = None;
     let mut tidied = None;
@@ -52,7 +71,7 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
                         // Cancel-safe: the next leader finds the finished backup, or removes the
                         // partial one.
                         () = stop.cancelled() => return,
-                        saved = save(&ctx, due) => saved,
+                        saved = save(ctx, due) => saved,
                     };
                     failed = saved.err().map(|error| {
                         tracing::warn!(%error, "scheduled backup failed; will retry");
@@ -77,7 +96,7 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
-            () = another(&ctx, &schedule) => {}
+            () = another(ctx, &schedule) => {}
         }
     }
 }
@@ -102,17 +121,22 @@ async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
 /// Creates a backup and records the outcome in the replicated state. On error, the backup still has
 /// to be created or recorded.
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
+    let hold = ctx.store.hold_collection().await;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let own = ctx.clone();
-    let made =
-        tokio::task::spawn_blocking(move || create_scheduled(&own.store, &own.group, &view, due))
-            .await;
+    let made = tokio::task::spawn_blocking(move || {
+        let _hold = hold;
+        // The last step of a move would miss the backup.
+        own.store.check_caught_up().map_err(std::io::Error::other)?;
+        create_scheduled(&own.store, &own.group, &view, due)
+    })
+    .await;
     let (note, failed) = match made.map_err(|error| {
         Status::aborted(grpc_status::task_failure("create the scheduled backup", &error))
     })? {
         Ok(made) => (RecordBackup::Made(made), None),
         Err(error) => {
-            let dir = ctx.store.dir().display();
+            let dir = ctx.store.location();
             // Use only the root cause. The outer messages name files that differ on each attempt.
             let first = Some(&error as &dyn std::error::Error);
             let cause = std::iter::successors(first, |error| error.source()).last();
@@ -200,6 +224,28 @@ mod tests {
         fs_err::rename(&aside, dir).expect("renamed");
         save(&ctx.controller_context(), hour(1)).await.expect("saved");
         assert_eq!(fs_err::read_dir(dir.join("backups")).expect("a folder").count(), 2);
+    }
+
+    #[tokio::test]
+    async fn kept_states_are_complete_or_an_error_and_saved_copies_expire_after_a_week() {
+        let stage = stage().await;
+        let ctx = &stage.ctx;
+        let kept = || {
+            let mut count = 0;
+            runyard_backup::for_each_kept_state(&ctx.store, |_, _| count += 1).ok().map(|()| count)
+        };
+        save(&ctx.controller_context(), TimestampMs(0)).await.expect("saved");
+        let view = ctx.replicated.local_view();
+        let until = runyard_backup::keep_saved(&ctx.store, &ctx.group, &view, TimestampMs(1_500));
+        let until = until.expect("stored");
+        assert_eq!(until.0, 1_500 + 7 * 86_400_000);
+        ctx.store.side_files().put("backups/rotten.backup", "rotten").expect("written");
+        for (now, left) in [(until.0, 2), (until.0 + 1_000, 1)] {
+            prune_saved(&ctx.store, TimestampMs(now)).expect("pruned");
+            assert_eq!(kept().expect("read"), left);
+        }
+        ctx.store.side_files().put("backups/next.backup", "RUNYBACK\x02\0\0\0").expect("written");
+        assert_eq!(kept(), None, "a newer version could restore it");
     }
 
     #[tokio::test]

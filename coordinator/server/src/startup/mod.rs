@@ -1,5 +1,6 @@
 //! Starts and stops a coordinator: opens its stores, builds its context and routes, and spawns its background tasks.
 
+mod blob_store;
 mod leadership;
 mod peer_listener;
 pub(crate) mod routes;
@@ -14,10 +15,10 @@ use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::{
     ClusterId, FatalError, FatalHook, OsDisk, PeerId, RaftConfig, RaftRole, StartError,
 };
-use runyard_datadir::blob_dir::{forget, has_blobs, remembered};
+use runyard_datadir::blob_dir::forget;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
-use runyard_datadir::shared_blob_dir::{SharedBlobDirError, SharedDirSetup};
+use runyard_datadir::shared_blob_dir::SharedBlobDirError;
 use runyard_history::read_model::store::ReadModel;
 use runyard_history::read_model_updater;
 use runyard_leader::node_timeouts::NodeTimeouts;
@@ -97,6 +98,12 @@ pub enum ServerError {
     OneOfSeveral { dir: PathBuf },
     #[error(transparent)]
     Shared(#[from] SharedBlobDirError),
+    /// The previous release could not read a bucket after a downgrade.
+    #[error(
+        "the blobs can be kept in {location} only after the upgrade is finalized; start without --blobs, run \
+         `runyard cluster finalize`, then `runyard cluster move-blobs {location}`"
+    )]
+    BucketBeforeFinalize { location: String },
     #[error("this coordinator cannot lead yet: {0}")]
     NotLeading(String),
     #[error("failed to open the blob store in {}", dir.display())]
@@ -156,7 +163,7 @@ pub struct RunningServer {
 pub enum ShutdownReason {
     /// The caller requested it.
     Stopped,
-    /// The blobs were moved to another directory, and the coordinator must be restarted.
+    /// The blobs were moved to another store, and the coordinator must be restarted.
     BeginsAnew,
 }
 
@@ -200,8 +207,18 @@ impl BaseContext {
         };
         // The two steps are independent, so run them concurrently.
         let ((read, state_after), (taken, blobs_after)) = tokio::join!(state, blobs);
-        read?;
+        let read = read?;
+        if self.blob_migration.is_outdated(&read.state) {
+            return Err(ServerError::NotLeading("the blobs have been moved".to_owned()));
+        }
+        let condemned = controllers::collect::condemned::by_project(&read.state);
+        drop(read);
         taken?;
+        let store = Arc::clone(&self.store);
+        run_blocking_on_store(self.store.dir().to_owned(), move |_| {
+            store.drop_condemned(&condemned)
+        })
+        .await?;
         tracing::info!(term, ?state_after, ?blobs_after, "took over as leader");
         Ok(self.ctx())
     }
@@ -266,7 +283,7 @@ pub async fn start(
     };
     // An online blob migration could not be finished. The blobs were only copied, so the old
     // directory still has them all.
-    tracing::error!(to = %to.display(), %why, "failed to move blobs; keeping the current blob directory");
+    tracing::error!(%to, %why, "failed to move blobs; keeping the current blob directory");
     forget(&config.dir)?;
     Box::pin(try_start(config, asked, Some((to, why)))).await
 }
@@ -276,15 +293,13 @@ pub async fn start(
 async fn try_start(
     config: ServerConfig,
     asked: CancellationToken,
-    stayed: Option<(PathBuf, String)>,
+    stayed: Option<(String, String)>,
 ) -> Result<RunningServer, ServerError> {
     let stop = asked.child_token();
-    let shared = match &config.blobs {
-        // Make the path absolute: it is persisted, and the next start may have a different working
-        // directory.
-        Some(dir) => Some(std::path::absolute(dir).unwrap_or_else(|_| dir.clone())),
-        None => remembered(&config.dir)?,
-    };
+    let settings = config.clone();
+    let shared = tokio::task::spawn_blocking(move || blob_store::shared_location(&settings))
+        .await
+        .map_err(|error| ServerError::TaskFailed("opening the blob store", error))??;
     // Raise the limit before the listener derives its connection limit from it.
     let descriptors = raise_descriptor_limit();
     let memory_max = config.memory_bytes.unwrap_or_else(limit);
@@ -354,17 +369,16 @@ async fn try_start(
     if shared.is_none() && !is_alone {
         return Err(ServerError::OneOfSeveral { dir: config.dir });
     }
-    let has_blobs = has_blobs(&published.view().state);
-    let (home, group, peer) = (config.dir.clone(), identity.group.clone(), identity.peer);
+    let identity = Arc::new(identity);
+    let (home, own) = (config.dir.clone(), Arc::clone(&identity));
     let opened = tokio::task::spawn_blocking(move || {
-        let sharer = SharedDirSetup { home: &home, group: &group, is_alone, has_blobs };
-        open_store(&sharer, shared, peer)
+        blob_store::open(&home, &own, shared, &state, is_alone)
     });
-    let store = match opened
+    let (store, store_number) = match opened
         .await
         .map_err(|error| ServerError::TaskFailed("opening the blob store", error))?
     {
-        Ok(store) => store,
+        Ok(opened) => opened,
         Err(error) => {
             // Release the directory before returning, because the caller may retry with other
             // settings.
@@ -408,7 +422,7 @@ async fn try_start(
         replicated: ReplicatedState::new(consensus, published),
         group: Arc::clone(&group),
         store: Arc::new(store),
-        identity: Arc::new(identity),
+        identity,
         audit: Arc::new(self::audit(&config.dir)?),
         admission: Arc::new(AdmissionControl::within(memory_max)),
         disks: Arc::new(DiskMonitor::with(&read_model)),
@@ -416,7 +430,9 @@ async fn try_start(
         auth_failures: Arc::default(),
         counters,
         blob_migration: Arc::new(
-            BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone()).after(stayed),
+            BlobMigration::new(config.dir.clone(), config.peer_listen, stop.clone())
+                .with_store_number(store_number)
+                .after(stayed),
         ),
         repository_access: Arc::new(RepositoryAccess::new(
             config.dir.join("repositories"),
@@ -439,7 +455,7 @@ async fn try_start(
         None => (begin(&base.take_over(status.term).await?, &base, &tracker, &stop).await, stop),
         Some(way) => way.serve(&base, leaders, &tracker, listener.reloader(), stop).await?,
     };
-    let (log, blobs) = (directory::raft_dir(&config.dir), base.store.dir().to_owned());
+    let (log, blobs) = (directory::raft_dir(&config.dir), Arc::clone(&base.store));
     let seen = Arc::clone(&base.disks).keep(log, blobs, stop.clone());
     drop(task::spawn("disks", tracker.track_future(seen)));
     // Followers maintain the read model too, because they may have to take over and building it is
@@ -475,28 +491,6 @@ async fn try_start(
     });
     tracing::info!(%address, group = base.group.id, "serving");
     Ok(RunningServer { address, peer_address, serving, tracker, stop, asked, stopped, base })
-}
-
-/// Opens the blob store in the shared directory, or else the coordinator's own. Blocks on disk I/O.
-fn open_store(
-    sharer: &SharedDirSetup<'_>,
-    shared: Option<PathBuf>,
-    peer: u64,
-) -> Result<BlobStore, ServerError> {
-    let (dir, opened) = match shared {
-        Some(dir) => {
-            sharer.settle(&dir)?;
-            let opened = BlobStore::share(&dir, peer);
-            (dir, opened)
-        }
-        None => {
-            let own = directory::store_dir(sharer.home);
-            sharer.check_local_blob_dir(&own)?;
-            let opened = BlobStore::open(&own);
-            (own, opened)
-        }
-    };
-    opened.map_err(|source| ServerError::Store { dir, source: Box::new(source) })
 }
 
 /// Starts consensus from the latest snapshot. Later log entries are still being applied when this

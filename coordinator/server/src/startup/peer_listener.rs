@@ -1,7 +1,7 @@
 //! Serves the peer port, and starts the background tasks of a coordinator that can have peers.
 
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use runyard_consensus::OsDisk;
 use runyard_datadir::directory::{self, ServerIdentity};
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{BaseContext, ServerError, leadership, routes};
-use crate::audit::shared_copies;
+use crate::audit::shared_copies::{self, AuditLocation};
 use crate::cluster::announce::announce;
 use crate::cluster::certificate_renewal::{
     self, CertRenewalError, CertificateSubject, ListenerCertificate,
@@ -24,11 +24,13 @@ use crate::cluster::leader_eligibility::LeaderEligibility;
 use crate::cluster::raft_transport::PeerTransport;
 use crate::cluster::router::{LeaderInfo, LeaderRouter, hand_over};
 use crate::cluster::service::PeerService;
-use crate::cluster::{blob_follower, client_drain};
+use crate::cluster::{blob_follower, blob_migration, client_drain};
 use crate::config::ServerConfig;
 
 /// Maximum number of concurrent forwarded requests on one peer connection.
 const FORWARDED_MAX: u32 = 1 << 16;
+/// How long a stopping leader waits for the newest stage cache entries to reach a bucket.
+const FLUSH_MAX: Duration = Duration::from_secs(2);
 
 /// The listener for incoming peer connections and the transport for outgoing ones.
 pub(super) struct PeerListener {
@@ -94,8 +96,10 @@ impl PeerListener {
     ) -> Result<(axum::Router, CancellationToken), ServerError> {
         let Self { listener, certificate, links } = self;
         let closing = CancellationToken::new();
-        let (reads, reach) =
-            (routes::follower_reads(&base.ctx()), LeaderEligibility::new(links.clone()));
+        let (reads, reach) = (
+            routes::follower_reads(&base.ctx()),
+            LeaderEligibility::new(links.clone(), base.store.location()),
+        );
         let switch = LeaderRouter::new(links.clone(), reads, &base.ctx().cluster_context());
         let service = PeerService::new(links.clone(), &base.ctx().cluster_context());
         let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -123,8 +127,12 @@ impl PeerListener {
         links.attach(&base.replicated, &base.disks);
         let (close, replicated, mut seen) =
             (closing.clone(), base.replicated.clone(), leaders.clone());
+        let store = Arc::clone(&base.store);
         drop(task::spawn("hand-over", async move {
             stop.cancelled().await;
+            // A failure only costs cache misses.
+            let flushed = tokio::task::spawn_blocking(move || store.flush_actions());
+            let _ = tokio::time::timeout(FLUSH_MAX, flushed).await;
             hand_over(&replicated, &mut seen).await;
             close.cancel();
         }));
@@ -140,7 +148,9 @@ impl PeerListener {
         drop(task::spawn("announce", tracker.track_future(announced)));
         let followed = blob_follower::follow(Arc::clone(&base.store), closing.clone());
         drop(task::spawn("follow-blobs", tracker.track_future(followed)));
-        let beside = shared_copies::audit_mirror_dir(base.store.dir(), base.group.peer);
+        let followed = blob_migration::follow_moves(base.ctx().cluster_context());
+        drop(task::spawn("follow-blob-moves", tracker.track_future(followed)));
+        let beside = AuditLocation::of_copy(base.store.side_files(), base.group.peer);
         let copied = shared_copies::mirror_audit_log(&base.audit, beside, closing.clone());
         drop(task::spawn("audit-copies", tracker.track_future(copied)));
         let reached = reach.clone().keep(Arc::clone(&base.store), closing.clone());

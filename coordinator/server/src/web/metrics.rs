@@ -110,10 +110,14 @@ fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     for (disk, room) in
         [("log", ctx.disks.log(ctx.replicated.status().disk)), ("blobs", ctx.disks.blobs())]
     {
-        if let Some(room) = room {
+        // A bucket reports no free space.
+        if let Some(room) = room.filter(|room| room.bucket.is_empty()) {
             family.sample(&[("disk", disk)], room.free_bytes as f64);
         }
     }
+    let is_failing = ctx.disks.blobs().is_some_and(|room| !room.trouble.is_empty());
+    let help = "1 if the blobs are in a bucket that this coordinator finds full or cannot use.";
+    all.gauge("runyard_object_store_failing", help).sample(&[], f64::from(u8::from(is_failing)));
 }
 
 fn read_model(ctx: &ServerContext, all: &mut PrometheusEncoder) {

@@ -11,14 +11,14 @@ use serde_json::Value;
 
 use crate::commands::list::IndexedList;
 
-/// Lists the backups in the cluster's blob store, or in the local directory `dir`, which needs no
+/// Lists the backups in the cluster's blob store, or in the directory or bucket `dir`, which needs no
 /// coordinator.
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
-        let folder = runyard_server::resolve_backup_dir(dir);
+        let folder = runyard_server::resolve_backup_dir(dir).map_err(super::explain)?;
         let found = runyard_server::list(&folder).map_err(super::explain)?;
         let items = found.into_iter().map(v1::BackupFile::from).collect();
-        let empty = format!("No backups in {}.", folder.display());
+        let empty = format!("No backups in {}.", folder.path().display());
         return env.printer.show(&BackupList { list: IndexedList { index: 0, items }, empty });
     }
     let client = env.reader().await?;

@@ -28,8 +28,18 @@ impl Drop for PartialFile {
     }
 }
 
+/// Until when collection spares a backup's blobs, or why that is not promised.
+pub(super) type BlobsKeptUntil = std::result::Result<u64, String>;
+
 /// Saves a backup of the cluster state to `file`, readable only by its owner.
-pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSummary> {
+pub(super) async fn save(
+    file: &Path,
+    env: &CommandContext,
+) -> Result<(BackupSummary, BlobsKeptUntil)> {
+    if file.to_string_lossy().starts_with("s3://") {
+        return Err(CliError::usage("`backup save` writes only local files")
+            .help("save to a file and upload it; scheduled backups are stored beside the blobs"));
+    }
     let failed = || format!("failed to write `{}`", file.display());
     let name = file.file_name().ok_or_else(|| CliError::usage(failed()))?.to_string_lossy();
     // The PID is not unique enough: a killed process leaves its file behind, and in a container the
@@ -45,13 +55,17 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
         .context(CliErrorKind::Failed, failed)?;
     let client = env.client().await?;
     let mut tries = 0;
-    while let Err(status) = fetch(&client, &mut to).await? {
+    let kept = loop {
+        let status = match fetch(&client, &mut to).await? {
+            Ok(kept) => break kept,
+            Err(status) => status,
+        };
         tries += 1;
         if tries == TRIES || !is_retryable(&status) {
             return Err(status.into());
         }
         tracing::info!(%status, "backup download interrupted; restarting");
-    }
+    };
     to.sync_all().context(CliErrorKind::Failed, failed)?;
     let summary = runyard_server::verify_backup_file(&aside.0).map_err(super::explain)?;
     let folder = match file.parent() {
@@ -61,12 +75,12 @@ pub(super) async fn save(file: &Path, env: &CommandContext) -> Result<BackupSumm
     fs_err::rename(&aside.0, file)
         .and_then(|()| fs_err::File::open(folder)?.sync_all())
         .context(CliErrorKind::Failed, failed)?;
-    Ok(summary)
+    Ok((summary, kept))
 }
 
 /// Downloads a backup into `to`, starting from the beginning. The inner error is the status that
 /// interrupted the stream.
-async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<(), Status>> {
+async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<BlobsKeptUntil, Status>> {
     use std::io::Seek as _;
     let written =
         |error: std::io::Error| CliError::failed("failed to write the backup").because(error);
@@ -76,13 +90,21 @@ async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<(), Stat
         async move { fleet.backup(BackupRequest {}).await }
     })
     .await?;
+    let mut kept = Err("the coordinator runs an older version".to_owned());
     loop {
         let next = tokio::time::timeout(READ_TIMEOUT, chunks.message()).await;
         match next
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for backup data")))
         {
-            Ok(Some(chunk)) => to.write_all(&chunk.data).map_err(written)?,
-            Ok(None) => return Ok(Ok(())),
+            Ok(Some(chunk)) => {
+                to.write_all(&chunk.data).map_err(written)?;
+                if chunk.blobs_kept_until_ms > 0 {
+                    kept = Ok(chunk.blobs_kept_until_ms);
+                } else if !chunk.blobs_not_kept.is_empty() {
+                    kept = Err(chunk.blobs_not_kept);
+                }
+            }
+            Ok(None) => return Ok(Ok(kept)),
             Err(status) => return Ok(Err(status)),
         }
     }

@@ -1,4 +1,4 @@
-//! `runyard cluster move-blobs`: migrates a single coordinator's blobs to a shared directory.
+//! `runyard cluster move-blobs`: moves the blobs to a shared directory or a bucket.
 
 use std::time::Duration;
 
@@ -57,10 +57,11 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     env.printer.answer(&json_of("MoveBlobsResponse", &moved)?)?;
     let MoveBlobsResponse { left, .. } = moved;
     env.printer.note(&format!(
-        "the blobs are now in {dir}; the coordinator uses this directory from now on"
+        "the blobs are now in {dir}; every coordinator uses this location from now on"
     ));
     if !left.is_empty() {
-        env.printer.note(&format!("you can delete the old directory {left}"));
+        let kind = if left.starts_with("s3://") { "prefix" } else { "directory" };
+        env.printer.note(&format!("you can delete the old {kind} {left}"));
     }
     env.printer.next("runyard cluster add HOST");
     Ok(())

@@ -36,7 +36,10 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
         summary.push(format!("version {version}"));
     }
     summary.push(format!("state version {}", status.state_version));
-    if let Some(room) = status.blobs_disk.as_ref().filter(|room| room.state != "away") {
+    let bucket = status.blobs_disk.as_ref().filter(|room| !room.bucket.is_empty());
+    if let Some(room) = bucket {
+        summary.push(format!("blobs in {}", room.bucket));
+    } else if let Some(room) = status.blobs_disk.as_ref().filter(|room| room.state != "away") {
         summary.push(format!("{} free for blobs", bytes(room.free_bytes)));
     }
     // A coordinator has a peer address only if other coordinators can reach it.
@@ -47,6 +50,10 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
     }
     let mut troubles = troubles(status);
     match status.blobs_disk.as_ref().map(|room| room.state.as_str()) {
+        _ if bucket.is_some() => {
+            let failing = bucket.filter(|room| room.state != "ok");
+            troubles.extend(failing.map(|room| format!("the blob store is failing: {}", room.trouble)));
+        }
         Some("full") => troubles.push(
             "the blob store's disk is full: new code and results are blocked until space is freed".into(),
         ),

@@ -125,6 +125,19 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
     });
     match status.blobs_disk {
         None => {}
+        Some(room) if !room.bucket.is_empty() => checks.push(match room.state.as_str() {
+            "ok" => {
+                HostCheck::ok("blobs bucket", format!("the coordinator can use {}", room.bucket))
+            }
+            _ => HostCheck::fail(
+                "blobs bucket",
+                format!(
+                    "the coordinator cannot write to {}: new code and results are blocked",
+                    room.bucket
+                ),
+                room.trouble,
+            ),
+        }),
         Some(room) if room.state == "ok" => {
             let free = format!("{} free for code and results", bytes(room.free_bytes));
             checks.push(HostCheck::ok("blobs disk", free));

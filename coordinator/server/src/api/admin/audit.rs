@@ -1,7 +1,6 @@
 //! Serves the audit log of this coordinator, or the merged audit logs of the whole cluster.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -15,8 +14,8 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use crate::audit::shared_copies::audit_mirror_dir;
-use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder};
+use crate::audit::shared_copies::AuditLocation;
+use crate::audit::stream::{AuditEntryReceiver, WAITING_MAX, of_folder, of_location};
 use crate::cluster::raft_transport::PeerTransport;
 use crate::context::ServerContext;
 
@@ -38,11 +37,11 @@ pub(crate) fn serve(
         others.map(|(id, peer)| (*id, peer.removed)).collect()
     };
     let (send, receive) = mpsc::channel(WAITING_MAX);
-    let (links, peer, store) = (links.clone(), ctx.group.peer, ctx.store.dir().to_owned());
+    let (links, peer, store) = (links.clone(), ctx.group.peer, ctx.store.side_files().clone());
     drop(task::spawn("audit-of-all", async move {
         let limit = request.limit as usize;
         let asked = others.into_iter().map(|(other, is_removed)| {
-            let (links, copy) = (&links, audit_mirror_dir(&store, other));
+            let (links, copy) = (&links, AuditLocation::of_copy(&store, other));
             let request = AuditRequest { group: false, ..request.clone() };
             async move {
                 let silent = match is_removed {
@@ -78,13 +77,13 @@ async fn ask(
     Ok(Box::pin(entries))
 }
 
-/// Reads the copy of another coordinator's audit log in the directory `copy`.
+/// Reads the copy of another coordinator's audit log.
 ///
 /// `silent` is the error from that coordinator if it did not respond. Its latest entries may then
 /// be missing, so the stream ends with an error that says so. If there is no copy, the stream
 /// yields only an error.
 async fn left(
-    copy: PathBuf,
+    copy: AuditLocation,
     peer: u64,
     request: &AuditRequest,
     silent: Option<Status>,
@@ -92,11 +91,12 @@ async fn left(
     // The file server may be unresponsive too.
     let looked = copy.clone();
     let is_there =
-        timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.is_dir())).await;
+        timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.exists())).await;
     let entries = match is_there {
-        Ok(Ok(true)) => of_folder(&copy, peer, request),
+        Ok(Ok(Ok(true))) => of_location(copy, peer, request),
+        Ok(Ok(Err(error))) => Err(Status::unavailable(format!("failed to read its copy: {error}"))),
         _ => {
-            Err(Status::not_found(format!("no copy of its audit log found in {}", copy.display())))
+            Err(Status::not_found(format!("no copy of its audit log found in {}", copy.describe())))
         }
     };
     let end = |status| once(ready(Err(status)));

@@ -4,16 +4,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use runyard_backup::write;
+use runyard_backup::{keep_saved, write};
 use runyard_proto::v1::BackupChunk;
 use runyard_replication::StateView;
-use runyard_support::error_chain;
+use runyard_support::{error_chain, wall_ms};
 use runyard_transport::task;
+use runyard_types::TimestampMs;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tonic::Status;
 
+use crate::cluster::collection_hold::CollectionHold;
 use crate::context::ServerContext;
 
 /// Maximum number of buffered chunks. A slow client applies backpressure to the writer.
@@ -21,13 +23,15 @@ const PARTS_MAX: usize = 2;
 /// Timeout for a client that reads nothing. Such a client holds one of only a few permits and keeps
 /// an old state in memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
+/// How long a finished download waits for its copy to reach the blob store, which may be down.
+const COPY_MAX: Duration = Duration::from_secs(20);
 
 /// A blocking writer that sends each write to the client as a chunk.
 struct BackupStreamWriter(mpsc::Sender<Result<BackupChunk, Status>>);
 
 impl io::Write for BackupStreamWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let chunk = BackupChunk { data: bytes.to_vec().into() };
+        let chunk = BackupChunk { data: bytes.to_vec().into(), ..Default::default() };
         match Handle::current().block_on(self.0.send_timeout(Ok(chunk), IDLE_TIMEOUT)) {
             Ok(()) => Ok(bytes.len()),
             Err(SendTimeoutError::Closed(_)) => Err(io::ErrorKind::BrokenPipe.into()),
@@ -48,21 +52,40 @@ impl io::Write for BackupStreamWriter {
 ///
 /// Views are immutable, so the backup is consistent however slowly it is read. Only a few chunks
 /// are in memory at a time. The permit `place` is released when the backup ends.
+///
+/// The last chunk says how long the backup's blobs are kept. That takes a `hold` from before `view`
+/// was read.
 pub(crate) fn save(
     ctx: ServerContext,
     view: Arc<StateView>,
     age_ms: u64,
     place: OwnedSemaphorePermit,
+    hold: Result<CollectionHold, Status>,
 ) -> mpsc::Receiver<Result<BackupChunk, Status>> {
     let (send, receive) = mpsc::channel(PARTS_MAX);
     let (index, caller) = (view.index, BackupStreamWriter(send.clone()));
+    let kept = task::spawn("backup-copy", keep_copy(ctx.clone(), Arc::clone(&view), hold));
     let written = tokio::task::spawn_blocking(move || {
         let _place = place;
         write(&ctx.store, &ctx.group, &view, age_ms, caller)
     });
     drop(task::spawn("backup", async move {
         match written.await.unwrap_or_else(|lost| Err(io::Error::other(lost))) {
-            Ok(()) => tracing::info!(index, "backup completed"),
+            Ok(()) => {
+                tracing::info!(index, "backup completed");
+                let last = match tokio::time::timeout(COPY_MAX, kept).await {
+                    Ok(Ok(Ok(until))) => {
+                        BackupChunk { blobs_kept_until_ms: until.0, ..Default::default() }
+                    }
+                    Ok(Ok(Err(why))) => BackupChunk { blobs_not_kept: why, ..Default::default() },
+                    _ => BackupChunk {
+                        blobs_not_kept: "timed out storing a copy in the blob store".to_owned(),
+                        ..Default::default()
+                    },
+                };
+                // The client may have disconnected.
+                let _ = send.send_timeout(Ok(last), IDLE_TIMEOUT).await;
+            }
             Err(error) => {
                 tracing::warn!(index, %error, "backup failed");
                 // The client may have disconnected.
@@ -71,6 +94,23 @@ pub(crate) fn save(
         }
     }));
     receive
+}
+
+/// Stores a copy of the backup, which collection finds. Returns until when it is kept.
+async fn keep_copy(
+    ctx: ServerContext,
+    view: Arc<StateView>,
+    hold: Result<CollectionHold, Status>,
+) -> Result<TimestampMs, String> {
+    let (hold, ctx) = (hold.map_err(|status| status.message().to_owned())?, ctx.cluster_context());
+    let (store, group) = (Arc::clone(&ctx.store), Arc::clone(&ctx.group));
+    let stored = move || keep_saved(&store, &group, &view, TimestampMs(wall_ms()));
+    let stored = tokio::task::spawn_blocking(stored).await;
+    let until = stored.unwrap_or_else(|lost| Err(io::Error::other(lost)));
+    let until =
+        until.map_err(|error| format!("failed to store a copy: {}", error_chain(&error)))?;
+    hold.release(&ctx).await.map_err(|status| status.message().to_owned())?;
+    Ok(until)
 }
 
 #[cfg(test)]
@@ -92,7 +132,8 @@ mod tests {
         state.tokens.insert_mut(id, token);
         let view = Arc::new(StateView { index: 1, state: Arc::new(state) });
         let place = Arc::clone(&places).try_acquire_owned().expect("it is free");
-        let mut parts = save(stage.ctx.clone(), view, 0, place);
+        let mut parts =
+            save(stage.ctx.clone(), view, 0, place, Err(Status::unavailable("no hold")));
         let free = tokio::time::timeout(Duration::from_secs(60), places.acquire()).await;
         drop(free.expect("the next one can have it"));
         let mut last = None;

@@ -7,6 +7,7 @@ use runyard_proto::v1::{
     ScheduleBackupsRequest,
 };
 use runyard_state::{Command, SetSettings, State, entity};
+use runyard_support::error_chain;
 use runyard_types::DurationMs;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -14,6 +15,7 @@ use tonic::{Request, Status};
 
 use super::backup_stream;
 use crate::auth::authentication::{self, Principal};
+use crate::cluster::collection_hold::CollectionHold;
 use crate::cluster::follower_reads::STALE;
 use crate::context::ServerContext;
 use crate::grpc_status::{self, status};
@@ -37,12 +39,12 @@ pub(super) fn schedule(state: &State) -> BackupSchedule {
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListBackupsResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let store = ctx.store.dir().to_owned();
+    let store = Arc::clone(&ctx.store);
     let list = move || runyard_backup::list_in_store(&store).map_err(Box::new);
     let found = tokio::task::spawn_blocking(list).await;
     let found = found
         .map_err(|error| Status::aborted(grpc_status::task_failure("list the backups", &error)))?;
-    let found = found.map_err(|error| Status::internal(error.to_string()))?;
+    let found = found.map_err(|error| Status::internal(error_chain(&*error)))?;
     Ok(ListBackupsResponse {
         index: view.index,
         items: found.into_iter().map(BackupFile::from).collect(),
@@ -90,11 +92,15 @@ pub(crate) async fn save(
             "{BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
         ))
     })?;
-    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    // Unless this is a stale read, this peer has caught up to the leader's read index.
     let is_old = request.metadata().contains_key(STALE.as_str());
+    let hold = match is_old {
+        true => Err(Status::unavailable("the state may be out of date")),
+        false => CollectionHold::take(&ctx.cluster_context()).await,
+    };
+    // Unless this is a stale read, this peer has caught up to the leader's read index.
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let age_ms = if is_old { ctx.replicated.age_ms() } else { 0 };
     tracing::info!(principal = principal.name, index = view.index, "backup started");
-    let parts = backup_stream::save(ctx.clone(), view, age_ms, place);
+    let parts = backup_stream::save(ctx.clone(), view, age_ms, place, hold);
     Ok(ReceiverStream::new(parts))
 }

@@ -138,7 +138,7 @@ fn check_uses_shared_blob_dir(ctx: &ServerContext) -> Result<(), Status> {
         None => Err(Status::failed_precondition(
             "this coordinator is standalone and stores its blobs on a local disk; `runyard cluster \
              move-blobs DIR` moves them, while it keeps serving, to a directory that all coordinators will \
-             share, such as on NFS",
+             share, such as on NFS, or to s3://BUCKET/PREFIX",
         )),
     }
 }
@@ -164,7 +164,7 @@ async fn invite(
         id: made.id,
         expires_ms: made.expires_ms,
         addresses: ways(ctx.group.cluster_addresses(&ctx.replicated.local_view().state)),
-        blobs: whole(ctx.store.dir()),
+        blobs: ctx.store.location().to_string(),
         dir: whole(log.parent().unwrap_or(log)),
         peer: String::new(),
         host,

@@ -1,0 +1,101 @@
+//! The backups whose blobs collection spares: the scheduled ones, and a copy of each that
+//! `runyard backup save` has recently downloaded.
+
+use std::io;
+
+use runyard_blobs::BlobStore;
+use runyard_pki::identity::ClusterIdentity;
+use runyard_replication::StateView;
+use runyard_state::State;
+use runyard_support::instant;
+use runyard_types::TimestampMs;
+
+use crate::directory::scheduled_backups;
+use crate::error::BackupError;
+use crate::location::{BackupDir, SUFFIX};
+use crate::verify::LoadedBackup;
+use crate::write::write;
+
+/// The blob store's directory for the copies of saved backups.
+const FOLDER: &str = "saved-backups";
+const PREFIX: &str = "until-";
+/// How long the copy of a saved backup is kept.
+const KEPT_MS: u64 = 7 * 86_400_000;
+
+fn saved_backups(store: &BlobStore) -> BackupDir {
+    BackupDir::new(store.side_files(), FOLDER)
+}
+
+/// Returns how the names of the copies that expire at `until` start. Names sort by that time.
+fn name_start(until: TimestampMs) -> String {
+    format!("{PREFIX}{}", instant(until).replace(['-', ':'], ""))
+}
+
+fn is_expired(name: &str, now: TimestampMs) -> bool {
+    name.starts_with(PREFIX) && name < name_start(now).as_str()
+}
+
+/// Stores a backup of `view`, so that its blobs are kept. Returns until when they are.
+pub fn keep_saved(
+    store: &BlobStore,
+    group: &ClusterIdentity,
+    view: &StateView,
+    now: TimestampMs,
+) -> io::Result<TimestampMs> {
+    store.reach().map_err(io::Error::other)?;
+    let (dir, until) = (saved_backups(store), TimestampMs(now.0.saturating_add(KEPT_MS)));
+    let name = format!("{}-{}{SUFFIX}", name_start(until), ulid::Ulid::generate());
+    dir.create(&name, |out| write(store, group, view, 0, out))?;
+    dir.verify(&name).map_err(io::Error::other)?;
+    Ok(until)
+}
+
+/// Removes the copies of saved backups whose time is up.
+pub fn prune_saved(store: &BlobStore, now: TimestampMs) -> Result<(), BackupError> {
+    let dir = saved_backups(store);
+    dir.remove_unfinished(|name| is_expired(name, now)).map_err(BackupError::io(&dir.path()))?;
+    let names = dir.names()?;
+    names
+        .iter()
+        .filter(|(name, _)| is_expired(name, now))
+        .try_for_each(|(name, _)| dir.remove(name))
+}
+
+/// Visits the name and state of every kept backup, with one state in memory at a time.
+///
+/// # Errors
+/// Fails if a backup that could be restored may have been left out. Corrupt files are skipped.
+pub fn for_each_kept_state(
+    store: &BlobStore,
+    mut visit: impl FnMut(&str, &State),
+) -> Result<(), BackupError> {
+    for dir in [scheduled_backups(store), saved_backups(store)] {
+        for (name, _) in dir.names()? {
+            if let Some(state) = read_state(&dir, &name)? {
+                visit(&name, &state);
+            }
+        }
+    }
+    // A store that is not mounted has looked empty.
+    Ok(store.reach()?)
+}
+
+/// Returns `None` if the backup is corrupt or has been pruned.
+fn read_state(dir: &BackupDir, name: &str) -> Result<Option<State>, BackupError> {
+    use BackupError::{Damaged, Foreign};
+    let read = || dir.open(name).and_then(LoadedBackup::decode);
+    let loaded = match read() {
+        // The damage may have happened in transit.
+        Err(Damaged { .. } | Foreign { .. }) => read(),
+        loaded => loaded,
+    };
+    match loaded {
+        Ok(loaded) => Ok(Some(loaded.state)),
+        Err(error @ (Damaged { .. } | Foreign { .. })) => {
+            tracing::warn!(%error, "a corrupt backup keeps no blobs");
+            Ok(None)
+        }
+        Err(error) if dir.names()?.iter().any(|(listed, _)| listed == name) => Err(error),
+        Err(_) => Ok(None),
+    }
+}

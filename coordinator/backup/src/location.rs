@@ -1,0 +1,168 @@
+//! Reads and writes backup files in a local directory or in a bucket.
+
+use std::io::{self, Cursor};
+use std::path::{Path, PathBuf};
+
+use runyard_blobs::store::{BlobLocation, StoreFiles};
+use runyard_datadir::blob_dir::parse_location;
+use runyard_support::replace;
+
+use crate::error::BackupError;
+use crate::format::BackupReader;
+use crate::header::{BackupHeader, BackupSummary};
+
+pub(crate) const SUFFIX: &str = ".backup";
+/// File name prefix of a backup that is being written to a directory.
+pub(crate) const ASIDE: &str = ".tmp-";
+/// How much of an object is requested for its header.
+const HEADER_BYTES: u32 = 64 << 10;
+
+/// A directory of backups, on a file system or in a bucket. All methods block.
+#[derive(Debug, Clone)]
+pub struct BackupDir {
+    pub(crate) files: StoreFiles,
+    /// The directory's name in `files`, or `""` for the top.
+    below: &'static str,
+}
+
+impl BackupDir {
+    pub(crate) fn new(files: &StoreFiles, below: &'static str) -> Self {
+        Self { files: files.clone(), below }
+    }
+
+    /// Splits the `s3://` URL of a backup into its directory and name. Returns `None` for a path.
+    pub(crate) fn of_url(path: &Path) -> Result<Option<(Self, String)>, BackupError> {
+        let Some(url) = path.to_str().and_then(|path| path.strip_prefix("s3://")) else {
+            return Ok(None);
+        };
+        let (dir, name) = url.rsplit_once('/').unwrap_or((url, ""));
+        if name.is_empty() {
+            return Err(BackupError::Foreign { path: path.to_owned() });
+        }
+        let files = StoreFiles::from_environment(&parse_location(format!("s3://{dir}").as_ref())?)?;
+        Ok(Some((Self::new(&files, ""), name.to_owned())))
+    }
+
+    /// Returns the directory's path or URL.
+    pub fn path(&self) -> PathBuf {
+        let top = match self.files.location() {
+            BlobLocation::Folder(dir) => dir.clone(),
+            bucket @ BlobLocation::S3(_) => bucket.to_string().into(),
+        };
+        if self.below.is_empty() { top } else { top.join(self.below) }
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.files.location().folder().is_some()
+    }
+
+    fn key(&self, name: &str) -> String {
+        if self.below.is_empty() { name.to_owned() } else { format!("{}/{name}", self.below) }
+    }
+
+    /// Returns the names and sizes of all files. A missing directory counts as empty.
+    fn sizes(&self) -> Result<impl Iterator<Item = (String, u64)>, BackupError> {
+        Ok(self.files.list(self.below)?.into_iter().map(|file| (file.name, file.size)))
+    }
+
+    /// Returns the names and sizes of the backups.
+    pub(crate) fn names(&self) -> Result<Vec<(String, u64)>, BackupError> {
+        let is_backup = |name: &str| !name.starts_with('.') && name.ends_with(SUFFIX);
+        Ok(self.sizes()?.filter(|(name, _)| is_backup(name)).collect())
+    }
+
+    pub(crate) fn size(&self, name: &str) -> Result<u64, BackupError> {
+        let found = self.sizes()?.find(|(listed, _)| listed == name);
+        found.map(|(_, size)| size).ok_or_else(|| self.missing(name))
+    }
+
+    fn missing(&self, name: &str) -> BackupError {
+        BackupError::io(&self.path().join(name))(io::ErrorKind::NotFound.into())
+    }
+
+    pub(crate) fn open(&self, name: &str) -> Result<(BackupHeader, BackupReader), BackupError> {
+        let path = self.path().join(name);
+        if self.is_local() {
+            return BackupReader::open(&path);
+        }
+        let Some(data) = self.files.get(&self.key(name))? else {
+            // A missing bucket looks like a missing object, except to a listing.
+            self.names()?;
+            return Err(self.missing(name));
+        };
+        BackupReader::over(&path, Box::new(Cursor::new(data)))
+    }
+
+    /// Returns a backup's summary, without reading the rest of it.
+    pub(crate) fn inspect(&self, name: &str) -> Result<BackupSummary, BackupError> {
+        if !self.is_local()
+            && let Some(start) = self.files.get_start(&self.key(name), HEADER_BYTES)?
+            && let Ok((header, _)) = BackupReader::over(name.as_ref(), Box::new(Cursor::new(start)))
+        {
+            return Ok(header.summary);
+        }
+        Ok(self.open(name)?.0.summary)
+    }
+
+    /// Reads a whole backup to verify its checksums.
+    pub(crate) fn verify(&self, name: &str) -> Result<BackupSummary, BackupError> {
+        let (header, reader) = self.open(name)?;
+        reader.skip_to_end().map(|()| header.summary)
+    }
+
+    /// Atomically and durably creates or replaces a backup with what `fill` writes.
+    pub(crate) fn create(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some(top) = self.files.location().folder() else {
+            let mut data = Vec::new();
+            fill(&mut data)?;
+            return self.files.put(&self.key(name), data).map_err(io::Error::other);
+        };
+        let folder = self.path();
+        if !folder.is_dir() {
+            fs_err::create_dir_all(&folder)?;
+            fs_err::File::open(top)?.sync_all()?;
+        }
+        let aside = folder.join(format!("{ASIDE}{name}.{}", ulid::Ulid::generate()));
+        replace(&folder.join(name), &aside, |file| fill(&mut io::BufWriter::new(file)))
+    }
+
+    /// Removes the files of interrupted writes, if `is_abandoned` accepts the backup's name.
+    pub(crate) fn remove_unfinished(&self, is_abandoned: impl Fn(&str) -> bool) -> io::Result<()> {
+        if !self.is_local() || !self.path().is_dir() {
+            return Ok(());
+        }
+        for entry in fs_err::read_dir(self.path())? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().strip_prefix(ASIDE).is_some_and(&is_abandoned) {
+                fs_err::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, name: &str) -> Result<(), BackupError> {
+        self.files.delete(&self.key(name))?;
+        tracing::info!(file = %self.path().join(name).display(), "old backup removed");
+        Ok(())
+    }
+}
+
+/// Opens the backup at a path or an `s3://` URL.
+pub(crate) fn open_backup(path: &Path) -> Result<(BackupHeader, BackupReader), BackupError> {
+    match BackupDir::of_url(path)? {
+        Some((dir, name)) => dir.open(&name),
+        None => BackupReader::open(path),
+    }
+}
+
+/// Returns the size of the backup at a path or an `s3://` URL.
+pub fn backup_size(path: &Path) -> Result<u64, BackupError> {
+    match BackupDir::of_url(path)? {
+        Some((dir, name)) => dir.size(&name),
+        None => Ok(fs_err::metadata(path).map_err(BackupError::io(path))?.len()),
+    }
+}

@@ -1,0 +1,77 @@
+//! The marker files that say which cluster owns a shared blob store, and which move filled it.
+//!
+//! ```text
+//! group          the cluster's ID; a coordinator that does not see it is looking at another store
+//! coming/group   the same, while blobs are being copied here
+//! move           the number of the move from another shared store that filled this one
+//! ```
+
+use std::path::Path;
+
+use runyard_blobs::StoreError;
+use runyard_blobs::store::StoreFiles;
+
+const OWNER: &str = "group";
+pub(crate) const INCOMING_DIR: &str = "coming";
+const INCOMING_OWNER: &str = "coming/group";
+const MOVE_NUMBER: &str = "move";
+
+/// What a store's markers say about its owner.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum StoreOwnership {
+    Ours,
+    /// The store belongs to this cluster, but the copy into it is incomplete.
+    Incoming,
+    /// The store belongs to the cluster with this ID.
+    Other(String),
+    Unclaimed,
+}
+
+pub(crate) fn ownership(files: &StoreFiles, group: &str) -> Result<StoreOwnership, StoreError> {
+    // Another coordinator may replace the second marker with the first between two reads.
+    for name in [OWNER, INCOMING_OWNER, OWNER] {
+        let Some(found) = files.get(name)? else { continue };
+        return Ok(match String::from_utf8_lossy(&found).trim() {
+            found if found != group => StoreOwnership::Other(found.chars().take(64).collect()),
+            _ if name == OWNER => StoreOwnership::Ours,
+            _ => StoreOwnership::Incoming,
+        });
+    }
+    Ok(StoreOwnership::Unclaimed)
+}
+
+/// Marks the store as the target of a copy.
+pub(crate) fn mark_incoming(files: &StoreFiles, group: &str) -> Result<(), StoreError> {
+    files.put(INCOMING_OWNER, format!("{group}\n"))
+}
+
+/// Marks the store as complete. Several coordinators may do this at once.
+pub(crate) fn mark_owned(files: &StoreFiles, group: &str, number: u64) -> Result<(), StoreError> {
+    if number > move_number(files)? {
+        files.put(MOVE_NUMBER, format!("{number}\n"))?;
+    }
+    files.put(OWNER, format!("{group}\n"))?;
+    // Best effort: the staging directory is no longer read.
+    match files.location().folder() {
+        Some(dir) => drop(fs_err::remove_dir_all(dir.join(INCOMING_DIR))),
+        None => drop(files.delete(INCOMING_OWNER)),
+    }
+    Ok(())
+}
+
+/// Returns the number of the move that filled the store, or 0 if there was none.
+pub fn move_number(files: &StoreFiles) -> Result<u64, StoreError> {
+    let found = files.get(MOVE_NUMBER)?;
+    Ok(found.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok()).unwrap_or(0))
+}
+
+/// Returns whether the store belongs to cluster `group` and is complete.
+pub fn is_owned_by(files: &StoreFiles, group: &str) -> Result<bool, StoreError> {
+    Ok(ownership(files, group)? == StoreOwnership::Ours)
+}
+
+/// Returns whether `dir` is marked as some cluster's blob directory. If an expected marker is
+/// missing, the directory is not mounted.
+pub fn is_marked(dir: &Path) -> bool {
+    dir.join(OWNER).exists()
+}

@@ -1,0 +1,86 @@
+//! Monitors a bucket that holds the blobs. A bucket reports no free space, so only a write shows that
+//! it is full.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_support::error_chain;
+
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between probes of a healthy bucket. They write and list, which costs more.
+const PROBE_INTERVAL: Duration = Duration::from_secs(60);
+/// A request that has taken this long is reported.
+const SILENT_MAX: Duration = Duration::from_secs(10);
+
+/// What is wrong with a bucket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct BucketTrouble {
+    pub(super) is_full: bool,
+    /// The cause and the remedy.
+    pub(super) why: String,
+}
+
+#[derive(Debug)]
+pub(super) struct BucketHealth {
+    pub(super) location: String,
+    last: Mutex<BucketReading>,
+}
+
+#[derive(Debug, Default)]
+struct BucketReading {
+    trouble: Option<BucketTrouble>,
+    /// When the check in progress began.
+    asked_at: Option<Instant>,
+}
+
+impl BucketHealth {
+    pub(super) fn new(location: String) -> Self {
+        Self { location, last: Mutex::default() }
+    }
+
+    fn last(&self) -> MutexGuard<'_, BucketReading> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn trouble(&self) -> Option<BucketTrouble> {
+        let last = self.last();
+        let silent = last.asked_at.map(|at| at.elapsed()).filter(|silent| *silent > SILENT_MAX);
+        last.trouble.clone().or_else(|| {
+            let why = format!(
+                "it has not answered for {} s; check its server and the network",
+                silent?.as_secs()
+            );
+            Some(BucketTrouble { is_full: false, why })
+        })
+    }
+
+    /// Checks the bucket until the future is dropped.
+    pub(super) async fn watch(&self, store: &Arc<BlobStore>) {
+        let mut probed_at: Option<Instant> = None;
+        loop {
+            let must_probe = self.trouble().is_some()
+                || probed_at.is_none_or(|at| at.elapsed() >= PROBE_INTERVAL);
+            if must_probe {
+                probed_at = Some(Instant::now());
+            }
+            self.last().asked_at = Some(Instant::now());
+            let store = Arc::clone(store);
+            let check = move || -> Result<(), StoreError> {
+                store.reach()?;
+                if must_probe { store.side_files().probe() } else { Ok(()) }
+            };
+            let Ok(checked) = tokio::task::spawn_blocking(check).await else { return };
+            let trouble = checked
+                .err()
+                .map(|error| BucketTrouble { is_full: error.is_full(), why: error_chain(&error) });
+            if let Some(BucketTrouble { why, .. }) = &trouble
+                && self.last().trouble.is_none()
+            {
+                tracing::warn!(%why, "the bucket of the blobs is failing");
+            }
+            *self.last() = BucketReading { trouble, asked_at: None };
+            tokio::time::sleep(READ_INTERVAL).await;
+        }
+    }
+}

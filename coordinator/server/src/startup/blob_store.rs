@@ -1,0 +1,65 @@
+//! Chooses, checks and opens the blob store at startup. Everything here blocks.
+
+use std::path::Path;
+
+use runyard_blobs::store::BlobLocation;
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_datadir::blob_dir::{choose, has_blobs, parse_location, remembered};
+use runyard_datadir::directory::{self, ServerIdentity};
+use runyard_datadir::shared_blob_dir::{SharedDirSetup, connect};
+use runyard_datadir::store_marker::move_number;
+use runyard_state::State;
+
+use super::ServerError;
+use crate::config::ServerConfig;
+
+/// The data directory's subdirectory for partial uploads to a bucket and for caches of it.
+const SCRATCH: &str = "blob-cache";
+
+/// Returns the shared store to start with, or `None` if the coordinator has its own.
+pub(super) fn shared_location(config: &ServerConfig) -> Result<Option<BlobLocation>, ServerError> {
+    let flag = config.blobs.as_deref().map(|given| parse_location(given).map_err(failed(given)));
+    Ok(choose(&config.dir, flag.transpose()?)?)
+}
+
+/// Opens the shared store, or else the coordinator's own. Also returns the number of the move that
+/// filled it.
+pub(super) fn open(
+    home: &Path,
+    identity: &ServerIdentity,
+    shared: Option<BlobLocation>,
+    state: &State,
+    is_alone: bool,
+) -> Result<(BlobStore, u64), ServerError> {
+    let setup = SharedDirSetup {
+        home,
+        group: &identity.group,
+        is_alone,
+        has_blobs: has_blobs(state),
+        move_number: state.blob_move.number,
+    };
+    let Some(location) = shared else {
+        let own = directory::store_dir(home);
+        setup.check_local_blob_dir(&own)?;
+        return Ok((BlobStore::open(&own).map_err(failed(&own))?, setup.move_number));
+    };
+    let is_new_cluster = state.events.is_empty() && state.tokens.is_empty();
+    if location.folder().is_none()
+        && !state.supports_buckets_and_blob_moves()
+        && !is_new_cluster
+        && remembered(home)?.as_ref() != Some(&location)
+    {
+        return Err(ServerError::BucketBeforeFinalize { location: location.to_string() });
+    }
+    let files = connect(&location)?;
+    setup.settle(&files)?;
+    let opened = move_number(&files).and_then(|number| {
+        Ok((BlobStore::open_at(files, identity.peer, &home.join(SCRATCH))?, number))
+    });
+    opened.map_err(failed(location.to_string().as_ref()))
+}
+
+fn failed(dir: &Path) -> impl FnOnce(StoreError) -> ServerError + use<> {
+    let dir = dir.to_owned();
+    move |source| ServerError::Store { dir, source: Box::new(source) }
+}
