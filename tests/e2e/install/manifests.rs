@@ -100,6 +100,7 @@ fn begin(dir: &Path, pod: &str) -> Output {
 #[test]
 fn coordinator_pods_form_one_cluster_using_join_tokens() {
     files("group");
+    files("s3");
     let group = HaCluster::start(BINARY, 1, 0);
     let dir = tempfile::tempdir().expect("a folder");
     std::os::unix::fs::symlink(BINARY, dir.path().join("runyard")).expect("linked");
