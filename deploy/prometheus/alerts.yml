@@ -37,6 +37,13 @@ groups:
         annotations:
           summary: "The {{ $labels.disk }} disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free."
           remedy: "Free up disk space. New work is rejected while the disk is full."
+      - alert: RunyardBucketFailing
+        expr: runyard_object_store_failing > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Coordinator {{ $labels.instance }} finds the bucket of the blobs full or cannot use it."
+          remedy: "`runyard doctor` and the coordinator's log name the cause."
       - alert: RunyardListsWereBroken
         expr: time() - runyard_read_model_rebuilt_timestamp_seconds < 86400
         labels: { severity: warning }
