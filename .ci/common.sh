@@ -24,7 +24,7 @@ export DEBIAN_FRONTEND=noninteractive
 
 # Programs that are unpacked here instead of installed on the host.
 tools=/var/tmp/runyard-ci
-export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin"
+export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin:$tools/s3/bin"
 # Agents look for a Docker daemon. Keep them away from the host's; the Docker tests start their own.
 export DOCKER_HOST="unix://$tools/no-docker.sock"
 
@@ -83,6 +83,7 @@ install_default_tools() {
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check uv 'ruff==0.17.*' 'mypy==2.5.*'
   conda_install lint cargo-deny
   conda_install gitea gitea git-lfs
+  conda_install s3 minio-server garage rclone
 }
 
 # Installs what the long tests need in addition.

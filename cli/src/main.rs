@@ -22,6 +22,14 @@ fn main() -> ExitCode {
     }
     // Use `ring` for every TLS connection in this process.
     runyard_transport::install_crypto();
+    if std::env::args_os().nth(1).as_deref()
+        == Some(OsStr::new(runyard_daemon::BUILT_IN_STAGE_VERB))
+    {
+        // Its environment holds the project's secrets.
+        hardening::keep_memory_private();
+        let definition = std::env::args_os().nth(2).unwrap_or_default();
+        return ExitCode::from(runyard_daemon::built_in_stage_main(definition.as_ref()));
+    }
     let app = match app::parse(std::env::args_os()) {
         Ok(app) => app,
         Err(exit) => return ExitCode::from(exit.0),

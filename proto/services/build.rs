@@ -4,14 +4,17 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 13] = [
     "runyard/v1/common.proto",
     "runyard/v1/runs.proto",
     "runyard/v1/sweeps.proto",
     "runyard/v1/fleet.proto",
     "runyard/v1/models.proto",
+    "runyard/v1/datasets.proto",
+    "runyard/v1/provenance.proto",
     "runyard/v1/repositories.proto",
     "runyard/v1/blobs.proto",
+    "runyard/v1/storage.proto",
     "runyard/v1/workers.proto",
     "runyard/agent/v1/agent.proto",
     "runyard/peer/v1/peer.proto",

@@ -164,7 +164,7 @@ fn arrived(folder: &Path) -> u64 {
 }
 
 /// Finds a file by name anywhere under `folder`.
-fn find(folder: &Path, name: &str) -> Option<PathBuf> {
+pub(crate) fn find(folder: &Path, name: &str) -> Option<PathBuf> {
     let mut paths = fs_err::read_dir(folder).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     paths.find_map(|path| match path.is_dir() {
         true => find(&path, name),

@@ -9,4 +9,5 @@ mod cluster;
 mod gates;
 mod live;
 mod release;
+mod storage;
 mod stored;

@@ -72,7 +72,7 @@ fn backup_verifies_and_restores() {
 }
 
 /// Compares logs and artifacts byte for byte. The artifacts stay in the cluster's folder `outputs`.
-fn assert_logs_and_outputs(cluster: &RecordedCluster, release: &Release) {
+pub(crate) fn assert_logs_and_outputs(cluster: &RecordedCluster, release: &Release) {
     for (task, recorded) in read_tree(&release.path("logs")) {
         let output = cluster.output_as(ADMIN, &format!("logs {task} --raw"));
         assert_eq!(output.stdout, recorded, "the log of {task}: {output:?}");

@@ -19,6 +19,7 @@
 //! concluded from its absence in a desired set.
 
 mod agent_log;
+mod built_in_stage;
 mod cache;
 mod client;
 mod config;
@@ -45,6 +46,7 @@ mod upgrade;
 mod worker;
 
 pub use agent_log::AgentLogBuffer;
+pub use built_in_stage::{BUILT_IN_STAGE_VERB, built_in_stage_main};
 pub use config::{AgentConfig, AgentPhase};
 pub use error::AgentError;
 pub use host::{SyncFile, SyncScope, host_memory_bytes};

@@ -24,6 +24,6 @@ pub use paths::CliPaths;
 pub use rpc::fake;
 pub use rpc::{
     AuthChannel, Client, ExecControlSender, ExecStream, LogStream, RunTarget, RunUpdate,
-    RunUpdateStream, UploadedTree, gate_exit, is_finished, is_retryable, is_run_name, new_key,
-    once, retry, retry_for, retry_if_not_executed, source_size, waits,
+    RunUpdateStream, UploadedTree, data_transfer_error, gate_exit, is_finished, is_retryable,
+    is_run_name, new_key, once, retry, retry_for, retry_if_not_executed, source_size, waits,
 };

@@ -12,6 +12,7 @@ mod stale_reads;
 mod sweeps;
 mod upload;
 mod upload_size;
+mod versions;
 
 use runyard_errors::Result;
 use runyard_output::Printer;
@@ -30,6 +31,7 @@ pub use retry::{is_retryable, once, retry, retry_for, retry_if_not_executed};
 pub use runs::{gate_exit, is_finished};
 pub use upload::UploadedTree;
 pub use upload_size::source_size;
+pub use versions::data_transfer_error;
 
 use crate::connection::ConnectionConfig;
 
@@ -123,9 +125,27 @@ impl Client {
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
+    /// Returns the service client for datasets and data triggers.
+    pub fn datasets(&self) -> v1::datasets_client::DatasetsClient<AuthChannel> {
+        v1::datasets_client::DatasetsClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns the service client for the lineage and reproduction of versions.
+    pub fn provenance(&self) -> v1::provenance_client::ProvenanceClient<AuthChannel> {
+        v1::provenance_client::ProvenanceClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
     /// Returns the service client for connected repositories and approvals of their runs.
     pub fn repositories(&self) -> v1::repositories_client::RepositoriesClient<AuthChannel> {
         v1::repositories_client::RepositoriesClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
+    /// Returns the service client for retention, and for measuring, collecting and checking the store.
+    pub fn storage(&self) -> v1::storage_client::StorageClient<AuthChannel> {
+        v1::storage_client::StorageClient::new(self.authenticated_channel())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 

@@ -15,6 +15,7 @@ mod admin {
     pub(super) mod nodes;
     pub(super) mod quota;
     pub(super) mod secrets;
+    pub(super) mod storage;
     pub(super) mod token;
     pub(super) mod user;
 }
@@ -24,6 +25,17 @@ mod ci {
 
     pub(super) mod approve;
     pub(super) mod repos;
+    pub(super) mod triggers;
+}
+
+mod data {
+    //! Datasets, and the transfers that they share with models.
+
+    pub(super) mod added;
+    pub(super) mod datasets;
+    pub(super) mod pull;
+    mod remote;
+    pub(super) mod source;
 }
 
 mod host {
@@ -65,7 +77,9 @@ mod models {
 
     pub(super) mod deploy;
     pub(super) mod gate;
+    pub(super) mod lineage;
     pub(super) mod registry;
+    pub(super) mod reproduce;
     pub(super) mod results;
     pub(super) mod rollback;
 }
@@ -178,7 +192,7 @@ verbs! {
         Ps => runs::ps,
         /// Print the log of a run, stage, task or attempt
         Logs => runs::logs,
-        /// Show details of a run, stage, task, node, model or deployment
+        /// Show details of a run, stage, task, node, dataset, model or deployment
         #[command(visible_alias = "show")]
         Describe => inspect::describe,
         /// Explain why a task is not running, or show the lineage of NAME@ALIAS
@@ -224,6 +238,8 @@ verbs! {
     "Start runs from git" {
         /// Manage the repositories whose pushes and pull requests start runs
         Repos => ci::repos,
+        /// Show or remove the triggers with which new data starts runs
+        Triggers => ci::triggers,
         /// Approve a fork's run, or a pull request's changes to its gates
         ///
         /// An approval applies to the run's commit only. A fork that also changes a gate needs two:
@@ -245,11 +261,21 @@ verbs! {
         /// Print an SSH configuration for connecting to running stages
         SshConfig => interactive::ssh_config,
     }
-    "Evaluate and deploy models" {
+    "Version data, and evaluate and deploy models" {
         /// Check the results files of an evaluation
         Results => models::results,
+        /// Add, download and compare versions of datasets
+        Datasets => data::datasets,
         /// Manage registered models
         Models => models::registry,
+        /// Show what a version or a deployment was made from, and what used it
+        Lineage => models::lineage,
+        /// Run the stages that made a version again, and compare the outputs
+        ///
+        /// The run uses the recorded code, parameters, data and environment. It bypasses the cache,
+        /// and never promotes, registers or deploys. The exit code is 0 only if the version's files
+        /// are the same.
+        Reproduce => models::reproduce,
         /// Inspect, approve or reject gates
         Gate => models::gate,
         /// Manage deployments
@@ -294,6 +320,8 @@ verbs! {
         Secrets => admin::secrets,
         /// Manage the resource quotas of projects
         Quota => admin::quota,
+        /// Measure, clean and check the blob store, and set how long data is kept
+        Storage => admin::storage,
         /// Show the audit log of requests and their outcomes
         Audit => admin::audit,
     }

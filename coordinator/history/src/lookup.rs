@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_blobs::store::unless_unavailable;
 use runyard_replication::{ArchivedRunOverlay, ReplicatedState};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Event, EventNumber, State};
@@ -78,7 +79,7 @@ pub async fn load_model_origin(
             Ok(number) => number,
             Err(_) => model.aliases.get(&AliasName::new(selector).ok()?)?.version,
         };
-        Some(model.version(number)?.task.run()?.to_string())
+        Some(model.version(number)?.task.as_ref()?.run()?.to_string())
     };
     match origin() {
         Some(run) => load_archived(ctx, project, &run).await,
@@ -108,7 +109,7 @@ async fn put_back(
             let places = places.into_iter();
             places.map(|offset| replicas::replica_at(&store, &own, &archive, offset)).collect()
         };
-        found = blocking(read).await?.map_err(|error| {
+        found = read_archive(read).await?.map_err(|error| {
             tracing::error!(%project, ?revisions, %error, "failed to read archived replicas");
             Status::data_loss(format!("failed to read archived replicas: {error}"))
         })?;
@@ -145,23 +146,57 @@ async fn by_uid(
     }
 }
 
+/// Returns a handle whose views include the archived run `name`, without its replicas. Fails with
+/// `Unavailable` instead of waiting for a bucket; a later call then succeeds.
+pub async fn load_run_without_waiting(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    name: &RunName,
+) -> Result<ReplicatedState, Status> {
+    let run = read_run(ctx, project, name, false).await?;
+    put_back(ctx, project, Some(run), Vec::new()).await
+}
+
 async fn bring(
     ctx: &HistoryContext,
     project: ProjectName,
     name: RunName,
 ) -> Result<ReplicatedState, Status> {
-    let place = place(ctx, &project, &name).await?;
+    let (run, tasks) = read_run(ctx, &project, &name, true).await?;
+    let made = replicas::revisions_created_by(&run, tasks.iter());
+    put_back(ctx, &project, Some((run, tasks)), made).await
+}
+
+async fn read_run(
+    ctx: &HistoryContext,
+    project: &ProjectName,
+    name: &RunName,
+    may_wait: bool,
+) -> Result<(Arc<Run>, Vec<Arc<Task>>), Status> {
+    let place = place(ctx, project, name).await?;
     let archive =
-        ctx.replicated.local_view().state.archives.get(&project).cloned().unwrap_or_default();
+        ctx.replicated.local_view().state.archives.get(project).cloned().unwrap_or_default();
     let (store, own) = (Arc::clone(&ctx.store), project.clone());
-    let found = blocking(move || run_at(&store, &own, &archive, place)).await?;
-    let (run, tasks) = found.map_err(|error| {
+    let found = read_archive(move || {
+        let read = || run_at(&store, &own, &archive, place);
+        if may_wait { read() } else { store.without_waiting(read) }
+    });
+    found.await?.map_err(|error| {
         let cause = std::error::Error::source(&error).map(ToString::to_string);
         tracing::error!(%project, run = %name, %error, cause, "failed to read archived run");
         Status::data_loss(format!("failed to read archived run {name}: {error}"))
-    })?;
-    let made = replicas::revisions_created_by(&run, tasks.iter());
-    put_back(ctx, &project, Some((run, tasks)), made).await
+    })
+}
+
+/// Runs `read` on a blocking thread. An outage of the store is `Unavailable`, not a loss of data.
+async fn read_archive<T: Send + 'static>(
+    read: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, Status> {
+    blocking(|| unless_unavailable(read)).await?.ok_or_else(|| {
+        Status::unavailable(
+            "cannot read the archive because the blob store is unavailable; try again",
+        )
+    })
 }
 
 /// Returns a run's archive offset, waiting up to `INDEXING_TIMEOUT` for the read model to index it.

@@ -97,6 +97,12 @@ pub fn base(run: &Run) -> v1::Run {
         reason: run.cancelled.clone().unwrap_or_else(|| failed(run)),
         again: run.again.as_ref().map(ToString::to_string).unwrap_or_default(),
         trigger: trigger(run),
+        pinned: run.pinned.iter().map(|(source, pin)| (source.clone(), pin.number)).collect(),
+        registered: run
+            .registered
+            .iter()
+            .map(|(name, it)| (name.clone(), it.to_string()))
+            .collect(),
         no_promote: run.policy.no_promote.clone().unwrap_or_default(),
         waiting_for: String::new(),
     }

@@ -6,7 +6,14 @@ use runyard_state::entity::{Approval, GroupName, Run, RunHold};
 
 /// Returns the event that started the run, or `None` for a run started by hand.
 pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
-    let trigger = run.policy.trigger.as_ref()?;
+    let of_data = run.policy.firing.as_ref().map(|firing| v1::Trigger {
+        kind: firing.data.kind().to_owned(),
+        data: firing.data.to_string(),
+        data_version: firing.version,
+        causes: firing.causes.iter().map(ToString::to_string).collect(),
+        ..Default::default()
+    });
+    let Some(trigger) = &run.policy.trigger else { return of_data };
     let pull = run.policy.pull_request().cloned().unwrap_or_default();
     Some(v1::Trigger {
         kind: trigger.event.kind().to_owned(),
@@ -25,6 +32,7 @@ pub(crate) fn trigger(run: &Run) -> Option<v1::Trigger> {
         awaits_gate_approval: false,
         warnings: trigger.warnings.clone(),
         withheld_secrets: trigger.withheld_secrets.iter().map(ToString::to_string).collect(),
+        ..of_data.unwrap_or_default()
     })
 }
 

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use globset::{Glob, GlobSetBuilder};
 use runyard_blobs::tree::TreeFile;
 use runyard_blobs::{BlobStore, StoreError};
-use runyard_pipeline::Stage;
 use runyard_pipeline::git_requirements::without_credentials;
+use runyard_pipeline::{RemoteSource, Source, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_types::{Digest, ImageRef, ProjectName};
@@ -234,7 +234,7 @@ pub fn components(
     for (name, value) in stage_spec::task_params(run, stage, task) {
         all.insert(format!("parameter {name}"), value);
     }
-    for (name, value) in stage_spec::trial_variables(task) {
+    for (name, value) in stage_spec::trial_variables(run, task) {
         all.insert(format!("variable {name}"), value);
     }
     for (axis, value) in stage_spec::matrix_values(task) {
@@ -270,6 +270,15 @@ pub fn components(
             parts.push('\n');
         }
         parts.push_str(&content);
+    }
+    for (name, input) in &stage.inputs {
+        if !input.include.is_empty() {
+            all.insert(format!("`include` of input {name}"), format!("{:?}", input.include));
+        }
+        // The stage can load these files by the repository's name and the revision.
+        if matches!(input.source, Source::Remote(RemoteSource::HuggingFace { .. })) {
+            all.insert(format!("the repository of input {name}"), input.source.to_string());
+        }
     }
     for (path, digest) in code {
         all.insert(format!("{FILE}{path}"), digest.clone());

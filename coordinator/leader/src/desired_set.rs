@@ -14,7 +14,7 @@ use runyard_support::shortened;
 use runyard_types::{Cause, DurationMs, Launch, NodeName, Parent, STAGE_GRACE, WorkerKey};
 
 use crate::reports::convert;
-use crate::{forks, old_agents, stage_spec};
+use crate::{forks, old_agents, preparation, stage_spec};
 
 /// Maximum length of the stop reason sent to an agent.
 const REASON_BYTES_MAX: usize = 512;
@@ -202,7 +202,7 @@ fn stage_spec(
     for (name, value) in stage_spec::task_params(run, stage, task) {
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
-    spec.env.extend(stage_spec::trial_variables(task));
+    spec.env.extend(stage_spec::trial_variables(run, task));
     spec.rung_rule = stage_spec::rung_rule(stage, task);
     for (axis, value) in stage_spec::matrix_values(task) {
         spec.env.insert(
@@ -234,6 +234,8 @@ fn stage_spec(
                 name: input.name.clone(),
                 at: input.at.clone().unwrap_or_default(),
                 folder: input.folder.clone().unwrap_or_default(),
+                include: stage_spec::include_patterns(stage, &input.name).to_vec(),
+                hub: preparation::hub_snapshot(stage, task, &input.name),
                 ..Default::default()
             };
             match &input.source {
@@ -241,6 +243,9 @@ fn stage_spec(
                 ResolvedSource::Mount { path, digest, found } => {
                     wired.mount.clone_from(path);
                     wired.mount_content = *digest;
+                    if input.from.starts_with("dataset://") {
+                        wired.version.clone_from(&input.from);
+                    }
                     wired.mount_digest = found.map_or_else(String::new, |found| found.to_string());
                 }
                 ResolvedSource::Image(image) => {
@@ -270,12 +275,18 @@ fn stage_spec(
     // An evaluation collects results from all workers, because each may have evaluated some of the
     // examples.
     spec.collect_results = is_first || stage.kind == StageKind::Evaluation;
-    spec.secrets = stage.secrets.iter().map(ToString::to_string).collect();
+    spec.secrets = stage_spec::secret_names(stage, task).iter().map(ToString::to_string).collect();
     spec.timeout_ms = stage.timeout.map_or(0, |timeout| timeout.0);
     spec.lease_ms = stage.lease.map_or(0, |lease| lease.0);
     spec.checkpoints = stage.checkpoint.as_ref().map(|rule| checkpoints(rule, task, attempt, key));
     spec.idle = idle(stage).filter(|_| !spec.devices.is_empty());
     spec.collect_outputs = is_first || !spec.outputs.is_empty();
+    if let Some(preparation) = &stage.preparation {
+        spec.preparation = serde_json::to_string(preparation).ok()?;
+        // A built-in stage gets none of the run's code and parameters.
+        (spec.code_root, spec.command, spec.env) = Default::default();
+        spec.fresh_paths.clear();
+    }
     Some(spec)
 }
 

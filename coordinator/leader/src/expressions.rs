@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
-use runyard_pipeline::{ParamType, ParamValue, Pipeline, Stage};
+use runyard_pipeline::{ParamType, ParamValue, Pipeline, Preparation, Stage};
 use runyard_state::State;
 use runyard_state::entity::{GitInfo, Run, RunPolicy, StageProgress, Task};
 use runyard_types::{Name, StageName};
@@ -45,11 +45,18 @@ impl RunEnv<'_> {
                 Some(Value::String(text.clone()))
             }
             Reference::Trigger(name) => {
-                let (trigger, pull) = (self.policy.trigger.as_ref(), self.policy.pull_request());
+                let original = self.policy.reproduces.as_ref().map(|it| &it.original_policy);
+                let policy = original.unwrap_or(self.policy);
+                let (trigger, pull) = (policy.trigger.as_ref(), policy.pull_request());
+                let firing = policy.firing.as_deref();
                 Some(match name.as_str() {
                     "kind" => {
-                        Value::String(trigger.map_or("manual", |one| one.event.kind()).into())
+                        let kind = trigger.map(|one| one.event.kind());
+                        let kind = kind.or(firing.map(|one| one.data.kind()));
+                        Value::String(kind.unwrap_or("manual").into())
                     }
+                    "name" => Value::String(firing.map_or("", |one| one.data.name()).into()),
+                    "version" => Value::Int(firing.map_or(0, |one| one.version).try_into().ok()?),
                     "pull_request" => {
                         Value::Int(pull.map_or(0, |pull| pull.number).try_into().ok()?)
                     }
@@ -138,7 +145,8 @@ impl Env for TaskEnv<'_> {
     }
 
     fn status(&self, status: Status) -> bool {
-        let mut needs = self.stage.needs.iter().filter_map(|need| self.run.stages.get(need));
+        let written = self.stage.needs.iter().filter(|need| !Preparation::is_stage_name(need));
+        let mut needs = written.filter_map(|need| self.run.stages.get(need));
         match status {
             Status::Success => needs.all(StageProgress::is_success),
             Status::Failure => needs.any(|progress| progress.failed + progress.error > 0),

@@ -36,7 +36,12 @@ pub fn are_pinned(run: &Run, stage: &Stage) -> bool {
 }
 
 /// Returns the commit that a task of the run has already resolved for `requirement`.
-pub fn commit_in_run<'a>(state: &'a State, run: &Run, requirement: &str) -> Option<&'a String> {
+pub fn commit_in_run<'a>(state: &'a State, run: &'a Run, requirement: &str) -> Option<&'a String> {
+    if let Some(commit) =
+        run.policy.reproduces.as_ref().and_then(|it| it.git_commits.get(requirement))
+    {
+        return Some(commit);
+    }
     // The tasks of a stage share their environment, but some may have been skipped.
     let resolved = run.stages.keys().filter_map(|stage| {
         state.stage_tasks(&run.project, &run.name, stage).find(|task| !task.inputs.is_empty())

@@ -3,6 +3,7 @@
 //! The decision functions do no I/O, never wait and read no clock of their own. The server's controllers and agent sessions
 //! call them and propose the result; `tests/simulation` runs the same functions, through the re-exports at the crate root.
 
+pub mod cache_trust;
 pub mod content_key;
 pub mod context;
 pub mod deploy;
@@ -11,15 +12,18 @@ pub mod expressions;
 pub mod forks;
 pub mod git_requirements;
 mod gpu_samples;
+mod input_locations;
 pub mod liveness;
 pub mod logs;
 pub mod membership;
 pub mod node_timeouts;
 pub mod old_agents;
 pub mod permissions;
+pub mod preparation;
 pub mod promotion;
 pub mod push;
 pub mod reports;
+pub mod reproduction;
 pub mod requeue;
 pub mod resolve;
 pub mod retention;

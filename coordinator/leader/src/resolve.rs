@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::Expr;
-use runyard_pipeline::{ModelAt, ModelRef, Source, Stage, StageKind};
+use runyard_pipeline::{ModelAt, ModelRef, Preparation, Source, Stage, StageKind};
 use runyard_state::entity::{
     ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
@@ -12,7 +12,7 @@ use runyard_types::{Cause, Digest, ProjectName, TaskKey};
 
 use crate::expressions::TaskEnv;
 use crate::sweep::outputs as sweep_outputs;
-use crate::{git_requirements, stage_spec};
+use crate::{git_requirements, preparation, stage_spec};
 
 pub type ResolveFailure = (Cause, String);
 
@@ -53,6 +53,9 @@ pub fn task_readiness(
         let reason = format!("deployment skipped: {reason}");
         return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
     }
+    if let Some(reason) = preparation::unprepared_reason(state, run, stage)? {
+        return Ok(TaskReadiness::Is(Resolution::Skip { reason }));
+    }
     let inputs = inputs(state, run, stage, task)?;
     // The state cannot resolve an image's tag or a git branch, or fingerprint a sweep's mounts.
     let is_mount = |input: &ResolvedInput| matches!(input.source, ResolvedSource::Mount { .. });
@@ -76,7 +79,10 @@ pub fn variables(
     stage: &Stage,
     task: &Task,
 ) -> Result<BTreeMap<String, String>, (Cause, String)> {
-    TaskEnv { state, run, stage, task }.variables().map_err(|reason| (Cause::Error, reason))
+    let own = TaskEnv { state, run, stage, task }.variables();
+    let mut variables = own.map_err(|reason| (Cause::Error, reason))?;
+    variables.extend(preparation::commit_variables(state, run, stage));
+    Ok(variables)
 }
 
 /// Returns the reason for skipping the task, or `None` if it is not skipped.
@@ -85,6 +91,7 @@ fn skipped(run: &Run, stage: &Stage, env: &TaskEnv<'_>) -> Result<Option<String>
         stage
             .needs
             .iter()
+            .filter(|need| !Preparation::is_stage_name(need))
             .filter_map(|need| Some((need, run.stages.get(need)?)))
             .find(|(_, progress)| !progress.is_success())
             .map(|(need, progress): (_, &StageProgress)| format!("{need} {}", past(progress)))
@@ -178,10 +185,19 @@ fn inputs(
             Source::Mount { path, digest } => {
                 ResolvedSource::Mount { path: path.clone(), digest: *digest, found: None }
             }
-            Source::Model(model) => match input_of_sweep(state, task, name.as_str()) {
-                Some(pinned) => pinned.source.clone(),
-                None => ResolvedSource::Tree(model_root(state, &run.project, model)?),
-            },
+            Source::Model(model) => {
+                let pinned = run.pin_for(&stage.name, &input.source);
+                match (pinned, input_of_sweep(state, task, name.as_str())) {
+                    (Some(pinned), _) => ResolvedSource::Tree(pinned.root),
+                    (None, Some(of_sweep)) => of_sweep.source.clone(),
+                    (None, None) => ResolvedSource::Tree(model_root(state, &run.project, model)?),
+                }
+            }
+            Source::Dataset(_) | Source::Remote(_) => {
+                preparation::prepared_source(state, run, stage, input).ok_or_else(|| {
+                    (Cause::Error, format!("input `{name}` was not prepared; submit the run again"))
+                })?
+            }
         };
         resolved.push(ResolvedInput {
             name: name.to_string(),

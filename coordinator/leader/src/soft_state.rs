@@ -11,14 +11,15 @@ use runyard_proto::agent::{
     NodeHealth, Report, RevisionReport, ToAgent, UpgradeReport, WorkerReport,
 };
 use runyard_proto::v1::{Device, DeviceSample};
-use runyard_scheduler::QueueMemory;
+use runyard_scheduler::{Demand, QueueMemory};
 use runyard_state::State;
 use runyard_state::entity::Liveness;
-use runyard_types::{DeploymentName, NodeName, ProjectName, WorkerKey};
+use runyard_types::{DeploymentName, Digest, NodeName, ProjectName, WorkerKey};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use crate::gpu_samples::GpuTrends;
+use crate::input_locations::InputLocations;
 use crate::node_timeouts::NodeTimeouts;
 
 /// The channel for messages to an agent. Messages are boxed because the channel preallocates 32
@@ -102,6 +103,7 @@ struct SoftStateInner {
     grants: BTreeSet<(NodeName, ProjectName)>,
     /// What the last scheduling pass left for the next one.
     queue_memory: QueueMemory,
+    input_locations: InputLocations,
 }
 
 impl SoftStateInner {
@@ -545,6 +547,19 @@ impl LeaderSoftState {
             inner.contacts.get(node)?.session.as_ref()?;
             inner.revisions.get(&(key.clone(), node.clone())).cloned()
         })
+    }
+
+    /// Records the large inputs that a worker has put into its node's cache.
+    pub(crate) fn record_large_inputs(&self, node: &NodeName, inputs: &BTreeMap<String, u64>) {
+        for (root, bytes) in inputs {
+            let Ok(root) = Digest::parse(root) else { continue };
+            self.with(|inner| inner.input_locations.record(node, root, *bytes));
+        }
+    }
+
+    /// Makes `demands` prefer the nodes that have their large inputs.
+    pub(crate) fn prefer_input_nodes(&self, state: &State, demands: &mut [Demand]) {
+        self.with(|inner| inner.input_locations.prefer(state, demands));
     }
 
     pub(crate) fn queue_memory(&self) -> QueueMemory {

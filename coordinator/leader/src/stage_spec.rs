@@ -1,12 +1,16 @@
 //! Derives a stage's parameters, command and Python environment from its run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_pipeline::{PythonSource, Stage, StageKind, command_line, param_variable};
+use runyard_pipeline::{
+    Pipeline, PythonSource, SecretName, Source, Stage, StageKind, command_line, param_variable,
+};
 use runyard_proto::agent::RungRule;
 use runyard_state::entity::{PythonEnvironment, Run, Task};
 use runyard_state::stage_uses_new_features;
-use runyard_types::Name;
+use runyard_types::{Name, StageName};
+
+use crate::preparation::credential_names;
 
 /// Returns the parameters that a stage receives and that are part of its cache key.
 ///
@@ -26,6 +30,22 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .collect()
 }
 
+/// Drops the parameters that only stages outside `part` use. Otherwise they would count as
+/// unreferenced, be passed to every remaining stage, and change its cache key.
+pub fn retain_params_of(
+    part: &Pipeline,
+    whole: &Pipeline,
+    readers: &BTreeMap<Name, BTreeSet<StageName>>,
+    params: &mut BTreeMap<String, String>,
+) {
+    params.retain(|name, _| {
+        let Ok(name) = Name::new(name) else { return true };
+        let reads = |stage: &Stage| readers.get(&name).is_some_and(|all| all.contains(&stage.name));
+        whole.stages.iter().all(|stage| !mentions(stage, &name))
+            || part.stages.iter().any(|stage| mentions(stage, &name) || reads(stage))
+    });
+}
+
 /// Returns the parameters of a task: those of its stage, overridden by a trial's values.
 pub(crate) fn task_params(run: &Run, stage: &Stage, task: &Task) -> BTreeMap<Name, String> {
     let mut params = visible_params(run, stage);
@@ -39,9 +59,12 @@ pub(crate) fn matrix_values(task: &Task) -> impl Iterator<Item = (&str, &str)> {
 }
 
 /// Returns the variables with a trial's number and seed. Empty for any other task.
-pub(crate) fn trial_variables(task: &Task) -> Vec<(String, String)> {
+pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
     let Some((trial, number)) = task.trial().zip(task.key.index) else { return Vec::new() };
-    let variables = [("RUNYARD_TRIAL", number), ("RUNYARD_TRIAL_SEED", trial.seed)];
+    let reproduced = run.policy.reproduces.as_ref().zip(task.stage.as_ref());
+    let original = reproduced.and_then(|(it, stage)| it.original_trial(stage, number));
+    let (number, seed) = original.map_or((number, trial.seed), |it| (it.number, it.seed));
+    let variables = [("RUNYARD_TRIAL", number), ("RUNYARD_TRIAL_SEED", seed)];
     variables.map(|(name, value)| (name.to_owned(), value.to_string())).into()
 }
 
@@ -141,6 +164,21 @@ pub(crate) fn pinned_python_environment(stage: &Stage, task: &Task) -> Option<Py
 /// them, and otherwise the file's version.
 pub(crate) fn pipeline_version(run: &Run, stage: &Stage) -> u32 {
     if stage_uses_new_features(&run.pipeline, stage) { run.pipeline.version } else { 0 }
+}
+
+/// Returns the secrets that a task of `stage` receives.
+pub(crate) fn secret_names(stage: &Stage, task: &Task) -> BTreeSet<SecretName> {
+    if stage.preparation.is_some() { credential_names(task) } else { stage.secrets.clone() }
+}
+
+/// Returns the patterns that select the files of an input's tree. Empty if it is taken whole.
+pub fn include_patterns<'a>(stage: &'a Stage, input: &str) -> &'a [String] {
+    let written = match &stage.preparation {
+        Some(it) => Some(&it.input).filter(|_| input == runyard_pipeline::Preparation::FILES),
+        None => stage.inputs.get(input),
+    };
+    // The tree of a remote input has only the selected files.
+    written.filter(|it| !matches!(it.source, Source::Remote(_))).map_or(&[], |it| &it.include)
 }
 
 /// Returns whether the leader runs the stage itself, as it does gates and deploy stages.

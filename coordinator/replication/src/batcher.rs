@@ -27,6 +27,8 @@ pub(crate) struct QueuedProposal {
     /// Whether the commands need an entry of their own, because a peer must be able to stop right
     /// after them.
     pub(crate) is_alone: bool,
+    /// The only Raft term in which the commands may enter the log, if they are bound to one.
+    pub(crate) term: Option<u64>,
     pub(crate) answer: oneshot::Sender<Result<Vec<ApplyResult>, ProposeError>>,
 }
 
@@ -74,8 +76,9 @@ impl ProposalBatcher {
         let (mut queue, mut next, mut left) = (self.queue(), Vec::new(), bytes_max);
         while let Some(caller) = queue.waiting.pop_front() {
             let bytes = caller.bytes();
-            let goes_apart =
-                |last: &QueuedProposal| last.is_alone || caller.is_alone || bytes > left;
+            let goes_apart = |last: &QueuedProposal| {
+                last.is_alone || caller.is_alone || last.term != caller.term || bytes > left
+            };
             if next.last().is_some_and(goes_apart) {
                 queue.waiting.push_front(caller);
                 break;
@@ -152,7 +155,7 @@ mod tests {
     fn caller(ids: &[&str]) -> (QueuedProposal, Answer) {
         let (answer, receive) = oneshot::channel();
         let commands = ids.iter().map(|id| encode(&command(id))).collect();
-        (QueuedProposal { commands, is_alone: false, answer }, receive)
+        (QueuedProposal { commands, is_alone: false, term: None, answer }, receive)
     }
 
     #[test]

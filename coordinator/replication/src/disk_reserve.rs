@@ -8,6 +8,8 @@ use runyard_state::{Command, RepositoryChange, RevisionStep};
 pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
     match command {
         Command::CancelRun(_)
+        | Command::CondemnPacks(_)
+        | Command::ForgetPacks(_)
         | Command::StopSweep(_)
         | Command::ReportWorkers(_)
         | Command::FinishAttempt(_)
@@ -37,10 +39,15 @@ pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
         | Command::SetPeer(_)
         | Command::RemovePeer(_)
         | Command::HaltPeer(_)
+        | Command::RecordBlobMove(_)
         | Command::RevokeToken(_)
         | Command::RemoveUser(_)
         | Command::RemoveSecret(_)
         | Command::ClearOutbox(_)
+        | Command::SetRetention(_)
+        | Command::ExpireData(_)
+        | Command::RemoveDataset(_)
+        | Command::RemoveDataTrigger(_)
         | Command::SteerUpgrade(_)
         | Command::StepUpgrade(_) => true,
         Command::SetUser(command) => command.disabled == Some(true),
@@ -51,6 +58,12 @@ pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
         Command::Once(once) => may_use_wal_reserve(&once.command),
         Command::SubmitRun(_)
         | Command::RecordPoll(_)
+        | Command::AddDatasetVersion(_)
+        | Command::SetDatasetAlias(_)
+        | Command::AddModelVersion(_)
+        | Command::UpdateModelVersion(_)
+        | Command::SetRepositoryTriggers(_)
+        | Command::RefuseFiring(_)
         | Command::ApproveRun(_)
         | Command::ApproveGateChanges(_)
         | Command::RetryRun(_)

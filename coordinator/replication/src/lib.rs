@@ -7,6 +7,7 @@ mod archive_record;
 mod batcher;
 mod clock_skew;
 mod disk_reserve;
+mod in_flight;
 mod replicated_state;
 mod state_machine;
 

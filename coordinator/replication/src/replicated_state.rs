@@ -17,6 +17,7 @@ use crate::archive_overlay::ArchivedRunOverlay;
 use crate::batcher::{self, ProposalBatcher, QueuedProposal};
 use crate::clock_skew::{self, ClockSkewDetector};
 use crate::disk_reserve;
+use crate::in_flight::InFlightEntries;
 use crate::state_machine::consistency_check::ConsistencySnapshots;
 use crate::state_machine::{PublishedState, StateView};
 
@@ -93,6 +94,9 @@ pub struct ReplicatedState {
     published: Arc<PublishedState>,
     /// The queued proposals.
     gather: Arc<ProposalBatcher>,
+    in_flight: Arc<InFlightEntries>,
+    /// The only term in which this handle proposes, if it is bound to one.
+    term: Option<u64>,
     /// Whether reads use the local view, however stale it is.
     is_stale: bool,
     /// A run to include in every view, even if it has been archived.
@@ -111,6 +115,8 @@ impl ReplicatedState {
             consensus: Arc::new(consensus),
             published,
             gather: Arc::default(),
+            in_flight: Arc::default(),
+            term: None,
             is_stale: false,
             past: None,
         }
@@ -128,6 +134,18 @@ impl ReplicatedState {
     /// Returns a handle for stale reads, which succeed even without a leader.
     pub fn stale(&self) -> Self {
         Self { is_stale: true, ..self.clone() }
+    }
+
+    /// Returns a handle whose proposals fail unless this peer still leads in `term`, even if it has
+    /// been elected again. Another leader may have collected blobs in between.
+    pub fn in_term(&self, term: u64) -> Self {
+        Self { term: Some(term), ..self.clone() }
+    }
+
+    /// Waits until every proposal whose caller has returned or was cancelled has its outcome.
+    pub async fn wait_for_proposals(&self) {
+        // A cancelled proposal that is still queued is never proposed.
+        self.in_flight.wait().await;
     }
 
     /// Returns a handle whose views include a run that may have been archived.
@@ -230,7 +248,7 @@ impl ReplicatedState {
         is_alone: bool,
     ) -> Result<Vec<ApplyResult>, ProposalError> {
         let (answer, receive) = oneshot::channel();
-        let caller = QueuedProposal { commands, is_alone, answer };
+        let caller = QueuedProposal { commands, is_alone, term: self.term, answer };
         if self.gather.add(caller).map_err(ProposalError::Propose)? {
             self.clone().propose_next_batch();
         }
@@ -246,10 +264,9 @@ impl ReplicatedState {
             DiskState::Ready => GATHERED_BYTES_MAX,
             _ => SCARCE_BYTES_MAX,
         };
+        let in_flight = self.in_flight.begin();
         let callers = self.gather.next(bytes_max);
-        if callers.is_empty() {
-            return;
-        }
+        let Some(term) = callers.first().map(|caller| caller.term) else { return };
         // Use the state's version, not this binary's: older binaries must be able to follow until
         // the operator finalizes the upgrade.
         let min_version = self.local_view().state.version;
@@ -262,9 +279,10 @@ impl ReplicatedState {
                 replicated.gather.refuse(error);
             }
             batcher::answer(callers, done);
+            drop(in_flight);
             replicated.propose_next_batch();
         };
-        self.consensus.propose(entry, Box::new(done));
+        self.consensus.propose_in_term(term, entry, Box::new(done));
     }
 
     fn denied(&self, error: ProposeError) -> ProposalError {
@@ -372,7 +390,8 @@ mod tests {
         assert_eq!(cut.concat(), sizes.map(|bytes| encode(&command(bytes))));
         for commands in cut {
             let at = EntryTimestamp { wall: TimestampMs(u64::MAX), delta: DurationMs(u64::MAX) };
-            let caller = QueuedProposal { commands, is_alone: false, answer: oneshot::channel().0 };
+            let answer = oneshot::channel().0;
+            let caller = QueuedProposal { commands, is_alone: false, term: None, answer };
             let entry = batcher::entry(u32::MAX, at, &[caller]);
             assert!(entry.len() <= ENTRY_BYTES_MAX, "{}", entry.len());
         }

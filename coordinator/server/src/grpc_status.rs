@@ -72,7 +72,26 @@ pub(crate) fn refused(refusal: &CommandError) -> Status {
 
 /// Maps a blob store error to a status.
 pub(crate) fn store(error: StoreError) -> Status {
-    Status::internal(error_chain(&error))
+    store_status(&error)
+}
+
+/// Runs `answer`, but fails if it read the store during an outage, and so may be wrong or incomplete.
+pub(crate) fn with_available_store<T>(answer: impl FnOnce() -> T) -> Result<T, Status> {
+    runyard_blobs::store::unless_unavailable(answer).ok_or_else(store_unavailable)
+}
+
+pub(crate) fn store_unavailable() -> Status {
+    Status::unavailable("the blob store is unavailable; try again, or see the coordinator's log")
+}
+
+fn store_status(error: &StoreError) -> Status {
+    match error {
+        // A retry does not help with a failing or full disk.
+        StoreError::Io { .. } => Status::internal(error_chain(error)),
+        _ if error.is_full() => Status::resource_exhausted(error_chain(error)),
+        _ if error.is_transient() => Status::unavailable(error_chain(error)),
+        _ => Status::internal(error_chain(error)),
+    }
 }
 
 /// Maps an error reading a log's segment lists to a status.
@@ -85,11 +104,7 @@ pub(crate) fn list(error: ManifestChainError) -> Status {
 
 /// Maps a blob store error that is shared by all requests in one fsync batch.
 pub(crate) fn shared_store(error: std::sync::Arc<StoreError>) -> Status {
-    match *error {
-        // Retryable: the next leader will accept the write.
-        StoreError::Fenced { .. } => Status::unavailable(error.to_string()),
-        _ => Status::internal(error.to_string()),
-    }
+    store_status(&error)
 }
 
 pub(crate) fn internal(error: &dyn std::error::Error) -> Status {

@@ -36,6 +36,7 @@ mod repositories;
 mod rpc_policy;
 mod stage_cache;
 mod startup;
+mod storage_roots;
 #[cfg(test)]
 mod testing;
 mod web;
@@ -47,9 +48,9 @@ pub use cluster::versions::PreUpgradeBackupError;
 pub use config::ServerConfig;
 pub use controllers::gate::child_process::gate_child_main;
 pub use runyard_backup::{
-    BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup, RecoveryReport,
-    RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, inspect, list, recover,
-    resolve_backup_dir, restore, verify, verify_backup_file,
+    BackupDir, BackupError, BackupSummary, BlobCheckReport, ClusterRecovery, ListedBackup,
+    RecoveryReport, RestoreCa, RestoreReport, StoreSummary, VerifiedBackup, backup_size, inspect,
+    list, recover, resolve_backup_dir, restore, verify, verify_backup_file,
 };
 pub use runyard_datadir::error::InitError;
 pub use runyard_datadir::init::{ExternalCa, InitReport, init, init_cluster_with_ca};

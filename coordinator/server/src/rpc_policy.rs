@@ -233,6 +233,53 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .subject_field(2)
         .audited()
         .audit_fields(&[AuditField::Text(3, "stage"), AuditField::Flag(4, "now")]),
+    // The service requires the operator role if the dataset starts a pipeline that has it.
+    users("/runyard.v1.Datasets/Add", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(3, "root"),
+            AuditField::Text(4, "in_place"),
+            AuditField::Flag(6, "check_only"),
+        ]),
+    users("/runyard.v1.Datasets/List", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Datasets/Get", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Datasets/SetAlias", Operator, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(3, "alias"),
+            AuditField::Number(4, "version"),
+            AuditField::Flag(5, "remove"),
+        ]),
+    users("/runyard.v1.Datasets/Remove", Operator, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Number(3, "version")]),
+    users("/runyard.v1.Datasets/ListTriggers", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Datasets/RemoveTrigger", Operator, RoleScope::Project)
+        .exempt_from_memory_limit()
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Models/AddModel", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .with(7, "setting an alias (`alias`)", Operator, RoleScope::Project)
+        .audit_fields(&[
+            AuditField::Text(3, "root"),
+            AuditField::Text(7, "alias"),
+            AuditField::Flag(8, "check_only"),
+        ]),
+    users("/runyard.v1.Models/UpdateModel", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited()
+        .audit_fields(&[AuditField::Text(3, "version")]),
+    users("/runyard.v1.Provenance/Trace", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Provenance/Reproduce", Submitter, RoleScope::Project)
+        .subject_field(2)
+        .audited(),
+    users("/runyard.v1.Provenance/CompareReproduction", Viewer, RoleScope::Project),
     users("/runyard.v1.Models/ListModels", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetModel", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
@@ -287,12 +334,33 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Repositories/ApproveRun", Operator, RoleScope::Project)
         .subject_field(2)
         .audited(),
+    users("/runyard.v1.Storage/GetRetention", Viewer, RoleScope::ProjectOrAll(1)),
+    users("/runyard.v1.Storage/SetRetention", Admin, RoleScope::ProjectOrAll(1))
+        .audited()
+        .audit_fields(&[
+            AuditField::Text(2, "outputs"),
+            AuditField::Text(3, "checkpoints"),
+            AuditField::Text(4, "logs"),
+            AuditField::Text(5, "cache"),
+        ]),
+    users("/runyard.v1.Storage/MeasureStorage", Viewer, RoleScope::Somewhere).traffic(Stream),
+    users("/runyard.v1.Storage/ExplainStorage", Viewer, RoleScope::Project).traffic(Stream),
+    users("/runyard.v1.Storage/CollectStorage", Admin, RoleScope::ProjectOrAll(1))
+        .traffic(Stream)
+        .audited()
+        .audit_fields(&[AuditField::Flag(2, "dry_run"), AuditField::Number(3, "grace_ms")]),
+    users("/runyard.v1.Storage/CheckStorage", Operator, RoleScope::ProjectOrAll(1))
+        .traffic(Stream)
+        .audited(),
     blobs("/runyard.v1.Blobs/FindMissing", Viewer),
     blobs("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
     blobs("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
     blobs("/runyard.v1.Blobs/PackStatus", Submitter),
     blobs("/runyard.v1.Blobs/UploadPack", Submitter).long(),
     blobs("/runyard.v1.Blobs/PutChunks", Submitter),
+    blobs("/runyard.v1.Blobs/BeginDirectUpload", Submitter),
+    blobs("/runyard.v1.Blobs/FinishDirectUpload", Submitter),
+    blobs("/runyard.v1.Blobs/PresignChunks", Viewer).stale_read(),
     // The service checks who owns the worker.
     users("/runyard.v1.Workers/Open", Submitter, RoleScope::Project)
         .traffic(Stream)
@@ -466,6 +534,8 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.peer.v1.Peer/Snapshot", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Announce", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Reach", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/CheckBlobs", CallerKind::Peers),
+    RpcPolicy::new("/runyard.peer.v1.Peer/HoldCollection", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Digest", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Renew", CallerKind::Peers),
     RpcPolicy::new("/runyard.peer.v1.Peer/Certificates", CallerKind::Peers),
@@ -492,6 +562,8 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     users("/api/v1/nodes/{node}", Viewer, RoleScope::Somewhere),
     users("/api/v1/models", Viewer, RoleScope::Project),
     users("/api/v1/models/{model}", Viewer, RoleScope::Project),
+    users("/api/v1/datasets", Viewer, RoleScope::Project),
+    users("/api/v1/datasets/{dataset}", Viewer, RoleScope::Project),
     users("/api/v1/deployments", Viewer, RoleScope::Project),
     users("/api/v1/deployments/{deployment}", Viewer, RoleScope::Project),
     users("/api/v1/events", Viewer, RoleScope::Project),

@@ -3,13 +3,18 @@
 
 use std::sync::Arc;
 
-use runyard_blobs::BlobStore;
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_leader::cache_trust::RunTrust;
 use runyard_leader::forks::is_fork_task;
 use runyard_replication::ReplicatedState;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskResult, TaskState};
+use runyard_support::wall_ms;
 use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
+
+/// A hit is recorded at most this often per entry, because recording it writes the entry again.
+const USE_PRECISION_MS: u64 = 3_600_000;
 
 /// The value stored under a content key.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -19,21 +24,59 @@ pub(crate) struct StageCacheEntry {
     pub(crate) attempt: String,
     pub(crate) at_ms: u64,
     pub(crate) result: TaskResult,
+    /// When the entry was last hit, if that was long after `at_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) used_ms: Option<u64>,
+    #[serde(default)]
+    pub(crate) trust: RunTrust,
 }
 
-/// Returns the cached result for `key`, if all of its outputs are still in the store.
+impl StageCacheEntry {
+    /// Returns when the entry was written or last hit, to within an hour.
+    pub(crate) fn last_used_ms(&self) -> u64 {
+        self.used_ms.unwrap_or(self.at_ms)
+    }
+}
+
+/// Returns all entries of a project, which does not count as using them. Their outputs may have
+/// been collected.
+///
+/// # Errors
+/// Fails if the list would be incomplete.
+pub(crate) fn entries(
+    store: &BlobStore,
+    project: &ProjectName,
+) -> Result<Vec<StageCacheEntry>, StoreError> {
+    let objects = store.ac_entries(project)?;
+    // Other action objects, such as a sweep's points, refer to no blobs.
+    Ok(objects
+        .into_iter()
+        .filter_map(|(_, bytes)| decode("a cached result", &bytes).ok())
+        .collect())
+}
+
+/// Returns the cached result for `key`, if all of its outputs are still in the store. To restore
+/// it, the caller must already hold a [guard](BlobStore::guard).
 pub(crate) fn find(
     store: &BlobStore,
     project: &ProjectName,
     key: &Digest,
 ) -> Option<StageCacheEntry> {
+    // A new leader may not have all entries yet.
+    store.check_caught_up().ok()?;
     let bytes = store.ac_get(project, key)?;
-    let cached: StageCacheEntry = decode("a cached result", &bytes).ok()?;
+    let mut cached: StageCacheEntry = decode("a cached result", &bytes).ok()?;
     let whole = cached
         .result
         .outputs
         .values()
         .all(|output| store.has_tree(project, output.root).unwrap_or(false));
+    let now = wall_ms();
+    if whole && now.saturating_sub(cached.last_used_ms()) > USE_PRECISION_MS {
+        cached.used_ms = Some(now);
+        // If this fails, the entry merely expires earlier.
+        let _ = store.ac_put(project, key, &encode(&cached));
+    }
     whole.then_some(cached)
 }
 
@@ -53,7 +96,8 @@ pub(crate) async fn remember(
     let storing = tokio::task::spawn_blocking(move || {
         for (project, key, cached) in left {
             // A failure here only costs a later recomputation.
-            if let Err(error) = store.ac_put(&project, &key, &encode(&cached)) {
+            let put = || store.ac_put(&project, &key, &encode(&cached));
+            if let Err(error) = store.without_waiting(put) {
                 tracing::warn!(attempt = cached.attempt, %error, "failed to cache task result");
             }
         }
@@ -72,11 +116,19 @@ fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Sta
     if is_fork_task(state, &task.key) {
         return None;
     }
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    // A reproduction must not replace the result that it is compared with.
+    if run.policy.reproduces.is_some() {
+        return None;
+    }
+    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
     let cached = StageCacheEntry {
         version: 1,
         attempt: attempt.to_string(),
         at_ms: ended.ended_at.map_or(0, |at| at.0),
         result: TaskResult::clone(&task.result),
+        used_ms: None,
+        trust: RunTrust::of_result(state, run, stage),
     };
     Some((attempt.task.project.clone(), key, cached))
 }
@@ -102,11 +154,41 @@ fn may_cache(state: &State, task: &Task) -> bool {
 mod tests {
     use std::collections::BTreeMap;
 
+    use runyard_state::entity::OutputRoot;
     use runyard_state::{Command, Resolution, ResolveTasks};
     use runyard_test_state::{StateFixture, task};
     use runyard_types::Outcome;
 
     use super::*;
+
+    #[test]
+    fn hit_records_the_use_and_entry_without_its_outputs_is_a_miss() {
+        let dir = tempfile::tempdir().expect("a folder");
+        let store = BlobStore::open(dir.path()).expect("a store");
+        let (project, key) = (ProjectName::default_project(), Digest::of(b"key"));
+        let mut nodes = Vec::new();
+        let root = runyard_blobs::tree::encode_dir(&[], &mut nodes).expect("a tree");
+        let mut result = TaskResult::default();
+        result
+            .outputs
+            .insert("out".to_owned(), OutputRoot { root, kind: String::new(), bytes: 0, files: 0 });
+        let attempt = "p-1/a/1".to_owned();
+        let entry = StageCacheEntry {
+            version: 1,
+            attempt,
+            at_ms: 7,
+            result,
+            used_ms: None,
+            trust: Default::default(),
+        };
+        store.ac_put(&project, &key, &encode(&entry)).expect("written");
+        let last_used = || entries(&store, &project).expect("listed")[0].last_used_ms();
+        assert!(find(&store, &project, &key).is_none());
+        assert_eq!(last_used(), 7);
+        store.put_chunks(&project, nodes).expect("stored");
+        assert!(find(&store, &project, &key).is_some());
+        assert!(last_used() > USE_PRECISION_MS);
+    }
 
     #[test]
     fn fork_reads_the_stage_cache_but_never_writes_it() {

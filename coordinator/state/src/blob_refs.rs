@@ -1,111 +1,231 @@
 //! Enumerates the blobs that the state references, which are the roots for garbage collection.
+//!
+//! A reference that is missing here is data that collection deletes. The server's
+//! `storage_roots::digest_fields` test lists every stored digest, and fails on a new one.
 
-use std::fmt;
+use std::collections::BTreeSet;
 
-use runyard_types::{DeploymentName, Digest, ModelName, ProjectName, RunName, TaskKey};
+use runyard_types::{Digest, ProjectName};
 
-use crate::entity::ResolvedSource;
+use crate::blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
+use crate::blob_ref::{BlobKind, BlobOwner, BlobPart, BlobRef, StorageKind};
+use crate::entity::{Ancestor, ResolvedSource, RetainedData, Run, Task};
 use crate::state::State;
-
-/// A reference from the state to an object in the blob store.
-#[derive(Debug, Clone, Copy)]
-pub struct BlobRef<'a> {
-    pub project: &'a ProjectName,
-    pub digest: Digest,
-    pub shape: BlobKind,
-    pub owner: BlobOwner<'a>,
-}
-
-/// How a referenced object is stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BlobKind {
-    /// The root of a tree.
-    Tree,
-    /// A single blob.
-    Blob,
-    /// A blob that lists the segments of a log or metrics stream.
-    Manifest,
-}
-
-/// The entity that holds a blob reference.
-#[derive(Debug, Clone, Copy)]
-pub enum BlobOwner<'a> {
-    Run(&'a RunName),
-    Task(&'a TaskKey),
-    Model(&'a ModelName),
-    Deployment(&'a DeploymentName),
-    Archive,
-}
-
-impl fmt::Display for BlobOwner<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Run(run) => write!(f, "run {run}"),
-            Self::Task(task) => write!(f, "task {task}"),
-            Self::Model(model) => write!(f, "model {model}"),
-            Self::Deployment(deployment) => write!(f, "deployment {deployment}"),
-            Self::Archive => f.write_str("the archive"),
-        }
-    }
-}
 
 impl State {
     /// Calls `visit` for every object that the blob store must hold for this state, once per
-    /// reference.
+    /// reference. What has expired is left out.
     ///
     /// Objects that only archived runs reference are not visited. They are listed in the archive,
     /// of which only the newest manifest is visited.
     pub fn for_each_blob_ref(&self, mut visit: impl FnMut(BlobRef<'_>)) {
-        for ((project, name), run) in self.runs.iter() {
-            let owner = BlobOwner::Run(name);
-            for digest in run.code_root.iter().chain(run.files.values()) {
-                visit(BlobRef { project, digest: *digest, shape: BlobKind::Tree, owner });
-            }
-        }
-        for (key, task) in self.tasks.iter() {
-            let mut visit = |digest: &Digest, shape| {
-                let (project, owner) = (&key.project, BlobOwner::Task(key));
-                visit(BlobRef { project, digest: *digest, shape, owner });
-            };
-            for input in &task.inputs {
-                if let ResolvedSource::Tree(root) = &input.source {
-                    visit(root, BlobKind::Tree);
+        for project in self.projects_with_blobs() {
+            self.for_each_project_blob_ref(&RetentionRules::new(self, project), &mut |held| {
+                if !held.is_expired() {
+                    visit(held);
                 }
-            }
-            task.result.outputs.values().for_each(|output| visit(&output.root, BlobKind::Tree));
-            task.gate.iter().for_each(|gate| visit(&gate.record, BlobKind::Blob));
-            let saved = task.attempts.iter().filter_map(|attempt| attempt.progress.as_ref());
-            let parts =
-                saved.flat_map(|progress| &progress.saved).flat_map(|one| one.parts.values());
-            parts.for_each(|part| visit(&part.root, BlobKind::Tree));
-            let workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
-            for sealed in workers.flat_map(|worker| [&worker.log, &worker.metrics]) {
-                sealed.manifest.iter().for_each(|manifest| visit(manifest, BlobKind::Manifest));
-            }
+            });
         }
-        for ((project, name), model) in self.models.iter() {
-            let owner = BlobOwner::Model(name);
+    }
+
+    /// Returns the projects that may reference blobs.
+    pub fn projects_with_blobs(&self) -> BTreeSet<&ProjectName> {
+        let mut all: BTreeSet<&ProjectName> = self.archives.keys().collect();
+        all.extend(self.runs.keys().map(|key| &key.0));
+        all.extend(self.models.keys().map(|key| &key.0));
+        all.extend(self.datasets.keys().map(|key| &key.0));
+        all.extend(self.deployments.keys().map(|key| &key.0));
+        all.extend(self.data_triggers.triggers.keys().map(|key| &key.0));
+        all
+    }
+
+    /// Visits the references of the project of `rules`, including the expired ones.
+    pub fn for_each_project_blob_ref(
+        &self,
+        rules: &RetentionRules,
+        visit: &mut dyn FnMut(BlobRef<'_>),
+    ) {
+        let project = rules.project();
+        self.visit_versions(project, visit);
+        self.visit_deployments_and_triggers(project, visit);
+        for run in self.runs.values().filter(|run| run.project == *project) {
+            rules.visit_run(run, self.tasks_of(run).map(|task| &**task), visit);
+        }
+        let is_replica = |task: &Task| task.key.run().is_none() && task.key.project == *project;
+        for task in self.tasks.values().filter(|task| is_replica(task)) {
+            rules.visit_replica(task, visit);
+        }
+        if let Some(manifest) = self.archives.get(project).and_then(|archive| archive.manifest) {
+            let held = BlobRef::new(project, BlobOwner::Archive, StorageKind::History, manifest);
+            visit(BlobRef { shape: BlobKind::Manifest, ..held });
+        }
+    }
+
+    fn visit_versions(&self, project: &ProjectName, visit: &mut dyn FnMut(BlobRef<'_>)) {
+        for model in self.models.values().filter(|model| model.project == *project) {
             for version in &model.versions {
-                visit(BlobRef { project, digest: version.root, shape: BlobKind::Tree, owner });
+                let owner = BlobOwner::Model(&model.name, version.number);
+                let held = BlobRef::new(project, owner, StorageKind::Models, version.root);
+                visit(held);
                 if let Some(digest) = version.gate_record {
-                    visit(BlobRef { project, digest, shape: BlobKind::Blob, owner });
+                    visit(BlobRef {
+                        digest,
+                        shape: BlobKind::Blob,
+                        part: BlobPart::GateRecord,
+                        ..held
+                    });
+                }
+                visit_ancestors(held, &version.made_from, visit);
+            }
+        }
+        for dataset in self.datasets.values().filter(|dataset| dataset.project == *project) {
+            for version in dataset.live_versions() {
+                let owner = BlobOwner::Dataset(&dataset.name, version.number);
+                let held = BlobRef::new(project, owner, StorageKind::Datasets, version.root);
+                visit(held);
+                visit_ancestors(held, &version.made_from, visit);
+            }
+        }
+    }
+
+    fn visit_deployments_and_triggers(
+        &self,
+        project: &ProjectName,
+        visit: &mut dyn FnMut(BlobRef<'_>),
+    ) {
+        // The revisions of a removed deployment count too: the server of a rolled-back model is
+        // compared with their code.
+        for deployment in self.deployments.values().filter(|own| own.project == *project) {
+            for revision in &deployment.revisions {
+                let owner = BlobOwner::Deployment(&deployment.name, revision.number);
+                let held = BlobRef::new(
+                    project,
+                    owner,
+                    StorageKind::Deployments,
+                    revision.spec.model_root,
+                );
+                visit(held);
+                if let Some(digest) = revision.spec.code_root {
+                    visit(BlobRef { digest, part: BlobPart::Code, ..held });
                 }
             }
         }
-        for (project, archive) in self.archives.iter() {
-            let (shape, owner) = (BlobKind::Manifest, BlobOwner::Archive);
-            archive
-                .manifest
-                .iter()
-                .for_each(|&digest| visit(BlobRef { project, digest, shape, owner }));
+        for (_, trigger) in self.data_triggers_of(project) {
+            let Some(template) = &trigger.template else { continue };
+            let owner = BlobOwner::Trigger(&trigger.declaration.pipeline);
+            let code = template.code_root.map(|root| (BlobPart::Code, root));
+            let files = template.files.iter().map(|(path, root)| (BlobPart::File(path), *root));
+            for (part, digest) in code.into_iter().chain(files) {
+                visit(BlobRef { part, ..BlobRef::new(project, owner, StorageKind::Code, digest) });
+            }
         }
-        for ((project, name), deployment) in self.deployments.iter() {
-            let owner = BlobOwner::Deployment(name);
-            for spec in deployment.revisions.iter().map(|revision| &revision.spec) {
-                for digest in [Some(spec.model_root), spec.code_root].into_iter().flatten() {
-                    visit(BlobRef { project, digest, shape: BlobKind::Tree, owner });
+    }
+}
+
+fn visit_ancestors<'a>(
+    version: BlobRef<'a>,
+    all: &'a [Ancestor],
+    visit: &mut dyn FnMut(BlobRef<'_>),
+) {
+    for ancestor in all {
+        let (part, digest) = match ancestor {
+            Ancestor::File { path, root } => (BlobPart::File(path), *root),
+            Ancestor::Remote { source, root: Some(root), .. } => (BlobPart::Input(source), *root),
+            // The run that made the version has pinned the versions that it read.
+            Ancestor::Remote { root: None, .. }
+            | Ancestor::Dataset { .. }
+            | Ancestor::Model { .. } => {
+                continue;
+            }
+        };
+        visit(BlobRef { digest, part, kind: StorageKind::Provenance, ..version });
+    }
+}
+
+impl RetentionRules {
+    /// Visits the references of a run and its tasks, including the expired ones.
+    pub fn visit_run<'a>(
+        &'a self,
+        run: &'a Run,
+        tasks: impl IntoIterator<Item = &'a Task>,
+        visit: &mut dyn FnMut(BlobRef<'_>),
+    ) {
+        let retention = self.for_run(run);
+        let lifetime = retention.code();
+        let code = run.code_root.map(|root| (BlobPart::Code, root));
+        let files = run.files.iter().map(|(path, root)| (BlobPart::File(path), *root));
+        // Any other run leaves its data to the version, so that removing a dataset version frees
+        // it. Such a run cannot be retried then.
+        let keeps_pins =
+            matches!(lifetime, BlobLifetime::Unfinished | BlobLifetime::WithVersion(_));
+        let pins = run.pinned.iter().filter(|_| keeps_pins);
+        let pins = pins.map(|(source, pin)| (BlobPart::Input(source), pin.root));
+        for (part, digest) in code.into_iter().chain(files).chain(pins) {
+            let held =
+                BlobRef::new(self.project(), BlobOwner::Run(&run.name), StorageKind::Code, digest);
+            visit(BlobRef { part, ..held.lasting(lifetime) });
+        }
+        for task in tasks {
+            visit_task(&retention, task, visit);
+            self.visit_logs(Some(run), task, visit);
+        }
+    }
+
+    /// Visits the references of a replica, including the expired ones. Its revision holds its model
+    /// and code.
+    pub fn visit_replica(&self, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
+        self.visit_logs(None, task, visit);
+    }
+
+    fn visit_logs(&self, run: Option<&Run>, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
+        for attempt in &task.attempts {
+            let lifetime = self.log_lifetime(run, attempt);
+            for (worker, rank) in attempt.workers.iter().zip(0..) {
+                let attempt = attempt.number;
+                let log = worker.log.manifest.map(|it| (BlobPart::Log { attempt, rank }, it));
+                let metrics =
+                    worker.metrics.manifest.map(|it| (BlobPart::Metrics { attempt, rank }, it));
+                for (part, digest) in log.into_iter().chain(metrics) {
+                    let owner = BlobOwner::Task(&task.key);
+                    let held = BlobRef::new(self.project(), owner, StorageKind::Logs, digest);
+                    visit(BlobRef { part, shape: BlobKind::Manifest, ..held.lasting(lifetime) });
                 }
             }
+        }
+    }
+}
+
+fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
+    let new =
+        |kind, digest| BlobRef::new(&task.key.project, BlobOwner::Task(&task.key), kind, digest);
+    let is_pinned = |root: &Digest| retention.run.pinned.values().any(|pin| pin.root == *root);
+    let trees = task.inputs.iter().filter_map(|input| match &input.source {
+        ResolvedSource::Tree(root) => Some((&input.name, *root)),
+        ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
+            None
+        }
+    });
+    let variant = task.variant.as_deref().map(|(name, root)| (name, *root));
+    for (name, root) in trees.chain(variant).filter(|(_, root)| !is_pinned(root)) {
+        let held = new(StorageKind::Outputs, root).lasting(retention.inputs(task));
+        visit(BlobRef { part: BlobPart::Input(name), ..held });
+    }
+    for (name, output) in &task.result.outputs {
+        let held = new(StorageKind::Outputs, output.root).lasting(retention.outputs(task));
+        visit(BlobRef { part: BlobPart::Output(name), ..held });
+    }
+    // The results that the record names are outputs of this run, or of the run that made the
+    // champion or the anchor.
+    if let Some(gate) = &task.gate {
+        let held = new(StorageKind::History, gate.record);
+        visit(BlobRef { part: BlobPart::GateRecord, shape: BlobKind::Blob, ..held });
+    }
+    let lifetime = retention.ordinary(RetainedData::Checkpoints);
+    let progress = task.attempts.iter().filter_map(|attempt| attempt.progress.as_ref());
+    for checkpoint in progress.flat_map(|progress| &progress.saved) {
+        for part in checkpoint.parts.values() {
+            let held = new(StorageKind::Checkpoints, part.root).lasting(lifetime);
+            visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..held });
         }
     }
 }

@@ -10,6 +10,7 @@ use crate::entity::{
     AllocatedResources, Deployment, Revision, RevisionState, StageProgress, TaskState,
     VersionStatus, WorkerPhase,
 };
+use crate::registry_invariants::check_registry;
 use crate::state::State;
 use crate::sweep_invariants::check_sweeps;
 
@@ -31,6 +32,7 @@ pub fn check_invariants(state: &State) -> Vec<StateViolation> {
     check_archives(state, &mut found);
     check_groups(state, |what| found.push(StateViolation(what)));
     check_sweeps(state, |what| found.push(StateViolation(what)));
+    check_registry(state, |what| found.push(StateViolation(what)));
     check_users(state, |what| found.push(StateViolation(what)));
     check_task_count_invariant(state, |what| found.push(StateViolation(what)));
     found

@@ -4,6 +4,8 @@
 //! source and iterates only in key order, so the same log gives the same state on every peer.
 
 mod apply;
+mod blob_lifetime;
+mod blob_ref;
 mod blob_refs;
 mod clock;
 mod command;
@@ -16,13 +18,15 @@ mod event;
 mod invariants;
 mod new_features;
 mod recovery;
+mod registry_invariants;
 mod state;
 mod sweep_invariants;
 mod sweeps;
 mod version;
 
 pub use apply::{CHAIN_MAX, SECRETS_MAX};
-pub use blob_refs::{BlobKind, BlobOwner, BlobRef};
+pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
+pub use blob_ref::{BlobKind, BlobOwner, BlobPart, BlobRef, StorageKind};
 pub use clock::{EntryTimestamp, StateClock};
 pub use command::*;
 pub use compact_types::{BoxedDefault, CompactMap, DefaultRef};

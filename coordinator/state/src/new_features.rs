@@ -1,7 +1,7 @@
 //! Detects the pipeline features that release 0.1.0 would ignore or misread. Work that uses them
 //! needs state version 4 and a newer agent.
 
-use runyard_pipeline::{Pipeline, PythonSource, Stage};
+use runyard_pipeline::{Input, Pipeline, PythonSource, Source, Stage};
 use runyard_types::Parent;
 
 use crate::entity::{RevisionSpec, Task};
@@ -19,7 +19,12 @@ pub fn stage_uses_new_features(pipeline: &Pipeline, stage: &Stage) -> bool {
                 | PythonSource::Venv(_) => false,
             }
     });
+    let is_new_input = |input: &Input| {
+        matches!(input.source, Source::Dataset(_) | Source::Remote(_)) || !input.include.is_empty()
+    };
     pipeline.version > 1
+        || stage.preparation.is_some()
+        || stage.inputs.values().any(is_new_input)
         || has_new_python
         || stage.tune.is_some()
         || stage.resources.gpu.is_partial()

@@ -1,12 +1,13 @@
 //! The `State` type, its indexes, and the entry point of `apply`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 use runyard_pipeline::{SecretName, StageKind};
 use runyard_types::{
-    AttemptKey, DeploymentName, Digest, DurationMs, ModelName, NodeName, PipelineName, ProjectName,
-    RunName, StageName, TaskKey, TimestampMs, Uid, WorkerKey,
+    AttemptKey, DatasetName, DeploymentName, Digest, DurationMs, ModelName, NodeName, PipelineName,
+    ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid, WorkerKey,
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +15,10 @@ use crate::clock::{EntryTimestamp, StateClock};
 use crate::command::Command;
 use crate::compact_serde::{self, is_default};
 use crate::entity::{
-    Archive, Attempt, BackupStatus, CaBundle, CiState, ClusterSettings, Deployment,
-    EncryptionKeyChain, Liveness, Maintenance, Model, ModelRollback, Node, Peer,
-    PreemptionReservation, Quota, Run, Secret, Task, Token, Upgrade, UsageLedger, User, Worker,
-    WorkerPhase,
+    Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, CiState, ClusterRetention,
+    ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
+    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, Run, Secret, Task, Token,
+    Upgrade, UsageLedger, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -98,6 +99,10 @@ pub struct State {
     pub tasks: RedBlackTreeMapSync<TaskKey, Arc<Task>>,
     pub nodes: RedBlackTreeMapSync<NodeName, Arc<Node>>,
     pub models: RedBlackTreeMapSync<(ProjectName, ModelName), Arc<Model>>,
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub datasets: RedBlackTreeMapSync<(ProjectName, DatasetName), Arc<Dataset>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub data_triggers: DataTriggers,
     pub deployments: RedBlackTreeMapSync<(ProjectName, DeploymentName), Arc<Deployment>>,
     /// The rollbacks of each model, by its digest, oldest first.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
@@ -122,6 +127,8 @@ pub struct State {
     pub settings: ClusterSettings,
     #[serde(default, skip_serializing_if = "is_default")]
     pub backups: BackupStatus,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub blob_move: BlobMoveStatus,
     /// The trusted CAs. `None` means the cluster's initial CA, which each coordinator stores next
     /// to its log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,6 +149,11 @@ pub struct State {
     pub ci: CiState,
     #[serde(default, skip_serializing_if = "is_default")]
     pub usage: UsageLedger,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retention: ClusterRetention,
+    /// The physical names of packs that collection has given up, and that may still exist.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub condemned_packs: RedBlackTreeMapSync<ProjectName, Arc<BTreeSet<String>>>,
     pub events: RedBlackTreeMapSync<EventNumber, Arc<Event>>,
     /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
@@ -205,6 +217,8 @@ impl Default for State {
             tasks: RedBlackTreeMapSync::new_sync(),
             nodes: RedBlackTreeMapSync::new_sync(),
             models: RedBlackTreeMapSync::new_sync(),
+            datasets: RedBlackTreeMapSync::new_sync(),
+            data_triggers: DataTriggers::default(),
             deployments: RedBlackTreeMapSync::new_sync(),
             model_rollbacks: RedBlackTreeMapSync::new_sync(),
             tokens: RedBlackTreeMapSync::new_sync(),
@@ -215,6 +229,7 @@ impl Default for State {
             full: RedBlackTreeSetSync::new_sync(),
             settings: ClusterSettings::default(),
             backups: BackupStatus::default(),
+            blob_move: BlobMoveStatus::default(),
             authorities: None,
             sealing: None,
             maintenance: RedBlackTreeMapSync::new_sync(),
@@ -222,6 +237,8 @@ impl Default for State {
             upgrade: None,
             ci: CiState::default(),
             usage: UsageLedger::default(),
+            retention: ClusterRetention::default(),
+            condemned_packs: RedBlackTreeMapSync::new_sync(),
             events: RedBlackTreeMapSync::new_sync(),
             events_floor: (0, 0),
             events_lost: (0, 0),
@@ -265,6 +282,11 @@ pub enum CommandReply {
     /// The number of the scheduled maintenance window.
     Maintenance(u64),
     Sealed(u64),
+    /// The version that has the added content, and whether it was the latest version already.
+    Registered {
+        version: u64,
+        existed: bool,
+    },
 }
 
 /// The reply and events that result from applying a command.
@@ -275,7 +297,7 @@ pub struct ApplyResult {
 }
 
 /// The log index of the command being applied, and the events that it has emitted.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct ApplyContext {
     pub(crate) index: u64,
     next: u32,
@@ -328,6 +350,28 @@ impl State {
         };
         ctx.next += 1;
         ctx.events.push(Arc::new(event));
+    }
+
+    /// Applies the steps of one command to a copy of the state, and keeps their changes and events
+    /// only if all of them succeed.
+    pub(crate) fn all_or_nothing<T>(
+        &mut self,
+        ctx: &mut ApplyContext,
+        steps: impl FnOnce(&mut Self, &mut ApplyContext) -> Result<T, CommandError>,
+    ) -> Result<T, CommandError> {
+        let (mut state, mut context) = (self.clone(), ctx.clone());
+        let reply = steps(&mut state, &mut context)?;
+        (*self, *ctx) = (state, context);
+        Ok(reply)
+    }
+
+    /// Checks that `command` would be accepted now, without applying it.
+    ///
+    /// # Errors
+    /// Returns the refusal.
+    pub fn try_out(&self, command: Command) -> Result<(), CommandError> {
+        let mut ctx = ApplyContext { index: 0, next: 0, events: Vec::new() };
+        self.clone().dispatch(&mut ctx, command).map(drop)
     }
 
     /// Returns a run by name.

@@ -21,7 +21,7 @@
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
 
-use crate::command::{Command, WorkerStep};
+use crate::command::{Command, SubmitRun, WorkerStep};
 use crate::entity::RunPolicy;
 use crate::error::CommandError;
 use crate::new_features::stage_uses_new_features;
@@ -76,6 +76,13 @@ pub(crate) const V3: u32 = 3;
 ///   model versions the hyperparameter values of their trial.
 /// * A queued task can preempt work of its own priority class: attempts that borrowed its reserved
 ///   resources, and the sweep trials of other users.
+/// * Datasets, added models, descriptions and tags. Runs pin their datasets and models, outputs can
+///   be registered, and versions record what they were made from. A gate promotes the version that
+///   its run registered. New versions and moved aliases fire data triggers.
+/// * Projects have a retention, and a new cluster has default periods. A run whose outputs have
+///   expired cannot be reopened, and a run that made a version cannot be deleted.
+/// * Collection deletes unreferenced blobs, and records the packs that it has condemned.
+/// * The blobs can be kept in a bucket, and a shared blob store can be moved.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -112,6 +119,7 @@ impl Command {
                 if run.policy != RunPolicy::default()
                     || !run.pipeline.triggers.is_empty()
                     || run.pipeline.concurrency.is_some()
+                    || uses_registry(run)
                     || has_v4_evaluation(&run.pipeline)
                     || has_v4_stage(&run.pipeline)
                     || !run.pipeline.notify.is_empty() =>
@@ -185,6 +193,12 @@ fn has_v4_stage(pipeline: &Pipeline) -> bool {
     pipeline.stages.iter().any(|stage| stage_uses_new_features(pipeline, stage))
 }
 
+/// Returns whether the submission pins or registers versions, or changes a data trigger.
+fn uses_registry(run: &SubmitRun) -> bool {
+    let mut outputs = run.pipeline.stages.iter().flat_map(|stage| stage.outputs.values());
+    !run.pinned.is_empty() || run.data_trigger.is_some() || outputs.any(|it| it.register.is_some())
+}
+
 fn is_idle(step: &WorkerStep) -> bool {
     matches!(step, WorkerStep::Idle { .. })
 }
@@ -203,6 +217,12 @@ impl State {
             Command::SubmitRun(run) if run.pipeline.stages.iter().any(|it| it.tune.is_some()) => {
                 "a stage with `tune:`"
             }
+            Command::SubmitRun(run) if uses_registry(run) => {
+                "a pipeline with `dataset://`, `register:` or a data trigger"
+            }
+            Command::AddDatasetVersion(_) => "a dataset",
+            Command::AddModelVersion(_) => "adding a model",
+            Command::UpdateModelVersion(_) => "a model's description or tag",
             Command::SubmitRun(run) if run.pipeline.version > 1 => "a version 2 pipeline file",
             Command::SubmitRun(run)
                 if run.pipeline.stages.iter().any(|stage| stage.resources.gpu.is_partial()) =>
@@ -213,6 +233,7 @@ impl State {
                 "a stage with `conda`, poetry.lock, `no-build-isolation` or `exclude`"
             }
             Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
+            Command::SetRetention(_) => "a retention",
             _ => "this",
         };
         Err(CommandError::precondition(format!(
@@ -244,6 +265,12 @@ impl State {
         self.version >= V3
     }
 
+    /// Returns whether all coordinators can use a bucket for their blobs, and follow a move of the
+    /// shared blob store.
+    pub fn supports_buckets_and_blob_moves(&self) -> bool {
+        self.version >= V4
+    }
+
     /// Returns whether the cluster makes scheduled backups.
     pub fn saves_itself(&self) -> bool {
         self.version >= V3
@@ -267,6 +294,11 @@ impl State {
 
     /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
     pub fn preempts_within_class(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether unreferenced blobs may be deleted.
+    pub fn collects_blobs(&self) -> bool {
         self.version >= V4
     }
 
@@ -341,6 +373,11 @@ impl State {
 
     /// Returns whether rollbacks are recorded by model digest, and keep that model out.
     pub(crate) fn keeps_rolled_back_out(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether versions record what they were made from, and data triggers exist.
+    pub(crate) fn has_registry(&self) -> bool {
         self.version >= V4
     }
 

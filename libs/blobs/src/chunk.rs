@@ -81,9 +81,10 @@ impl<R: Read> Chunker<R> {
         let block = Bytes::new();
         let mut this =
             Self { source, pool, block, at: 0, read_bytes: 0, first: true, ended: false };
-        // Request one byte more than expected, so that the first read reaches EOF.
+        // Request one byte more than expected, so that the first read reaches EOF. There is no
+        // minimum: the chunk keeps its buffer alive, and a pack can hold 32,768 tiny files.
         let room = usize::try_from(size_hint).unwrap_or(BLOCK_BYTES).saturating_add(1);
-        this.refill(room.clamp(4 << 10, BLOCK_BYTES))?;
+        this.refill(room.min(BLOCK_BYTES))?;
         Ok(this)
     }
 

@@ -3,6 +3,8 @@
 //! Disk I/O and hashing run on a bounded number of blocking threads. Streamed messages carry at
 //! most [`DATA_BYTES`]. HTTP/2 window and frame sizes are configured by the server.
 
+mod direct;
+
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,8 +13,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use runyard_proto::v1::blobs_server::Blobs;
 use runyard_proto::v1::{
-    FindMissingRequest, FindMissingResponse, LocateChunksRequest, LocateChunksResponse,
-    PackStatusRequest, PackStatusResponse, PutChunksRequest, PutChunksResponse, ReadChunksRequest,
+    BeginDirectUploadRequest, BeginDirectUploadResponse, FindMissingRequest, FindMissingResponse,
+    FinishDirectUploadRequest, FinishDirectUploadResponse, LocateChunksRequest,
+    LocateChunksResponse, PackStatusRequest, PackStatusResponse, PresignChunksRequest,
+    PresignChunksResponse, PutChunksRequest, PutChunksResponse, ReadChunksRequest,
     ReadChunksResponse, UploadPackRequest, UploadPackResponse,
 };
 use runyard_transport::retry::busy;
@@ -30,6 +34,7 @@ use tonic::{Extensions, Request, Response, Status, Streaming};
 use crate::chunk::Chunk;
 use crate::pack::{PackId, encode_index};
 use crate::store::{BlobStore, PackStatus, PackUpload, StoreError};
+pub(crate) use direct::are_direct_transfers_on;
 
 /// Maximum bytes of data per streamed message.
 pub const DATA_BYTES: usize = 256 << 10;
@@ -54,11 +59,18 @@ pub type BlobAuthorizer = Arc<
     dyn Fn(&MetadataMap, &Extensions, &ProjectName, BlobAccess) -> Result<(), Status> + Send + Sync,
 >;
 
-/// Counts the bytes of chunks and packs that a service has received and sent.
+/// Counts the bytes of chunks and packs that a service has received and sent, and the transfers
+/// that bypass it.
 #[derive(Debug, Default)]
 pub struct BlobTraffic {
     pub received: AtomicU64,
     pub sent: AtomicU64,
+    /// Bytes of the ranges for which download URLs were given out.
+    pub presigned: AtomicU64,
+    /// Packs that were uploaded to a presigned URL and verified.
+    pub direct_uploads_stored: AtomicU64,
+    /// Presigned uploads that their clients gave up.
+    pub direct_uploads_abandoned: AtomicU64,
 }
 
 /// Serves a store's blobs over gRPC.
@@ -69,6 +81,7 @@ pub struct BlobService {
     traffic: Arc<BlobTraffic>,
     streams: Arc<FairLimiter<ProjectName>>,
     silence: Duration,
+    is_direct_allowed: bool,
 }
 
 impl std::fmt::Debug for BlobService {
@@ -87,7 +100,15 @@ impl BlobService {
     /// Creates a service for `store` that checks each request with `authorise`.
     pub fn new(store: Arc<BlobStore>, authorise: BlobAuthorizer) -> Self {
         let streams = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
-        Self { store, authorise, traffic: Arc::default(), streams, silence: IDLE_TIMEOUT }
+        let is_direct_allowed = are_direct_transfers_on();
+        Self {
+            store,
+            authorise,
+            traffic: Arc::default(),
+            streams,
+            silence: IDLE_TIMEOUT,
+            is_direct_allowed,
+        }
     }
 
     /// Records the service's byte counts in `traffic`.
@@ -226,11 +247,12 @@ impl Blobs for BlobService {
         let (metadata, extensions, request) = request.into_parts();
         let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
         let pack = pack_id(&request.pack)?;
-        let store = self.store.clone();
+        let (store, direct) = (self.store.clone(), self.offers_direct_transfers(&extensions));
         let found = spawn_blocking(move || {
             let PackStatus { complete, received_bytes } = store.pack_status(&project, pack)?;
-            let mut found = PackStatusResponse { complete, received_bytes, file: String::new() };
-            if request.beside && !complete && received_bytes == 0 {
+            let mut found =
+                PackStatusResponse { complete, received_bytes, file: String::new(), direct };
+            if request.beside && !store.has_direct_access() && !complete && received_bytes == 0 {
                 found.file = store.part_file(&project, pack)?.to_string_lossy().into_owned();
             }
             Ok(found)
@@ -255,6 +277,7 @@ impl Blobs for BlobService {
             located.file_of.push(u32::try_from(located.files.len() - 1).unwrap_or(u32::MAX));
             entries.push(entry);
         }
+        located.direct = self.offers_direct_transfers(&extensions);
         located.entries = encode_index(&entries).into();
         Ok(Response::new(located))
     }
@@ -286,6 +309,27 @@ impl Blobs for BlobService {
         });
         joined(put.await)?.map_err(|error| status(&error))?;
         Ok(Response::new(PutChunksResponse { stored }))
+    }
+
+    async fn begin_direct_upload(
+        &self,
+        request: Request<BeginDirectUploadRequest>,
+    ) -> Result<Response<BeginDirectUploadResponse>, Status> {
+        self.begin_direct(request).await.map(Response::new)
+    }
+
+    async fn finish_direct_upload(
+        &self,
+        request: Request<FinishDirectUploadRequest>,
+    ) -> Result<Response<FinishDirectUploadResponse>, Status> {
+        self.finish_direct(request).await.map(Response::new)
+    }
+
+    async fn presign_chunks(
+        &self,
+        request: Request<PresignChunksRequest>,
+    ) -> Result<Response<PresignChunksResponse>, Status> {
+        self.presign(request).await.map(Response::new)
     }
 
     type ReadChunksStream =
@@ -423,7 +467,19 @@ fn status(error: &StoreError) -> Status {
             Status::invalid_argument(text)
         }
         StoreError::Busy(_) => busy(text),
-        StoreError::Fenced { .. } => Status::unavailable(text),
+        StoreError::Fenced { .. }
+        | StoreError::CatchingUp
+        | StoreError::Pending
+        | StoreError::Overloaded => Status::unavailable(text),
+        StoreError::Bucket(_) => {
+            tracing::error!(%error, "request to the blob store failed");
+            let text = format!("the coordinator {text}");
+            if error.is_full() {
+                Status::resource_exhausted(text)
+            } else {
+                Status::unavailable(text)
+            }
+        }
         StoreError::Io { .. } if error.is_full() => {
             tracing::error!(%error, "blob store disk is full");
             Status::resource_exhausted(
@@ -441,6 +497,8 @@ fn status(error: &StoreError) -> Status {
         | StoreError::InUse(_)
         | StoreError::Lock(..)
         | StoreError::Format(..)
+        | StoreError::Unsuitable { .. }
+        | StoreError::InvalidLocation(_)
         | StoreError::Unreadable { .. }
         | StoreError::Newer { .. } => {
             tracing::error!(error = error as &dyn std::error::Error, "blob store operation failed");

@@ -73,12 +73,14 @@ codes! {
     OutOfRange = "RY0113", "value out of range",
         "The value is well formed but not allowed here. The error message gives the allowed values.";
     BadReference = "RY0114", "invalid reference",
-        "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH` or \
-         `model://NAME@VERSION-or-ALIAS`. Elsewhere, models and aliases are written `NAME@ALIAS`. For \
-         the outputs of a sweep, see RY0215.";
+        "A reference is `stage.output` (long form: `stage.outputs.NAME`), `file:PATH`, `mount:/PATH`, \
+         `dataset://NAME@VERSION-or-ALIAS`, `model://NAME@VERSION-or-ALIAS`, `s3://BUCKET/KEY`, a URL, \
+         `hf://ORG/NAME@REVISION` or `hf://datasets/ORG/NAME@REVISION`. Elsewhere, models and aliases are \
+         written `NAME@ALIAS`. For the outputs of a sweep, see RY0215.";
     BadGlob = "RY0115", "invalid glob pattern",
         "`code` and `results` take glob patterns such as `src/**/*.py`, relative to the working directory. \
-         An output's `exclude` takes patterns as in `.gitignore`, relative to the output.\n\n\
+         An output's `exclude` takes patterns as in `.gitignore`, relative to the output. So do an \
+         input's `include` and a data check's `files`, relative to the input.\n\n\
          In a trigger's `branches`, `tags` and `paths`, `*` and `?` do not match `/`, but `**` does. A \
          pattern that starts with `!` excludes what it matches, and the last matching pattern decides. \
          These paths are relative to the repository's root. Quote a pattern that starts with `*` or `!`.";
@@ -178,7 +180,8 @@ codes! {
          `git.author`, `matrix.AXIS` (in `env`), `STAGE.metrics[\"NAME\"]` and `STAGE.values.KEY`. Use \
          `stages[\"NAME\"]` for a stage with a `-` in its name. A sweep has `STAGE.best.value` and \
          `STAGE.best.params.NAME`, and its own `env` has its hyperparameters in `params`.\n\n`trigger.kind` is `push`, `pull_request`, \
-         `schedule` or `manual`. For a pull request, `trigger.pull_request` is its number and \
+         `schedule`, `dataset`, `model` or `manual`. For new data, `trigger.name` is the dataset or model and \
+         `trigger.version` its version. For a pull request, `trigger.pull_request` is its number and \
          `trigger.base_branch` its base; otherwise they are 0 and empty. `concurrency.group` can use only \
          `params`, `git` and `trigger`.";
     ExpressionType = "RY0303", "type mismatch in an expression",
@@ -280,10 +283,9 @@ codes! {
          name. Hugging Face Trainer, Lightning, Accelerate and `torch.save` write in place, which needs \
          version 2; `runyard validate --upgrade` converts the file. Ignore this warning if the program \
          renames each finished checkpoint into the directory.";
-    TriggersNotBuilt = "RY0901", "this trigger is not implemented yet",
-        "This release supports the `push`, `pull_request` and `schedule` triggers, but not `dataset` or \
-         `model`. Use a `schedule`, or start the run with `runyard run`. The key is rejected rather than \
-         ignored.";
+    TriggersNotBuilt = "RY0901", "this trigger is not supported by an older release",
+        "This release supports `dataset` and `model` triggers and never reports this code. If you see it, \
+         upgrade the CLI or coordinator that reported it.";
     ConcurrencyNotBuilt = "RY0903", "`concurrency` is not supported by an older release",
         "This release supports `concurrency` and never reports this code. If you see it, upgrade the CLI \
          or coordinator that reported it.";
@@ -297,11 +299,13 @@ codes! {
          use `run: mpirun -np \"$NPROC_PER_NODE\" python train.py`. Open MPI also requires \
          `--allow-run-as-root` if the stage runs as root, as it does in an `image:`. Multi-node MPI is not \
          supported, because `mpirun` needs remote access to the other nodes, which stages do not have.";
-    RemoteInputNotBuilt = "RY0907", "remote inputs are not implemented yet",
-        "This release cannot fetch `s3://`, `gs://`, `az://`, `https://` or `hf://` inputs. Use \
-         `file:PATH`, or `mount:/PATH` for data on the host.";
-    DatasetNotBuilt = "RY0908", "datasets are not implemented yet",
-        "This release has no dataset registry for `dataset://`. Use `file:PATH` or `mount:/PATH`.";
+    RemoteInputNotBuilt = "RY0907", "this remote input is not implemented yet",
+        "This release fetches `s3://`, `https://` and `hf://` inputs, but not `gs://` or `az://`. Use \
+         the store's S3 interface, or `mount:/PATH` for data on the host. If this code is reported for \
+         another scheme, upgrade the CLI or coordinator that reported it.";
+    DatasetNotBuilt = "RY0908", "datasets are not supported by an older release",
+        "This release supports `dataset://` and never reports this code. If you see it, \
+         upgrade the CLI or coordinator that reported it.";
     DeviceShareNotBuilt = "RY0909", "`nvlink` is not implemented yet",
         "This release cannot require NVLink between a worker's GPUs. Label the nodes that have it, and \
          select them with `resources: { labels: { nvlink: 'yes' } }`. If this code is reported for a share \

@@ -15,12 +15,14 @@ mod diagnostic;
 mod env;
 pub mod expr;
 pub mod git_requirements;
+mod include;
 mod lookalikes;
 mod matrix;
 mod model;
 mod params;
 mod parse;
 mod patterns;
+mod preparation;
 mod read;
 mod schedule;
 mod schema;
@@ -38,6 +40,7 @@ pub use env::{
     command_line, command_with_args, input_variable, matrix_variable, param_variable, params_env,
     variable_suffix,
 };
+pub use include::{IncludeFilter, include_matches};
 pub use matrix::{MatrixError, Point, RUN_TASKS_MAX, STAGE_TASKS_MAX, expand_matrix};
 pub use model::{
     Against, Anchor, Args, Canary, Check, Checkpoint, Collect, Concurrency, Correction, Deploy,
@@ -48,6 +51,11 @@ pub use model::{
     Schedule, SearchPoint, SecretName, SecretNameError, Source, Stage, StageKind, Start, StartWith,
     Triggers, Tune, TuneMethod, TuneMetric, TuneParameter, WhenIdle,
 };
+pub use model::{
+    CheckLimit, ColumnType, DataCheck, DatasetAt, DatasetRef, HubRepoKind, RegisterAs,
+    RemoteSource, RemoteSourceError, ValueRange, VersionRefError,
+};
+pub use model::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
 pub use params::ParamError;
 pub use parse::{Parsed, missing_secrets, parse};
 pub use patterns::{any_path_matches, check_pattern, matches_patterns, skips_ci};

@@ -10,6 +10,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, transform};
 use serde_json::Value;
 
+use self::data::{Input, Output};
 use self::gate::{Gate, ResultsOr};
 use self::tune::Tune;
 
@@ -41,7 +42,7 @@ macro_rules! describe {
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case", deny_unknown_fields)]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            pub(super) struct $name { $($(#[$field_doc])* $field: $type,)* }
+            pub(crate) struct $name { $($(#[$field_doc])* $field: $type,)* }
         )*
     };
 }
@@ -54,7 +55,7 @@ macro_rules! either {
             #[derive(JsonSchema)]
             #[schemars(untagged)]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            pub(super) enum $name { $($variant($type),)* }
+            pub(crate) enum $name { $($variant($type),)* }
         )*
     };
 }
@@ -66,12 +67,13 @@ macro_rules! words {
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case")]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            pub(super) enum $name { $($variant,)* }
+            pub(crate) enum $name { $($variant,)* }
         )*
     };
 }
 
 // Declared after the macros, which it uses.
+mod data;
 mod gate;
 mod tune;
 
@@ -79,31 +81,35 @@ mod tune;
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct NameText(#[schemars(regex(pattern = r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$"))] String);
+pub(crate) struct NameText(
+    #[schemars(regex(pattern = r"^[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?$"))] String,
+);
 
 /// A duration such as `1h30m`, `90s` or `250ms`.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct Duration(#[schemars(regex(pattern = r"^([0-9]+(\.[0-9]+)? *(ms|s|m|h|d) *)+$"))] String);
+pub(crate) struct Duration(
+    #[schemars(regex(pattern = r"^([0-9]+(\.[0-9]+)? *(ms|s|m|h|d) *)+$"))] String,
+);
 
 /// A signal name, without the SIG prefix.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct Signal(#[schemars(regex(pattern = r"^(USR1|USR2|HUP|INT|TERM)$"))] String);
+pub(crate) struct Signal(#[schemars(regex(pattern = r"^(USR1|USR2|HUP|INT|TERM)$"))] String);
 
 /// A CPU architecture.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] String);
+pub(crate) struct Arch(#[schemars(regex(pattern = r"^(x86_64|aarch64|amd64|arm64)$"))] String);
 
 /// The version of the file format.
 #[derive(JsonSchema)]
 #[schemars(transparent)]
 #[expect(dead_code, reason = "only used to generate the schema")]
-struct Version(#[schemars(range(min = 1, max = 2))] u32);
+pub(crate) struct Version(#[schemars(range(min = 1, max = 2))] u32);
 
 either! {
     /// A string or a list of strings.
@@ -114,8 +120,8 @@ either! {
     enum Amount { Number(f64), Text(String), }
     /// A default value, or a full parameter declaration.
     enum ParamOr { Value(Scalar), Declared(Param), }
-    /// `stage.output`, `file:PATH`, `mount:/PATH`, `model://NAME@ALIAS`, or a map.
-    enum InputOr { Source(String), Input(Input), }
+    /// A source, such as `stage.output`, `file:PATH` or `dataset://NAME@VERSION`, or a map.
+    enum InputOr { Source(String), Input(Box<Input>), }
     /// A path relative to the working directory, or a map.
     enum OutputOr { Path(String), Output(Output), }
     /// `1`, `0.5`, `H100:4`, `24GB:2`, or a map.
@@ -169,7 +175,8 @@ describe! {
         version: Version,
         /// The pipeline's name. Runs are named NAME-1, NAME-2 and so on.
         name: NameText,
-        /// The events that start a run once the repository is connected with `runyard repos add`.
+        /// The events that start a run. `push`, `pull_request` and `schedule` need a repository that
+        /// is connected with `runyard repos add`.
         triggers: Option<Triggers>,
         /// Keeps runs of the same group from overlapping.
         concurrency: Option<Concurrency>,
@@ -199,6 +206,10 @@ describe! {
         pull_request: Option<PullRequest>,
         /// Starts runs for the head of the default branch at fixed times.
         schedule: Option<Schedules>,
+        /// Up to 16 datasets. A new version of one starts a run.
+        dataset: Option<OneOrMany>,
+        /// Up to 16 model aliases, as `NAME@ALIAS`. Moving one starts a run.
+        model: Option<OneOrMany>,
     }
     struct Push {
         /// Patterns for branch names, such as `main` or `release/*`. Default: every branch, or none
@@ -409,29 +420,6 @@ describe! {
         /// The node taints that the stage tolerates, such as `dedicated=vision`, or `dedicated` for
         /// any value.
         tolerations: Option<OneOrMany>,
-    }
-    struct Input {
-        /// The source: `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`. For a
-        /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`.
-        from: String,
-        /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
-        /// the host path for a mount.
-        at: Option<String>,
-        /// Whether a mount's cache key uses file contents instead of file sizes and modification
-        /// times. Only for `mount:`. Default: false.
-        digest: Option<bool>,
-    }
-    struct Output {
-        /// The output's path, relative to the working directory.
-        path: String,
-        /// The output's type, such as `model` or `dataset`. Default: `files`.
-        r#type: Option<String>,
-        /// Whether a gang's output is collected from the `first` worker or from `all` workers.
-        /// Default: `first`.
-        from: Option<From>,
-        /// Up to 100 patterns for files that are not stored, written as in `.gitignore` and
-        /// relative to `path`, such as `checkpoint-*/`. Default: none.
-        exclude: Option<OneOrMany>,
     }
     struct Resources {
         /// The GPUs to request for each worker, or a part of one. Default: none.

@@ -33,9 +33,18 @@ pub(crate) struct Args {
     /// Bytes written to a log, in MiB, for `logs`
     #[arg(long, value_name = "MIB", default_value_t = 1_024)]
     pub(crate) log_mib: u64,
-    /// Bytes published and fetched, in MiB, for `blobs`
+    /// Bytes published and fetched, in MiB, for `blobs`, `s3` and `datasets`
     #[arg(long, value_name = "MIB", default_value_t = 4_096)]
     pub(crate) blob_mib: u64,
+    /// Number of small files, for `datasets`
+    #[arg(long, value_name = "N", default_value_t = 20_000)]
+    pub(crate) small_files: u64,
+    /// Number of files, for `many-files`
+    #[arg(long, value_name = "N", default_value_t = 1_000_000)]
+    pub(crate) many_files: u64,
+    /// The DVC program, for `datasets`: a name on the PATH, or an absolute path
+    #[arg(long, value_name = "PATH", default_value = "dvc")]
+    pub(crate) dvc: PathBuf,
     /// Seconds to stay idle for `idle`, and to work for `overhead`
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(crate) idle: u64,
@@ -89,6 +98,14 @@ pub(crate) enum Benchmark {
     Line,
     /// Blob upload and download
     Blobs,
+    /// Upload to and download from MinIO, compared with rclone; both must be on the PATH
+    S3,
+    /// `runyard datasets add` and `pull`, compared with DVC
+    Datasets,
+    /// Memory of `runyard datasets` with a million files
+    ManyFiles,
+    /// `runyard lineage` over 10,000 versions
+    Lineage,
     /// Memory and CPU usage when idle
     Idle,
     /// Memory of a coordinator after few and after many finished tasks

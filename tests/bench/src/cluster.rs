@@ -75,6 +75,18 @@ impl BenchCluster {
         BenchClient::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
     }
 
+    /// Returns a CLI command that runs in `dir` as the admin, with a cache of this cluster's own.
+    pub(crate) fn cli(&self, dir: &Path) -> Command {
+        let mut command = Command::new(&self.runyard);
+        command
+            .current_dir(dir)
+            .env("RUNYARD_ADDRESS", &self.address)
+            .env("RUNYARD_CA", self.root.join("ca.pem"))
+            .env("RUNYARD_TOKEN", &self.token)
+            .env("XDG_CACHE_HOME", self.root.join("cache"));
+        command
+    }
+
     /// Returns the directory of agent `n`.
     pub(crate) fn agent_dir(&self, n: usize) -> PathBuf {
         self.root.join(format!("node-{n}"))

@@ -1,5 +1,6 @@
 //! Runs that pushes, pull requests and schedules start, and what is reported to the forge.
 
+mod data_triggers;
 mod forge_faults;
 mod git_repo;
 mod gitea;

@@ -185,5 +185,7 @@ pub(crate) fn submission_of(text: &str, principal: &str, now: u64, keys: u64) ->
         priority: 0,
         again: None,
         policy: Default::default(),
+        pinned: BTreeMap::new(),
+        data_trigger: None,
     }
 }

@@ -122,6 +122,7 @@ pub(crate) fn outputs(key: &WorkerKey, spec: &WorkerSpec) -> Vec<Output> {
         root: Digest::of(format!("{key} {}", output.name).as_bytes()).to_string(),
         bytes: 1,
         files: 1,
+        expired: None,
     });
     left.collect()
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use runyard_state::entity::{
     Model, ModelVersion, NodeDevice, OutputRoot, PullRequestOrigin, ResolvedInput, RevisionSpec,
-    Role, Run, RunTrigger, TaskResult, TokenKind, TriggerEvent, VersionStatus,
+    Role, Run, RunTrigger, TaskResult, TokenKind, TriggerEvent,
 };
 use runyard_state::{
     AdvanceRevision, Command, CommandReply, CreateToken, Deploy, EntryTimestamp, FinishAttempt,
@@ -289,6 +289,8 @@ pub fn submission(text: &str, key: Uid) -> Command {
         priority: 0,
         again: None,
         policy: Default::default(),
+        pinned: BTreeMap::new(),
+        data_trigger: None,
     }))
 }
 
@@ -301,22 +303,14 @@ impl StateFixture {
     pub fn model(&mut self) {
         let name: runyard_types::ModelName = "digits".parse().expect("a name");
         let version = ModelVersion {
-            number: 1,
-            root: Digest::of(b"model"),
-            task: task("digits-1/train"),
-            gate: None,
-            gate_record: None,
-            approver: None,
-            commit: String::new(),
-            created_at: TimestampMs(START_MS),
-            status: VersionStatus::Registered,
-            tuned_params: BTreeMap::new(),
+            task: Some(task("digits-1/train")),
+            ..ModelVersion::new(1, Digest::of(b"model"), TimestampMs(START_MS))
         };
         let project = ProjectName::default_project();
         let model = Model {
             project: project.clone(),
             name: name.clone(),
-            versions: vec![version],
+            versions: [version].into_iter().collect(),
             aliases: BTreeMap::new(),
         };
         self.state.models.insert_mut((project, name), Arc::new(model));

@@ -89,6 +89,26 @@ pub(super) async fn upload_and_seal_segment(
     part: &LogSegment,
     last: bool,
 ) -> Result<u64, SegmentSealError> {
+    /// Maximum number of times that one segment is uploaded.
+    const UPLOADS_MAX: u32 = 5;
+    for _ in 1..UPLOADS_MAX {
+        match upload_and_seal_once(ctx, key, channel, part, last).await {
+            // The offset was right, so the segment may have been collected before it was sealed.
+            Err(SegmentSealError::OffsetMismatch)
+                if sealed_to(ctx, key, channel).await? == part.from => {}
+            sealed => return sealed,
+        }
+    }
+    upload_and_seal_once(ctx, key, channel, part, last).await
+}
+
+async fn upload_and_seal_once(
+    ctx: &LogContext,
+    key: &WorkerKey,
+    channel: Channel,
+    part: &LogSegment,
+    last: bool,
+) -> Result<u64, SegmentSealError> {
     let remote = ctx.client.remote(&key.attempt.task.project);
     let mut failed = 0;
     let digest = loop {

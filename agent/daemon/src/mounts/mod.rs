@@ -237,6 +237,18 @@ pub(crate) async fn verify_unchanged(
     held
 }
 
+/// Returns whether a mount is known to differ from the fingerprint in its spec.
+pub(crate) async fn has_changed(
+    scanner: &Arc<MountScanner>,
+    user: Option<&Account>,
+    input: &Input,
+) -> bool {
+    let (path, content) = (input.mount.clone().into(), input.mount_content);
+    let mount = ScanTarget { path, content, user: user.cloned() };
+    !input.mount_digest.is_empty()
+        && scan(scanner, &mount).await.is_ok_and(|now| now.digest.to_string() != input.mount_digest)
+}
+
 async fn scan(scanner: &Arc<MountScanner>, mount: &ScanTarget) -> ScanResult {
     let mut survey = scanner.begin(mount)?;
     loop {

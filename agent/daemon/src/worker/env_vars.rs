@@ -16,7 +16,7 @@ use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const GIVEN: [&str; 3] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_", "RUNYARD_TRIAL"];
+const GIVEN: [&str; 4] = ["RUNYARD_PARAM_", "RUNYARD_MATRIX_", "RUNYARD_TRIAL", "RUNYARD_COMMIT_"];
 
 /// The properties of the node that the variables depend on.
 #[derive(Debug, Clone, Default)]

@@ -3,13 +3,17 @@
 use std::path::{Path, PathBuf};
 
 use runyard_blobs::{RelPath, Tree};
+use runyard_pipeline::IncludeFilter;
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 
 use super::prepare::{digest, downloader, refused};
-use super::{WorkerContext, WorkerHandle};
+use super::{WorkerContext, WorkerHandle, directory, hub_cache};
 use crate::fault::{WorkerFailure, blocking};
-use crate::mounts::canonical_allowed_path;
+use crate::mounts::{canonical_allowed_path, has_changed};
+
+/// An input of at least this size is reported to the leader, which then prefers this node for it.
+const LARGE_INPUT_BYTES: u64 = 64 << 20;
 
 /// The inputs placed in a workspace.
 #[derive(Debug, Default)]
@@ -33,8 +37,8 @@ pub(super) struct PlannedInput {
     pub(super) told: Option<RelPath>,
     /// The input's listing. `None` for a mount.
     pub(super) tree: Option<Tree>,
-    /// Whether the input is a single file that has another name in its tree.
-    is_renamed: bool,
+    /// The name in its tree of an input that is a single file and is placed under another name.
+    renamed_from: Option<RelPath>,
 }
 
 impl PlannedInput {
@@ -45,7 +49,7 @@ impl PlannedInput {
         let (parent, name) = at.split().unwrap_or_default();
         let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
         let mut folder = if tree.is_some() { at.clone() } else { parent.clone() };
-        let mut is_renamed = false;
+        let mut renamed_from = None;
         if let Some(tree) = &mut tree
             && let [file] = tree.files.as_mut_slice()
             && tree.dirs.is_empty()
@@ -54,14 +58,22 @@ impl PlannedInput {
             && extension(name).is_some()
             && extension(name) == extension(file.path.as_str())
         {
-            is_renamed = file.path.as_str() != name;
+            renamed_from = Some(file.path.clone()).filter(|own| own.as_str() != name);
             (folder, file.path) = (parent, relative(input, name)?);
         }
         let told =
             (!input.folder.is_empty()).then(|| relative(input, &input.folder)).transpose()?;
         let path = (tree.is_some() || !input.at.is_empty()).then_some(at);
         let folder = if path.is_some() { folder } else { RelPath::default() };
-        Ok(Self { name: input.name.clone(), path, folder, told, tree, is_renamed })
+        Ok(Self { name: input.name.clone(), path, folder, told, tree, renamed_from })
+    }
+
+    /// Returns each file's name in the input's tree, and its absolute path.
+    fn files(&self, work: &Path) -> Vec<(RelPath, PathBuf)> {
+        let (folder, files) =
+            (work.join(self.folder.as_str()), self.tree.iter().flat_map(|it| &it.files));
+        let name = |path: &RelPath| self.renamed_from.as_ref().unwrap_or(path).clone();
+        files.map(|file| (name(&file.path), folder.join(file.path.as_str()))).collect()
     }
 }
 
@@ -76,7 +88,7 @@ pub(super) async fn plan(
         let tree = if input.mount.is_empty() {
             let what = format!("input `{}`", input.name);
             let listed = downloader(ctx, job, &what).tree(digest(&what, &input.root)?).await;
-            Some(listed.map_err(|error| refused(&what, &error))?)
+            Some(included(listed.map_err(|error| refused(&what, &error))?, input)?)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
             None
@@ -84,6 +96,20 @@ pub(super) async fn plan(
         planned.push(PlannedInput::new(input, tree)?);
     }
     Ok(planned)
+}
+
+/// Reduces an input's listing to the files that its `include` selects.
+fn included(mut tree: Tree, input: &Input) -> Result<Tree, WorkerFailure> {
+    if input.include.is_empty() {
+        return Ok(tree);
+    }
+    let invalid = |why: &str| WorkerFailure::failure(format!("input `{}`: {why}", input.name));
+    let filter = IncludeFilter::new(&input.include).map_err(|why| invalid(&why))?;
+    tree.retain_files(|path| filter.matches(path));
+    match tree.files.is_empty() {
+        true => Err(invalid("`include` selects none of its files; check the patterns")),
+        false => Ok(tree),
+    }
 }
 
 /// Places all of a worker's inputs.
@@ -95,6 +121,7 @@ pub(super) async fn place(
     space: &Workspace,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
+    let root = job.folder(&ctx.paths).join(directory::SPACE);
     // Place outer inputs first, so that an inner one is checked against their symlinks.
     let mut all: Vec<_> = spec.inputs.iter().zip(planned).collect();
     all.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
@@ -103,16 +130,47 @@ pub(super) async fn place(
             (Some(tree), Some(at)) => fetch(ctx, job, &plan, (tree, at), &space.work()).await?,
             _ => {
                 let (host, path) = mount(ctx, job, input, space).await?;
+                check_version_unchanged(ctx, job, input).await?;
                 placed.mounts.push((host, path.clone()));
                 path
             }
         };
+        if let Some(hub) = input.hub.clone() {
+            let (root, files) = (root.clone(), plan.files(&space.work()));
+            blocking(move || hub_cache::link_snapshot(&root, &hub, &files)).await?;
+        }
+        if let Some(bytes) =
+            plan.tree.as_ref().map(Tree::bytes).filter(|it| *it >= LARGE_INPUT_BYTES)
+        {
+            ctx.outbox.update_later(&job.key, |report| {
+                report.large_inputs.insert(input.root.clone(), bytes);
+            });
+        }
         let one = (plan.name, plan.told.map_or(path, |told| space.work().join(told.as_str())));
         if !placed.inputs.contains(&one) {
             placed.inputs.push(one);
         }
     }
+    hub_cache::write_refs(&root, &spec.inputs)?;
     Ok(placed)
+}
+
+/// Fails if a mount holds an in-place dataset version, and has changed while the task was queued.
+async fn check_version_unchanged(
+    ctx: &WorkerContext,
+    job: &WorkerHandle,
+    input: &Input,
+) -> Result<(), WorkerFailure> {
+    if input.version.is_empty()
+        || !has_changed(&ctx.mount_scanner, ctx.stage_user(job), input).await
+    {
+        return Ok(());
+    }
+    Err(WorkerFailure::failure(format!(
+        "the data of {} in mount:{} has changed since this run verified it, or is a different \
+         directory on this node; start a new run, which names any changed file",
+        input.version, input.mount
+    )))
 }
 
 /// Downloads an input's tree and returns its absolute path.
@@ -126,7 +184,7 @@ async fn fetch(
     let what = format!("input `{}`", plan.name);
     reject_symlink_in_path(&plan.name, at, work)?;
     let (folder, path) = (work.join(plan.folder.as_str()), work.join(at.as_str()));
-    if plan.is_renamed {
+    if plan.renamed_from.is_some() {
         // It replaces the file of an outer input. Usually there is none.
         let _ = std::fs::remove_file(&path);
     }

@@ -17,6 +17,7 @@ mod framework_caches;
 mod gpu_numbers;
 mod gpu_share;
 mod handle;
+mod hub_cache;
 mod inputs;
 mod lease;
 mod library_setup;

@@ -1,11 +1,12 @@
 //! Converts the exit status that a shim recorded into an outcome with a message for the user.
 
 use runyard_devices::health::WorkloadImpact;
-use runyard_proto::agent::{Exit, WorkerSpec};
+use runyard_proto::agent::{Exit, WorkerReport, WorkerSpec};
 use runyard_runtime::{ExitReason, ExitStatus};
 use runyard_types::{Cause, Outcome};
 
 use super::checkpoints::SaveReason;
+use crate::built_in_stage::{ERROR_VALUE, TRANSIENT_EXIT};
 use crate::fault::WorkerFailure;
 
 /// Converts an exit status to its protocol message.
@@ -63,6 +64,17 @@ pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Ou
         None => Outcome::Succeeded,
         Some(fault) => fault.outcome(),
     }
+}
+
+/// Returns the failure that a built-in stage has described in its values, and removes it from them.
+pub(super) fn built_in_failure(
+    spec: &WorkerSpec,
+    report: &mut WorkerReport,
+) -> Option<WorkerFailure> {
+    let code = report.exit.as_ref()?.code.filter(|_| !spec.preparation.is_empty())?;
+    let reason = report.values.remove(ERROR_VALUE)?;
+    let cause = if code == i32::from(TRANSIENT_EXIT) { Cause::Error } else { Cause::Failure };
+    Some(WorkerFailure { cause, reason })
 }
 
 /// Adjusts an outcome for device errors during the run: a failure on a faulty device counts as a

@@ -15,7 +15,8 @@ use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
     MetricsTracker, SERIES_BYTES_MAX, WorkerContext, WorkerHandle, checkpoints, container,
-    device_usage, directory, gpu_share, outcome, output_values, result_files, stage_files,
+    device_usage, directory, gpu_share, hub_cache, outcome, output_values, result_files,
+    stage_files,
 };
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::mounts;
@@ -39,7 +40,7 @@ pub(crate) fn try_publish_inline(
     stopped: bool,
 ) -> Option<CoreInput> {
     let (spec, mut report) = (job.spec(), WorkerReport::default());
-    if spec.checkpoints.is_some() {
+    if spec.checkpoints.is_some() || hub_cache::has_cache(&spec.inputs) {
         return None;
     }
     let outcome = ended(ctx, job, &spec, stopped, &mut report).ok()?;
@@ -131,9 +132,15 @@ async fn take(
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
     let told = read_stage_files(&ctx.paths, job, report).await;
     if let Outcome::Ended { cause, reason } = ended {
-        return Err(WorkerFailure { cause, reason });
+        let described =
+            outcome::built_in_failure(&spec, report).filter(|_| cause == Cause::Failure);
+        return Err(described.unwrap_or(WorkerFailure { cause, reason }));
     }
     told?;
+    let root = job.folder(&ctx.paths).join(directory::SPACE);
+    if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
+        warn(report, warning);
+    }
     if spec.serve.is_some() {
         return Ok(());
     }
@@ -474,6 +481,7 @@ fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
         root: tree.root.to_string(),
         bytes: tree.bytes,
         files: tree.files,
+        expired: None,
     }
 }
 

@@ -25,8 +25,10 @@ use super::operator_settings::operator_settings;
 use super::prepare::PreparedWorker;
 use super::secrets::{self, WorkerSecrets};
 use super::{
-    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, directory, ranks,
+    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, directory, hub_cache,
+    ranks,
 };
+use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::{WorkerFailure, blocking};
 use crate::state_dir::AgentPaths;
 
@@ -165,9 +167,15 @@ fn shim_spec(
         Some(own) => own.argv.clone(),
         None => command(&ctx.paths, job)?,
     };
-    let (argv, direct) = match spec.secrets.is_empty() {
-        true => (argv, direct(&spec)),
-        false => (secrets::disable_core_dumps(argv), Vec::new()),
+    let argv =
+        hub_cache::with_cache(argv, &job.folder(&ctx.paths).join(directory::SPACE), &spec.inputs);
+    // A built-in stage disables core dumps itself.
+    let (argv, direct) = if !spec.secrets.is_empty() && spec.preparation.is_empty() {
+        (secrets::disable_core_dumps(argv), Vec::new())
+    } else if hub_cache::has_cache(&spec.inputs) {
+        (argv, Vec::new())
+    } else {
+        (argv, direct(&spec))
     };
     let limits = limits(&ctx.host.isolation, &spec);
     let shim = match &image {
@@ -209,6 +217,13 @@ fn shim_spec(
 fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
     let (spec, folder) = (job.spec(), job.folder(paths));
     let failed = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
+    if !spec.preparation.is_empty() {
+        let definition = job.workspace(paths).script();
+        fs_err::write(&definition, &spec.preparation).map_err(failed)?;
+        // The shim is this same binary. The stage's user may have no access to its directory, and an
+        // upgrade may have replaced it. No wrapper may come in between, or this path would be its own.
+        return Ok(vec!["/proc/self/exe".into(), BUILT_IN_STAGE_VERB.into(), definition.into()]);
+    }
     let save_marker = folder.join(directory::SAVE_REQUESTED);
     if ranks::waits_for_saves(&spec) {
         let shared = folder.join(directory::EXEC_ENV);

@@ -73,6 +73,14 @@ async fn agent_fingerprints_mount_and_reports_whether_stage_read_that_content() 
     assert_eq!(held(&report), (false, true), "{report:?}");
     assert!(report.warning.contains("input `data`"), "{}", report.warning);
     assert_eq!(report.mounts_unsure, ["data"]);
+
+    // A stage never starts on an in-place dataset version that has changed.
+    let mut worker = group.worker("version", "true");
+    let version = Input { version: "dataset://rows@1".into(), ..input(&listed.digest, false) };
+    worker.spec.as_mut().expect("it has one").inputs = vec![version];
+    group.heard.want(|set| set.workers = vec![worker.clone()]).await;
+    let result = group.released(&worker.key).await.result.expect("a result");
+    assert!(!result.succeeded && result.reason.contains("dataset://rows@1"), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

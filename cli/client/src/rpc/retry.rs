@@ -13,6 +13,8 @@ use super::Client;
 
 /// Timeout of a single attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of an attempt for which the coordinator reads a whole tree, of up to millions of files.
+const SLOW_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 /// The backoff delays and the total time budget for retries.
 pub(super) const RETRY_POLICY: retry::Backoff = retry::Backoff {
     base: Duration::from_millis(50),
@@ -33,6 +35,17 @@ impl Client {
         let client = Self { auth: self.auth.clone().keyed(), ..self.clone() };
         retry(|| call(client.clone())).await
     }
+
+    /// Like [`Self::write`], for a request that can take the coordinator minutes.
+    pub async fn write_slow<T, F, C>(&self, mut call: C) -> Result<T>
+    where
+        C: FnMut(Self) -> F,
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
+        let client = Self { auth: self.auth.clone().keyed(), ..self.clone() };
+        repeat(RETRY_POLICY.budget, SLOW_ATTEMPT_TIMEOUT, is_retryable, || call(client.clone()))
+            .await
+    }
 }
 
 /// Sends a read or an idempotent write, retrying on transient errors.
@@ -51,22 +64,23 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(RETRY_POLICY.budget, |status| is_retryable(status) && is_not_executed(status), call)
-        .await
+    let may_repeat = |status: &Status| is_retryable(status) && is_not_executed(status);
+    repeat(RETRY_POLICY.budget, ATTEMPT_TIMEOUT, may_repeat, call).await
 }
 
 /// Sends a request once, with a timeout and no retry. Used to probe the current state.
 pub async fn once<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
-    Ok(with_deadline(call).await?.into_inner())
+    Ok(with_deadline(ATTEMPT_TIMEOUT, call).await?.into_inner())
 }
 
 async fn with_deadline<T>(
+    timeout: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<Response<T>, Status> {
-    match tokio::time::timeout(ATTEMPT_TIMEOUT, call).await {
+    match tokio::time::timeout(timeout, call).await {
         Ok(answer) => answer,
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "timed out after {ATTEMPT_TIMEOUT:?} waiting for a response"
+            "timed out after {timeout:?} waiting for a response"
         ))),
     }
 }
@@ -77,11 +91,12 @@ where
     C: FnMut() -> F,
     F: Future<Output = Result<Response<T>, Status>>,
 {
-    repeat(budget, is_retryable, call).await
+    repeat(budget, ATTEMPT_TIMEOUT, is_retryable, call).await
 }
 
 async fn repeat<T, F, C>(
     budget: Duration,
+    attempt_timeout: Duration,
     may_repeat: impl Fn(&Status) -> bool,
     mut call: C,
 ) -> Result<T>
@@ -92,7 +107,7 @@ where
     let give_up = Instant::now() + budget;
     let mut backoff = RetryBackoff::default();
     loop {
-        match with_deadline(call()).await {
+        match with_deadline(attempt_timeout, call()).await {
             Ok(answer) => return Ok(answer.into_inner()),
             Err(status) if !may_repeat(&status) || Instant::now() >= give_up => {
                 return Err(status.into());

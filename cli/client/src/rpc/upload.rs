@@ -179,22 +179,25 @@ impl Client {
     ) -> Result<(runyard_output::ByteProgress, Uploader)> {
         let bar = progress.bytes(doing);
         let told = bar.clone();
-        // Each directory and input has its own stat cache, which records the files already read.
-        let key = Digest::of(format!("{kind}\0{}\0{what}", folder.display()).as_bytes());
-        let cache = paths.cache.join("stat").join(key.short());
         let uploader = Uploader::new(self.remote()?)
-            .with_stat_cache(cache)
+            .with_stat_cache(stat_cache_file(paths, kind, folder, what))
             .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
         Ok((bar, uploader))
     }
 
-    fn remote(&self) -> Result<RemoteStore> {
+    pub(super) fn remote(&self) -> Result<RemoteStore> {
         let project =
             ProjectName::new(&self.project).map_err(|error| CliError::usage(error.to_string()))?;
         let request = self.reader().auth.call(tonic::Request::new(()))?;
         let metadata: MetadataMap = request.metadata().clone();
         Ok(RemoteStore::new(self.channel.clone(), project).with_metadata(metadata))
     }
+}
+
+/// Each directory and input has its own stat cache, which records the files already read.
+pub(super) fn stat_cache_file(paths: &CliPaths, kind: &str, folder: &Path, what: &str) -> PathBuf {
+    let key = Digest::of(format!("{kind}\0{}\0{what}", folder.display()).as_bytes());
+    paths.cache.join("stat").join(key.short())
 }
 
 /// Canonicalizes `folder`, so that each directory has exactly one name.
@@ -263,7 +266,7 @@ fn move_download_into_place(part: &Path, place: &Path, replace: bool) -> Result<
     })
 }
 
-fn parse_root(root: &str) -> Result<Digest> {
+pub(super) fn parse_root(root: &str) -> Result<Digest> {
     Digest::parse(root).context(CliErrorKind::Internal, || {
         format!("the coordinator returned an invalid digest: `{root}`")
     })

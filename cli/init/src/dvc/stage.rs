@@ -73,7 +73,7 @@ impl DvcStage {
                 Some(path) => stage.dependencies.push(path),
                 None => stage.untranslated.push(format!(
                     "the dependency `{path}` is outside the repository, so a change to it does not rerun \
-                     the stage: declare it as a `mount:` input, or set `cache: false`"
+                     the stage: declare it as a `mount:`, `s3://` or `https://` input, or set `cache: false`"
                 )),
             }
         }

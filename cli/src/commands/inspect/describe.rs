@@ -1,11 +1,13 @@
-//! `runyard describe`: shows the details of a run, stage, task, node, model or deployment.
+//! `runyard describe`: shows the details of a run, stage, task, node, dataset, model or deployment.
 
+mod model_version;
 mod node;
 mod run_view;
 mod serving;
 mod sweep;
 mod trigger;
 
+pub(crate) use model_version::ModelVersionView;
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};
@@ -17,12 +19,14 @@ use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
 use runyard_output::Printable;
 use runyard_proto::v1;
 
+use crate::commands::data::datasets;
+use crate::commands::models::registry;
 use crate::commands::stdin;
 
 /// Arguments of `runyard describe`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
-    /// Run, stage, task, node, model or deployment
+    /// Run, stage, task, node, dataset, model or deployment; NAME@VERSION selects a version
     #[arg(value_name = "NAME")]
     name: String,
     /// Also show its events
@@ -44,6 +48,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Ok((target, run)) => {
             parts.push(("", Box::new(RunView::part(run, &target)?)));
             target.key()
+        }
+        Err(_) if name.starts_with("dataset://") => {
+            parts.push(("dataset", Box::new(datasets::get(&client, &name).await?)));
+            name.replacen("dataset://", "", 1)
+        }
+        Err(_) if name.starts_with("model://") => {
+            parts.push(("model", registry::view(&client, &name).await?));
+            name.replacen("model://", "", 1)
         }
         // A name like `node-1` looks like a run, so try the other kinds if no run matches.
         Err(error)
@@ -69,34 +81,36 @@ fn is_plain(name: &str) -> bool {
     !name.contains('/') && !name.starts_with('@')
 }
 
-/// Looks up `name` as a node, a model and a deployment, and returns every match. Each match is
+/// Looks up `name` as a node, a model, a deployment and a dataset, and returns every match. Each match is
 /// keyed by its kind, so that structured output has the same shape for any number of matches.
 async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn Printable>)>> {
     let mut found: Vec<(&'static str, Box<dyn Printable>)> = Vec::new();
     if let Some(node) = present(crate::commands::admin::nodes::get(client, name).await)? {
         found.push(("node", Box::new(NodeView(node))));
     }
-    if let Some(model) = present(crate::commands::models::registry::get(client, name).await)? {
-        found.push(("model", Box::new(ModelView(model))));
+    if let Some(model) = present(registry::view(client, name).await)? {
+        found.push(("model", model));
     }
     if let Some(deployment) = present(crate::commands::models::deploy::get(client, name).await)? {
         found.push(("deployment", Box::new(DeploymentView(deployment))));
     }
-    match found.is_empty() {
-        false => Ok(found),
-        true => {
-            let help = match name.split_once('@') {
-                Some((head, _)) => format!(
-                    "`runyard why {name}` shows a model version's lineage; `runyard deploy get {head}` \
-                     shows a deployment's revisions"
-                ),
-                None => "list names with `runyard ps -a`, `runyard nodes ls`, `runyard models ls` or `runyard \
-                     deploy ls`".to_owned(),
-            };
-            Err(CliError::not_found(format!("no run, node, model or deployment named `{name}`"))
-                .help(help))
-        }
+    match present(datasets::get(client, name).await) {
+        Ok(Some(dataset)) => found.push(("dataset", Box::new(dataset))),
+        // A coordinator of release 0.1.0 has no datasets.
+        Err(error) if !error.message().contains("does not support") => return Err(error),
+        Ok(None) | Err(_) => {}
     }
+    if !found.is_empty() {
+        return Ok(found);
+    }
+    Err(match name.split_once('@') {
+        Some((head, _)) => CliError::not_found(format!("no model or dataset version named `{name}`"))
+            .help(format!("`runyard describe {head}` shows the versions, aliases or revisions")),
+        None => CliError::not_found(format!("no run, node, dataset, model or deployment named `{name}`")).help(
+            "list names with `runyard ps -a`, `runyard nodes ls`, `runyard datasets ls`, `runyard models ls` \
+             or `runyard deploy ls`",
+        ),
+    })
 }
 
 fn present<T>(answer: Result<T>) -> Result<Option<T>> {

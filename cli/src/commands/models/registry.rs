@@ -1,11 +1,15 @@
-//! `runyard models`: shows registered models and manages their aliases.
+//! `runyard models`: adds, shows and downloads registered models, and manages their aliases.
+
+mod versions;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
-use runyard_output::{Cell, Column, RenderOptions, Table};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
+use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1;
 
-use crate::commands::inspect::describe::ModelView;
+use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
+use crate::commands::inspect::describe::{ModelVersionView, ModelView};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard models`.
@@ -19,11 +23,22 @@ pub(crate) struct Args {
 enum ModelsCommand {
     /// List models
     Ls,
-    /// Show a model's versions and aliases
+    /// Show a model's versions and aliases, or one version
     Get {
-        /// Model name
+        /// NAME, NAME@VERSION or NAME@ALIAS
         name: String,
     },
+    /// Register an existing model as the next version
+    Add(versions::AddArgs),
+    /// Download a version; repeating an interrupted command resumes it
+    Pull {
+        /// NAME@VERSION or NAME@ALIAS
+        name: ModelRef,
+        #[command(flatten)]
+        flags: PullArgs,
+    },
+    /// Change a version's description and tags
+    Update(versions::UpdateArgs),
     /// Move an alias to a version
     Alias {
         /// MODEL@ALIAS, e.g. digits@champion
@@ -47,14 +62,22 @@ enum ModelsCommand {
 
 /// Runs a `runyard models` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let client = match &args.verb {
-        ModelsCommand::Ls | ModelsCommand::Get { .. } => env.reader().await?,
-        _ => env.client().await?,
-    };
     match args.verb {
-        ModelsCommand::Ls => env.printer.show(&list(&client).await?)?,
-        ModelsCommand::Get { name } => env.printer.show(&ModelView(get(&client, &name).await?))?,
+        ModelsCommand::Ls => env.printer.show(&list(&env.reader().await?).await?)?,
+        ModelsCommand::Get { name } => {
+            env.printer.show(&*view(&env.reader().await?, &name).await?)?
+        }
+        ModelsCommand::Add(args) => versions::add(args, env).await?,
+        ModelsCommand::Pull { name, flags } => {
+            let client = env.reader().await?;
+            let model = get_version(&client, &name).await?;
+            let v1::ModelVersion { version, root, .. } = &model.versions[0];
+            let version = PulledVersion { name: &model.name, number: *version, root, in_place: "" };
+            pull(&client, env, version, flags).await?;
+        }
+        ModelsCommand::Update(args) => versions::update(args, env).await?,
         ModelsCommand::Alias { name, version, remove, override_reason, if_revision } => {
+            let client = env.client().await?;
             let (model, alias) = name.split_once('@').ok_or_else(|| {
                 CliError::usage(format!("`{name}` does not specify an alias"))
                     .help("use MODEL@ALIAS")
@@ -105,13 +128,55 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
     Ok(IndexedList { index: answer.index, items: answer.items })
 }
 
-/// Fetches a model by name.
-pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Model> {
+/// Fetches `NAME` with all its versions, or `NAME@VERSION` with that one.
+pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printable>> {
+    if text.contains('@') {
+        let reference =
+            text.parse::<ModelRef>().map_err(|error| CliError::usage(error.to_string()))?;
+        return Ok(Box::new(ModelVersionView(ModelView(get_version(client, &reference).await?))));
+    }
+    let name = text.strip_prefix("model://").unwrap_or(text);
+    let mut model = page(client, name, "", 0).await?;
+    while model.next_before > 0 {
+        let mut older = page(client, name, "", model.next_before).await?;
+        older.versions.append(&mut model.versions);
+        (model.versions, model.next_before) = (older.versions, older.next_before);
+    }
+    Ok(Box::new(ModelView(model)))
+}
+
+/// Fetches a model with exactly the one version that `reference` selects.
+async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model> {
+    let (name, selector) = (reference.name.as_str(), selector(reference));
+    let mut model = page(client, name, &selector, 0).await?;
+    // A coordinator of release 0.1.0 ignores the selector.
+    let aliased = model.aliases.iter().find(|alias| alias.name == selector);
+    let number = aliased.map(|alias| alias.version).or_else(|| selector.parse().ok());
+    model.versions.retain(|version| Some(version.version) == number);
+    if model.versions.is_empty() {
+        return Err(CliError::not_found(format!(
+            "model `{name}` has no version or alias `{selector}`"
+        ))
+        .help(format!("`runyard models get {name}` lists them")));
+    }
+    Ok(model)
+}
+
+fn selector(reference: &ModelRef) -> String {
+    match &reference.at {
+        ModelAt::Version(number) => number.to_string(),
+        ModelAt::Alias(alias) => alias.to_string(),
+    }
+}
+
+async fn page(client: &Client, name: &str, selector: &str, before: u64) -> Result<v1::Model> {
     client
         .read(|client| {
             let mut models = client.models();
-            let request = v1::GetModelRequest { project: client.project, name: name.to_owned() };
-            async move { models.get_model(request).await }
+            let (project, name, selector) = (client.project, name.to_owned(), selector.to_owned());
+            async move {
+                models.get_model(v1::GetModelRequest { project, name, selector, before }).await
+            }
         })
         .await
 }
@@ -131,7 +196,10 @@ impl ListItem for v1::Model {
             Column::new("ALIASES"),
             Column::new("AGE"),
         ];
-        let mut table = Table::new(columns, "No models yet; a gate's `promote` registers them.");
+        let mut table = Table::new(
+            columns,
+            "No models yet; a gate's `promote` or `runyard models add` registers them.",
+        );
         for model in items {
             let latest = model.versions.iter().max_by_key(|version| version.version);
             let aliases: Vec<String> = model
@@ -141,7 +209,8 @@ impl ListItem for v1::Model {
                 .collect();
             table.row([
                 Cell::new(&model.name),
-                Cell::new(model.versions.len()),
+                // A coordinator of release 0.1.0 sends all versions and no total.
+                Cell::new(model.versions_total.max(model.versions.len() as u64)),
                 Cell::new(latest.map(|v| v.version.to_string()).unwrap_or_default()),
                 Cell::new(aliases.join(" ")),
                 Cell::age(look, latest.map_or(0, |v| v.created_ms)),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use runyard_client::{Client, CommandContext, RunTarget};
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, json_of,
+    Cell, Column, Printable, Progress, RenderOptions, Table, bytes, count, json_of, plain,
 };
 use runyard_proto::v1;
 use serde_json::{Value, json};
@@ -58,13 +58,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 Some(output) => choose(items, &target, &[output.to_owned()])?,
                 None => items,
             };
+            let expiry = expiry(&items);
             env.printer.show(&ArtifactList(items))?;
+            expiry.iter().for_each(|message| env.printer.warn(&plain(message)));
         }
         ArtifactsCommand::Get { target, outputs: mut names, into, force } => {
             let (name, output) = split_output(&target);
             names.extend(output.map(str::to_owned));
             let target = client.target(name).await?;
             let chosen = choose(outputs(&client, &target).await?, &target, &names)?;
+            if let Some(message) = expiry(&chosen) {
+                let help =
+                    format!("`runyard artifacts ls {}` shows which outputs are kept", target.run);
+                return Err(CliError::not_found(message).help(help));
+            }
             let into = into.map_or_else(|| own_folder(Path::new(""), &target.run), Ok)?;
             let places = places(&chosen, &into, force)?;
             let mut fetched = Vec::new();
@@ -154,6 +161,17 @@ fn choose(
         .collect())
 }
 
+/// Describes the outputs among `items` that are no longer kept, if there are any.
+fn expiry(items: &[ArtifactEntry]) -> Option<String> {
+    let mut expired = items.iter().filter_map(|item| Some((item, item.output.expired.as_ref()?)));
+    let (first, reason) = expired.next()?;
+    let subject = match expired.count() as u64 {
+        0 => "has".to_owned(),
+        more => format!("and {} have", count(more, "other output")),
+    };
+    Some(format!("{}:{} {subject} {reason}", first.task, first.output.name))
+}
+
 /// Creates the download directory for a run under `here`. Its `.gitignore` excludes it from Git and
 /// from later code snapshots, so that downloading a model does not count as a code change.
 fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
@@ -235,6 +253,7 @@ impl Printable for ArtifactList {
             Column::new("SIZE"),
             Column::new("FILES"),
             Column::wide("ROOT"),
+            Column::wide_if("EXPIRED", self.0.iter().all(|item| item.output.expired.is_none())),
         ];
         let mut table = Table::new(columns, "No outputs.");
         for item in &self.0 {
@@ -245,6 +264,7 @@ impl Printable for ArtifactList {
                 Cell::bytes(item.output.bytes),
                 Cell::new(item.output.files),
                 Cell::new(&item.output.root),
+                Cell::new(if item.output.expired.is_some() { "yes" } else { "no" }),
             ]);
         }
         table

@@ -57,6 +57,12 @@ impl Printable for PlanView {
 
     fn text(&self, look: &RenderOptions) -> Option<String> {
         let mut out = self.table(look).render(look);
+        if !self.answer.pinned.is_empty() {
+            out.push_str("\nversions:\n");
+        }
+        for (source, version) in &self.answer.pinned {
+            out.push_str(&format!("  {}: {version}\n", plain(source)));
+        }
         let sent: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
         match sent {
             0 => out.push_str("\nto upload: nothing, everything is already in the blob store\n"),

@@ -29,6 +29,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { runs.retry(request).await }
     });
     let answer = retried.await?;
+    answer.warnings.iter().for_each(|warning| env.printer.warn(&runyard_output::plain(warning)));
     // Older coordinators do not return the run's name.
     let run = if answer.run.is_empty() { target.run.clone() } else { answer.run };
     env.printer.answer(&json!({ "run": run, "tasks": answer.tasks }))?;

@@ -24,7 +24,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         [one] => one.clone(),
         all => count(all.len() as u64, "run"),
     };
-    env.confirm(&format!("permanently delete {what}, including logs and metrics?"))?;
+    env.confirm(&format!("permanently delete {what}, including outputs, logs and metrics?"))?;
     let client = env.client().await?;
     let delete = async |run: &str| {
         let deleted = client.write(|client| {

@@ -29,6 +29,11 @@ pub(crate) use submission::{UploadEstimate, planned, submission};
 use super::watch;
 use crate::commands::value_parsers::parse_duration;
 
+/// How the coordinator says that a submission's blobs are not all in the store.
+const INCOMPLETE: &str = "is incomplete in the store";
+/// Maximum number of times that one submission is uploaded.
+const UPLOADS_MAX: u32 = 5;
+
 /// Arguments of `runyard run`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
@@ -117,12 +122,20 @@ async fn submit(
     file: &crate::commands::pipelines::pipeline_file::PipelineFile,
     args: &Args,
 ) -> Result<v1::SubmitResponse> {
-    let mut request = submission(client, env, progress, file, &args.source).await?;
-    if let Some(key) = &args.idempotency_key {
-        request.idempotency_key = key.to_string();
-    }
-    let key = request.idempotency_key.clone();
-    let answer = client.submit(request).await.map_err(|error| match error.kind {
+    let mut uploads = 0;
+    let (key, submitted) = loop {
+        uploads += 1;
+        let mut request = submission(client, env, progress, file, &args.source).await?;
+        if let Some(key) = &args.idempotency_key {
+            request.idempotency_key = key.to_string();
+        }
+        match (request.idempotency_key.clone(), client.submit(request).await) {
+            // A chunk that the store had during the upload has been collected since.
+            (_, Err(error)) if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE) => {}
+            answered => break answered,
+        }
+    };
+    let answer = submitted.map_err(|error| match error.kind {
         CliErrorKind::Unreachable => error.help(format!(
             "the run may still have been submitted; retry with `--idempotency-key {key}` to avoid a duplicate"
         )),

@@ -231,6 +231,11 @@ impl RaftCore {
         self.raw.raft.raft_log.term(index).ok().filter(|term| *term > 0)
     }
 
+    /// Returns the current term.
+    pub(crate) fn term(&self) -> u64 {
+        self.raw.raft.term
+    }
+
     /// Returns this peer's role.
     pub fn role(&self) -> RaftRole {
         match self.raw.raft.state {

@@ -33,6 +33,8 @@ pub(super) enum DriverMessage<R> {
     Input(RaftInput),
     Propose {
         data: Vec<u8>,
+        /// The only term in which the entry may be appended.
+        term: Option<u64>,
         pending: PendingProposal<R>,
     },
     Change {
@@ -88,7 +90,7 @@ pub(super) struct PendingRequests<R> {
     queued: u64,
     /// Proposals not yet passed to the core, in order. They wait only while the next segment is
     /// being allocated, and count towards the usual proposal limits.
-    deferred: VecDeque<(Vec<u8>, PendingProposal<R>)>,
+    deferred: VecDeque<(Vec<u8>, Option<u64>, PendingProposal<R>)>,
     /// WAL bytes of the proposals admitted in this round.
     admitted: u64,
     stuck: bool,
@@ -204,8 +206,8 @@ impl<R: Send + 'static> RaftDriver<R> {
                 }
                 inputs.push(input);
             }
-            DriverMessage::Propose { data, pending } => {
-                self.state.deferred.push_back((data, pending));
+            DriverMessage::Propose { data, term, pending } => {
+                self.state.deferred.push_back((data, term, pending));
                 self.propose(inputs);
             }
             DriverMessage::Change { change, pending } => {
@@ -231,7 +233,12 @@ impl<R: Send + 'static> RaftDriver<R> {
     /// Admits deferred proposals in order, so that a small one never overtakes a large one that has
     /// to wait.
     fn propose(&mut self, inputs: &mut Vec<RaftInput>) {
-        while let Some((data, pending)) = self.state.deferred.pop_front() {
+        while let Some((data, term, pending)) = self.state.deferred.pop_front() {
+            // The inputs before this one cannot win another term, which takes a round of votes.
+            if term.is_some_and(|term| term != self.core.term()) {
+                pending.answer(Err(ProposeError::NotLeader { hint: self.core.status().leader }));
+                continue;
+            }
             // Also count the proposals admitted in this round, which are not in a write yet.
             let queued = self.state.queued + self.state.admitted;
             match disk_admission::admits(self.room, queued, self.config.segment_bytes, data.len()) {
@@ -244,7 +251,7 @@ impl<R: Send + 'static> RaftDriver<R> {
                     inputs.push(RaftInput::Propose { id, data });
                 }
                 DiskAdmission::Wait => {
-                    self.state.deferred.push_front((data, pending));
+                    self.state.deferred.push_front((data, term, pending));
                     return;
                 }
             }

@@ -200,12 +200,17 @@ impl<R: Send + 'static> RaftHandle<R> {
     /// Never blocks, but may step the core on the calling thread. The caller must not hold any lock
     /// needed by a completion callback, a hook or the transport.
     pub fn propose(&self, data: Vec<u8>, done: ProposeCallback<R>) {
+        self.propose_in_term(None, data, done);
+    }
+
+    /// Proposes like [`Self::propose`], but fails with `NotLeader` if `term` is given and over.
+    pub fn propose_in_term(&self, term: Option<u64>, data: Vec<u8>, done: ProposeCallback<R>) {
         if data.is_empty() || data.len() > self.max_entry_bytes {
             let (bytes, limit) = (data.len(), self.max_entry_bytes);
             return done(Err(ProposeError::TooLarge { bytes, limit }));
         }
         match PendingProposal::admit(&self.inflight, data.len(), self.limits, done) {
-            Ok(pending) => self.raft.bring([DriverMessage::Propose { data, pending }]),
+            Ok(pending) => self.raft.bring([DriverMessage::Propose { data, term, pending }]),
             Err(done) => done(Err(ProposeError::Busy)),
         }
     }

@@ -32,7 +32,7 @@ pub enum ArchiveError {
 impl ArchiveError {
     /// Returns whether a blob is corrupt or lost, as opposed to the whole store being temporarily
     /// unavailable.
-    pub(crate) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         match self {
             Self::Store(error) => {
                 matches!(**error, StoreError::NotFound(_) | StoreError::Corrupt(_))

@@ -8,6 +8,7 @@ pub mod format;
 pub mod read;
 pub mod replicas;
 pub mod rewrite;
+pub mod scan;
 #[cfg(test)]
 mod tests;
 pub mod write;

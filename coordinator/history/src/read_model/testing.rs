@@ -84,6 +84,8 @@ impl ReadModelFixture {
             priority: 0,
             again: None,
             policy: Default::default(),
+            pinned: BTreeMap::new(),
+            data_trigger: None,
         })));
         match reply {
             CommandReply::Run { name, .. } => name,

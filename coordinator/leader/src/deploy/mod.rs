@@ -9,6 +9,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use runyard_blobs::store::unless_unavailable;
 use runyard_pipeline::{ModelAt, SecretName, StageKind};
 use runyard_state::entity::{
     Deployment, Liveness, Revision, RevisionSpec, RevisionState, Run, Task, TaskState,
@@ -29,6 +30,9 @@ const PREPARE_MS_MAX: u64 = 30 * 60_000;
 /// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How soon a deploy stage is tried again if its code could not be read.
+const STORE_RETRY_MS: u64 = 1_000;
+
 /// A callback that reads a text file from a run's code snapshot, given the snapshot's root and the
 /// file's path. Returns the text or an error message.
 pub type ReadText<'a> = &'a dyn Fn(&Run, Digest, &str) -> Result<String, String>;
@@ -43,10 +47,13 @@ pub fn deploy(
     snapshots: &dyn CodeSnapshots,
 ) -> (Vec<Command>, Option<u64>) {
     let mut commands = Vec::new();
-    for key in state.active.iter() {
-        commands.extend(begin(read, snapshots, state, key));
-    }
     let mut due = None;
+    for key in state.active.iter() {
+        match unless_unavailable(|| begin(read, snapshots, state, key)) {
+            Some(command) => commands.extend(command),
+            None => due = Some(STORE_RETRY_MS),
+        }
+    }
     for deployment in state.deployments.values() {
         commands.extend(follow(state, deployment));
         for revision in &deployment.revisions {

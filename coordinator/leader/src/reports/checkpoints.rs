@@ -41,6 +41,7 @@ pub(super) fn told(
                 reason: size_limits::reason(&format!("{why}; the checkpoint is intact in the blob store")),
                 give_back: false,
             }),
+            Err(error) if error.is_pending() => return false,
             Err(error) => {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(worker = %key, error, "failed to look up the checkpoint to resume from");
@@ -99,6 +100,7 @@ fn record(
             Ok(false) => {
                 tracing::debug!(worker = %key, step = saved.step, "checkpoint is incomplete in the blob store")
             }
+            Err(error) if error.is_pending() => return false,
             Err(error) => {
                 let passes = error.is_transient();
                 let error = &error as &dyn std::error::Error;

@@ -1,5 +1,6 @@
 //! Determines an attempt's outcome from its workers' final reports.
 
+use runyard_blobs::StoreError;
 use runyard_proto::agent::{Phase, WorkerReport};
 use runyard_state::entity::{
     Attempt, ResolvedInput, ResolvedSource, TaskResult, Worker, WorkerPhase,
@@ -82,8 +83,13 @@ pub(super) fn finish(
             Err(CollectOutputsError::Ends(end)) => outcome = end,
             // The attempt was cancelled, so its outputs are not needed and its devices should be
             // released.
-            Err(CollectOutputsError::Later(_)) if is_cancelled(attempt) => {
+            Err(CollectOutputsError::Later(error))
+                if is_cancelled(attempt) && !matches!(*error, StoreError::Pending) =>
+            {
                 outcome = Outcome::Ended { cause: Cause::Cancelled, reason: String::new() };
+            }
+            Err(CollectOutputsError::Later(error)) if error.is_pending() => {
+                return Some(FinishAction::Later);
             }
             Err(CollectOutputsError::Later(error)) => {
                 tracing::error!(

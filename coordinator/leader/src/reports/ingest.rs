@@ -11,6 +11,7 @@ use runyard_state::{
 use runyard_types::{AttemptKey, Cause, NodeName, Outcome, WorkerKey};
 
 use super::finish::{FinishAction, finish, is_cancelled, mounts_held};
+use super::pending_reads::PendingReads;
 use super::{checkpoints, convert, idle, size_limits};
 use crate::context::LeaderContext;
 use crate::session;
@@ -74,6 +75,7 @@ pub fn ingest_reports(
             continue;
         }
         ctx.live().grant(node, &key.attempt.task.project);
+        ctx.live().record_large_inputs(node, &report.large_inputs);
         ctx.live().set_worker_report(key.clone(), report.clone());
         // A prefetched worker has run, so its predecessors are gone. Their final reports arrive in
         // this batch or soon after, and the liveness monitor then ingests this report again.
@@ -95,7 +97,9 @@ pub fn ingest_reports(
             }));
         }
         commands.extend(idle::follows(&view.state, &key, attempt, &report));
-        let all_told = checkpoints::told(ctx, &view.state, &key, attempt, &report, &mut commands);
+        let pending = PendingReads::of(ctx);
+        let all_told =
+            checkpoints::told(&pending, &view.state, &key, attempt, &report, &mut commands);
         if report.phase >= Phase::Finished as i32 && attempt.outcome.is_none() {
             // A short task started and ended between two reports.
             let began = report.exit.is_some() && worker.phase < WorkerPhase::Running;
@@ -107,7 +111,7 @@ pub fn ingest_reports(
                 Some(FinishAction::Now(finish)) => {
                     let state = &view.state;
                     let others = checkpoints::ingest_gang_checkpoints(
-                        ctx,
+                        &pending,
                         state,
                         &key,
                         attempt,
@@ -115,9 +119,9 @@ pub fn ingest_reports(
                     );
                     // A finished attempt accepts no more checkpoints. If another attempt may resume
                     // from them, wait until all are recorded; the liveness monitor ingests this
-                    // report again.
+                    // report again. Otherwise wait only for those that the store is about to confirm.
                     let is_last = finish.outcome == Outcome::Succeeded || is_cancelled(attempt);
-                    if !(all_told && others || is_last) {
+                    if !(all_told && others || is_last && !pending.any()) {
                         continue;
                     }
                     let succeeded = finish.outcome == Outcome::Succeeded;

@@ -9,4 +9,5 @@ pub(crate) mod idle;
 pub mod ingest;
 pub mod orphans;
 mod outputs;
+mod pending_reads;
 mod size_limits;

@@ -131,7 +131,7 @@ fn gather(
     // durations as identical.
     if state.nodes.values().any(|node| node.until.is_some()) {
         for demand in &mut found.list {
-            demand.lasts_ms = stage_of(state, &demand.key).and_then(lasts_ms);
+            demand.lasts_ms = required_node_time_ms(state, &demand.key);
         }
     }
     if !state.maintenance.is_empty() {
@@ -268,6 +268,17 @@ pub(super) fn interruption(stage: &Stage) -> PreemptionBehavior {
 /// timeout.
 pub fn lasts_ms(stage: &Stage) -> Option<u64> {
     stage.timeout.map(time_limit_ms)
+}
+
+/// Returns the time that a node with an end time must have left for a task. A built-in stage has no
+/// timeout, and may run wherever a stage that needs it could.
+pub(crate) fn required_node_time_ms(state: &State, key: &TaskKey) -> Option<u64> {
+    let stage = stage_of(state, key)?;
+    if stage.preparation.is_none() {
+        return lasts_ms(stage);
+    }
+    let stages = &state.run(&key.project, key.run()?)?.pipeline.stages;
+    stages.iter().filter(|other| other.needs.contains(&stage.name)).filter_map(lasts_ms).min()
 }
 
 /// Estimates a task's duration. Returns 0 for tasks that can be evicted at any time, such as

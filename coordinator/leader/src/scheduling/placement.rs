@@ -50,12 +50,14 @@ pub fn place(
     let reserved: Vec<&TaskKey> =
         fleet.sharing.memory.reserved_tasks().chain(state.rooms.keys()).collect();
     let mut found = demands_including(state, now, of_stage, &reserved);
+    live.prefer_input_nodes(state, &mut found.list);
     let (mut placements, mut plan) = placements(state, &fleet, now, &found.list);
     if placements.is_empty() && found.cut {
         // The omitted tasks may differ from those that did not fit, in their mounts or their failed
         // placements.
         if live.is_due("the whole queue", FULL_SCAN_INTERVAL) {
             found = demands_including(state, now, usize::MAX, &reserved);
+            live.prefer_input_nodes(state, &mut found.list);
             (placements, plan) = self::placements(state, &fleet, now, &found.list);
         } else {
             found.next =

@@ -14,6 +14,7 @@ use tonic::Status;
 
 use crate::permissions::check_owner_may_submit;
 use crate::run_policy::{check_not_reserved, may_get_secret};
+use crate::stage_spec;
 
 /// Limit on the total size of one stage's secrets. The pipe that delivers them holds slightly more.
 const BYTES_MAX: usize = 1_000_000;
@@ -84,7 +85,7 @@ fn authorized_secret_names(
             let stage = run
                 .zip(task)
                 .and_then(|(run, task)| run.pipeline.stage(task.stage.as_ref()?.as_str()));
-            stage.map(|stage| stage.secrets.clone())
+            stage.zip(task).map(|(stage, task)| stage_spec::secret_names(stage, task))
         }
         Parent::Revision { deployment, revision } => {
             let deployment = state.deployment(project, deployment);

@@ -40,6 +40,13 @@ fn check(value: &[u8]) -> Result<(), Status> {
     Ok(())
 }
 
+/// Returns whether this is the region of `s3://` inputs, which may be as short as `auto`.
+fn is_region(name: &SecretName, value: &[u8]) -> bool {
+    matches!(name.as_str(), "AWS_REGION" | "AWS_DEFAULT_REGION")
+        && (3..BYTES_MIN).contains(&value.len())
+        && value.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'-')
+}
+
 /// Returns the command that sets a secret to `value`, encrypted with `key`, which must be the
 /// state's current key.
 ///
@@ -53,7 +60,9 @@ pub fn set_secret(
     value: &[u8],
     principal: String,
 ) -> Result<SetSecret, Status> {
-    check(value)?;
+    if !is_region(&name, value) {
+        check(value)?;
+    }
     let sealed = encrypt_secret_with_nonce(nonce, key, &project, &name, value);
     let sealed = sealed.map_err(|error| Status::internal(error.to_string()))?;
     Ok(SetSecret { project, name, sealed, key: state.sealing_key(), principal })
@@ -62,6 +71,14 @@ pub fn set_secret(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_region_may_be_shorter_than_the_minimum() {
+        let named = |text| name(text).expect("a name");
+        assert!(is_region(&named("AWS_REGION"), b"auto"));
+        assert!(!is_region(&named("AWS_REGION"), b"a\0to"));
+        assert!(!is_region(&named("AWS_SECRET_ACCESS_KEY"), b"auto"));
+    }
 
     #[test]
     fn a26_invalid_secret_value_is_rejected_without_echoing_it() {

@@ -163,8 +163,12 @@ pub(crate) async fn ingest_workers(
     node: &NodeName,
     reports: Vec<WorkerReport>,
 ) -> Result<(), Status> {
-    let IngestedReports { commands, finished, reusable } =
-        ingest_reports(ctx, &ctx.replicated.local_view(), node, reports);
+    // Outputs and checkpoints must survive from their check until they are committed.
+    let _guard = ctx.store.guard();
+    // The liveness monitor applies a report again if the store could not answer at once.
+    let IngestedReports { commands, finished, reusable } = ctx
+        .store
+        .without_waiting(|| ingest_reports(ctx, &ctx.replicated.local_view(), node, reports));
     if commands.is_empty() {
         return Ok(());
     }

@@ -25,6 +25,7 @@ pub(super) async fn seal(
         Ok(Channel::Metrics) => SealChannel::Metrics,
         _ => return Err(Status::invalid_argument("unknown channel")),
     };
+    let _guard = ctx.store.guard();
     let view = ctx.replicated.local_view();
     let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {
         ControlFlow::Continue(sealed) => sealed.clone(),
@@ -37,6 +38,7 @@ pub(super) async fn seal(
     let manifest = if request.to > request.from {
         let segment = Digest::from_slice(&request.segment)
             .map_err(|e| Status::invalid_argument(e.to_string()))?;
+        ctx.store.check_caught_up().map_err(grpc_status::store)?;
         if !ctx.store.find_missing(&project, &[segment]).is_empty() {
             return Err(Status::failed_precondition(format!(
                 "segment {} is not in the store",

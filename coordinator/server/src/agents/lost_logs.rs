@@ -27,8 +27,10 @@ use crate::grpc_status;
 /// heartbeat.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Seals the logs of finished workers on removed nodes, which can send no more output.
-pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &State) {
+/// Seals the logs of finished workers on removed nodes, which can send no more output. Returns
+/// whether all were sealed.
+pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &State) -> bool {
+    let mut is_done = true;
     for (key, attempt, worker) in workers_with_incomplete_logs(state) {
         if state.nodes.contains_key(&worker.node) || attempt.outcome.is_none() {
             continue;
@@ -36,8 +38,10 @@ pub(crate) async fn seal_logs_of_removed_nodes(ctx: &ReportContext, state: &Stat
         let why = format!("node {} was removed", worker.node);
         if let Err(error) = close(ctx, &worker.node, &key, attempt, worker, &why).await {
             tracing::warn!(worker = %key, %error, "failed to close log of a removed node; will retry");
+            is_done = false;
         }
     }
+    is_done
 }
 
 /// Seals the log of each worker in `lost` once its attempt has a result. Stops when the session
@@ -103,7 +107,8 @@ async fn close(
         ..SealRequest::default()
     };
     // The log may have been fully stored before the attempt's end recorded its length as unknown.
-    let known_end = if is_whole(ctx, key, worker) { Some(from) } else { end(ctx, key, attempt) };
+    let is_whole = grpc_status::with_available_store(|| is_whole(ctx, key, worker))?;
+    let known_end = if is_whole { Some(from) } else { end(ctx, key, attempt) };
     let at_ms = attempt.ended_at.map_or(0, |at| at.0);
     let Some(record) = record(why, from, known_end, at_ms) else {
         log_sealing::seal(ctx, node.clone(), request).await?;
@@ -116,6 +121,7 @@ async fn close(
     writer.push(&record).map_err(internal)?;
     let lines = writer.lines();
     let bytes = writer.finish().map_err(internal)?;
+    let _guard = ctx.store.guard();
     let (store, project) = (ctx.store.clone(), key.attempt.task.project.clone());
     let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
         .await

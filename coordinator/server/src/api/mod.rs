@@ -1,16 +1,20 @@
 //! The gRPC services for users, by subject. A `view` module converts the state's entities to response messages.
 
 mod admin;
+pub(crate) mod datasets;
 pub(crate) mod fleet;
 pub(crate) mod models;
 mod names;
 mod nodes;
+pub(crate) mod provenance;
 mod queue;
 mod quotas;
 pub(crate) mod repositories;
 pub(crate) mod runs;
 mod secrets;
+pub(crate) mod storage;
 pub(crate) mod sweeps;
 mod usage;
 mod users;
+mod versions;
 pub(crate) mod workers;

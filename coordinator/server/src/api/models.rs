@@ -1,15 +1,18 @@
 //! The `Models` service: RPCs for models, gates and deployments.
 
 pub(super) mod lineage;
+mod versions;
 pub(crate) mod view;
 
 use runyard_leader::promotion;
 use runyard_pipeline::StageKind;
 use runyard_proto::v1::models_server::Models;
 use runyard_proto::v1::{
-    DecideGateRequest, Deployment, GateView, GetDeploymentRequest, GetGateRequest, GetModelRequest,
-    ListDeploymentsRequest, ListDeploymentsResponse, ListModelsRequest, ListModelsResponse, Model,
+    AddModelRequest, AddModelResponse, DecideGateRequest, Deployment, GateView,
+    GetDeploymentRequest, GetGateRequest, GetModelRequest, ListDeploymentsRequest,
+    ListDeploymentsResponse, ListModelsRequest, ListModelsResponse, Model, ModelVersion,
     RemoveDeploymentRequest, RemoveDeploymentResponse, RollbackRequest, SetAliasRequest,
+    UpdateModelRequest,
 };
 use runyard_state::entity::Task;
 use runyard_state::{ApproveGate, Command, RemoveDeployment, Rollback, SetAlias, State};
@@ -17,6 +20,7 @@ use runyard_types::AliasName;
 use tonic::{Request, Response, Status};
 
 use super::names::{self, ResolvedTarget};
+use super::versions::PAGE_BYTES;
 use crate::auth::authentication;
 use crate::context::ServerContext;
 use crate::grpc_status::status;
@@ -63,13 +67,7 @@ impl Models for ModelsService {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let items = view
-            .state
-            .models
-            .values()
-            .filter(|model| model.project == project)
-            .map(|model| view::model(&view.state, model))
-            .collect();
+        let items = view::listed(&view.state, &project);
         Ok(Response::new(ListModelsResponse { index: view.index, items }))
     }
 
@@ -81,12 +79,29 @@ impl Models for ModelsService {
         let request = request.into_inner();
         let (project, name) = (names::project(&request.project)?, names::model(&request.name)?);
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let model = view.state.model(&project, &name).ok_or_else(|| {
-            Status::not_found(format!(
-                "model `{name}` not found; list models with `runyard models ls`"
-            ))
-        })?;
-        Ok(Response::new(view::model(&view.state, model)))
+        let model = versions::find(&view.state, &project, &name)?;
+        if request.selector.is_empty() {
+            return Ok(Response::new(view::paged(&view.state, model, request.before, PAGE_BYTES)));
+        }
+        let version =
+            view::version(&view.state, model, versions::select(model, &request.selector)?);
+        Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
+    }
+
+    async fn add_model(
+        &self,
+        request: Request<AddModelRequest>,
+    ) -> Result<Response<AddModelResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        versions::add(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn update_model(
+        &self,
+        request: Request<UpdateModelRequest>,
+    ) -> Result<Response<ModelVersion>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        versions::update(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
     async fn set_alias(
@@ -126,7 +141,9 @@ impl Models for ModelsService {
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
-        Ok(Response::new(view::gate(&ctx, &view.state, task)))
+        crate::grpc_status::with_available_store(|| {
+            Response::new(view::gate(&ctx, &view.state, task))
+        })
     }
 
     async fn decide_gate(

@@ -1,10 +1,10 @@
 //! Authorizes users' requests by role, both when a request starts and for as long as it stays open.
 
-use runyard_pipeline::{Pipeline, StageKind};
+use runyard_pipeline::{Pipeline, RegisterAs, StageKind};
 use runyard_state::entity::{Grants, Role, Token, User};
 use runyard_state::{Event, EventKind, State};
 use runyard_support::wall_ms;
-use runyard_types::ProjectName;
+use runyard_types::{DatasetName, ProjectName};
 use tonic::Status;
 
 use super::authentication::Principal;
@@ -146,6 +146,25 @@ pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
     grants.role_in(event.project.as_ref()) >= Some(needed)
 }
 
+/// Checks that the caller may add a version to a dataset. That takes the operator role if the version
+/// starts a run with more rights than a submitter has.
+pub(crate) fn authorize_dataset_version(
+    state: &State,
+    principal: &Principal,
+    project: &ProjectName,
+    dataset: &DatasetName,
+) -> Result<(), Status> {
+    let Some(pipeline) = state.dataset_protector(project, dataset) else { return Ok(()) };
+    let place = AuthzScope::Project(project.clone());
+    let pass = AuthzContext { token: principal.token.clone(), role: Some(Role::Operator), place };
+    pass.permit(state).map_err(|status| {
+        Status::permission_denied(format!(
+            "a new version of dataset `{dataset}` starts the pipeline {pipeline}: {}",
+            status.message()
+        ))
+    })
+}
+
 /// Checks that the caller may run `pipeline`. Stages that move an alias or deploy require the
 /// operator role. Gates are no protection here, because the submitter writes the pipeline file.
 pub(crate) fn authorize_pipeline_run(
@@ -154,14 +173,12 @@ pub(crate) fn authorize_pipeline_run(
     project: &ProjectName,
     pipeline: &Pipeline,
 ) -> Result<(), Status> {
-    let acts = pipeline.stages.iter().find_map(|stage| match &stage.kind {
-        StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),
-        StageKind::Gate(gate) => gate.promote.as_ref().map(|promote| {
-            format!("stage {} moves {}@{}", stage.name, promote.model, promote.alias)
-        }),
-        StageKind::Task | StageKind::Evaluation => None,
-    });
-    let Some(acts) = acts else { return Ok(()) };
+    for output in pipeline.stages.iter().flat_map(|stage| stage.outputs.values()) {
+        if let Some(RegisterAs::Dataset(dataset)) = &output.register {
+            authorize_dataset_version(state, principal, project, dataset)?;
+        }
+    }
+    let Some(acts) = operator_action(pipeline) else { return Ok(()) };
     let place = AuthzScope::Project(project.clone());
     let pass = AuthzContext { token: principal.token.clone(), role: Some(Role::Operator), place };
     pass.permit(state).map_err(|status| {
@@ -169,5 +186,16 @@ pub(crate) fn authorize_pipeline_run(
             "{acts}: {}; a submitter can run the pipeline without such stages (`--stage`, `--only`)",
             status.message()
         ))
+    })
+}
+
+/// Describes the first stage that takes the operator role, because it deploys or moves an alias.
+pub(crate) fn operator_action(pipeline: &Pipeline) -> Option<String> {
+    pipeline.stages.iter().find_map(|stage| match &stage.kind {
+        StageKind::Deploy(deploy) => Some(format!("stage {} deploys {}", stage.name, deploy.name)),
+        StageKind::Gate(gate) => gate.promote.as_ref().map(|promote| {
+            format!("stage {} moves {}@{}", stage.name, promote.model, promote.alias)
+        }),
+        StageKind::Task | StageKind::Evaluation => None,
     })
 }

@@ -3,6 +3,7 @@
 //! A poll compares the remote with the replicated state, so it does not matter what prompted it or
 //! how often it is repeated.
 
+mod data_triggers;
 mod files;
 mod pass;
 mod pull_requests;

@@ -19,7 +19,8 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
     let read = |run: &Run, root, path: &str| read_text(&ctx, run, root, path);
-    let (commands, due) = deploy(&ctx.live, &view.state, now, &read, &*ctx.store);
+    let (commands, due) =
+        ctx.store.without_waiting(|| deploy(&ctx.live, &view.state, now, &read, &*ctx.store));
     for command in commands {
         // Propose commands one at a time. A rejection just means that the decision was stale.
         if let Err(ProposalError::Refused(refusal)) = ctx.replicated.propose(command).await {

@@ -11,9 +11,11 @@ mod stored_rows;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use runyard_blobs::store::unless_unavailable;
 use runyard_leader::deploy::changed_servers;
 use runyard_leader::permissions;
 use runyard_leader::promotion::promotion;
@@ -35,7 +37,7 @@ use self::rows::child_input;
 use self::stored_rows::view_with_gate_run;
 use super::IDLE;
 use super::context::ControllerContext;
-use crate::grpc_status::{self, status};
+use crate::grpc_status::{self, status, store_unavailable};
 
 /// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
 /// not block others; but few, because each may use gigabytes of memory.
@@ -121,16 +123,21 @@ async fn advance(
     } else {
         let (ctx, run, gate, task) = (ctx.clone(), run.clone(), gate.clone(), Task::clone(task));
         tokio::task::spawn_blocking(move || {
-            prepare(&ctx.store, [&known.state, &anchor_known.state], &run, &gate, &task)
+            let states = [&*known.state, &*anchor_known.state];
+            unless_unavailable(|| prepare(&ctx.store, states, &run, &gate, &task))
         })
         .await
         .map_err(grpc_status::task_failed("prepare the gate"))?
+        .ok_or_else(store_unavailable)?
     };
     let command = match prepared {
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         Ok(GateStep::Reference(command)) => *command,
         Ok(GateStep::Judge(job)) => {
-            match ask(&ctx.group.program, child_input(&ctx.store, &run.project, &job)).await {
+            let is_starved = AtomicBool::new(false);
+            let input = child_input(&ctx.store, &run.project, &job, &is_starved);
+            match ask(&ctx.group.program, input).await {
+                Err(_) if is_starved.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.
                 Ok(_)
                     if baseline_roots(&ctx.replicated.local_view().state, run, gate)
@@ -193,10 +200,13 @@ async fn decide(
             .map_err(grpc_status::task_failed("store the decision record"))?
             .map_err(grpc_status::shared_store)?;
     let promote = match promotion(state, run, gate) {
-        Ok(promote) => promote.map(|mut promote| {
-            promote.changed_servers = changed_servers(&*ctx.store, state, run, promote.root);
-            promote
-        }),
+        Ok(None) => None,
+        Ok(Some(mut promote)) => {
+            let changed =
+                unless_unavailable(|| changed_servers(&*ctx.store, state, run, promote.root));
+            promote.changed_servers = changed.ok_or_else(store_unavailable)?;
+            Some(promote)
+        }
         Err(reason) => return Ok(fail(key, Cause::Failure, reason)),
     };
     Ok(Command::DecideGate(Box::new(DecideGate {

@@ -28,10 +28,16 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
         let report = ctx.live.worker(&worker).into_iter().collect();
         ingest::ingest_workers(&ctx.report_context(), node, report).await?;
     }
-    lost_logs::seal_logs_of_removed_nodes(&ctx.report_context(), &view.state).await;
     forget(&ctx.live, &view.state);
     let idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
     Ok(if idle { Requeue::OnChange } else { Requeue::After(next_look(&ctx, &view.state)) })
+}
+
+/// Closes the logs of removed nodes. It has its own loop, because it waits for the blob store.
+pub(super) async fn close_lost_logs(ctx: ControllerContext) -> Result<Requeue, Status> {
+    let view = ctx.replicated.local_view();
+    let is_done = lost_logs::seal_logs_of_removed_nodes(&ctx.report_context(), &view.state).await;
+    Ok(if is_done { Requeue::OnChange } else { Requeue::After(super::IDLE) })
 }
 
 /// Returns the time until the next node's heartbeat deadline, at most `POLL_INTERVAL_MS`.

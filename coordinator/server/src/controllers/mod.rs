@@ -6,6 +6,7 @@
 pub(crate) mod agent_certificates;
 mod archive;
 mod backup;
+pub(crate) mod collect;
 pub(crate) mod context;
 mod deploy;
 pub(crate) mod gate;
@@ -39,13 +40,14 @@ const IDLE: Duration = Duration::from_secs(1);
 /// Starts all controllers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let loops: [(&'static str, Duration, ReconcileFn); 10] = [
+    let loops: [(&'static str, Duration, ReconcileFn); 11] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
         ("sweep", ms(20), |ctx| Box::pin(sweep::pass(ctx))),
         ("deploy", ms(20), |ctx| Box::pin(deploy::pass(ctx))),
         ("liveness", ms(250), |ctx| Box::pin(liveness::pass(ctx))),
+        ("lost-logs", ms(250), |ctx| Box::pin(liveness::close_lost_logs(ctx))),
         ("archive", ms(1_000), |ctx| Box::pin(archive::pass(ctx))),
         ("authority", ms(1_000), |ctx| Box::pin(agent_certificates::pass(ctx))),
         ("quotas", ms(1_000), |ctx| Box::pin(quotas::pass(ctx))),
@@ -59,8 +61,20 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
     drop(task::spawn("surveys", tracker.track_future(surveys)));
     let neighbours = connectivity::run(ctx.connectivity_context(), stop.clone());
     drop(task::spawn("neighbours", tracker.track_future(neighbours)));
+    let prefetches = wake_after_prefetches(ctx.clone(), stop.clone());
+    drop(task::spawn("prefetches", tracker.track_future(prefetches)));
+    let collection = collect::run(ctx.clone(), stop.clone());
+    drop(task::spawn("collection", tracker.track_future(collection)));
     let backups = backup::run(ctx.clone(), stop.clone());
     drop(task::spawn("backups", tracker.track_future(backups)));
+}
+
+/// Wakes the controllers when the blob store has what one of them could not wait for.
+async fn wake_after_prefetches(ctx: ControllerContext, stop: CancellationToken) {
+    let mut pending = ctx.store.watch_pending();
+    while let Some(Ok(())) = stop.run_until_cancelled(pending.changed()).await {
+        ctx.live.notify();
+    }
 }
 
 /// One pass of a controller. When it returns, all the work that it found has been done or proposed.
@@ -84,6 +98,8 @@ async fn run(
         changes.mark_unchanged();
         reports.mark_unchanged();
         let begun = tokio::time::Instant::now();
+        // A pass may make blobs roots, such as a cache hit, a gate's record or an archive segment.
+        let guard = ctx.store.guard();
         let pass = tokio::select! {
             // Cancel-safe: the next leader repeats the pass, and a cancelled pass leaves only what
             // a crashed leader would. It awaits proposals, which commit or fail on their own;
@@ -92,6 +108,7 @@ async fn run(
             () = stop.cancelled() => return,
             pass = AssertUnwindSafe(step(ctx.clone())).catch_unwind() => pass,
         };
+        drop(guard);
         // Back off after a panic, which would otherwise recur on the next change.
         let rest = if pass.is_err() { IDLE } else { every };
         let next = match pass {

@@ -1,14 +1,17 @@
 //! The resolve controller. For each waiting task whose dependencies have finished, it evaluates
 //! conditions, resolves inputs and looks up the stage cache.
 
+mod built_in;
 mod git;
 mod images;
 mod mounts;
 mod previous_inputs;
+mod selected_files;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use runyard_blobs::store::unless_unavailable;
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, variables};
@@ -20,9 +23,11 @@ use runyard_state::{Command, Resolution, ResolveTasks, State};
 use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
+use self::built_in::BuiltInResolver;
 use self::git::GitResolver;
 use self::mounts::{FingerprintStatus, MountPolicy};
 use self::previous_inputs::CacheKeyHistory;
+use self::selected_files::SelectedFiles;
 use super::context::ControllerContext;
 use crate::grpc_status::{self, status};
 use crate::stage_cache;
@@ -41,7 +46,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let worker = ctx.clone();
     let state = Arc::clone(&view.state);
     // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
-    let items = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
+    let (items, next) = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
         .await
         .map_err(grpc_status::task_failed("resolve tasks"))?;
     for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
@@ -51,7 +56,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
             .map_err(status)?;
     }
     ctx.surveys.retain_waiting_lookups(&ctx.replicated.local_view().state);
-    Ok(Requeue::OnChange)
+    Ok(next)
 }
 
 /// Splits resolutions into batches that fit in a log entry. A resolution that is too large on its
@@ -97,6 +102,7 @@ pub(crate) fn dry_run(
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
     let mut latest = CacheKeyHistory::default();
     let mut git = GitResolver::for_plan(files);
+    let (mut built_in, mut selected) = Default::default();
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
@@ -106,6 +112,8 @@ pub(crate) fn dry_run(
                 code: &mut code,
                 latest: &mut latest,
                 git: &mut git,
+                built_in: &mut built_in,
+                selected: &mut selected,
                 mounts: MountPolicy::AsBefore,
             };
             let decided = decide(ctx, state, run, stage, task, known);
@@ -113,7 +121,7 @@ pub(crate) fn dry_run(
                 Ok(ResolveDecision::Is(resolution) | ResolveDecision::Runs(resolution, _)) => {
                     resolution
                 }
-                // A dry run requests no lookups, so this does not occur.
+                // A built-in stage waits for results that a plan does not have.
                 Ok(ResolveDecision::Later) => continue,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
@@ -123,20 +131,24 @@ pub(crate) fn dry_run(
     items
 }
 
-fn resolve_all(ctx: &ControllerContext, state: &State) -> Vec<(TaskKey, Resolution)> {
-    let mut latest = CacheKeyHistory::default();
-    let items = resolutions(ctx, state, &mut latest);
-    latest.store(ctx);
-    items
+/// Returns the resolutions that need not wait for the blob store, and when to try the others.
+fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolution)>, Requeue) {
+    ctx.store.without_waiting(|| {
+        let mut latest = CacheKeyHistory::default();
+        let resolved = resolutions(ctx, state, &mut latest);
+        latest.store(ctx);
+        resolved
+    })
 }
 
 fn resolutions(
     ctx: &ControllerContext,
     state: &State,
     latest: &mut CacheKeyHistory,
-) -> Vec<(TaskKey, Resolution)> {
-    let mut items = Vec::new();
+) -> (Vec<(TaskKey, Resolution)>, Requeue) {
+    let (mut items, mut next) = (Vec::new(), Requeue::OnChange);
     let mut git = GitResolver::default();
+    let (mut built_in, mut selected) = Default::default();
     for (project, name, stage_name) in state.resolvable.iter() {
         let Some(run) = state.run(project, name) else { continue };
         if state.hold_on(run).is_some() {
@@ -156,13 +168,21 @@ fn resolutions(
                 code: &mut code,
                 latest,
                 git: &mut git,
+                built_in: &mut built_in,
+                selected: &mut selected,
                 mounts: MountPolicy::Surveyed,
             };
-            let resolution = match decide(ctx, state, run, stage, task, known) {
+            // An outage of the store must neither fail the task nor count as a cache miss.
+            let Some(decided) = unless_unavailable(|| decide(ctx, state, run, stage, task, known))
+            else {
+                next = Requeue::After(super::IDLE);
+                break;
+            };
+            let resolution = match decided {
                 Ok(ResolveDecision::Is(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
-                    // Other runs' cache misses and plans must not be compared with a fork's inputs.
-                    if !run.policy.is_fork() {
+                    // Other runs' cache misses and plans must not be compared with a fork's inputs, or with old ones.
+                    if !run.policy.is_fork() && run.policy.reproduces.is_none() {
                         latest.set(ctx, &task.key, &components);
                     }
                     resolution
@@ -173,11 +193,11 @@ fn resolutions(
             };
             items.push((task.key.clone(), resolution));
             if items.len() >= 16 * BATCH {
-                return items;
+                return (items, next);
             }
         }
     }
-    items
+    (items, next)
 }
 
 type CodeDigests = Option<BTreeMap<String, String>>;
@@ -187,6 +207,8 @@ struct ResolveContext<'a, 'f> {
     code: &'a mut CodeDigests,
     latest: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
+    built_in: &'a mut BuiltInResolver,
+    selected: &'a mut SelectedFiles,
     mounts: MountPolicy,
 }
 
@@ -195,7 +217,8 @@ enum ResolveDecision {
     Is(Resolution),
     /// The task has to run, with these cache key inputs.
     Runs(Resolution, CacheKeyInputs),
-    /// A mount fingerprint, an image digest or a commit is still being looked up.
+    /// A mount fingerprint, an image digest or a commit is still being looked up, or a built-in
+    /// stage waits.
     Later,
 }
 
@@ -205,19 +228,26 @@ fn decide(
     run: &Run,
     stage: &Stage,
     task: &Task,
-    ResolveContext { code, latest, git, mounts }: ResolveContext<'_, '_>,
+    ResolveContext { code, latest, git, built_in, selected, mounts }: ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
     let done = |resolution| Ok(ResolveDecision::Is(resolution));
+    if let Some(preparation) = &stage.preparation {
+        let resolution =
+            built_in.resolve(ctx, (latest, mounts), (state, run, task), (stage, preparation))?;
+        return Ok(resolution.map_or(ResolveDecision::Later, ResolveDecision::Is));
+    }
     let mut inputs = match task_readiness(state, run, stage, task)? {
         TaskReadiness::Is(resolution) => return done(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
     // result.
+    let verified = mounts::fingerprints(&inputs);
     let mut held = match stage.cache {
         true => mounts.fill(ctx, latest, (state, task), &mut inputs),
         false => FingerprintStatus::Unknown(String::new()),
     };
+    mounts::check_still_as_verified(&verified, &inputs)?;
     if let Some(image) = &stage.image {
         let found = images::resolve(ctx, latest, mounts, (state, run, task), image);
         let (input, known) = found.map_err(|why| (Cause::Error, why))?;
@@ -253,11 +283,16 @@ fn decide(
     }
     let empty = BTreeMap::new();
     let files = code.as_ref().unwrap_or(&empty);
-    let components = content_key::components(run, stage, task, &inputs, &variables, files);
+    let counted = selected.for_key((&ctx.store, &run.project), stage, &inputs)?;
+    let components = content_key::components(run, stage, task, &counted, &variables, files);
     let key = components.key();
     let usable = stage.cache && !run.no_cache && !matches!(held, FingerprintStatus::Unknown(_));
     let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
     let reason = match (cached, &held) {
+        (Some(cached), _) if !cached.trust.suffices_for(state, run, stage) => format!(
+            "its cached result is from {}, whose run had fewer rights, and a version is made from it",
+            cached.attempt
+        ),
         (Some(cached), FingerprintStatus::Assumed(mounts)) => {
             format!("restored if {mounts} is unchanged since {}, otherwise run", cached.attempt)
         }

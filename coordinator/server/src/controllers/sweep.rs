@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_blobs::BlobStore;
+use runyard_blobs::store::unless_unavailable;
 use runyard_history::context::HistoryContext;
-use runyard_history::lookup::load_archived;
+use runyard_history::lookup::{load_archived, load_run_without_waiting};
 use runyard_leader::content_key;
 use runyard_leader::requeue::Requeue;
 use runyard_leader::sweep::{
@@ -53,7 +54,8 @@ async fn advance(
     }
     let (live, view) = (Arc::clone(&ctx.live), Arc::clone(view));
     let decide = move || {
-        let command = advance_sweep(&live, &view.state, &task, TimestampMs(wall_ms()), &store)?;
+        let advance = || advance_sweep(&live, &view.state, &task, TimestampMs(wall_ms()), &store);
+        let command = unless_unavailable(advance)??;
         // Store the trials first, so that a run that follows this one finds them.
         if matches!(&command, Command::AdvanceSweep(it) if matches!(it.step, SweepStep::Succeed { .. }))
         {
@@ -61,7 +63,8 @@ async fn advance(
         }
         Some(command)
     };
-    let decided = tokio::task::spawn_blocking(decide).await;
+    let blobs = Arc::clone(&ctx.store);
+    let decided = tokio::task::spawn_blocking(move || blobs.without_waiting(decide)).await;
     let Some(command) = decided.map_err(grpc_status::task_failed("advance the sweep"))? else {
         return Ok(());
     };
@@ -134,11 +137,12 @@ impl ProjectSweepStore {
             if !state.is_archived(&self.project, run) {
                 continue;
             }
-            let loaded = match load_archived(ctx, self.project.as_str(), &run.to_string()).await {
+            let loaded = match load_run_without_waiting(ctx, &self.project, run).await {
                 Ok(replicated) => Ok(replicated.local_view()),
                 Err(error) if matches!(error.code(), Code::NotFound | Code::DataLoss) => {
                     Err(error.message().to_owned())
                 }
+                Err(error) if error.code() == Code::Unavailable => continue,
                 Err(error) => {
                     tracing::warn!(%run, %error, "failed to load an earlier sweep; will retry");
                     continue;
@@ -184,7 +188,8 @@ impl SweepStore for ProjectSweepStore {
     }
 
     fn remembered(&self, key: &Digest) -> Vec<RememberedTrial> {
-        let packed = self.store.ac_get(&self.project, key);
+        // A new leader may not have all entries yet.
+        let packed = self.store.check_caught_up().ok().and(self.store.ac_get(&self.project, key));
         let bytes = packed.and_then(|packed| zstd::decode_all(&packed[..]).ok());
         bytes.and_then(|bytes| decode("a sweep's trials", &bytes).ok()).unwrap_or_default()
     }

@@ -11,6 +11,7 @@ use runyard_telemetry::{Histogram, PrometheusEncoder};
 use runyard_types::{AttemptKey, Cause, Outcome, Parent, TaskKey, TimestampMs};
 use tokio_util::sync::CancellationToken;
 
+use super::collection::CollectionMetrics;
 use super::latency::LatencyMetrics;
 use crate::stage_cache;
 
@@ -30,6 +31,7 @@ const STAGES_MAX: usize = 100;
 pub(crate) struct EventCounters {
     counts: Mutex<EventCounts>,
     pub(crate) timings: LatencyMetrics,
+    pub(crate) collections: CollectionMetrics,
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +102,7 @@ impl EventCounters {
 
     /// Writes the metric families to `all`.
     pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
+        self.collections.families(all);
         let counts = self.counts();
         let by = |family: &mut runyard_telemetry::MetricFamily<'_>,
                   label,

@@ -96,10 +96,26 @@ impl LatencyMetrics {
             family.add_histogram_samples(&[("service", service)], took);
         }
         let help = "Bytes of code, inputs, outputs and logs received and sent through RPCs.";
-        let BlobTraffic { received, sent } = &*self.traffic;
+        let BlobTraffic {
+            received,
+            sent,
+            presigned,
+            direct_uploads_stored,
+            direct_uploads_abandoned,
+        } = &*self.traffic;
         let mut family = all.counter("runyard_artifact_bytes_total", help);
         for (direction, bytes) in [("received", received), ("sent", sent)] {
             family.sample(&[("direction", direction)], bytes.load(Ordering::Relaxed) as f64);
+        }
+        let help = "Bytes of chunks for which presigned download URLs were given out.";
+        let presigned = presigned.load(Ordering::Relaxed) as f64;
+        all.counter("runyard_presigned_bytes_total", help).sample(&[], presigned);
+        let help = "Packs uploaded to the object store by presigned URL.";
+        let mut family = all.counter("runyard_direct_uploads_total", help);
+        for (result, packs) in
+            [("stored", direct_uploads_stored), ("abandoned", direct_uploads_abandoned)]
+        {
+            family.sample(&[("result", result)], packs.load(Ordering::Relaxed) as f64);
         }
         let help = "Bytes of worker logs written to the store.";
         all.counter("runyard_log_bytes_total", help).sample(&[], inner.log_bytes as f64);

@@ -1,5 +1,6 @@
 //! The event counters and latency histograms that `/metrics` reports.
 
+pub(crate) mod collection;
 pub(crate) mod counters;
 mod latency;
 

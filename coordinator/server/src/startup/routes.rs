@@ -7,10 +7,13 @@ use runyard_proto::agent::agent_server::AgentServer;
 use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::peer::group_server::GroupServer;
 use runyard_proto::v1::blobs_server::BlobsServer;
+use runyard_proto::v1::datasets_server::DatasetsServer;
 use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
+use runyard_proto::v1::provenance_server::ProvenanceServer;
 use runyard_proto::v1::repositories_server::RepositoriesServer;
 use runyard_proto::v1::runs_server::RunsServer;
+use runyard_proto::v1::storage_server::StorageServer;
 use runyard_proto::v1::sweeps_server::SweepsServer;
 use runyard_proto::v1::workers_server::WorkersServer;
 use runyard_transport::flow_control;
@@ -19,10 +22,13 @@ use runyard_transport::limits::MESSAGE_BYTES_MAX;
 use super::BaseContext;
 use crate::agents::enrol::EnrolService;
 use crate::agents::service::AgentService;
+use crate::api::datasets::DatasetsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
+use crate::api::provenance::ProvenanceService;
 use crate::api::repositories::RepositoriesService;
 use crate::api::runs::RunsService;
+use crate::api::storage::StorageService;
 use crate::api::sweeps::SweepsService;
 use crate::api::workers::WorkersService;
 use crate::auth::{blob_access, middleware};
@@ -40,6 +46,8 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     let routes = routes
         .add_service(FleetServer::new(FleetService::new(ctx.clone())))
         .add_service(ModelsServer::new(ModelsService::new(ctx.clone())))
+        .add_service(DatasetsServer::new(DatasetsService::new(ctx.clone())))
+        .add_service(ProvenanceServer::new(ProvenanceService::new(ctx.clone())))
         .add_service(SweepsServer::new(SweepsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
     let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
@@ -95,6 +103,10 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(
+            DatasetsServer::new(DatasetsService::new(ctx.clone()))
+                .max_decoding_message_size(MESSAGE_BYTES_MAX),
+        )
+        .add_service(
             RepositoriesServer::new(RepositoriesService::new(ctx.clone()))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
@@ -104,6 +116,8 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 // not reading.
                 .max_decoding_message_size(flow_control::MESSAGE_BYTES_MAX),
         )
+        .add_service(ProvenanceServer::new(ProvenanceService::new(ctx.clone())))
+        .add_service(StorageServer::new(StorageService::new(ctx.clone())))
         .add_service(blobs(ctx))
         .add_service(
             EnrolServer::new(EnrolService::new(ctx.session_context()))

@@ -5,12 +5,14 @@ use axum::http::HeaderMap;
 use runyard_history::read_model::error::ReadModelError;
 use runyard_history::read_model::query::RunQuery;
 use runyard_history::run_summary;
+use runyard_proto::v1::datasets_server::Datasets as _;
 use runyard_proto::v1::fleet_server::Fleet as _;
 use runyard_proto::v1::models_server::Models as _;
 use runyard_proto::v1::runs_server::Runs as _;
 use runyard_proto::v1::{
-    GetDeploymentRequest, GetModelRequest, GetNodeRequest, GetRunRequest, ListDeploymentsRequest,
-    ListModelsRequest, ListNodesRequest, ListRunsRequest, ListRunsResponse, StatusRequest,
+    GetDatasetRequest, GetDeploymentRequest, GetModelRequest, GetNodeRequest, GetRunRequest,
+    ListDatasetsRequest, ListDeploymentsRequest, ListModelsRequest, ListNodesRequest,
+    ListRunsRequest, ListRunsResponse, StatusRequest,
 };
 use runyard_types::ProjectName;
 use serde::Deserialize;
@@ -18,6 +20,7 @@ use tonic::Status;
 
 use super::json::{JsonResult, list, message};
 use super::login::request;
+use crate::api::datasets::DatasetsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
 use crate::api::runs::RunsService;
@@ -34,6 +37,15 @@ const PAGE: u32 = 1_000;
 pub(super) struct ProjectQuery {
     #[serde(default)]
     project: String,
+}
+
+/// The query parameters for one page of a model's or a dataset's versions.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct VersionQuery {
+    project: String,
+    selector: String,
+    before: u64,
 }
 
 /// The query parameters for listing runs.
@@ -160,10 +172,29 @@ pub(super) async fn model(
     State(ctx): State<ServerContext>,
     headers: HeaderMap,
     Path(name): Path<String>,
+    Query(VersionQuery { project, selector, before }): Query<VersionQuery>,
+) -> JsonResult {
+    let ask = request(&headers, GetModelRequest { project, name, selector, before })?;
+    message("runyard.v1.Model", ModelsService::new(ctx).get_model(ask).await?.get_ref())
+}
+
+pub(super) async fn datasets(
+    State(ctx): State<ServerContext>,
+    headers: HeaderMap,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, GetModelRequest { project: scope.project, name })?;
-    message("runyard.v1.Model", ModelsService::new(ctx).get_model(ask).await?.get_ref())
+    let ask = request(&headers, ListDatasetsRequest { project: scope.project })?;
+    list("runyard.v1.ListDatasetsResponse", DatasetsService::new(ctx).list(ask).await?.get_ref())
+}
+
+pub(super) async fn dataset(
+    State(ctx): State<ServerContext>,
+    headers: HeaderMap,
+    Path(name): Path<String>,
+    Query(VersionQuery { project, selector, before }): Query<VersionQuery>,
+) -> JsonResult {
+    let ask = request(&headers, GetDatasetRequest { project, name, selector, before, limit: 0 })?;
+    message("runyard.v1.Dataset", DatasetsService::new(ctx).get(ask).await?.get_ref())
 }
 
 pub(super) async fn deployments(

@@ -33,7 +33,7 @@ const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// Returns all non-gRPC routes. `rpc_policy` defines the role that each requires, and a route
 /// without a rule is denied.
-fn routes() -> [(&'static str, MethodRouter<ServerContext>); 22] {
+fn routes() -> [(&'static str, MethodRouter<ServerContext>); 24] {
     [
         ("/healthz", get(health::alive)),
         ("/readyz", get(health::ready)),
@@ -52,6 +52,8 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 22] {
         ("/api/v1/nodes/{node}", get(api::node)),
         ("/api/v1/models", get(api::models)),
         ("/api/v1/models/{model}", get(api::model)),
+        ("/api/v1/datasets", get(api::datasets)),
+        ("/api/v1/datasets/{dataset}", get(api::dataset)),
         ("/api/v1/deployments", get(api::deployments)),
         ("/api/v1/deployments/{deployment}", get(api::deployment)),
         ("/api/v1/events", get(events::list)),

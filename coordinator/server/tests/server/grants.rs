@@ -70,17 +70,32 @@ async fn blobs(channel: tonic::transport::Channel, project: &str, id: &Digest) -
     let put =
         PutChunksRequest { project: project.clone(), chunks: vec![b"planted".to_vec().into()] };
     let pack = PackStatusRequest { project: project.clone(), pack: id[0].clone(), beside: true };
+    let presign =
+        runyard_proto::v1::PresignChunksRequest { project: project.clone(), chunks: id.clone() };
+    let begin = runyard_proto::v1::BeginDirectUploadRequest {
+        project: project.clone(),
+        pack: id[0].clone(),
+        size_bytes: 100,
+    };
+    let finish = runyard_proto::v1::FinishDirectUploadRequest {
+        project: project.clone(),
+        pack: id[0].clone(),
+        ..Default::default()
+    };
     let upload = UploadPackRequest { project, pack: id[0].clone(), ..UploadPackRequest::default() };
     let read = match blobs.read_chunks(read).await {
         Ok(answer) => answer.into_inner().message().await.map(drop),
         Err(status) => Err(status),
     };
-    let answers: [Result<(), Status>; 6] = [
+    let answers: [Result<(), Status>; 9] = [
         read,
         blobs.find_missing(find).await.map(drop),
         blobs.locate_chunks(locate).await.map(drop),
         blobs.put_chunks(put).await.map(drop),
         blobs.pack_status(pack).await.map(drop),
+        blobs.presign_chunks(presign).await.map(drop),
+        blobs.begin_direct_upload(begin).await.map(drop),
+        blobs.finish_direct_upload(finish).await.map(drop),
         blobs.upload_pack(tokio_stream::once(upload)).await.map(drop),
     ];
     answers
@@ -103,7 +118,7 @@ async fn a15_agent_can_access_only_blobs_logs_and_workers_of_its_own_tasks() {
     group.agent(&owner).seal(seal("default", &log)).await.expect("sealed");
 
     // Access is denied both when the node has no work and when it has work in another project.
-    let denied = vec![Code::PermissionDenied; 6];
+    let denied = vec![Code::PermissionDenied; 9];
     assert_eq!(blobs(channel(&group, &stranger), "default", &log).await, denied);
     let closed = SetEligibilityRequest {
         name: "node-1".into(),

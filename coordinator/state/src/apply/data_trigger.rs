@@ -219,6 +219,9 @@ impl State {
     ) {
         let is_dropped = |firing: &DataFiring| !declaration.watched.contains(&firing.data);
         self.refuse_pending(ctx, key, is_dropped, "the pipeline no longer watches it");
+        // A repository's file can give its pipeline another name.
+        let is_loop = |firing: &DataFiring| firing.causes.contains(&declaration.pipeline);
+        self.refuse_pending(ctx, key, is_loop, "a pipeline does not trigger itself");
         let before = self.data_triggers.triggers.get(key).cloned();
         if before.as_ref().is_none_or(|before| before.declaration.watched != declaration.watched) {
             let watched = declaration.watched.iter().map(ToString::to_string).collect();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use runyard_types::{ProjectName, RunName};
 
+use crate::blob_lifetime::RetentionRules;
 use crate::command::{DeleteRun, RewriteArchive};
 use crate::entity::{Archive, DeletedRuns};
 use crate::error::CommandError;
@@ -36,6 +37,19 @@ impl State {
             }
             None if !archive.has(&name) => return Err(self.missing(&project, &name)),
             Some(_) | None => {}
+        }
+        if self.supports_retention()
+            && let Some(version) = RetentionRules::new(self, &project).version_made_by(&name)
+        {
+            let remedy = match version.strip_prefix("dataset ") {
+                Some(version) => format!("remove the version first with `runyard datasets rm {version}`"),
+                None => "its logs, checkpoints and other outputs expire under `runyard storage retention`"
+                    .to_owned(),
+            };
+            return Err(CommandError::precondition(format!(
+                "cannot delete run {name}: it produced {version}, which could no longer be \
+                 reproduced; {remedy}"
+            )));
         }
         if let Some(what) = self.describe_run_dependant(&project, &name) {
             return Err(CommandError::precondition(format!(
@@ -103,7 +117,7 @@ impl State {
     fn describe_run_dependant(&self, project: &ProjectName, run: &RunName) -> Option<String> {
         let made = |model, number| {
             let version = self.model(project, model)?.version(number)?;
-            (version.task.run() == Some(run)).then_some(())
+            (version.task.as_ref()?.run() == Some(run)).then_some(())
         };
         let mut models = self.models.values().filter(|model| model.project == *project);
         let alias = models.find_map(|model| {

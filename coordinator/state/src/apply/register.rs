@@ -7,7 +7,7 @@ use runyard_types::{Digest, Name, PipelineName, TaskKey};
 
 use crate::entity::{
     Ancestor, DatasetVersion, ModelVersion, OutputRoot, Registration, RegistrationOutcome,
-    ResolvedSource, Role, Run,
+    ResolvedInput, ResolvedSource, Role, Run, Task,
 };
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
@@ -132,11 +132,8 @@ impl State {
             // The tasks of a stage nearly always share their inputs, and a skipped task has none.
             let tasks = self.stage_tasks(&run.project, &run.name, &stage.name);
             let read: BTreeSet<(&str, Option<Digest>)> = tasks
-                .flat_map(|task| &task.inputs)
-                .map(|input| match input.source {
-                    ResolvedSource::Tree(root) => (input.name.as_str(), Some(root)),
-                    _ => (input.name.as_str(), None),
-                })
+                .flat_map(|task| task.inputs.iter().map(move |input| (task, input)))
+                .map(|(task, input)| (input.name.as_str(), content_read(task, input)))
                 .collect();
             for (name, root) in read {
                 let input = stage.inputs.iter().find(|(other, _)| other.as_str() == name);
@@ -149,7 +146,7 @@ impl State {
         found.into_iter().collect()
     }
 
-    /// Describes an input that was resolved to the tree `root`.
+    /// Describes an input that was resolved to `root`: a tree, or a mount's fingerprint.
     fn ancestor(
         &self,
         run: &Run,
@@ -181,7 +178,22 @@ impl State {
             }
             Source::File(path) => Some(Ancestor::File { path: path.clone(), root: root? }),
             Source::Output { .. } => run.registered.get(&source.to_string())?.version(),
-            Source::Mount { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => None,
+            Source::Mount { .. } => {
+                let pin = root.map(|fingerprint| fingerprint.short()).unwrap_or_default();
+                Some(Ancestor::Remote { source: source.to_string(), pin, root: None })
+            }
+            Source::BestTrial { .. } | Source::TopTrials { .. } => None,
         }
+    }
+}
+
+/// Returns the digest of what `task` read as `input`, if that is certain.
+fn content_read(task: &Task, input: &ResolvedInput) -> Option<Digest> {
+    match input.source {
+        ResolvedSource::Tree(root) => Some(root),
+        ResolvedSource::Mount { found, .. } => {
+            found.filter(|_| !task.result.mounts_unsure.contains(&input.name))
+        }
+        ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     }
 }

@@ -57,6 +57,13 @@ impl State {
             keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
         let again = again.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
         keys.extend(again.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
+        // A built-in stage that was skipped with the stages that need it runs with them again.
+        let retried = keys.iter().filter_map(|key| self.tasks.get(key)?.stage.clone()).collect();
+        for stage in run.pipeline.preparations_of(&retried) {
+            let tasks = self.stage_tasks(project, name, &stage);
+            let skipped = tasks.filter(|task| task.state == TaskState::Skipped);
+            keys.extend(skipped.map(|task| task.key.clone()));
+        }
         if keys.is_empty() {
             return Err(CommandError::precondition(format!(
                 "run {name} has nothing to retry: all its tasks succeeded"
@@ -76,6 +83,8 @@ impl State {
     ) -> Result<(), CommandError> {
         let (project, name) = (&run.project, &run.name);
         self.check_not_superseded(project, name, &run.policy)?;
+        self.check_pins_remain(run)?;
+        self.check_outputs_retained(run)?;
         self.check_room(project, keys.len() as u32)?;
         self.join_groups(run);
         self.update_unfinished_run_count(project, true);
@@ -87,12 +96,15 @@ impl State {
         entity.ended_at = None;
         entity.cancelled = None;
         entity.retries = entity.retries.saturating_add(1);
+        // It may have been cancelled while it was held.
+        self.pin_models(project, name);
         let kind = EventKind::RunRetried {
             run: name.clone(),
             principal: principal.to_owned(),
             tasks: keys.len() as u32,
         };
         self.emit(ctx, Some(project), kind);
+        self.forget_expired_data(ctx, run);
         for key in keys {
             self.reset_task(ctx, key)?;
         }

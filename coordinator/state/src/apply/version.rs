@@ -45,6 +45,7 @@ impl State {
         if self.records_usage() {
             self.usage.since.get_or_insert(self.clock.wall);
         }
+        self.start_retention();
         self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
         Ok(CommandReply::Done)
     }

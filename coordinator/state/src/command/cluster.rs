@@ -84,6 +84,15 @@ pub struct SetCaBundle {
     pub principal: String,
 }
 
+/// Records a step of moving the shared blob store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RecordBlobMove {
+    /// Makes `to` the cluster's store. The leader has stopped writing to `from` and copied it all.
+    Switch { number: u64, from: String, to: String },
+    /// Sets or clears the reason why a move failed.
+    SetFailure(Option<String>),
+}
+
 /// Records the result of a scheduled backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecordBackup {

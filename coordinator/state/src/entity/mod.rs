@@ -6,6 +6,8 @@ mod binding;
 mod ca;
 mod checkpoint;
 mod ci;
+mod data_trigger;
+mod dataset;
 mod deployment;
 mod maintenance;
 mod model;
@@ -13,9 +15,12 @@ mod model_rollback;
 mod node;
 mod outbox;
 mod peer;
+mod provenance;
 mod quota;
 mod repository;
+mod reproduction;
 mod reservation;
+mod retention;
 mod run;
 mod secret;
 mod settings;
@@ -32,6 +37,11 @@ pub use binding::JoinBinding;
 pub use ca::{CaBundle, StoredCa};
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
 pub use ci::{CiState, RunHold, SecretReservation};
+pub use data_trigger::{
+    DataFiring, DataTrigger, DataTriggerKey, DataTriggers, FiringRecord, RunTemplate,
+    SubmittedFile, TriggerDeclaration, TriggerOwner, WatchedData,
+};
+pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
 pub use deployment::{Deployment, PythonEnvironment, Revision, RevisionSpec, RevisionState};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use model::{Alias, AliasMove, Model, ModelVersion, VersionStatus};
@@ -39,16 +49,20 @@ pub use model_rollback::{ModelRollback, RevisionRef};
 pub use node::{AllocatedResources, Eligibility, Liveness, Node, NodeDevice, NodeReachability};
 pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
+pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
 pub use quota::{PROJECT_WEIGHT_MAX, Quota};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
     RepositorySettings, TriggerDecision,
 };
+pub use reproduction::{OriginalTrial, Reproduction};
 pub use reservation::PreemptionReservation;
+pub(crate) use retention::ExpiryClock;
+pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
 pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use settings::{
-    BackupSchedule, BackupStatus, ClusterSettings, CompletedBackup, ReleaseVersion,
+    BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup, ReleaseVersion,
 };
 pub use sweep::{
     BestTrial, EarlierTrial, MetricRungs, RungValues, Sweep, SweepOrigin, SweepRole, SweepStop,

@@ -21,7 +21,8 @@ pub enum Ancestor {
         version: u64,
     },
     /// An `s3://`, `https://` or `hf://` input, with what identified its content, and the tree that
-    /// was fetched.
+    /// was fetched. Also a `mount:` input, whose `pin` is its fingerprint, or empty if that is
+    /// uncertain.
     Remote {
         source: String,
         pin: String,
@@ -39,6 +40,7 @@ impl fmt::Display for Ancestor {
         match self {
             Self::Dataset { name, version } => write!(f, "dataset://{name}@{version}"),
             Self::Model { name, version } => write!(f, "model://{name}@{version}"),
+            Self::Remote { source, pin, .. } if pin.is_empty() => f.write_str(source),
             Self::Remote { source, pin, .. } => write!(f, "{source} ({pin})"),
             Self::File { path, root } => write!(f, "file:{path} ({})", root.short()),
         }

@@ -68,6 +68,19 @@ pub struct BackupStatus {
     pub trouble: Option<String>,
 }
 
+/// The last move of the shared blob store, which tells every coordinator where the blobs are.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct BlobMoveStatus {
+    /// Increases with each move; 0 if there was none. The store records the number of the move that
+    /// filled it, so a store with a lower number is outdated.
+    pub number: u64,
+    /// The previous location, as the leader named it.
+    pub from: String,
+    pub to: String,
+    /// Why the last step of a later move failed, until a client has been told.
+    pub failure: Option<String>,
+}
+
 /// A completed scheduled backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CompletedBackup {

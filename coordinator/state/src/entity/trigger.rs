@@ -7,7 +7,7 @@ use runyard_pipeline::{IfRunning, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
-use super::DataFiring;
+use super::{DataFiring, Reproduction};
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,6 +20,9 @@ pub struct RunPolicy {
     /// The new data that started the run. A repository's run also has a `trigger`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub firing: Option<Box<DataFiring>>,
+    /// Set for a run that `runyard reproduce` started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reproduces: Option<Box<Reproduction>>,
 }
 
 impl RunPolicy {

@@ -1,6 +1,9 @@
 //! Every kind of event in one table: its fields, its stable name, its subject, its run and its message.
 
-use runyard_types::{ByteSize, DeploymentName, DurationMs, ModelName, NodeName, RunName, TaskKey};
+use runyard_types::{
+    ByteSize, DatasetName, DeploymentName, DurationMs, ModelName, NodeName, PipelineName, RunName,
+    TaskKey,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::{JoinedMember, ReleaseVersion};
@@ -62,6 +65,11 @@ macro_rules! event_kinds {
 /// Formats a reason as the suffix of a message, or as nothing if it is empty.
 fn because(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
+}
+
+/// Describes where a new version came from.
+fn origin(principal: &str, task: Option<&TaskKey>) -> String {
+    task.map_or_else(|| format!("added by {principal}"), |task| format!("registered from {task}"))
 }
 
 // Events are stored in archives. Add new kinds at the end, and never rename or reorder variants or fields.
@@ -661,5 +669,89 @@ event_kinds! {
         subject: task.to_string(),
         run: task.run(),
         message: format!("stopped by {principal}{}", if *now { "" } else { "; running trials finish" }),
+    }
+    DatasetVersionAdded { dataset: DatasetName, version: u64, principal: String, task: Option<TaskKey> } => {
+        name: "dataset.version_added",
+        subject: format!("dataset://{dataset}@{version}"),
+        run: task.as_ref().and_then(TaskKey::run),
+        message: origin(principal, task.as_ref()),
+    }
+    DatasetAliasMoved {
+        dataset: DatasetName,
+        alias: String,
+        from: Option<u64>,
+        to: Option<u64>,
+        principal: String,
+    } => {
+        name: "dataset.alias_moved",
+        subject: format!("dataset://{dataset}@{alias}"),
+        message: match (from, to) {
+            (Some(from), Some(to)) => format!("moved from version {from} to {to} by {principal}"),
+            (None, Some(to)) => format!("set to version {to} by {principal}"),
+            (_, None) => format!("removed by {principal}"),
+        },
+    }
+    /// `version` is `None` if all versions were removed.
+    DatasetRemoved { dataset: DatasetName, version: Option<u64>, principal: String } => {
+        name: "dataset.removed",
+        subject: format!("dataset://{dataset}{}", version.map(|it| format!("@{it}")).unwrap_or_default()),
+        message: format!("removed by {principal}"),
+    }
+    /// A user or an output with `register:` made a model version. A gate emits `VersionRegistered`.
+    ModelVersionAdded { model: ModelName, version: u64, principal: String, task: Option<TaskKey> } => {
+        name: "version.added",
+        subject: format!("{model}@{version}"),
+        run: task.as_ref().and_then(TaskKey::run),
+        message: origin(principal, task.as_ref()),
+    }
+    ModelVersionUpdated { model: ModelName, version: u64, principal: String } => {
+        name: "version.updated",
+        subject: format!("{model}@{version}"),
+        message: format!("description or tags changed by {principal}"),
+    }
+    RegistrationSkipped { task: TaskKey, message: String } => {
+        name: "task.registration_skipped",
+        subject: task.to_string(),
+        run: task.run(),
+        message: message.clone(),
+    }
+    /// `watched` is empty if the trigger was removed.
+    TriggerChanged { pipeline: PipelineName, watched: Vec<String>, by: String } => {
+        name: "trigger.changed",
+        subject: pipeline.to_string(),
+        message: if watched.is_empty() {
+            format!("data trigger removed by {by}")
+        } else {
+            format!("data trigger on {} set by {by}", watched.join(", "))
+        },
+    }
+    TriggerFired { run: RunName, cause: String } => {
+        name: "trigger.fired",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("triggered by {cause}"),
+    }
+    TriggerDelayed { pipeline: PipelineName, reason: String } => {
+        name: "trigger.delayed",
+        subject: pipeline.to_string(),
+        message: format!("cannot start its run yet: {reason}"),
+    }
+    TriggerRefused { pipeline: PipelineName, cause: String, reason: String } => {
+        name: "trigger.refused",
+        subject: pipeline.to_string(),
+        message: format!("not started for {cause}: {reason}"),
+    }
+    /// `changes` lists the new periods, such as `logs 30d, outputs never`.
+    RetentionSet { changes: String, principal: String } => {
+        name: "retention.set",
+        subject: "retention".to_owned(),
+        message: format!("set to {changes} by {principal}"),
+    }
+    /// A run was reopened after its checkpoints had expired.
+    CheckpointsExpired { run: RunName, reason: String } => {
+        name: "run.checkpoints_expired",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("tasks start from the beginning: their checkpoints have {reason}"),
     }
 }

@@ -325,7 +325,7 @@ fn models_gates_and_deployments_outlive_their_originating_run() {
     let (run, principal) = ("digits-1".parse().expect("a run"), "ann".to_owned());
     let delete = DeleteRun { project: project(), run, created_at: TimestampMs(0), principal };
     let refused = env.refused(Command::DeleteRun(delete));
-    assert!(refused.contains("produced digits@champion"), "{refused}");
+    assert!(refused.contains("produced model digits@1"), "{refused}");
     let known = env.state.archives.get(&project()).expect("an archive");
     let (pipeline, gate) = ("digits".parse().expect("a name"), "gate".parse().expect("a name"));
     assert_eq!(known.judged(&pipeline, &gate), 1, "the gate's next verdict counts it");

@@ -1,6 +1,7 @@
 //! Downloads a tree into a directory, using the local cache if there is one.
 
 use std::collections::HashMap;
+use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -12,11 +13,13 @@ use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePla
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
-use crate::files::{RootDir, clone_file};
-use crate::tree::{RelPath, Tree, TreeLimits, TreeLink, TreeWalk};
+use crate::files::{FileError, RootDir, clone_file};
+use crate::tree::{RelPath, Tree, TreeFile, TreeLimits, TreeLink, TreeWalk};
 
 /// Number of files written concurrently.
 const LANES: usize = 2;
+/// Number of files that are planned together. It bounds the memory of a download.
+const ROUND_FILES: usize = 32_768;
 /// Maximum number of chunks queued for each lane's writer (backpressure): at most 4 MiB of file
 /// chunks.
 const WAITING_CHUNKS: usize = 16;
@@ -110,46 +113,85 @@ impl Downloader {
         path: &RelPath,
         dest: &Path,
     ) -> Result<FetchedTree, TransferError> {
-        let (mut jobs, mut files, mut bytes) = (HashMap::<Digest, DownloadJob>::new(), 0, 0);
-        let mut order = Vec::new();
-        for file in tree.list(path) {
-            let id = object_id(&file.chunks);
-            let job = jobs.entry(id).or_insert_with(|| {
-                order.push(id);
-                DownloadJob { chunks: file.chunks.clone(), size: file.size, places: Vec::new() }
-            });
-            job.places.push((file.path.clone(), file.executable));
-            files += 1;
-            bytes += file.size;
-        }
-        let jobs: Vec<DownloadJob> = order.iter().filter_map(|id| jobs.remove(id)).collect();
-        let dirs = parents(tree, path);
-        let meter = ProgressMeter::new(files, bytes, self.told.clone());
-        let first = jobs.iter().find_map(|job| job.chunks.first());
-        let remote = match first.filter(|_| bytes >= LOCAL_READ_BYTES_MIN) {
-            Some(chunk) if self.remote.has_local_fast_path(&chunk.id).await => self.remote.clone(),
-            _ => self.remote.clone().without_local_fast_path(),
-        };
-        let site = self.site(dest, dirs, remote.may_use_local_fast_path(), meter.clone()).await?;
-        let failed = round(&remote, jobs, &site, self.cache.as_ref()).await?;
-        // Retry without the cache or the local fast path. The store then reads the chunks itself,
-        // so it detects corruption and may find another copy.
-        let again = failed.into_iter().map(|failed| failed.job).collect();
-        let remote = remote.without_local_fast_path();
-        if let Some(FailedDownload { job, chunk }) =
-            round(&remote, again, &site, None).await?.into_iter().next()
-        {
-            let path = job.places[0].0.to_string();
-            return Err(TransferError::Corrupt { chunk, path });
-        }
+        let files: Vec<&TreeFile> = tree.list(path).collect();
+        let fetched = self.fetch_files(&files, parents(tree, path), dest).await?;
         // Links come last, so that nothing is written while one exists.
         let is_wanted = |link: &&TreeLink| Path::new(link.path.as_str()).starts_with(path.as_str());
         let links: Vec<TreeLink> = tree.links.iter().filter(is_wanted).cloned().collect();
         if !links.is_empty() {
-            let create = move |link: &TreeLink| site.dest.create_link(&link.path, &link.target);
+            let dest = RootDir::open(dest)?;
+            let create = move |link: &TreeLink| dest.create_link(&link.path, &link.target);
             blocking(move || Ok(links.iter().try_for_each(create)?)).await?;
         }
-        Ok(FetchedTree { files, bytes, fetched_bytes: meter.now().wire_bytes })
+        Ok(fetched)
+    }
+
+    /// Creates `dirs` in `dest`, in their order, and then writes `files` there. Fails like
+    /// [`Self::fetch`].
+    pub async fn fetch_files(
+        &self,
+        files: &[&TreeFile],
+        dirs: Vec<RelPath>,
+        dest: &Path,
+    ) -> Result<FetchedTree, TransferError> {
+        let (count, bytes) = (files.len() as u64, files.iter().map(|file| file.size).sum());
+        let meter = ProgressMeter::new(count, bytes, self.told.clone());
+        let first = files.iter().find_map(|file| file.chunks.first());
+        let remote = match first.filter(|_| bytes >= LOCAL_READ_BYTES_MIN) {
+            Some(chunk) => self.remote.for_download(&chunk.id).await,
+            None => self.remote.clone().without_local_fast_path(),
+        };
+        let site = self.site(dest, dirs, remote.may_use_local_fast_path(), meter.clone()).await?;
+        for files in files.chunks(ROUND_FILES) {
+            let failed = round(&remote, jobs_for(files), &site, self.cache.as_ref()).await?;
+            // Retry without the cache or the local fast path. The store then reads the chunks
+            // itself, so it detects corruption and may find another copy.
+            let again = failed.into_iter().map(|failed| failed.job).collect();
+            let remote = remote.clone().without_local_fast_path();
+            if let Some(FailedDownload { job, chunk }) =
+                round(&remote, again, &site, None).await?.into_iter().next()
+            {
+                let path = job.places[0].0.to_string();
+                return Err(TransferError::Corrupt { chunk, path });
+            }
+        }
+        Ok(FetchedTree { files: count, bytes, fetched_bytes: meter.now().wire_bytes })
+    }
+
+    /// Appends the rest of `file` to its copy in `dest`, which must consist of its first
+    /// `chunks_present` chunks.
+    pub async fn resume_file(
+        &self,
+        file: &TreeFile,
+        chunks_present: usize,
+        dest: &Path,
+    ) -> Result<(), TransferError> {
+        let rest = file.chunks.get(chunks_present..).unwrap_or_default().to_vec();
+        let Some(first) = rest.first() else { return Ok(()) };
+        let remote = self.remote.for_download(&first.id).await;
+        let bytes = rest.iter().map(|chunk| u64::from(chunk.len)).sum();
+        let meter = ProgressMeter::new(1, bytes, self.told.clone());
+        let (chunks, mut stream) = mpsc::channel(WAITING_CHUNKS);
+        let ids = rest.iter().map(|chunk| chunk.id).collect();
+        let reading = remote.read_chunks_via_fast_path(ids, chunks);
+        let (dest, path) = (dest.to_owned(), file.path.clone());
+        let writing = blocking(move || {
+            let mut out = RootDir::open(&dest)?.append(&path)?;
+            for chunk in rest {
+                let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
+                if data.len() != chunk.len as usize || Digest::of(&data) != chunk.id {
+                    return Err(TransferError::Corrupt { chunk: chunk.id, path: path.to_string() });
+                }
+                out.write_all(&data).map_err(|source| FileError::Io {
+                    what: "write",
+                    path: dest.join(path.as_str()),
+                    source,
+                })?;
+                meter.add(0, data.len() as u64, data.len() as u64);
+            }
+            Ok(())
+        });
+        futures::try_join!(reading, writing).map(drop)
     }
 
     async fn site(
@@ -228,6 +270,20 @@ impl Downloader {
     }
 }
 
+/// Returns one job for each distinct content among `files`, in their order.
+fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
+    let (mut jobs, mut positions) = (Vec::<DownloadJob>::new(), HashMap::new());
+    for file in files {
+        let position = *positions.entry(object_id(&file.chunks)).or_insert_with(|| {
+            let places = Vec::with_capacity(1);
+            jobs.push(DownloadJob { chunks: file.chunks.clone(), size: file.size, places });
+            jobs.len() - 1
+        });
+        jobs[position].places.push((file.path.clone(), file.executable));
+    }
+    jobs
+}
+
 /// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
 /// be retried.
 async fn round(
@@ -263,18 +319,29 @@ fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
     dirs
 }
 
-/// Distributes jobs across lanes, largest first, so that the lanes finish at about the same time.
+/// Distributes jobs across lanes, so that the lanes finish at about the same time. Large files go
+/// first, by size. Each lane then gets a consecutive range of the small files, which lie in the
+/// packs in that order.
 fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     /// Fixed overhead per file, expressed in bytes.
     const PER_FILE: u64 = 32 << 10;
+    const LARGE_BYTES: u64 = 1 << 20;
+    let cost = |job: &DownloadJob| job.size + PER_FILE * job.places.len() as u64;
+    let share = jobs.iter().map(cost).sum::<u64>().div_ceil(LANES as u64);
     let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
-    let mut jobs = jobs;
-    jobs.sort_by_key(|job| std::cmp::Reverse(job.size));
-    for job in jobs {
+    let (mut large, small): (Vec<_>, Vec<_>) =
+        jobs.into_iter().partition(|job| job.size >= LARGE_BYTES);
+    large.sort_by_key(|job| std::cmp::Reverse(job.size));
+    for job in large {
         let lane =
             lanes.iter_mut().min_by_key(|(load, _)| *load).expect("there is at least one lane");
-        lane.0 += job.size + PER_FILE * job.places.len() as u64;
+        lane.0 += cost(&job);
         lane.1.push(job);
+    }
+    for job in small {
+        let open = lanes.iter().position(|(load, _)| *load < share).unwrap_or(LANES - 1);
+        lanes[open].0 += cost(&job);
+        lanes[open].1.push(job);
     }
     lanes.into_iter().map(|(_, jobs)| jobs).filter(|jobs| !jobs.is_empty()).collect()
 }

@@ -1,5 +1,6 @@
 //! The blob client: uploads files and downloads trees.
 
+mod direct;
 mod download;
 mod download_lane;
 mod local_fast_path;
@@ -10,6 +11,7 @@ mod reader;
 mod remote;
 mod retry;
 
+pub use direct::DirectRoute;
 pub use download::{Downloader, FetchedTree};
 pub use publish::{MeasuredFile, MeasuredTree, PublishedTree, Uploader};
 pub use remote::RemoteStore;

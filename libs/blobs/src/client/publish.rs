@@ -8,7 +8,7 @@ mod measure;
 
 use std::collections::{HashMap, HashSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -21,10 +21,10 @@ use super::reader::{ChunkedFile, ReadQueue};
 use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
 use crate::chunk::Chunk;
 use crate::files::{
-    FileError, FileListing, RootDir, ScanLimits, ScanOptions, ScannedFile, SkippedEntry, StatCache,
-    scan_code, scan_dir_with, scan_paths_with, scan_user_path,
+    FileError, FileListing, RootDir, ScanLimits, ScanOptions, SkippedEntry, StatCache, scan_code,
+    scan_dir_with, scan_paths_with, scan_user_path,
 };
-use crate::tree::{BuiltTree, RelPath, TreeBuilder};
+use crate::tree::{BuiltTree, RelPath, TreeBuilder, TreeLimits};
 
 pub use measure::{MeasuredFile, MeasuredTree};
 
@@ -45,6 +45,8 @@ pub struct PublishedTree {
     pub files: u64,
     /// Number of bytes uploaded.
     pub uploaded_bytes: u64,
+    /// Uncompressed size of the file content that the store lacked.
+    pub new_bytes: u64,
     /// Number of files that were not read because the stat cache showed them unchanged.
     pub unread_files: u64,
     /// Entries that a code snapshot omitted because they are not regular files.
@@ -58,6 +60,7 @@ pub struct Uploader {
     limits: ScanLimits,
     options: ScanOptions,
     stat_cache: Option<PathBuf>,
+    rejects_changes: bool,
     told: Option<ProgressCallback>,
 }
 
@@ -71,7 +74,7 @@ impl Uploader {
     /// Creates an uploader that publishes to `remote`.
     pub fn new(remote: RemoteStore) -> Self {
         let (limits, options) = (ScanLimits::default(), ScanOptions::default());
-        Self { remote, limits, options, stat_cache: None, told: None }
+        Self { remote, limits, options, stat_cache: None, rejects_changes: false, told: None }
     }
 
     /// Rejects input that exceeds `limits`.
@@ -93,6 +96,13 @@ impl Uploader {
     #[must_use]
     pub fn with_stat_cache(mut self, file: PathBuf) -> Self {
         self.stat_cache = Some(file);
+        self
+    }
+
+    /// Fails if a file's metadata differs from its listing once the file has been read.
+    #[must_use]
+    pub fn rejecting_changes(mut self) -> Self {
+        self.rejects_changes = true;
         self
     }
 
@@ -151,102 +161,113 @@ impl Uploader {
     ///
     /// # Cancel safety
     /// Dropping the future leaves at most incomplete packs behind, which are invisible to readers.
-    pub async fn publish(&self, listing: FileListing) -> Result<PublishedTree, TransferError> {
+    pub async fn publish(
+        &self,
+        listing: impl Into<Arc<FileListing>>,
+    ) -> Result<PublishedTree, TransferError> {
+        let listing: Arc<FileListing> = listing.into();
+        listing.check_tree_limits(&TreeLimits::default())?;
         let meter =
             ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
-        let (mut cache, known, unread) = self.split(&listing, &meter).await?;
+        let (known, unread) = self.split(&listing, &meter).await?;
         let unread_files = known.len() as u64;
         let (chunks, to_filter) = mpsc::channel(8);
         let (missing, to_pack) = mpsc::channel(4);
         let (parcels, to_send) = mpsc::channel(2);
+        let nodes = OnceLock::new();
         let packing = blocking(move || pack(to_pack, &parcels));
-        let reading = self.read(&listing, known, unread, &meter, chunks);
-        let filtering = self.filter(to_filter, missing);
+        let reading = self.read(&listing, known, unread, &meter, chunks, &nodes);
+        let filtering = self.filter(to_filter, missing, &nodes);
         let sending = self.send(to_send, &meter);
-        let ((read, tree), (), (), ()) = futures::try_join!(reading, filtering, packing, sending)?;
-        let bytes = read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum();
-        let files = read.len() as u64;
-        if let Some(file) = &self.stat_cache {
-            self.remember(file, &mut cache, &read);
-        }
-        let uploaded_bytes = meter.now().wire_bytes;
-        let skipped = listing.skipped;
-        Ok(PublishedTree { root: tree.root, bytes, files, uploaded_bytes, unread_files, skipped })
+        let ((read, root), new_bytes, (), ()) =
+            futures::try_join!(reading, filtering, packing, sending)?;
+        Ok(PublishedTree {
+            root,
+            bytes: read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum(),
+            files: read.len() as u64,
+            uploaded_bytes: meter.now().wire_bytes,
+            new_bytes,
+            unread_files,
+            skipped: listing.skipped.clone(),
+        })
     }
 
-    /// Loads the stat cache and splits the listing into unchanged files whose chunks are all in the
-    /// store, and files that must be read.
+    /// Splits the listing into unchanged files whose chunks are all in the store, and the positions
+    /// of the files that must be read.
     async fn split(
         &self,
-        listing: &FileListing,
+        listing: &Arc<FileListing>,
         meter: &ProgressMeter,
-    ) -> Result<(StatCache, Vec<ChunkedFile>, Vec<ScannedFile>), TransferError> {
+    ) -> Result<(Vec<ChunkedFile>, Vec<usize>), TransferError> {
         let Some(file) = self.stat_cache.clone() else {
-            return Ok((StatCache::default(), Vec::new(), listing.files.clone()));
+            return Ok((Vec::new(), (0..listing.files.len()).collect()));
         };
-        let cache = blocking(move || Ok(StatCache::load(&file))).await?;
-        let (mut known, mut unread) = (Vec::new(), Vec::new());
-        let mut ids = HashSet::new();
-        for found in listing.files.iter().cloned() {
-            match cache.get(&found.path, &found.stat) {
-                Some(chunks) => {
-                    ids.extend(chunks.iter().map(|chunk| chunk.id));
-                    known.push(ChunkedFile { found, chunks, steady: None });
+        let shared = listing.clone();
+        let (mut known, mut unread) = blocking(move || {
+            let (cache, mut known, mut unread) = (StatCache::load(&file), Vec::new(), Vec::new());
+            for (index, found) in shared.files.iter().enumerate() {
+                match cache.get(&found.path, &found.stat).map(Box::from) {
+                    Some(chunks) => known.push(ChunkedFile { index, chunks, is_cacheable: true }),
+                    None => unread.push(index),
                 }
-                None => unread.push(found),
             }
-        }
-        let ids: Vec<Digest> = ids.into_iter().collect();
+            Ok((known, unread))
+        })
+        .await?;
+        let mut ids: Vec<Digest> =
+            known.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
+        ids.sort_unstable();
+        ids.dedup();
         let missing: HashSet<Digest> = self.remote.find_missing(&ids).await?.into_iter().collect();
-        let (known, lost): (Vec<_>, Vec<_>) = known
-            .into_iter()
-            .partition(|file| file.chunks.iter().all(|chunk| !missing.contains(&chunk.id)));
-        unread.extend(lost.into_iter().map(|file| file.found));
-        meter.add(known.len() as u64, known.iter().map(|file| file.found.stat.size).sum(), 0);
-        Ok((cache, known, unread))
+        let is_lost = |file: &mut ChunkedFile| file.chunks.iter().any(|c| missing.contains(&c.id));
+        unread.extend(known.extract_if(.., is_lost).map(|file| file.index));
+        let bytes = known.iter().map(|file| listing.files[file.index].stat.size).sum();
+        meter.add(known.len() as u64, bytes, 0);
+        Ok((known, unread))
     }
 
-    /// Reads the `unread` files and builds the tree. Sends both file chunks and tree nodes to
-    /// `chunks`.
+    /// Reads the `unread` files, updates the stat cache and builds the tree. Sends both file chunks
+    /// and tree nodes to `chunks`, and sets `nodes` before it sends the first node.
     async fn read(
         &self,
-        listing: &FileListing,
+        listing: &Arc<FileListing>,
         known: Vec<ChunkedFile>,
-        unread: Vec<ScannedFile>,
+        unread: Vec<usize>,
         meter: &Arc<ProgressMeter>,
         chunks: mpsc::Sender<Vec<Chunk>>,
-    ) -> Result<(Vec<ChunkedFile>, BuiltTree), TransferError> {
+        nodes: &OnceLock<HashSet<Digest>>,
+    ) -> Result<(Vec<ChunkedFile>, Digest), TransferError> {
         let readers = READERS.min(unread.len());
-        let queue = ReadQueue::new(listing.root.clone(), unread, meter.clone());
+        let queue = ReadQueue::new(listing.clone(), unread, self.rejects_changes, meter.clone());
         let reading = (0..readers).map(|_| {
             let (queue, chunks) = (queue.clone(), chunks.clone());
             blocking(move || queue.run(&chunks))
         });
         let mut read = known;
         read.extend(futures::future::try_join_all(reading).await?.into_iter().flatten());
-        let mut builder = TreeBuilder::new();
-        for dir in &listing.dirs {
-            builder.dir(&listing.in_tree(dir)?)?;
-        }
-        for (path, file) in in_tree(listing, &read)? {
-            builder.file(&path, file.found.executable, &file.chunks)?;
-        }
-        for link in &listing.links {
-            builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
-        }
-        let tree = blocking(move || Ok(builder.finish()?)).await?;
+        let (listing, cache) = (listing.clone(), self.stat_cache.clone().filter(|_| readers > 0));
+        let (read, tree) = blocking(move || {
+            if let Some(file) = cache {
+                remember(&file, &listing, &read);
+            }
+            build_tree(&listing, &read).map(|tree| (read, tree))
+        })
+        .await?;
+        nodes.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
         for batch in tree.chunks.chunks(64) {
             chunks.send(batch.to_vec()).await.map_err(|_| TransferError::Stopped)?;
         }
-        Ok((read, tree))
+        Ok((read, tree.root))
     }
 
-    /// Deduplicates `chunks` and forwards those that the store lacks to `missing`.
+    /// Deduplicates `chunks` and forwards those that the store lacks to `missing`. Returns their
+    /// size, without that of `nodes`.
     async fn filter(
         &self,
         chunks: mpsc::Receiver<Vec<Chunk>>,
         missing: mpsc::Sender<Vec<Chunk>>,
-    ) -> Result<(), TransferError> {
+        nodes: &OnceLock<HashSet<Digest>>,
+    ) -> Result<u64, TransferError> {
         let mut seen: HashSet<Digest> = HashSet::new();
         let asked = ReceiverStream::new(chunks).ready_chunks(4).map(|batches| {
             let mut fresh: Vec<Chunk> = batches.into_iter().flatten().collect();
@@ -264,10 +285,17 @@ impl Uploader {
             }
         });
         let mut asked = std::pin::pin!(asked.buffered(FIND_MISSING_CONCURRENCY));
+        let mut new_bytes = 0;
         while let Some(fresh) = asked.next().await {
-            missing.send(fresh?).await.map_err(|_| TransferError::Stopped)?;
+            let fresh = fresh?;
+            for chunk in &fresh {
+                if !nodes.get().is_some_and(|nodes| nodes.contains(&chunk.id)) {
+                    new_bytes += chunk.data.len() as u64;
+                }
+            }
+            missing.send(fresh).await.map_err(|_| TransferError::Stopped)?;
         }
-        Ok(())
+        Ok(new_bytes)
     }
 
     async fn send(
@@ -287,43 +315,47 @@ impl Uploader {
         });
         sent.buffer_unordered(UPLOADS).try_collect().await
     }
+}
 
-    /// Updates the stat cache. A failure is only logged: the next publish reads the files again.
-    fn remember(&self, file: &Path, cache: &mut StatCache, read: &[ChunkedFile]) {
-        let here: HashSet<&str> = read.iter().map(|file| file.found.path.as_str()).collect();
-        cache.retain(|path| here.contains(path));
-        let mut noted = false;
-        for ChunkedFile { found, chunks, steady } in read {
-            if let Some((stat, seen)) = steady {
-                cache.note(&found.path, *stat, *seen, chunks);
-                noted = true;
-            }
-        }
-        if let Some(error) = noted.then(|| cache.save(file)).and_then(Result::err) {
-            tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
-        }
+/// Replaces the stat cache. A failure is only logged: the next publish reads the files again.
+fn remember(file: &Path, listing: &FileListing, read: &[ChunkedFile]) {
+    let mut cache = StatCache::default();
+    for chunked in read.iter().filter(|file| file.is_cacheable) {
+        let found = &listing.files[chunked.index];
+        cache.record(&found.path, found.stat, &chunked.chunks);
     }
+    if let Err(error) = cache.save(file) {
+        tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
+    }
+}
+
+fn build_tree(listing: &FileListing, read: &[ChunkedFile]) -> Result<BuiltTree, TransferError> {
+    let mut builder = TreeBuilder::new();
+    for dir in &listing.dirs {
+        builder.dir(&listing.in_tree(dir)?)?;
+    }
+    for placed in in_tree(listing, read) {
+        let (path, file) = placed?;
+        builder.file(&path, listing.files[file.index].executable, &file.chunks)?;
+    }
+    for link in &listing.links {
+        builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
+    }
+    Ok(builder.finish()?)
 }
 
 /// Returns the files with their paths in the tree. Symlink copies reuse the chunks of their
 /// targets, which are read only once.
 fn in_tree<'r>(
-    listing: &FileListing,
+    listing: &'r FileListing,
     read: &'r [ChunkedFile],
-) -> Result<Vec<(RelPath, &'r ChunkedFile)>, FileError> {
-    let mut files = Vec::with_capacity(read.len() + listing.copies.len());
-    for file in read.iter().filter(|file| !listing.copy_sources.contains(&file.found.path)) {
-        files.push((listing.in_tree(&file.found.path)?, file));
-    }
-    if !listing.copies.is_empty() {
-        let known: HashMap<_, _> = read.iter().map(|file| (&file.found.path, file)).collect();
-        for copy in &listing.copies {
-            if let Some(file) = known.get(&copy.of) {
-                files.push((listing.in_tree(&copy.at)?, *file));
-            }
-        }
-    }
-    Ok(files)
+) -> impl Iterator<Item = Result<(RelPath, &'r ChunkedFile), FileError>> {
+    let files = read.iter().map(move |file| (&listing.files[file.index].path, file));
+    let by_path: HashMap<_, _> = files.clone().filter(|_| !listing.copies.is_empty()).collect();
+    let copies = listing.copies.iter();
+    let copies = copies.filter_map(move |copy| Some((&copy.at, *by_path.get(&copy.of)?)));
+    let files = files.filter(move |(path, _)| !listing.copy_sources.contains(*path));
+    files.chain(copies).map(move |(path, file)| Ok((listing.in_tree(path)?, file)))
 }
 
 fn bytes_of(chunks: &[Chunk]) -> usize {

@@ -1,7 +1,6 @@
 //! Reads, chunks and hashes files on blocking threads.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::SystemTime;
 
 use tokio::sync::mpsc;
@@ -9,7 +8,7 @@ use tokio::sync::mpsc;
 use super::{ProgressMeter, TransferError};
 use crate::blocks::BlockPool;
 use crate::chunk::{BLOCK_BYTES, Chunk, ChunkRef, Chunker};
-use crate::files::{FileError, FileStat, RootDir, ScannedFile};
+use crate::files::{FileError, FileListing, FileStat};
 
 /// Chunks are forwarded in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -19,33 +18,39 @@ const FREE_BLOCKS: usize = 16;
 /// How much a file may grow between being listed and being read.
 const GROWTH_BYTES: u64 = 64 << 20;
 
-/// A file and its chunks.
+/// The chunks of a listed file.
 #[derive(Debug)]
 pub(super) struct ChunkedFile {
-    pub(super) found: ScannedFile,
-    pub(super) chunks: Vec<ChunkRef>,
-    /// The file's metadata and the time of the read, if the file did not change while it was read.
-    pub(super) steady: Option<(FileStat, SystemTime)>,
+    /// The file's position in its listing.
+    pub(super) index: usize,
+    pub(super) chunks: Box<[ChunkRef]>,
+    /// Whether the file still had its listed metadata after it was read, and any later change would
+    /// change that metadata.
+    pub(super) is_cacheable: bool,
 }
 
 /// A queue of files shared by several reader threads.
 #[derive(Debug)]
 pub(super) struct ReadQueue {
-    root: Arc<RootDir>,
-    files: Vec<ScannedFile>,
-    next: AtomicUsize,
+    listing: Arc<FileListing>,
+    /// The listing's positions of the files that are left.
+    unread: Mutex<std::vec::IntoIter<usize>>,
+    /// Whether a file that differs from the listing is an error.
+    rejects_changes: bool,
     meter: Arc<ProgressMeter>,
     blocks: BlockPool,
 }
 
 impl ReadQueue {
     pub(super) fn new(
-        root: Arc<RootDir>,
-        files: Vec<ScannedFile>,
+        listing: Arc<FileListing>,
+        unread: Vec<usize>,
+        rejects_changes: bool,
         meter: Arc<ProgressMeter>,
     ) -> Arc<Self> {
-        let blocks = BlockPool::new(BLOCK_BYTES, FREE_BLOCKS);
-        Arc::new(Self { root, files, next: AtomicUsize::new(0), meter, blocks })
+        let (unread, blocks) =
+            (Mutex::new(unread.into_iter()), BlockPool::new(BLOCK_BYTES, FREE_BLOCKS));
+        Arc::new(Self { listing, unread, rejects_changes, meter, blocks })
     }
 
     /// Reads files until the queue is empty, sending their chunks to `out`.
@@ -55,32 +60,52 @@ impl ReadQueue {
     ) -> Result<Vec<ChunkedFile>, TransferError> {
         let mut batch = ChunkBatch { out, chunks: Vec::new(), bytes: 0 };
         let mut read = Vec::new();
-        while let Some(found) = self.files.get(self.next.fetch_add(1, Ordering::Relaxed)) {
-            let file = self.read(found, &mut batch)?;
-            self.meter.add(1, 0, 0);
-            read.push(file);
+        loop {
+            let claimed = self.claim();
+            if claimed.is_empty() {
+                return Ok(read);
+            }
+            for index in claimed {
+                read.push(self.read(index, &mut batch)?);
+                self.meter.add(1, 0, 0);
+            }
+            batch.flush()?;
         }
-        batch.flush()?;
-        Ok(read)
     }
 
-    fn read(
-        &self,
-        found: &ScannedFile,
-        batch: &mut ChunkBatch<'_>,
-    ) -> Result<ChunkedFile, TransferError> {
+    /// Takes about one batch of consecutive files. They become neighbours in a pack, so a download
+    /// gets them with one read.
+    fn claim(&self) -> Vec<usize> {
+        let mut unread = self.unread.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut claimed, mut bytes) = (Vec::new(), 0);
+        while bytes < BATCH_BYTES as u64
+            && claimed.len() < BATCH_CHUNKS
+            && let Some(index) = unread.next()
+        {
+            bytes += self.listing.files[index].stat.size;
+            claimed.push(index);
+        }
+        claimed
+    }
+
+    fn read(&self, index: usize, batch: &mut ChunkBatch<'_>) -> Result<ChunkedFile, TransferError> {
+        let (root, found) = (&self.listing.root, &self.listing.files[index]);
         let failed = |source| {
-            let path = self.root.path().join(found.path.as_str());
+            let path = root.path().join(found.path.as_str());
             TransferError::File(FileError::Io { what: "read", path, source })
         };
+        let changed = |how| FileError::Changed { path: found.path.to_string(), how }.into();
         let seen = SystemTime::now();
-        let file = self.root.read(&found.path)?;
-        if !file.metadata().map_err(failed)?.is_file() {
+        let file = match root.read(&found.path) {
+            Err(FileError::Missing(..)) if self.rejects_changes => return Err(changed("removed")),
+            opened => opened?,
+        };
+        let before = file.metadata().map_err(failed)?;
+        if !before.is_file() {
             let kind = "no longer a regular file";
             return Err(FileError::Kind { path: found.path.to_string(), kind }.into());
         }
-        let before = FileStat::stat_open_file(&file).map_err(failed)?;
-        let chunker = Chunker::with_pool(&file, before.size, self.blocks.clone());
+        let chunker = Chunker::with_pool(&file, before.len(), self.blocks.clone());
         let mut chunker = chunker.map_err(failed)?;
         let mut chunks = Vec::new();
         while let Some(chunk) = chunker.next_chunk().map_err(failed)? {
@@ -91,9 +116,12 @@ impl ReadQueue {
             self.meter.add(0, chunk.data.len() as u64, 0);
             batch.push(chunk)?;
         }
-        let after = FileStat::stat_open_file(&file).map_err(failed)?;
-        let steady = (before == after).then_some((before, seen));
-        Ok(ChunkedFile { found: found.clone(), chunks, steady })
+        let is_unchanged = FileStat::stat_open_file(&file).map_err(failed)? == found.stat;
+        if self.rejects_changes && !is_unchanged {
+            return Err(changed("modified"));
+        }
+        let is_cacheable = is_unchanged && found.stat.settled(seen);
+        Ok(ChunkedFile { index, chunks: chunks.into(), is_cacheable })
     }
 }
 

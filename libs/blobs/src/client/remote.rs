@@ -16,6 +16,7 @@ use tonic::metadata::{KeyAndValueRef, MetadataMap};
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use super::direct::DirectRoute;
 use super::local_fast_path::{ChunkLocations, write_pack};
 use super::pack_codec::{PackCodec, PackMessage, PackSlicer};
 use super::retry::FailureCounts;
@@ -39,9 +40,19 @@ pub struct RemoteStore {
     /// Limits concurrent pack transfers. An upload holds a permit while sending, but not while the
     /// server fsyncs.
     moving: Arc<Semaphore>,
-    /// Whether the store's files are readable from this process (the local fast path), once probed.
-    /// `None` disables the fast path.
-    beside: Option<Arc<OnceCell<bool>>>,
+    /// How this process can read the store, once probed. `None` disables the local fast path.
+    beside: Option<Arc<OnceCell<StoreReach>>>,
+    /// `None` disables direct transfers.
+    direct: Option<Arc<DirectRoute>>,
+}
+
+/// The fastest way to read a store.
+#[derive(Debug, Clone, Copy)]
+enum StoreReach {
+    /// Its files are readable from this process: the local fast path.
+    Files,
+    PresignedUrls,
+    Coordinator,
 }
 
 /// Maximum packs being transferred at once. With more, they would all arrive together and the
@@ -55,13 +66,29 @@ impl RemoteStore {
         let (metadata, moving) =
             (MetadataMap::new(), Arc::new(Semaphore::new(PACK_UPLOAD_CONCURRENCY)));
         let (retry, beside) = (TransferRetryPolicy::default(), Some(Arc::default()));
-        Self { client, channel, project, metadata, retry, moving, beside }
+        Self {
+            client,
+            channel,
+            project,
+            metadata,
+            retry,
+            moving,
+            beside,
+            direct: DirectRoute::of_process(),
+        }
     }
 
-    /// Disables the local fast path, so that all data goes over the connection.
+    /// Disables the local fast path and direct transfers, so that all data goes over the connection.
     #[must_use]
     pub fn without_local_fast_path(mut self) -> Self {
-        self.beside = None;
+        (self.beside, self.direct) = (None, None);
+        self
+    }
+
+    /// Makes direct transfers use `route` instead of the one that the process shares.
+    #[must_use]
+    pub fn with_direct_route(mut self, route: Arc<DirectRoute>) -> Self {
+        self.direct = Some(route);
         self
     }
 
@@ -69,15 +96,31 @@ impl RemoteStore {
         self.beside.is_some()
     }
 
-    /// Returns whether the local fast path is available. The first call probes the store file that
-    /// contains `chunk`.
-    pub(crate) async fn has_local_fast_path(&self, chunk: &Digest) -> bool {
-        let Some(beside) = &self.beside else { return false };
-        let look = || async {
-            let Some(places) = self.locate(std::slice::from_ref(chunk)).await else { return false };
-            super::blocking(move || Ok(places.can_read())).await.unwrap_or(false)
+    /// Returns a client with only the shortcut that this store offers: the local fast path, direct
+    /// transfers or neither. The first call probes the place of `chunk`.
+    pub(crate) async fn for_download(&self, chunk: &Digest) -> Self {
+        let Some(beside) = &self.beside else { return self.clone() };
+        match beside.get_or_init(|| self.probe(chunk)).await {
+            StoreReach::Files => Self { direct: None, ..self.clone() },
+            StoreReach::PresignedUrls => Self { beside: None, ..self.clone() },
+            StoreReach::Coordinator => self.clone().without_local_fast_path(),
+        }
+    }
+
+    async fn probe(&self, chunk: &Digest) -> StoreReach {
+        let ids = [*chunk];
+        let message = LocateChunksRequest { project: self.project(), chunks: wire_ids(&ids) };
+        let Ok(answer) = self.client().locate_chunks(self.request(message)).await else {
+            return StoreReach::Coordinator;
         };
-        *beside.get_or_init(look).await
+        if answer.get_ref().direct {
+            return StoreReach::PresignedUrls;
+        }
+        let places = ChunkLocations::of(answer.into_inner(), &ids);
+        match super::blocking(move || Ok(places.is_some_and(|places| places.can_read()))).await {
+            Ok(true) => StoreReach::Files,
+            Ok(false) | Err(_) => StoreReach::Coordinator,
+        }
     }
 
     /// Locates a prefix of `ids` in the store's files. Returns `None` on failure; the fallback read
@@ -102,7 +145,11 @@ impl RemoteStore {
         self
     }
 
-    fn request<T>(&self, message: T) -> Request<T> {
+    pub(super) fn client(&self) -> BlobsClient<Channel> {
+        self.client.clone()
+    }
+
+    pub(super) fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
         for pair in self.metadata.iter() {
             match pair {
@@ -204,7 +251,7 @@ impl RemoteStore {
     ) -> Result<(), TransferError> {
         let what = "upload a pack";
         let (mut failures, mut farthest) = (FailureCounts::default(), 0);
-        let mut beside = self.may_use_local_fast_path();
+        let (mut beside, mut direct) = (self.may_use_local_fast_path(), self.direct.as_ref());
         loop {
             let name = Bytes::copy_from_slice(pack.id.as_bytes());
             let message = PackStatusRequest { project: self.project(), pack: name, beside };
@@ -215,6 +262,12 @@ impl RemoteStore {
                 .await?;
             if there.received_bytes > farthest {
                 (failures, farthest) = (FailureCounts::default(), there.received_bytes);
+            }
+            if let Some(route) = direct.take().filter(|_| there.direct)
+                && Box::pin(route.upload(self, pack)).await
+            {
+                meter.add(0, 0, pack.size);
+                return Ok(());
             }
             let permit = self.moving.clone().acquire_owned().await;
             let permit = permit.map_err(|_| TransferError::Stopped)?;
@@ -287,7 +340,8 @@ impl RemoteStore {
         })
     }
 
-    /// Like [`Self::read_chunks`], but uses the local fast path for as many chunks as possible.
+    /// Like [`Self::read_chunks`], but uses the local fast path or direct transfers for as
+    /// many chunks as possible.
     pub(crate) async fn read_chunks_via_fast_path(
         &self,
         ids: Vec<Digest>,
@@ -303,6 +357,9 @@ impl RemoteStore {
             if read < len {
                 break;
             }
+        }
+        if let Some(route) = &self.direct {
+            done += Box::pin(route.read(self, &ids[done..], &answers)).await;
         }
         self.read_chunks(ids[done..].to_vec(), answers).await
     }
@@ -334,7 +391,9 @@ impl RemoteStore {
         Ok(())
     }
 
-    async fn read_batch(
+    /// Makes one request, and counts the chunks that it sends in `done`. Returns `false` if the
+    /// receiver is dropped.
+    pub(super) async fn read_batch(
         &self,
         ids: &[Digest],
         answers: &mpsc::Sender<Bytes>,
@@ -386,7 +445,7 @@ impl RemoteStore {
         }
     }
 
-    fn project(&self) -> String {
+    pub(super) fn project(&self) -> String {
         self.project.as_str().to_owned()
     }
 }
@@ -407,6 +466,6 @@ async fn write_pack_via_fast_path(
     Ok(size)
 }
 
-fn wire_ids(ids: &[Digest]) -> Vec<Bytes> {
+pub(super) fn wire_ids(ids: &[Digest]) -> Vec<Bytes> {
     ids.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect()
 }

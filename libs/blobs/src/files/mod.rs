@@ -1,12 +1,14 @@
 //! Local files as transfer sources and destinations. Files are listed and created relative to an
 //! open directory, never through a symlink.
 
+mod checkout;
 mod code_snapshot;
 mod gaps;
 mod git_index;
 mod ignore_rules;
 mod link_target;
 mod links;
+mod listing_checks;
 mod root_dir;
 mod scan;
 mod scan_options;
@@ -14,13 +16,14 @@ mod stat_cache;
 mod syscalls;
 mod vectored_write;
 
+pub use checkout::{Checkout, CheckoutOptions, PendingDownloads, STAGING_DIR};
 pub use code_snapshot::{scan_checkout, scan_code};
 pub use gaps::FileOrigin;
 pub use link_target::resolve_link;
 pub use root_dir::RootDir;
 pub use scan::{
-    FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir, scan_dir_with,
-    scan_paths, scan_paths_with, scan_user_path,
+    ExcludedEntries, FileListing, ScanLimits, ScannedFile, SkippedEntry, SymlinkCopy, scan_dir,
+    scan_dir_with, scan_paths, scan_paths_with, scan_user_path, scan_user_path_excluding,
 };
 pub use scan_options::{LinkPolicy, ScanOptions};
 pub use stat_cache::{FileStat, StatCache};
@@ -70,6 +73,15 @@ pub enum FileError {
     /// An input or output does not exist.
     #[error("`{0}` does not exist in {1}")]
     Missing(String, PathBuf),
+    /// A file was `modified`, `added` or `removed` during a transfer.
+    #[error("`{path}` was {how} during the transfer")]
+    Changed { path: String, how: &'static str },
+    /// A checkout would replace `count` entries that it may not.
+    #[error("`{first}`{} would be overwritten", if *count > 1 { format!(" and {} more", count - 1) } else { String::new() })]
+    Occupied { first: String, count: u64, has_directory: bool },
+    /// Another checkout holds the destination's lock.
+    #[error("another download is writing to {0}")]
+    Locked(PathBuf),
     /// The ignore rules could not be read.
     #[error("cannot apply the ignore rules of {0}: {1}")]
     Ignore(PathBuf, String),

@@ -71,6 +71,13 @@ impl RootDir {
         self.open_at(path, flags, Mode::empty()).map(File::from)
     }
 
+    /// Opens an existing file for appending, without blocking.
+    pub fn append(&self, path: &RelPath) -> Result<File, FileError> {
+        let flags = OFlag::O_WRONLY | OFlag::O_APPEND | OFlag::O_CLOEXEC;
+        let flags = flags | OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
+        self.open_at(path, flags, Mode::empty()).map(File::from)
+    }
+
     /// Opens a directory for reading.
     pub fn dir(&self, path: &RelPath) -> Result<OwnedFd, FileError> {
         self.open_at(path, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty())
@@ -127,6 +134,14 @@ impl RootDir {
         let flag = nix::unistd::UnlinkatFlags::NoRemoveDir;
         self.within(&parent, |dir| nix::unistd::unlinkat(dir, name, flag))?
             .map_err(|errno| io("remove", &self.path.join(path.as_str()), errno))
+    }
+
+    /// Moves the entry at `path` to the same path below `dest`, replacing any file there.
+    pub fn move_entry(&self, path: &RelPath, dest: &Self) -> Result<(), FileError> {
+        let Some((parent, name)) = path.split() else { return Ok(()) };
+        let to = dest.dir(&parent)?;
+        self.within(&parent, |from| nix::fcntl::renameat(from, name, &to, name))?
+            .map_err(|errno| io("create", &dest.path.join(path.as_str()), errno))
     }
 
     /// Returns the metadata of `path`, without following a symlink.

@@ -45,6 +45,25 @@ pub struct SkippedEntry {
     pub why: &'static str,
 }
 
+/// The entries that `exclude` patterns left out of a listing. A directory counts once.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExcludedEntries {
+    pub count: u64,
+    /// The first few that were found.
+    pub examples: Vec<RelPath>,
+}
+
+impl ExcludedEntries {
+    const EXAMPLES_MAX: usize = 8;
+
+    fn add(&mut self, path: RelPath) {
+        self.count += 1;
+        if self.examples.len() < Self::EXAMPLES_MAX {
+            self.examples.push(path);
+        }
+    }
+}
+
 /// A symlink that is stored in the tree as a copy of its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SymlinkCopy {
@@ -64,6 +83,7 @@ pub struct FileListing {
     pub copies: Vec<SymlinkCopy>,
     /// Entries omitted because they are not regular files. Only code snapshots omit entries.
     pub skipped: Vec<SkippedEntry>,
+    pub excluded: ExcludedEntries,
     /// Symlinks that are kept. Their paths and targets are relative to the listing's root.
     pub links: Vec<TreeLink>,
     /// Submodules that a code snapshot lacks because they are not checked out.
@@ -87,6 +107,7 @@ impl FileListing {
             files: Vec::new(),
             copies: Vec::new(),
             skipped: Vec::new(),
+            excluded: ExcludedEntries::default(),
             links: Vec::new(),
             missing_submodules: Vec::new(),
             git_errors: Vec::new(),
@@ -181,6 +202,16 @@ pub fn scan_dir_with(
 /// if those are also inside it, or are the blobs of the Hugging Face snapshot that it is. Others are
 /// rejected with an error that names them.
 pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, FileError> {
+    scan_user_path_excluding(path, limits, &[])
+}
+
+/// Like [`scan_user_path`], but leaves out the entries of a directory that match the gitignore
+/// patterns in `exclude`.
+pub fn scan_user_path_excluding(
+    path: &Path,
+    limits: ScanLimits,
+    exclude: &[String],
+) -> Result<FileListing, FileError> {
     let real = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
         path: path.to_owned(),
@@ -194,7 +225,8 @@ pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, Fi
         listing.name = Some(RelPath::parse(&name(path)?)?);
         return Ok(listing);
     }
-    let mut scan = FileScanner::new(RootDir::open(&real)?, limits, &ScanOptions::default())?;
+    let options = ScanOptions { exclude: exclude.to_vec(), ..ScanOptions::default() };
+    let mut scan = FileScanner::new(RootDir::open(&real)?, limits, &options)?;
     scan.links = Some(Vec::new());
     scan.directory(RelPath::default())?;
     let links = scan.links.take().unwrap_or_default();
@@ -202,7 +234,7 @@ pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, Fi
     links::resolve(&mut listing, &real, &links, &limits)?;
     match listing.skipped.pop() {
         Some(SkippedEntry { path, why }) => {
-            scan_hub_snapshot(&real, limits).ok_or(FileError::Kind { path, kind: why })
+            scan_hub_snapshot(&real, limits, options).ok_or(FileError::Kind { path, kind: why })
         }
         None => Ok(listing),
     }
@@ -211,11 +243,11 @@ pub fn scan_user_path(path: &Path, limits: ScanLimits) -> Result<FileListing, Fi
 /// Lists `dir` if it is in `REPOSITORY/snapshots` of a Hugging Face cache, and all links that leave
 /// it lead to `REPOSITORY/blobs`. The search for that layout stops at the root of a git work tree,
 /// so a committed link never reaches files outside its repository.
-fn scan_hub_snapshot(dir: &Path, limits: ScanLimits) -> Option<FileListing> {
+fn scan_hub_snapshot(dir: &Path, limits: ScanLimits, options: ScanOptions) -> Option<FileListing> {
     let mut above = dir.ancestors().take_while(|above| !above.join(".git").exists());
     let repository = above.find(|above| above.ends_with("snapshots"))?.parent()?;
     let path = RelPath::parse(dir.strip_prefix(repository).ok()?.to_str()?).ok()?;
-    let options = ScanOptions { links: LinkPolicy::Copy, ..ScanOptions::default() };
+    let options = ScanOptions { links: LinkPolicy::Copy, ..options };
     let listing = scan_dir_with(RootDir::open(repository).ok()?, &path, limits, &options).ok()?;
     let is_hub = listing.copy_sources.iter().all(|source| source.as_str().starts_with("blobs/"));
     is_hub.then_some(listing)
@@ -291,6 +323,9 @@ impl FileScanner {
                     continue;
                 }
                 names.push(utf8(&path, name.to_bytes())?);
+                if names.len() as u64 > self.limits.entries {
+                    self.listing.check(&self.limits, names.len() as u64)?;
+                }
             }
             for name in names {
                 let path = path.join(&name)?;
@@ -299,6 +334,7 @@ impl FileScanner {
                 let stat = stat.map_err(|errno| io("read", &at.join(&name), errno))?;
                 let is_dir = kind(&stat) == SFlag::S_IFDIR;
                 if self.is_excluded(&path, is_dir)? {
+                    self.listing.excluded.add(self.listing.in_tree(&path)?);
                     continue;
                 }
                 if is_dir {

@@ -1,20 +1,18 @@
 //! Caches the chunks of previously read files. A file whose inode, size and timestamps are
 //! unchanged is assumed to have the same chunks.
 
-use std::collections::BTreeMap;
-use std::io::Write as _;
+use std::io::{BufWriter, Write as _};
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bytes::Bytes;
+use bytes::{Buf as _, BufMut as _, Bytes};
 use nix::sys::stat::FileStat as RawStat;
-use serde::{Deserialize, Serialize};
 
 use crate::chunk::ChunkRef;
 use crate::tree::RelPath;
 
 /// The metadata used to detect changes to a file without reading it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileStat {
     pub dev: u64,
     pub ino: u64,
@@ -46,75 +44,134 @@ impl FileStat {
 
     /// Returns whether a change after `seen` would be detected, because the file system's clock has
     /// ticked since the last change.
-    fn settled(&self, seen: SystemTime) -> bool {
-        let latest = self.modified_ns.max(self.changed_ns);
-        let seen = seen.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos());
-        // Timestamps without a fraction indicate a file system with a resolution of up to two
-        // seconds.
-        let tick: i64 = if latest % 1_000_000_000 == 0 { 2_000_000_000 } else { 20_000_000 };
-        i64::try_from(seen).is_ok_and(|seen| latest < seen.saturating_sub(tick))
+    pub(crate) fn settled(&self, seen: SystemTime) -> bool {
+        has_ticked(self.modified_ns.max(self.changed_ns), seen)
+    }
+
+    fn to_bytes(self) -> [u8; STAT_BYTES] {
+        let mut bytes = [0; STAT_BYTES];
+        let mut out = bytes.as_mut_slice();
+        [self.dev, self.ino, self.size].into_iter().for_each(|field| out.put_u64_le(field));
+        [self.modified_ns, self.changed_ns].into_iter().for_each(|field| out.put_i64_le(field));
+        bytes
     }
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
-struct StatCacheEntry {
-    stat: FileStat,
-    /// `digest:32 len:u32` for each chunk.
-    chunks: Bytes,
+fn has_ticked(since_ns: i64, seen: SystemTime) -> bool {
+    let seen = seen.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+    // Timestamps without a fraction indicate a file system with a resolution of up to two seconds.
+    let tick: i64 = if since_ns % 1_000_000_000 == 0 { 2_000_000_000 } else { 20_000_000 };
+    i64::try_from(seen).is_ok_and(|seen| since_ns < seen.saturating_sub(tick))
 }
 
 /// The metadata and chunks of previously read files below one root.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+///
+/// The entries stay encoded, which takes half the memory of a map. The file is the magic number, the
+/// entries sorted by path, and their CRC-32C.
+///
+/// ```text
+/// entry = path_len:u32 body_len:u32 path body
+/// body  = stat:40 (digest:32 len:u32)*
+/// ```
+#[derive(Debug, Clone, Default)]
 pub struct StatCache {
-    files: BTreeMap<String, StatCacheEntry>,
+    bytes: Vec<u8>,
+    /// Offsets in `bytes` of the entries from the file, sorted by path.
+    loaded: Vec<usize>,
+    /// Offsets of the entries that were recorded since.
+    recorded: Vec<usize>,
 }
 
-const MAGIC: &[u8; 8] = b"RYSTAT\x01\x00";
+const MAGIC: &[u8; 8] = b"RYSTAT\x02\x00";
+const STAT_BYTES: usize = 40;
+
+/// The parts of an encoded entry.
+struct EncodedEntry<'a> {
+    whole: &'a [u8],
+    path: &'a [u8],
+    body: &'a [u8],
+}
+
+impl<'a> EncodedEntry<'a> {
+    fn parse(bytes: &'a [u8]) -> Option<Self> {
+        let mut rest = bytes;
+        let (path_len, body_len) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
+        let (path, rest) = rest.split_at_checked(path_len as usize)?;
+        let (body, rest) = rest.split_at_checked(body_len as usize)?;
+        Some(Self { whole: &bytes[..bytes.len() - rest.len()], path, body })
+    }
+
+    fn at(bytes: &'a [u8], offset: usize) -> Self {
+        Self::parse(&bytes[offset..]).expect("entries are checked when they are loaded")
+    }
+}
 
 impl StatCache {
     /// Loads a cache file. Returns an empty cache if the file is missing, corrupt or of another
     /// version.
     pub fn load(path: &Path) -> Self {
-        let Ok(bytes) = fs_err::read(path) else { return Self::default() };
-        let Some((head, body)) = bytes.split_at_checked(12) else { return Self::default() };
-        if &head[..8] != MAGIC || head[8..] != crc32c::crc32c(body).to_le_bytes() {
-            return Self::default();
-        }
-        runyard_types::decode("a stat cache", body).unwrap_or_default()
+        fs_err::read(path).ok().and_then(Self::decode).unwrap_or_default()
     }
 
-    /// Replaces the cache file atomically.
+    fn decode(mut bytes: Vec<u8>) -> Option<Self> {
+        let (entries, crc) = bytes.strip_prefix(MAGIC)?.split_last_chunk::<4>()?;
+        if *crc != crc32c::crc32c(entries).to_le_bytes() {
+            return None;
+        }
+        bytes.truncate(bytes.len() - 4);
+        let (mut loaded, mut offset) = (Vec::new(), MAGIC.len());
+        while offset < bytes.len() {
+            loaded.push(offset);
+            offset += EncodedEntry::parse(&bytes[offset..])?.whole.len();
+        }
+        Some(Self { bytes, loaded, recorded: Vec::new() })
+    }
+
+    /// Replaces the cache file atomically. The latest entry for each path is kept.
     pub fn save(&self, path: &Path) -> std::io::Result<()> {
-        let body = runyard_types::encode(self);
-        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-        if let Some(dir) = dir {
+        let entry = |offset: &usize| EncodedEntry::at(&self.bytes, *offset);
+        let mut offsets = [self.loaded.as_slice(), &self.recorded].concat();
+        offsets.sort_by_key(|offset| (entry(offset).path, std::cmp::Reverse(*offset)));
+        offsets.dedup_by_key(|offset| entry(offset).path);
+        if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             fs_err::create_dir_all(dir)?;
         }
         let temp = path.with_extension(format!("tmp-{}", std::process::id()));
-        let mut file = fs_err::File::create(&temp)?;
-        file.write_all(MAGIC)?;
-        file.write_all(&crc32c::crc32c(&body).to_le_bytes())?;
-        file.write_all(&body)?;
-        fs_err::rename(&temp, path)
+        let write = || {
+            let (mut file, mut crc) = (BufWriter::new(fs_err::File::create(&temp)?), 0);
+            file.write_all(MAGIC)?;
+            for EncodedEntry { whole, .. } in offsets.iter().map(entry) {
+                crc = crc32c::crc32c_append(crc, whole);
+                file.write_all(whole)?;
+            }
+            file.write_all(&crc.to_le_bytes())?;
+            file.flush()?;
+            fs_err::rename(&temp, path)
+        };
+        write().inspect_err(|_| drop(fs_err::remove_file(&temp)))
     }
 
-    /// Returns a file's chunks if `stat` matches the recorded metadata.
+    /// Returns a file's chunks if `stat` matches the metadata that the cache file had for it.
     pub fn get(&self, path: &RelPath, stat: &FileStat) -> Option<Vec<ChunkRef>> {
-        let known = self.files.get(path.as_str()).filter(|known| known.stat == *stat)?;
-        crate::tree::decode_refs(&known.chunks)
+        let entry = |offset: &usize| EncodedEntry::at(&self.bytes, *offset);
+        let wanted = path.as_str().as_bytes();
+        let index = self.loaded.binary_search_by(|offset| entry(offset).path.cmp(wanted)).ok()?;
+        let chunks = entry(&self.loaded[index]).body.strip_prefix(&stat.to_bytes())?;
+        let mut chunks = crate::tree::decode_refs(&Bytes::copy_from_slice(chunks))?;
+        chunks.shrink_to_fit();
+        Some(chunks)
     }
 
-    /// Retains only the files for which `keep` returns `true`.
-    pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
-        self.files.retain(|path, _| keep(path));
-    }
-
-    /// Records a file that was read at time `seen` with metadata `stat`. Skips a file that changed
-    /// so recently that a later change could go undetected.
-    pub fn note(&mut self, path: &RelPath, stat: FileStat, seen: SystemTime, chunks: &[ChunkRef]) {
-        if stat.settled(seen) {
-            let chunks = crate::tree::encode_refs(chunks);
-            self.files.insert(path.as_str().to_owned(), StatCacheEntry { stat, chunks });
+    /// Records a file for the next `save`. The caller must have checked that a later change to the
+    /// file would also change `stat`.
+    pub(crate) fn record(&mut self, path: &RelPath, stat: FileStat, chunks: &[ChunkRef]) {
+        let (path, chunks) = (path.as_str().as_bytes(), crate::tree::encode_refs(chunks));
+        let Ok(body_len) = u32::try_from(STAT_BYTES + chunks.len()) else { return };
+        self.recorded.push(self.bytes.len());
+        self.bytes.put_u32_le(u32::try_from(path.len()).expect("paths are at most 3,000 bytes"));
+        self.bytes.put_u32_le(body_len);
+        for part in [path, &stat.to_bytes(), &chunks] {
+            self.bytes.extend_from_slice(part);
         }
     }
 }
@@ -143,7 +200,9 @@ mod tests {
         let path = RelPath::parse("a/b").expect("a path");
         let chunks = [ChunkRef { id: Digest::of(b"x"), len: 3 }];
         let mut cache = StatCache::default();
-        cache.note(&path, stat, SystemTime::now(), &chunks);
+        cache.record(&RelPath::parse("z").expect("a path"), stat, &[]);
+        cache.record(&path, stat, &[]);
+        cache.record(&path, stat, &chunks);
         cache.save(&file).expect("saves");
         let again = StatCache::load(&file);
         assert_eq!(again.get(&path, &stat), Some(chunks.to_vec()));

@@ -137,7 +137,11 @@ impl ChunkCompressor {
             }
         }
         match self.gain(data) {
-            Some(smaller) => (ChunkEncoding::Zstd, Cow::Owned(smaller)),
+            Some(mut smaller) => {
+                // The buffer has the uncompressed size, and lives as long as its pack.
+                smaller.shrink_to_fit();
+                (ChunkEncoding::Zstd, Cow::Owned(smaller))
+            }
             None => raw,
         }
     }

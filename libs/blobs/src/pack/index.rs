@@ -1,11 +1,14 @@
 //! Reads and validates a pack's header, footer and index.
 
 use std::fs::File;
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+
+use bytes::Bytes;
 
 use super::{
     END, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX, PackEntry, PackError,
-    VERSION,
+    PackId, PackVerifier, VERSION,
 };
 
 struct PackFooter {
@@ -16,11 +19,7 @@ struct PackFooter {
 
 /// Reads the index of a pack file of `len` bytes. Chunks are verified later, when they are read.
 pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
-    let len = usize::try_from(len).ok().filter(|&len| len as u64 <= PACK_BYTES_MAX);
-    let len = len.ok_or(PackError::Malformed("file exceeds the maximum pack size"))?;
-    if len < HEADER_BYTES + FOOTER_BYTES {
-        return Err(PackError::Malformed("file is too short"));
-    }
+    let len = checked_size(len)?;
     let mut header = [0; HEADER_BYTES];
     file.read_exact_at(&mut header, 0)?;
     let mut footer = [0; FOOTER_BYTES];
@@ -30,6 +29,45 @@ pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     let mut index = vec![0; footer.count * ENTRY_BYTES];
     file.read_exact_at(&mut index, footer.index_at as u64)?;
     parse_index(&footer, &index)
+}
+
+/// Reads the index of a pack of `len` bytes with `read`, which returns exactly the given range. It
+/// reads the header only if the footer is not in the current format.
+pub(crate) fn read_index_by<E: From<PackError>>(
+    len: u64,
+    mut read: impl FnMut(Range<usize>) -> Result<Bytes, E>,
+) -> Result<Vec<PackEntry>, E> {
+    let len = checked_size(len)?;
+    let short = |_| PackError::Malformed("file is too short");
+    let footer: [u8; FOOTER_BYTES] =
+        read(len - FOOTER_BYTES..len)?[..].try_into().map_err(short)?;
+    if footer[12..14] != VERSION.to_le_bytes() {
+        let header: [u8; HEADER_BYTES] = read(0..HEADER_BYTES)?[..].try_into().map_err(short)?;
+        check_versions(&header, &footer)?;
+    }
+    let footer = parse_footer(&footer, len)?;
+    Ok(parse_index(&footer, &read(footer.index_at..len - FOOTER_BYTES)?)?)
+}
+
+/// Checks every byte of `pack` against `id`, and returns its entries.
+pub(crate) fn verify_pack(pack: &[u8], id: PackId) -> Result<Vec<PackEntry>, PackError> {
+    let copy = |range: Range<usize>| Ok::<_, PackError>(Bytes::copy_from_slice(&pack[range]));
+    let entries = read_index_by(pack.len() as u64, copy)?;
+    let index = super::encode_index(&entries);
+    if PackId::for_pack_index(&index) != id {
+        return Err(PackError::Malformed("index does not match the pack's name"));
+    }
+    PackVerifier::new(&index, pack.len() as u64)?.push(pack)?;
+    Ok(entries)
+}
+
+fn checked_size(len: u64) -> Result<usize, PackError> {
+    let len = usize::try_from(len).ok().filter(|&len| len as u64 <= PACK_BYTES_MAX);
+    let len = len.ok_or(PackError::Malformed("file exceeds the maximum pack size"))?;
+    if len < HEADER_BYTES + FOOTER_BYTES {
+        return Err(PackError::Malformed("file is too short"));
+    }
+    Ok(len)
 }
 
 /// Decodes the output of [`super::encode_index`], without checking entries against a file size.
@@ -104,12 +142,11 @@ fn parse_index(footer: &PackFooter, index: &[u8]) -> Result<Vec<PackEntry>, Pack
 mod tests {
     use std::io::Write as _;
 
-    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;
     use crate::chunk::Chunk;
-    use crate::pack::{ChunkEncoding, Pack, PackBuilder, PackId, decode_stored_chunk};
+    use crate::pack::{ChunkEncoding, Pack, PackBuilder, decode_stored_chunk};
     use crate::testing::noise;
 
     fn pack_of(chunks: &[Chunk]) -> Pack {

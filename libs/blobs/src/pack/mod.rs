@@ -23,7 +23,7 @@ pub use index::read_index;
 
 pub(crate) use builder::encode_index;
 pub(crate) use entry::{ChunkCompressor, RUN_BYTES, joins, unpack};
-pub(crate) use index::decode_index;
+pub(crate) use index::{decode_index, read_index_by, verify_pack};
 
 /// Maximum size of a pack, in bytes.
 pub const PACK_BYTES_MAX: u64 = 64 << 20;

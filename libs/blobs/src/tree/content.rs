@@ -58,12 +58,17 @@ impl ContentRef {
 
 /// Encodes a chunk list in its canonical form: each chunk's digest and length.
 pub(crate) fn encode_list(parts: &[ChunkRef]) -> Chunk {
+    Chunk::new(encode_refs(parts))
+}
+
+/// Encodes a chunk list without hashing it, for storage in a cache.
+pub(crate) fn encode_refs(parts: &[ChunkRef]) -> Bytes {
     let mut out = Vec::with_capacity(parts.len() * REF_BYTES);
     for part in parts {
         out.extend_from_slice(part.id.as_bytes());
         out.extend_from_slice(&part.len.to_le_bytes());
     }
-    Chunk::new(out.into())
+    out.into()
 }
 
 /// Decodes a chunk list, rejecting zero-length chunks.
@@ -84,11 +89,6 @@ pub(crate) fn decode_list(bytes: &Bytes) -> Result<Vec<ChunkRef>, &'static str> 
             }
         })
         .collect()
-}
-
-/// Encodes a chunk list for storage in a cache.
-pub(crate) fn encode_refs(parts: &[ChunkRef]) -> Bytes {
-    encode_list(parts).data
 }
 
 /// Decodes the output of [`encode_refs`].

@@ -12,17 +12,20 @@ mod merge;
 mod name;
 mod node;
 mod read;
+mod retain;
 mod walk;
 
 pub use build::{BuiltTree, TreeBuilder};
 pub use completeness::is_tree_complete;
 pub use content::{ContentRef, FAN_OUT};
-pub(crate) use content::{decode_refs, encode_refs};
+pub(crate) use content::{decode_list, decode_refs, encode_refs};
 pub use link::TreeLink;
 pub use merge::merge;
 pub use name::{NameError, RelPath, check_name};
 pub use node::{DirEntry, DirEntryKind, decode_dir, encode_dir};
+pub(crate) use node::{TreeNode, decode_node, decode_plain};
 pub use read::{ChunkSource, read_file, read_tree};
+pub(crate) use walk::DIR_BYTES_MAX;
 pub use walk::{Tree, TreeFile, TreeLimits, TreeWalk};
 
 use runyard_types::Digest;

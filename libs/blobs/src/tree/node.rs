@@ -43,7 +43,7 @@ pub struct DirEntry {
 
 /// A decoded node.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum TreeNode {
+pub(crate) enum TreeNode {
     Entries(Vec<DirEntry>),
     /// A large directory whose entries are stored in the referenced content.
     Indirect(ContentRef),
@@ -105,7 +105,7 @@ pub fn decode_dir(bytes: &Bytes) -> Result<Vec<DirEntry>, &'static str> {
     }
 }
 
-pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
+pub(crate) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
     if bytes.is_empty() {
         return Err("node is empty");
     }
@@ -123,7 +123,7 @@ pub(super) fn decode_node(mut bytes: Bytes) -> Result<TreeNode, &'static str> {
 }
 
 /// Decodes the content that an indirect node refers to, which must be a plain node.
-pub(super) fn decode_plain(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
+pub(crate) fn decode_plain(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     if bytes.is_empty() || bytes.get_u8() != PLAIN {
         return Err("an indirect directory does not refer to a plain directory");
     }

@@ -26,7 +26,7 @@ pub struct TreeLimits {
 }
 
 /// Maximum encoded size of a directory, which is read into memory whole.
-pub(super) const DIR_BYTES_MAX: u64 = 256 << 20;
+pub(crate) const DIR_BYTES_MAX: u64 = 256 << 20;
 
 impl Default for TreeLimits {
     fn default() -> Self {

@@ -2,6 +2,7 @@
 
 mod common;
 mod corruption;
+mod direct_transfers;
 mod links;
 mod local_fast_path;
 mod shared_store;

@@ -18,7 +18,7 @@ use crate::read::{
 pub(crate) const GIT_NAMES: &[&str] = &["author", "branch", "commit", "message", "tag"];
 
 /// The fields of `trigger.` in expressions.
-const TRIGGER_NAMES: &[&str] = &["base_branch", "kind", "pull_request"];
+const TRIGGER_NAMES: &[&str] = &["base_branch", "kind", "name", "pull_request", "version"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     let sweeps = draft.stages.iter().filter(|stage| stage.is_sweep());

@@ -9,6 +9,7 @@ mod gates;
 mod graph;
 mod links;
 mod metrics;
+mod registration;
 mod secrets;
 mod sizes;
 mod sweeps;
@@ -29,6 +30,7 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     args::check(cx, &draft);
     collisions::check(cx, &draft);
     sweeps::check(cx, &draft);
+    registration::check(cx, &draft);
     secrets::check(cx, &draft);
     sizes::check(cx, &draft);
     variables::check(cx, &draft);

@@ -13,8 +13,9 @@ pub enum Reference {
     Param(String),
     /// `git.NAME`; empty outside a Git repository.
     Git(String),
-    /// `trigger.kind` (`push`, `pull_request`, `schedule` or `manual`), `trigger.pull_request` (a
-    /// number; 0 if there is none) or `trigger.base_branch` (empty if there is none).
+    /// `trigger.kind` (`push`, `pull_request`, `schedule`, `dataset`, `model` or `manual`),
+    /// `trigger.pull_request` and `trigger.version` (numbers; 0 if there is none), or
+    /// `trigger.base_branch` and `trigger.name` (empty if there is none).
     Trigger(String),
     /// `matrix.AXIS`
     Matrix(String),

@@ -5,6 +5,8 @@ use std::fmt;
 use runyard_types::{AliasName, ModelName, Name, StageName};
 use serde::{Deserialize, Serialize};
 
+use crate::model::{DataCheck, DatasetRef, RegisterAs, RemoteSource};
+
 /// A model version, identified by number or by alias.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -61,6 +63,10 @@ pub enum Source {
     /// then `2` and so on. With `output`, each directory is that output (`search.top(3).model`).
     /// Without it, each has one entry per output (`search.top(3)`).
     TopTrials { stage: StageName, count: u32, output: Option<Name> },
+    /// A version of a dataset.
+    Dataset(DatasetRef),
+    /// Content that an agent fetches from outside the cluster.
+    Remote(RemoteSource),
 }
 
 impl Source {
@@ -70,7 +76,11 @@ impl Source {
             Self::Output { stage, .. }
             | Self::BestTrial { stage, .. }
             | Self::TopTrials { stage, .. } => Some(stage),
-            Self::File(_) | Self::Mount { .. } | Self::Model(_) => None,
+            Self::File(_)
+            | Self::Mount { .. }
+            | Self::Model(_)
+            | Self::Dataset(_)
+            | Self::Remote(_) => None,
         }
     }
 }
@@ -82,6 +92,8 @@ impl fmt::Display for Source {
             Self::File(path) => write!(f, "file:{path}"),
             Self::Mount { path, .. } => write!(f, "mount:{path}"),
             Self::Model(model) => write!(f, "model://{model}"),
+            Self::Dataset(dataset) => write!(f, "dataset://{dataset}"),
+            Self::Remote(remote) => write!(f, "{remote}"),
             Self::BestTrial { stage, output } => write!(f, "{stage}.best.{output}"),
             Self::TopTrials { stage, count, output: None } => write!(f, "{stage}.top({count})"),
             Self::TopTrials { stage, count, output: Some(output) } => {
@@ -98,6 +110,20 @@ pub struct Input {
     /// The input's path in the workspace. If unset, Runyard chooses one.
     #[serde(default)]
     pub at: Option<String>,
+    /// Patterns for the files to take, as [`IncludeFilter`](crate::IncludeFilter) reads them. If
+    /// empty, all files are taken.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub include: Vec<String>,
+    /// The conditions that the input's tables must meet before the stage starts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<DataCheck>,
+}
+
+impl Input {
+    /// Creates an input that takes all of `source`, without checks, at the default path.
+    pub fn new(source: Source) -> Self {
+        Self { source, at: None, include: Vec::new(), checks: Vec::new() }
+    }
 }
 
 /// Selects the workers whose files make up a gang's output.
@@ -123,4 +149,7 @@ pub struct Output {
     /// Patterns for files that are not stored, in `.gitignore` syntax and relative to `path`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub exclude: Vec<String>,
+    /// The dataset or model of which the output becomes the next version.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub register: Option<RegisterAs>,
 }

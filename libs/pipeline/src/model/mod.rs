@@ -3,12 +3,16 @@
 
 mod checkpoint;
 mod data;
+mod data_check;
+mod dataset;
 mod deploy;
 mod gate;
 mod idle;
 mod notify;
 mod param;
 mod pipeline;
+mod preparation;
+mod remote;
 mod search_space;
 mod secret;
 mod stage;
@@ -17,6 +21,8 @@ mod tune;
 
 pub use checkpoint::{Checkpoint, Notice};
 pub use data::{Collect, Input, ModelAt, ModelRef, Output, Source};
+pub use data_check::{CheckLimit, ColumnType, DataCheck, ValueRange};
+pub use dataset::{DatasetAt, DatasetRef, RegisterAs, VersionRefError};
 pub use deploy::{Canary, Deploy, Protocol, Ready};
 pub use gate::{
     Against, Anchor, Check, Correction, Gate, Goal, IfNone, Inconclusive, OnFail, Promote,
@@ -25,6 +31,8 @@ pub use idle::{Idle, WhenIdle};
 pub use notify::{Notify, NotifyFormat, NotifyOn};
 pub use param::{Param, ParamType, ParamValue};
 pub use pipeline::Pipeline;
+pub use preparation::{Preparation, PreparationStep, RecordedOutput, RecordedPreparation};
+pub use remote::{HubRepoKind, RemoteSource, RemoteSourceError};
 pub(crate) use search_space::multiples;
 pub use search_space::{Distribution, SearchPoint, TuneParameter};
 pub use secret::{SecretName, SecretNameError};

@@ -17,7 +17,7 @@ pub struct Pipeline {
     pub params: BTreeMap<Name, Param>,
     /// The stages in topological order: each follows its dependencies, with ties in file order.
     pub stages: Vec<Stage>,
-    /// The events in a connected repository that start a run.
+    /// The events that start a run.
     #[serde(default, skip_serializing_if = "Triggers::is_empty")]
     pub triggers: Triggers,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName};
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Checkpoint, Deploy, Gate, Idle, Input, Output, SecretName, Tune};
+use crate::model::{Checkpoint, Deploy, Gate, Idle, Input, Output, Preparation, SecretName, Tune};
 
 /// The kind of a stage, inferred from the keys that it has.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -121,6 +121,9 @@ pub struct Stage {
     pub idle: Option<Idle>,
     #[serde(default)]
     pub priority: Priority,
+    /// Set for a built-in stage, which prepares an input and has no command of its own.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preparation: Option<Box<Preparation>>,
 }
 
 /// A grid of tasks.

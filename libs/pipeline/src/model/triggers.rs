@@ -2,20 +2,37 @@
 
 use std::collections::BTreeMap;
 
+use runyard_types::DatasetName;
 use serde::{Deserialize, Serialize};
 
-/// The events in a connected repository that start a run.
+use crate::model::ModelRef;
+
+/// The events that start a run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Triggers {
     pub push: Option<PushTrigger>,
     pub pull_request: Option<PullRequestTrigger>,
     pub schedule: Vec<Schedule>,
+    /// The datasets whose new versions start a run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dataset: Vec<DatasetName>,
+    /// The model aliases whose moves start a run.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub model: Vec<ModelRef>,
 }
 
 impl Triggers {
     /// Returns whether no event starts a run.
     pub fn is_empty(&self) -> bool {
-        self.push.is_none() && self.pull_request.is_none() && self.schedule.is_empty()
+        self.push.is_none()
+            && self.pull_request.is_none()
+            && self.schedule.is_empty()
+            && !self.watches_data()
+    }
+
+    /// Returns whether a dataset or a model alias starts a run.
+    pub fn watches_data(&self) -> bool {
+        !self.dataset.is_empty() || !self.model.is_empty()
     }
 }
 

@@ -3,34 +3,36 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use runyard_types::{AliasName, ModelName, Name, StageName};
+use runyard_types::{AliasName, DatasetName, ModelName, Name, StageName};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
-use crate::model::{Collect, Input, ModelAt, ModelRef, Output, Source};
+use crate::model::{
+    Collect, Input, ModelAt, ModelRef, Output, RegisterAs, RemoteSource, RemoteSourceError, Source,
+    VersionRefError,
+};
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::data_checks::{checks, file_patterns};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::exclude;
 use crate::read::scalar::{host_path, relative_path};
 use crate::read::top_trials::{is_top_trials, top_trials};
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const INPUT: MapShape =
-    MapShape { what: "an input", keys: &["from", "at", "digest"], unbuilt: &[] };
+pub(crate) const INPUT: MapShape = MapShape {
+    what: "an input",
+    keys: &["from", "at", "digest", "include", "checks", "sha256"],
+    unbuilt: &[],
+};
 
-pub(crate) const OUTPUT: MapShape =
-    MapShape { what: "an output", keys: &["path", "type", "from", "exclude"], unbuilt: &[] };
+pub(crate) const OUTPUT: MapShape = MapShape {
+    what: "an output",
+    keys: &["path", "type", "from", "exclude", "register"],
+    unbuilt: &[],
+};
 
 /// URL schemes that are recognized but cannot be fetched yet.
-const REMOTE: &[(&str, Code)] = &[
-    ("s3://", Code::RemoteInputNotBuilt),
-    ("gs://", Code::RemoteInputNotBuilt),
-    ("az://", Code::RemoteInputNotBuilt),
-    ("http://", Code::RemoteInputNotBuilt),
-    ("https://", Code::RemoteInputNotBuilt),
-    ("hf://", Code::RemoteInputNotBuilt),
-    ("dataset://", Code::DatasetNotBuilt),
-];
+const UNSUPPORTED_SCHEMES: &[&str] = &["gs://", "az://"];
 
 /// Parses `inputs:` and `evaluates:`. The latter lists inputs for which another model may be
 /// substituted.
@@ -57,18 +59,39 @@ pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mu
 
 fn input(cx: &mut ReadContext<'_>, node: &YamlNode, links: &mut Vec<StageLink>) -> Option<Input> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        return Some(Input { source: source(cx, node, false, links)?, at: None });
+        return source(cx, node, false, None, links).map(Input::new);
     }
     let fields = cx.fields(node, &INPUT)?;
     let digest = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
     let at = fields.get("at").and_then(|node| cx.path(node, "`at`"));
+    let include = fields.get("include").map(|node| file_patterns(cx, node, "`include`"));
+    let checks = fields.get("checks").map(|node| checks(cx, node));
+    let sha256 = fields.get("sha256").and_then(|node| cx.filled(node, "`sha256`"));
     let from = fields.require(cx, "from")?;
-    let source = source(cx, from, digest.unwrap_or(false), links)?;
+    let source = source(cx, from, digest.unwrap_or(false), sha256, links)?;
     if let (Some(entry), false) = (fields.entry("digest"), matches!(source, Source::Mount { .. })) {
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`digest` is only allowed with `mount:`");
         cx.help("other inputs are always recorded by digest");
     }
-    Some(Input { source, at })
+    let is_url = matches!(source, Source::Remote(RemoteSource::Https { .. }));
+    let is_data = matches!(source, Source::Dataset(_) | Source::Remote(_));
+    let has_files = is_data && !is_url || matches!(source, Source::Model(_));
+    for (key, is_allowed, sources) in [
+        ("include", has_files, "`dataset://`, `model://`, `s3://` and `hf://`"),
+        ("checks", is_data, "`dataset://`, `s3://`, `https://` and `hf://`"),
+        ("sha256", is_url, "`https://` and `http://`"),
+    ] {
+        if let Some(entry) = fields.entry(key).filter(|_| !is_allowed) {
+            let message = format!("`{key}` is only allowed with {sources}");
+            cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
+        }
+    }
+    Some(Input {
+        source,
+        at,
+        include: include.unwrap_or_default(),
+        checks: checks.unwrap_or_default(),
+    })
 }
 
 /// Parses an input's source (`from:`).
@@ -76,17 +99,33 @@ fn source(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     digest: bool,
+    sha256: Option<&str>,
     links: &mut Vec<StageLink>,
 ) -> Option<Source> {
     let text = cx.filled(node, "an input's source")?;
-    if let Some((scheme, code)) = REMOTE.iter().find(|(scheme, _)| text.starts_with(scheme)) {
-        cx.report_unimplemented(*code, &node.span, &format!("`{scheme}`"));
+    if let Some(scheme) = UNSUPPORTED_SCHEMES.iter().find(|scheme| text.starts_with(**scheme)) {
+        cx.report_unimplemented(Code::RemoteInputNotBuilt, &node.span, &format!("`{scheme}`"));
         return None;
     }
     if text.contains("${{") {
         let message = "`${{ }}` is only allowed in `env:`";
         cx.error(Code::Interpolation, &node.span, message);
         return None;
+    }
+    if RemoteSource::has_remote_scheme(text) {
+        let remote = RemoteSource::parse_with_sha256(text, sha256);
+        let report = |error: RemoteSourceError| {
+            cx.error(Code::BadReference, &node.span, error.to_string());
+        };
+        return remote.map(Source::Remote).map_err(report).ok();
+    }
+    if text.starts_with("dataset://") {
+        let report = |error: VersionRefError| {
+            let is_name = matches!(error, VersionRefError::Name(_));
+            let code = if is_name { Code::BadName } else { Code::BadReference };
+            cx.error(code, &node.span, error.to_string());
+        };
+        return text.parse().map(Source::Dataset).map_err(report).ok();
     }
     if let Some(path) = text.strip_prefix("file:") {
         let path = checked_path(cx, node, path, relative_path)?;
@@ -148,7 +187,10 @@ pub(crate) fn output_ref(
     let Some((stage, output)) = parts else {
         let message = format!("invalid input source `{}`", shown(text));
         cx.error(Code::BadReference, &node.span, message);
-        cx.help("use `stage.output`, `file:PATH`, `mount:/PATH` or `model://NAME@ALIAS`");
+        cx.help(
+            "use `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`, \
+             `model://NAME@ALIAS`, `s3://…`, `https://…` or `hf://…`",
+        );
         return None;
     };
     let span = node.span.clone();
@@ -198,18 +240,24 @@ pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -
 pub(crate) fn outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     for (name, entry) in cx.named(node, "`outputs`", Name::new) {
         draft.spans.insert(StagePart::Output(name.clone()), entry.key_span.clone());
-        if let Some(output) = output(cx, &entry.node) {
+        if let Some(output) = output(cx, &name, &entry.node) {
             draft.stage.outputs.insert(name, output);
         }
     }
 }
 
-fn output(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Output> {
+fn output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Output> {
     const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
     let kind = "files".to_owned();
     if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "an output's path")?;
-        return Some(Output { path, kind, from: Collect::First, exclude: Vec::new() });
+        return Some(Output {
+            path,
+            kind,
+            from: Collect::First,
+            exclude: Vec::new(),
+            register: None,
+        });
     }
     let fields = cx.fields(node, &OUTPUT)?;
     let from = fields.get("from").and_then(|node| cx.choice(node, "`from`", FROM));
@@ -218,8 +266,13 @@ fn output(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Output> {
         Some(node) => cx.name(node, "`type`", Name::new)?.as_str().to_owned(),
         None => kind,
     };
+    let is_model = kind == "model" || fields.get("type").is_none() && name.as_str() == "model";
+    let register = fields.get("register").and_then(|node| match is_model {
+        true => cx.name(node, "`register`", ModelName::new).map(RegisterAs::Model),
+        false => cx.name(node, "`register`", DatasetName::new).map(RegisterAs::Dataset),
+    });
     let path = fields.require(cx, "path").and_then(|node| cx.path(node, "`path`"))?;
-    Some(Output { path, kind, from: from.unwrap_or_default(), exclude })
+    Some(Output { path, kind, from: from.unwrap_or_default(), exclude, register })
 }
 
 /// Parses `env:`. Expressions in the values are checked in the second pass.

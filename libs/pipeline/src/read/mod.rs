@@ -5,6 +5,7 @@ mod checkpoint;
 mod concurrency;
 mod context;
 mod data;
+mod data_checks;
 mod deploy;
 mod draft;
 mod exclusive;
@@ -52,6 +53,8 @@ pub(crate) const SHAPES: &[(&str, &context::MapShape)] = &[
     ("Stage", &stage::STAGE),
     ("Param", &param::PARAM),
     ("Input", &data::INPUT),
+    ("DataCheck", &data_checks::DATA_CHECK),
+    ("Range", &data_checks::RANGE),
     ("Output", &data::OUTPUT),
     ("Resources", &resources::RESOURCES),
     ("Gpu", &resources::GPU),

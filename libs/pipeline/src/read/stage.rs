@@ -262,6 +262,7 @@ pub(crate) fn stage(
 
 fn empty(name: StageName) -> Stage {
     Stage {
+        preparation: None,
         name,
         kind: StageKind::Task,
         needs: Vec::new(),

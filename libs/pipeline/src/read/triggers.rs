@@ -1,15 +1,18 @@
-//! Parses `triggers:`, the events in a connected repository that start a run.
+//! Parses `triggers:`, the events that start a run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use runyard_types::Name;
+use runyard_types::{DatasetName, Name};
 
 use crate::codes::Code;
 use crate::diagnostic::shown;
-use crate::model::{Forks, Missed, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers};
+use crate::model::{
+    Forks, Missed, ModelAt, ModelRef, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers,
+};
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::read::data::model_ref;
 use crate::read::draft::PipelineDraft;
 use crate::read::patterns::patterns;
 use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
@@ -17,8 +20,8 @@ use crate::yaml::{MapEntry, YamlNode};
 
 pub(crate) const TRIGGERS: MapShape = MapShape {
     what: "`triggers`",
-    keys: &["push", "pull_request", "schedule"],
-    unbuilt: &[("dataset", Code::TriggersNotBuilt), ("model", Code::TriggersNotBuilt)],
+    keys: &["push", "pull_request", "schedule", "dataset", "model"],
+    unbuilt: &[],
 };
 pub(crate) const PUSH: MapShape =
     MapShape { what: "`push`", keys: &["branches", "tags", "paths", "params"], unbuilt: &[] };
@@ -31,6 +34,8 @@ pub(crate) const SCHEDULE: MapShape =
     MapShape { what: "a schedule", keys: &["cron", "tz", "missed", "params"], unbuilt: &[] };
 
 const SCHEDULES_MAX: usize = 16;
+/// Maximum number of datasets, and of model aliases, that start a pipeline.
+const WATCHED_MAX: usize = 16;
 const LABEL_BYTES_MAX: usize = 255;
 const DEFAULT_LABEL: &str = "runyard";
 
@@ -53,7 +58,43 @@ pub(super) fn triggers(
         schedule: schedules.into_iter().flatten().filter_map(|n| schedule(cx, n, draft)).collect(),
         push: fields.entry("push").and_then(|entry| push(cx, entry, draft)),
         pull_request: fields.entry("pull_request").and_then(|entry| pull_request(cx, entry, draft)),
+        dataset: watched(cx, fields, "dataset", watched_dataset),
+        model: watched(cx, fields, "model", watched_alias),
     }
+}
+
+/// Parses the list under `key`, without duplicates.
+fn watched<T: Ord>(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    key: &str,
+    item: fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
+) -> Vec<T> {
+    let Some(node) = fields.get(key) else { return Vec::new() };
+    let items = cx.one_or_many(node, &format!("`{key}`"), WATCHED_MAX);
+    let distinct: BTreeSet<T> = items.iter().filter_map(|node| item(cx, node)).collect();
+    distinct.into_iter().collect()
+}
+
+fn watched_dataset(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DatasetName> {
+    if cx.filled(node, "a dataset's name")?.contains(['@', ':']) {
+        cx.error(Code::BadReference, &node.span, "a dataset trigger takes only the dataset's name");
+        cx.help("every new version starts a run: `dataset: [clicks]`");
+        return None;
+    }
+    cx.name(node, "a dataset's name", DatasetName::new)
+}
+
+fn watched_alias(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
+    let text = cx.filled(node, "a model alias")?;
+    let model = model_ref(cx, node, text.strip_prefix("model://").unwrap_or(text))?;
+    if let ModelAt::Version(_) = model.at {
+        let message = format!("`{model}` never changes, so it cannot start a run");
+        cx.error(Code::BadReference, &node.span, message);
+        cx.help(format!("use an alias, such as `{}@champion`", model.name));
+        return None;
+    }
+    Some(model)
 }
 
 fn push(cx: &mut ReadContext<'_>, entry: &MapEntry, draft: &PipelineDraft) -> Option<PushTrigger> {

@@ -50,13 +50,13 @@ fn expression_error_underlines_the_offending_part() {
 
 #[test]
 fn unimplemented_features_get_a_not_built_diagnostic() {
-    insta::assert_snapshot!(shown(&with_task("inputs: { d: 'dataset://d@1' }")), @r#"
-    error[RY0908]: `dataset://` is not implemented yet
+    insta::assert_snapshot!(shown(&with_task("inputs: { d: 'gs://bucket/d' }")), @r#"
+    error[RY0907]: `gs://` is not implemented yet
       --> runyard.yaml:6:18
       |
-    6 |     inputs: { d: 'dataset://d@1' }
+    6 |     inputs: { d: 'gs://bucket/d' }
       |                  ^^^^^^^^^^^^^^^
-      = help: see `runyard explain RY0908` for alternatives
+      = help: see `runyard explain RY0907` for alternatives
     "#);
 }
 

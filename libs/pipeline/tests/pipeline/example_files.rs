@@ -17,10 +17,8 @@ fn churn_example_is_rejected_only_for_unimplemented_features() {
     assert_eq!(
         codes(CHURN),
         [
-            "RY0901", // a dataset trigger
             "RY0501", // warning: no command uses epochs
             "RY0506", // warning: no stage uses HF_TOKEN
-            "RY0908", // dataset://
             "RY0913", // a rollout with three steps
         ]
     );

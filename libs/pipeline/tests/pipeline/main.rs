@@ -3,6 +3,7 @@
 mod args;
 mod changed_gates;
 mod common;
+mod data_inputs;
 mod diagnostics;
 mod example_files;
 mod expressions;

@@ -114,12 +114,8 @@ fn input_sources_are_parsed() {
     assert_eq!(model("'model://churn@12'"), ModelAt::Version(12));
     assert!(matches!(model("'model://churn@champion'"), ModelAt::Alias(_)));
     for (from, code) in [
-        ("s3://b/k", "RY0907"),
         ("gs://b/k", "RY0907"),
         ("az://b/k", "RY0907"),
-        ("https://h/x", "RY0907"),
-        ("hf://org/name@rev", "RY0907"),
-        ("dataset://d@1", "RY0908"),
         ("sweep.best.model", "RY0201"),
         ("file:/etc/passwd", "RY0111"),
         ("file:../x", "RY0111"),

@@ -85,8 +85,9 @@ fn json_of_a_file_without_these_keys_does_not_mention_them() {
 fn invalid_triggers_are_marked_and_explained() {
     let many = format!("push: {{ tags: [{}] }}", vec!["v"; 101].join(", "));
     for (trigger, code, marked, words) in [
-        ("dataset: [clicks]", Code::TriggersNotBuilt, "dataset", "not implemented"),
-        ("model: churn", Code::TriggersNotBuilt, "model", "not implemented"),
+        ("dataset: [clicks@3]", Code::BadReference, "clicks@3", "only the dataset's name"),
+        ("model: churn", Code::BadReference, "churn", "missing a version or alias"),
+        ("model: churn@3", Code::BadReference, "churn@3", "never changes"),
         ("pull-request: {}", Code::UnknownKey, "pull-request", "`pull_request`"),
         ("push: main", Code::WrongType, "main", "a map"),
         ("push: { branches: 'a[' }", Code::BadGlob, "a[", "unclosed"),

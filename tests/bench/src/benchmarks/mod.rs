@@ -3,6 +3,7 @@
 mod blobs;
 mod commit;
 mod container;
+mod datasets;
 mod failover;
 mod fairness;
 mod fleet;
@@ -10,9 +11,11 @@ mod follower;
 mod group;
 mod idle;
 mod latency;
+mod lineage;
 mod log_latency;
 mod logs;
 mod memory;
+mod object_store;
 mod overhead;
 mod profile;
 mod replace;
@@ -38,6 +41,10 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::Logs,
         Benchmark::Line,
         Benchmark::Blobs,
+        Benchmark::S3,
+        Benchmark::Datasets,
+        Benchmark::ManyFiles,
+        Benchmark::Lineage,
         Benchmark::Idle,
         Benchmark::Memory,
         Benchmark::Start,
@@ -81,6 +88,9 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Logs => logs::measure(args).await,
         Benchmark::Line => log_latency::measure(args).await,
         Benchmark::Blobs => blobs::measure(args).await,
+        Benchmark::S3 => object_store::measure(args).await,
+        Benchmark::Datasets => datasets::measure_speed(args).await,
+        Benchmark::ManyFiles => datasets::measure_memory(args).await,
         Benchmark::Idle => idle::measure(args).await,
         Benchmark::Memory => memory::measure(args).await,
         Benchmark::Start => start::measure(args).await,
@@ -94,6 +104,7 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::Overhead => overhead::measure(args).await,
         Benchmark::Repositories => repositories::measure(args).await,
         // These block: they spawn processes and sleep.
+        Benchmark::Lineage => tokio::task::block_in_place(|| lineage::measure(args)),
         Benchmark::Fleet => tokio::task::block_in_place(|| fleet::measure(args)),
         Benchmark::Failover => tokio::task::block_in_place(|| failover::measure(args)),
         Benchmark::Stall => tokio::task::block_in_place(|| stall::measure(args)),

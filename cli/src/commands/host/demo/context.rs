@@ -138,6 +138,8 @@ impl DemoContext<'_> {
         retry(|| {
             let mut models = self.client.models();
             let request = v1::GetModelRequest {
+                selector: String::new(),
+                before: 0,
                 project: self.client.project.clone(),
                 name: MODEL.to_owned(),
             };

@@ -1,11 +1,14 @@
 //! Detail views of a model and of a deployment.
 
 use runyard_errors::Result;
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, age, glyph, json_of, plain};
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, age, glyph, join_lines, json_of, plain, shorten,
+};
 use runyard_proto::v1;
 use serde_json::Value;
 
 use super::fields;
+use super::model_version::key_values;
 
 /// Printable details of a model and its versions.
 #[derive(Debug)]
@@ -30,6 +33,11 @@ impl Printable for ModelView {
             Column::new("AGE"),
             Column::wide("ROOT"),
             Column::wide("GATE RECORD"),
+            Column::wide_if("TAGS", self.0.versions.iter().all(|it| it.tags.is_empty())),
+            Column::wide_if(
+                "DESCRIPTION",
+                self.0.versions.iter().all(|it| it.description.is_empty()),
+            ),
         ];
         let mut table = Table::new(columns, format!("`{}` has no versions.", self.0.name));
         for version in &self.0.versions {
@@ -49,6 +57,11 @@ impl Printable for ModelView {
                 Cell::age(look, version.created_ms),
                 Cell::new(&version.root),
                 Cell::new(&version.gate_record),
+                Cell::new(key_values(&version.tags)),
+                Cell::with_raw(
+                    shorten(&join_lines(&version.description), 60),
+                    &version.description,
+                ),
             ]);
         }
         table

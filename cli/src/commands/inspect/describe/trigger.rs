@@ -15,8 +15,8 @@ pub(crate) fn short_ref(full: &str) -> String {
     }
 }
 
-/// Returns labelled facts about a run's trigger, hold and restrictions. The texts are not escaped.
-/// An ordinary run that was started by hand has none.
+/// Returns labelled facts about a run's trigger, hold, data versions and restrictions. The texts
+/// are not escaped. An ordinary run that was started by hand has none.
 pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     let mut facts = Vec::new();
     if !run.waiting_for.is_empty() {
@@ -46,6 +46,17 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
             ));
         }
     }
+    if !run.pinned.is_empty() {
+        let pin = |(source, number): (&String, &u64)| match source.ends_with(&format!("@{number}"))
+        {
+            true => source.clone(),
+            false => format!("{source} = version {number}"),
+        };
+        facts.push(("reads", run.pinned.iter().map(pin).collect::<Vec<_>>().join(", ")));
+    }
+    facts.extend(
+        run.registered.iter().map(|(output, outcome)| ("output", format!("{output}: {outcome}"))),
+    );
     let releases = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
     if !run.no_promote.is_empty() && run.stages.iter().any(releases) {
         facts.push(("promotion", format!("skipped: {}", run.no_promote)));
@@ -64,8 +75,18 @@ fn event(trigger: &v1::Trigger) -> String {
             format!("pull request #{} into {}{origin}", trigger.pull_request, trigger.base_branch)
         }
         "push" => format!("push of {}", short_ref(&trigger.r#ref)),
+        "dataset" | "model" => {
+            let causes = match trigger.causes.is_empty() {
+                true => String::new(),
+                false => format!(", after {}", trigger.causes.join(" → ")),
+            };
+            format!("version {} of {}{causes}", trigger.data_version, trigger.data)
+        }
         kind => format!("{kind} on {}", short_ref(&trigger.r#ref)),
     };
+    if trigger.repository.is_empty() {
+        return event;
+    }
     format!("{event} (repository {}, {})", trigger.repository, trigger.file)
 }
 
@@ -105,6 +126,29 @@ mod tests {
              changed gates:    gate; the status stays pending until an operator runs `runyard approve churn-3`\n\
              withheld secrets: HF_TOKEN (a fork's run gets no secrets)\n\
              promotion:        skipped: it is a pull request\n"
+        );
+    }
+
+    #[test]
+    fn data_run_shows_its_cause_and_its_versions() {
+        let trigger = v1::Trigger {
+            kind: "dataset".into(),
+            data: "dataset://clean".into(),
+            data_version: 4,
+            causes: vec!["prepare".into()],
+            ..Default::default()
+        };
+        let run = v1::Run {
+            trigger: Some(trigger),
+            pinned: [("dataset://clean@latest".into(), 4), ("model://base@2".into(), 2)].into(),
+            registered: [("train.model".into(), "registered as model://m@7".into())].into(),
+            ..Default::default()
+        };
+        assert_eq!(
+            super::super::fields(&trigger_facts(&run)),
+            "trigger: version 4 of dataset://clean, after prepare\n\
+             reads:   dataset://clean@latest = version 4, model://base@2\n\
+             output:  train.model: registered as model://m@7\n"
         );
     }
 

@@ -136,7 +136,10 @@ async fn read(
     let (mut trees, mut bytes_left) = (Vec::new(), BYTES_MAX);
     for source in sources {
         let what = format!("the results of {}", source.task);
-        let mut files = client.read_tree(&source.root, &what, bytes_left).await?;
+        let mut files = match client.read_tree(&source.root, &what, bytes_left).await {
+            Ok(files) => files,
+            Err(error) => return Err(expiry(client, source).await.unwrap_or(error)),
+        };
         for (name, bytes) in &mut files {
             name.insert_str(0, &source.prefix);
             bytes_left = bytes_left.saturating_sub(bytes.len() as u64);
@@ -164,6 +167,16 @@ async fn read(
         ));
     }
     Ok(table)
+}
+
+/// Returns the error for results that could not be read because they have expired, if they have.
+async fn expiry(client: &Client, source: &ResultsSource) -> Option<CliError> {
+    let run = client.run(source.task.split_once('/')?.0).await.ok()?;
+    let mut outputs =
+        run.stages.iter().flat_map(|stage| &stage.tasks).flat_map(|task| &task.outputs);
+    let reason = outputs.find(|output| output.root == source.root)?.expired.as_ref()?;
+    let error = CliError::not_found(format!("the results of {} have {reason}", source.task));
+    Some(error.help("`runyard gate show` still has the decision"))
 }
 
 /// Returns the first check that has a score per example, or else the first check's problem.

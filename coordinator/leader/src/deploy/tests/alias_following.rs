@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use runyard_state::entity::{AliasMove, Model, ModelVersion, VersionStatus};
+use runyard_state::entity::{AliasMove, Model, ModelVersion};
 use runyard_state::{AdvanceRevision, Deploy, Rollback, STATE_VERSION, SetAlias, check_invariants};
 use runyard_types::ModelName;
 
@@ -35,16 +35,8 @@ impl DeployFixture {
     fn new(seed: u64) -> Self {
         let mut state = state(&deployment(0, Vec::new()));
         let version = |number: u32| ModelVersion {
-            number: number.into(),
-            root: Digest::of(&number.to_be_bytes()),
-            task: runyard_test_state::task("digits-1/train"),
-            gate: None,
-            gate_record: None,
-            approver: None,
-            commit: String::new(),
-            created_at: TimestampMs(0),
-            status: VersionStatus::Registered,
-            tuned_params: Default::default(),
+            task: Some(runyard_test_state::task("digits-1/train")),
+            ..ModelVersion::new(number.into(), Digest::of(&number.to_be_bytes()), TimestampMs(0))
         };
         let (project, name) = model();
         let model = Model {

@@ -25,7 +25,8 @@ impl SweepCluster {
         let key = (ProjectName::default_project(), "digits".parse().expect("a name"));
         let model = Arc::make_mut(self.env.state.models.get_mut(&key).expect("the model"));
         let (number, root) = (model.versions.len() as u64 + 1, Digest::of(content.as_bytes()));
-        model.versions.push(ModelVersion { number, root, ..model.versions[0].clone() });
+        let version = ModelVersion { number, root, ..model.versions[0].clone() };
+        model.versions.push_back_mut(version);
         let alias = Alias { version: number, protected: false, moves: Vec::new(), revision: 1 };
         model.aliases.insert("champion".parse().expect("a name"), alias);
     }

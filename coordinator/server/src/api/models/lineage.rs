@@ -9,7 +9,7 @@ use runyard_history::lookup::run_events;
 use runyard_proto::v1::{DataInput, Git, LineageRequest, LineageResponse};
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
 use runyard_state::{Event, EventKind, EventNumber, State};
-use runyard_types::{AliasName, ProjectName};
+use runyard_types::{AliasName, ProjectName, TaskKey};
 use tonic::Status;
 
 use crate::api::names;
@@ -52,12 +52,15 @@ pub(crate) fn lineage(
             .map(|(alias, _)| alias.to_string())
             .collect(),
         approver: version.approver.clone().unwrap_or_default(),
+        principal: version.principal.clone(),
         status: version.status.as_str().to_owned(),
         gate_task: version.gate.as_ref().map(ToString::to_string).unwrap_or_default(),
         gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
         ..Default::default()
     };
-    if let Some(run) = version.task.run().and_then(|run| state.run(&project, run)) {
+    if let Some(run) =
+        version.task.as_ref().and_then(TaskKey::run).and_then(|run| state.run(&project, run))
+    {
         fill_run(state, run, version, &mut answer);
     }
     if let Some(record) = version.gate_record
@@ -86,7 +89,7 @@ pub(crate) fn lineage(
     let subjects = revisions.iter().map(|(deployment, _)| deployment.to_string());
     let subjects: BTreeSet<String> = subjects
         .chain([name.to_string()])
-        .chain(version.task.run().map(ToString::to_string))
+        .chain(version.task.as_ref().and_then(TaskKey::run).map(ToString::to_string))
         .collect();
     let mut events = older_events(ctx, state, &project, &subjects);
     events.extend(state.events.iter().map(|(number, event)| (*number, Arc::clone(event))));
@@ -161,7 +164,7 @@ fn fill_run(
         tag: git.tag.clone(),
     });
     // Collect the input data of the version's task and of all its upstream stages.
-    let mut stages = vec![version.task.clone()];
+    let mut stages = Vec::from_iter(version.task.clone());
     let mut seen = BTreeSet::new();
     while let Some(key) = stages.pop() {
         if !seen.insert(key.clone()) {

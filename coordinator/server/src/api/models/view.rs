@@ -1,43 +1,81 @@
 //! Converts models, gates and deployments to response messages.
 
+use prost::Message as _;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_pipeline::git_requirements::without_credentials;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::{Deployment, GateDecision, Model, RevisionState, Task, WorkerPhase};
+use runyard_state::entity::{
+    Deployment, GateDecision, Model, ModelVersion, RevisionState, Task, WorkerPhase,
+};
 
+use runyard_types::ProjectName;
+
+use crate::api::versions::{PAGE_BYTES, page};
 use crate::context::ServerContext;
 
-pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
-    let commit = |version: &runyard_state::entity::ModelVersion| {
-        // Fall back to the run for a version that predates the `commit` field.
-        let run = || state.run(&model.project, version.task.run()?);
-        match version.commit.as_str() {
-            "" => Some(run()?.git.commit.clone()),
-            commit => Some(commit.to_owned()),
-        }
+pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v1::ModelVersion {
+    let task = version.task.as_ref();
+    let run = task.and_then(|task| task.run());
+    // Fall back to the run for a version that predates the `commit` field.
+    let commit = match version.commit.as_str() {
+        "" => run
+            .and_then(|run| state.run(&model.project, run))
+            .map_or("", |run| run.git.commit.as_str()),
+        commit => commit,
     };
+    v1::ModelVersion {
+        version: version.number,
+        root: version.root.to_string(),
+        run: run.map(ToString::to_string).unwrap_or_default(),
+        task: task.map(ToString::to_string).unwrap_or_default(),
+        created_ms: version.created_at.0,
+        status: version.status.as_str().to_owned(),
+        gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
+        commit: commit.to_owned(),
+        tuned_params: version.tuned_params.clone(),
+        description: version.description.clone(),
+        tags: version.tags.clone(),
+        source: version.source.clone().unwrap_or_default(),
+        principal: version.principal.clone(),
+        bytes: version.bytes,
+        files: version.files,
+        made_from: version.made_from.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Converts a model with as many of its newest versions as fit in a response.
+pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
+    paged(state, model, 0, PAGE_BYTES)
+}
+
+/// Converts a project's models. Versions are left out only if they do not all fit in a response,
+/// because the CLI of release 0.1.0 counts those that it gets.
+pub(super) fn listed(state: &State, project: &ProjectName) -> Vec<v1::Model> {
+    let own = || state.models.values().filter(|model| model.project == *project);
+    let mut sizes = own()
+        .flat_map(|model| model.versions.iter().map(|it| version(state, model, it).encoded_len()));
+    let fits = sizes.try_fold(PAGE_BYTES, |room, size| room.checked_sub(size)).is_some();
+    let bytes = if fits { PAGE_BYTES } else { PAGE_BYTES / own().count() };
+    own().map(|model| paged(state, model, 0, bytes)).collect()
+}
+
+/// Converts a model with `bytes` of its versions below `before`, or of its newest if that is 0.
+pub(super) fn paged(state: &State, model: &Model, before: u64, bytes: usize) -> v1::Model {
+    let older = model.versions.iter().rev().filter(|it| before == 0 || it.number < before);
+    let older = older.map(|it| (it.number, version(state, model, it)));
+    let (versions, next_before) = page(older, (usize::MAX, bytes));
+    v1::Model { versions, next_before, ..summary(model) }
+}
+
+/// Converts a model without its versions.
+pub(super) fn summary(model: &Model) -> v1::Model {
     v1::Model {
         project: model.project.to_string(),
         name: model.name.to_string(),
-        versions: model
-            .versions
-            .iter()
-            .map(|version| v1::ModelVersion {
-                version: version.number,
-                root: version.root.to_string(),
-                run: version.task.run().map(ToString::to_string).unwrap_or_default(),
-                task: version.task.to_string(),
-                created_ms: version.created_at.0,
-                status: version.status.as_str().to_owned(),
-                gate_record: version
-                    .gate_record
-                    .map(|record| record.to_string())
-                    .unwrap_or_default(),
-                commit: commit(version).unwrap_or_default(),
-                tuned_params: version.tuned_params.clone(),
-            })
-            .collect(),
+        versions: Vec::new(),
+        versions_total: model.versions.len() as u64,
+        next_before: 0,
         aliases: model
             .aliases
             .iter()

@@ -42,6 +42,7 @@ pub(crate) async fn begin(
             "the settle time and the timeout must be at most 7 days, and the timeout at least 1 second",
         ));
     }
+    let _guard = ctx.store.guard();
     let programs = programs(ctx, request.programs.clone()).await?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let nodes = select(&view.state, &request)?;
@@ -84,11 +85,16 @@ async fn programs(
             }
             let root = Digest::parse(&root).map_err(|e| Status::invalid_argument(e.to_string()))?;
             let tree = store.tree(&project, root).map_err(|error| {
+                if error.is_transient() {
+                    return crate::grpc_status::store(error);
+                }
                 Status::failed_precondition(format!(
                     "the binary for {platform} is not in the store: {error}; upload it again"
                 ))
             })?;
-            if tree.files.len() != 1 || !store.has_tree(&project, root).unwrap_or(false) {
+            if tree.files.len() != 1
+                || !store.has_tree(&project, root).map_err(crate::grpc_status::store)?
+            {
                 return Err(Status::failed_precondition(format!(
                     "the binary for {platform} is incomplete in the store or is not a single file; upload \
                      it again"

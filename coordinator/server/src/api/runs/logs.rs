@@ -68,7 +68,13 @@ async fn run(
         let view = ctx.replicated.local_view();
         let target = names::target(&view.state, &project, &request.target)?;
         let of_run = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
-        for worker in workers(&view.state, &target, request) {
+        let mut selected = workers(&view.state, &target, request);
+        // After a retry, expired logs must not hide those that are kept.
+        let is_kept = |worker: &WorkerKey| check_retained(&view.state, worker).is_ok();
+        if request.follow && is_open(&view.state, &target) || selected.iter().any(is_kept) {
+            selected.retain(is_kept);
+        }
+        for worker in selected {
             let attempt = view.state.worker(&worker).map(|(attempt, _)| attempt);
             let ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
             // A replica that a stage started logs for as long as it serves, so send only what it
@@ -85,7 +91,7 @@ async fn run(
                 reading.push(read(ctx, request, (worker, ended, follow), send));
             }
         }
-        let open = target.tasks(&view.state).iter().any(|task| !task.state.is_final());
+        let open = is_open(&view.state, &target);
         drop(view);
         if reading.is_empty() && !(request.follow && open) {
             return Ok(());
@@ -108,6 +114,10 @@ async fn run(
     }
 }
 
+fn is_open(state: &State, target: &ResolvedTarget<'_>) -> bool {
+    target.tasks(state).iter().any(|task| !task.state.is_final())
+}
+
 /// Waits for a state change, after which new workers may have started, and then for `pause`, to
 /// coalesce further changes. Returns `false` if the state has shut down.
 async fn next_look(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
@@ -124,12 +134,23 @@ async fn read(
     (worker, ended, follows): (WorkerKey, bool, bool),
     send: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(bool, bool), Status> {
+    check_retained(&ctx.replicated.local_view().state, &worker)?;
     let from = match request.tail_lines {
         0 => request.from_offset,
         lines => tail_offset(ctx, &worker, lines)?,
     };
     let plan = LogPlan { worker, from, since_ms: request.since_ms, follow: follows };
     Ok((follow(&ctx.log_reader_context(), &plan, send).await?, ended))
+}
+
+fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {
+    let attempt = state.worker(worker).map(|(attempt, _)| attempt);
+    match attempt.and_then(|attempt| state.log_expiry(&worker.attempt.task, attempt)) {
+        Some(reason) => {
+            Err(Status::not_found(format!("the log of {} has {reason}", worker.attempt)))
+        }
+        None => Ok(()),
+    }
 }
 
 /// Sends the agents' own logs: one after another, or concurrently when following.

@@ -40,13 +40,25 @@ fn read(ctx: &ServerContext, request: &MetricsRequest) -> Result<MetricsResponse
     let mut answer = MetricsResponse::default();
     let tasks = target.tasks(&view.state);
     let count = tasks.len();
+    let has_kept_series = tasks.iter().any(|task| {
+        task.attempts.last().is_some_and(|last| view.state.log_expiry(&task.key, last).is_none())
+    });
     for task in tasks {
         answer.devices.extend(devices(ctx, task));
         answer.used.extend(used(task));
         let mut series = TaskSeries::default();
         let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
         let newest = worker.and_then(|worker| worker.metrics.manifest);
-        let segments = segments_from(&ctx.store, &project, newest, 0);
+        let expiry = |task: &Task| view.state.log_expiry(&task.key, task.attempts.last()?);
+        let expired = newest.and_then(|_| expiry(task));
+        // After a retry, expired series must not hide those that are kept. They have their last value.
+        if let Some(reason) = expired.as_ref().filter(|_| !has_kept_series) {
+            return Err(Status::not_found(format!(
+                "the metric series of {0} have {reason}; `runyard describe {0}` shows their last values",
+                task.key
+            )));
+        }
+        let segments = segments_from(&ctx.store, &project, newest.filter(|_| expired.is_none()), 0);
         // A line may be split anywhere, including across segments.
         let (mut lines, mut at_ms) = (Lines::default(), 0);
         for reference in segments.map_err(grpc_status::list)? {

@@ -1,14 +1,17 @@
 //! The `Runs` service: submitting, listing and controlling runs, and their logs, events, metrics
 //! and explanations.
 
+mod data_trigger;
 pub(crate) mod event_view;
 mod events;
 mod exclusive;
+mod expiry;
 mod list;
 pub(crate) mod logs;
 mod metrics;
 mod param_usage;
 mod plan;
+pub(crate) mod reproduce;
 mod resubmit;
 pub(crate) mod submit;
 mod view;
@@ -168,11 +171,17 @@ impl Runs for RunsService {
                     .map_err(|error| Status::invalid_argument(error.to_string()))?,
             ),
         };
+        let warnings = expiry::retry_warnings(&view.state, known);
         let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run);
         if let Some(past) = view.state.run(&project, &run).filter(|_| is_archived) {
+            expiry::check_code_retained(&view.state, past)?;
             let past = Arc::new(runyard_leader::sweep::with_final_limits(&view.state, past));
             let name = resubmit::resubmit(&self.ctx, principal, past, stage).await?;
-            return Ok(Response::new(RetryResponse { tasks: Vec::new(), run: name.to_string() }));
+            return Ok(Response::new(RetryResponse {
+                tasks: Vec::new(),
+                run: name.to_string(),
+                warnings,
+            }));
         }
         let name = run.to_string();
         let command = RetryRun { project, run, stage, principal: principal.name };
@@ -186,7 +195,7 @@ impl Runs for RunsService {
             CommandReply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
             _ => Vec::new(),
         };
-        Ok(Response::new(RetryResponse { tasks, run: name }))
+        Ok(Response::new(RetryResponse { tasks, run: name, warnings }))
     }
 
     async fn delete(

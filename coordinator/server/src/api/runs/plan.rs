@@ -31,7 +31,8 @@ pub(super) async fn plan(
 fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
     let mut checked = submit::check(ctx, request, BlobRequirement::Known)?;
     let view = ctx.replicated.local_view();
-    let foreseen = predict(ctx, &view.state, view.index, &checked, request)?;
+    let foreseen = || predict(ctx, &view.state, view.index, &checked, request);
+    let foreseen = grpc_status::with_available_store(foreseen)??;
     checked.warnings.extend(foreseen.warnings);
     checked.warnings.extend(submit::missing(ctx, &checked, request)?);
     // Compute placements on the current nodes as if they were empty.
@@ -106,7 +107,7 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
             planned
         })
         .collect();
-    Ok(PlanResponse { stages, warnings: checked.warnings })
+    Ok(PlanResponse { stages, warnings: checked.warnings, pinned: foreseen.pinned })
 }
 
 /// Returns the host path of a mount input.
@@ -117,6 +118,8 @@ fn mount(input: &Input) -> Option<String> {
         | Source::BestTrial { .. }
         | Source::TopTrials { .. }
         | Source::File(_)
+        | Source::Dataset(_)
+        | Source::Remote(_)
         | Source::Model(_) => None,
     }
 }

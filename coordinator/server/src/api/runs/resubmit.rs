@@ -44,9 +44,13 @@ pub(super) async fn resubmit(
     }
     storage_quota::check_stored(&ctx.replicated, &ctx.store, &run.project)?;
     let (worker, old) = (ctx.clone(), Arc::clone(&run));
-    let checked = tokio::task::spawn_blocking(move || match stage {
-        None => Ok(whole(&old)),
-        Some(stage) => from(&worker, &old, &stage),
+    let _guard = ctx.store.guard();
+    let checked = tokio::task::spawn_blocking(move || {
+        check_still_stored(&worker, &old)?;
+        match stage {
+            None => Ok(whole(&old)),
+            Some(stage) => from(&worker, &old, &stage),
+        }
     });
     let checked = checked.await.map_err(grpc_status::task_failed("read the run"))??;
     let idempotency = IdempotencyKey {
@@ -70,7 +74,26 @@ pub(super) async fn resubmit(
     }
 }
 
-fn whole(run: &Run) -> ValidatedSubmission {
+/// Checks that an earlier run's code and inputs have not been collected. Under a guard, this also
+/// keeps them until a new run refers to them. Blocks.
+pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), Status> {
+    let code = run.code_root.map(|root| ("code".to_owned(), root));
+    let files = run.files.iter().map(|(path, root)| (format!("input `file:{path}`"), *root));
+    let pinned = run.pinned.iter().map(|(source, pin)| (format!("input `{source}`"), pin.root));
+    for (what, root) in code.into_iter().chain(files).chain(pinned) {
+        if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store)? {
+            return Err(Status::failed_precondition(format!(
+                "the {} of run {} is no longer in the store; submit the pipeline again with \
+                 `runyard run`",
+                what.escape_debug(),
+                run.name
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn whole(run: &Run) -> ValidatedSubmission {
     ValidatedSubmission {
         project: run.project.clone(),
         pipeline: (*run.pipeline).clone(),
@@ -82,6 +105,8 @@ fn whole(run: &Run) -> ValidatedSubmission {
         code_files: Vec::new(),
         warnings: Vec::new(),
         policy: run.policy.clone(),
+        pinned: run.pinned.clone(),
+        data_trigger: None,
     }
 }
 

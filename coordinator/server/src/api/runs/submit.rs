@@ -10,11 +10,12 @@ use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
-use runyard_state::entity::{GitInfo, RunPolicy};
-use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
-use runyard_types::{Digest, Name, ProjectName, StageName, Uid, encode};
+use runyard_state::entity::{GitInfo, PinnedVersion, RunPolicy};
+use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, SubmitRun};
+use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
+use super::data_trigger;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use crate::admission::storage_quota;
@@ -49,6 +50,9 @@ pub(crate) struct ValidatedSubmission {
     pub(super) code_files: Vec<CodeFile>,
     pub(super) warnings: Vec<String>,
     pub(super) policy: RunPolicy,
+    /// The versions of the `dataset://` inputs, and of the `model://` inputs that are already fixed.
+    pub(super) pinned: BTreeMap<String, PinnedVersion>,
+    pub(super) data_trigger: Option<DataTriggerChange>,
 }
 
 pub(super) async fn submit(
@@ -62,6 +66,8 @@ pub(super) async fn submit(
     let digest = Digest::of(&prost::Message::encode_to_vec(&request));
     let (git, no_cache, priority) =
         (request.git.clone().unwrap_or_default(), request.no_cache, request.priority);
+    // Keeps collection away from the code and files between their check and the commit.
+    let _guard = ctx.store.guard();
     let worker = ctx.clone();
     // Parse on a blocking thread: a hostile file takes a bounded but significant time.
     let look = move || {
@@ -71,7 +77,7 @@ pub(super) async fn submit(
             None => Ok(checked),
         }
     };
-    let checked = tokio::task::spawn_blocking(look)
+    let mut checked = tokio::task::spawn_blocking(look)
         .await
         .map_err(grpc_status::task_failed("validate the pipeline"))??;
     if checked.policy.no_promote.is_none() {
@@ -86,6 +92,12 @@ pub(super) async fn submit(
         check_earlier_sweeps(&ctx.history_context(), &checked.project, &checked.pipeline).await?;
         storage_quota::check_stored(&ctx.replicated, &ctx.store, &checked.project)?;
     }
+    checked.warnings.extend(data_trigger::review(
+        &ctx.replicated.local_view().state,
+        &principal,
+        (&checked.project, &checked.pipeline.name),
+        &mut checked.data_trigger,
+    ));
     let warnings = checked.warnings.clone();
     let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
     let mut command = checked.into_command(idempotency, git, no_cache, priority);
@@ -145,6 +157,8 @@ impl ValidatedSubmission {
             priority,
             again: None,
             policy: self.policy,
+            pinned: self.pinned,
+            data_trigger: self.data_trigger,
         }
     }
 }
@@ -155,7 +169,17 @@ pub(super) fn check(
     request: &SubmitRequest,
     bytes: BlobRequirement,
 ) -> Result<ValidatedSubmission, Status> {
-    let valid = validate(ctx, request, bytes)?;
+    check_pinned(ctx, request, bytes, &BTreeMap::new())
+}
+
+/// Like [`check`], with the versions of some inputs given, as for a run that new data starts.
+pub(crate) fn check_pinned(
+    ctx: &ServerContext,
+    request: &SubmitRequest,
+    bytes: BlobRequirement,
+    pins: &BTreeMap<String, PinnedVersion>,
+) -> Result<ValidatedSubmission, Status> {
+    let valid = validate(ctx, request, bytes, pins)?;
     let (view, source) = (ctx.replicated.local_view(), (file_name(request), &*request.pipeline));
     secrets::check_known(&view.state, &valid.project, &valid.pipeline, source)?;
     Ok(valid)
@@ -170,10 +194,17 @@ pub(crate) fn validate(
     ctx: &ServerContext,
     request: &SubmitRequest,
     bytes: BlobRequirement,
+    pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::project(&request.project)?;
     let Parsed { mut pipeline, warnings, .. } = parse(file_name(request), &request.pipeline)
         .map_err(|found| Status::invalid_argument(render(&found, &request.pipeline)))?;
+    let data_trigger = data_trigger::requested_change(
+        &ctx.replicated.local_view().state,
+        (&project, &pipeline),
+        request,
+        file_name(request),
+    );
     // The run does not need them, and without them it also suits an older state version.
     pipeline.triggers = Default::default();
     let mut warnings: Vec<String> =
@@ -189,10 +220,14 @@ pub(crate) fn validate(
         .map(|(name, value)| (name.to_string(), value.to_string()))
         .collect();
     let whole = pipeline.clone();
-    let (pipeline, cached_upstream) = match request.only_stages.as_slice() {
+    let (mut pipeline, cached_upstream) = match request.only_stages.as_slice() {
         [] => (pipeline, BTreeSet::new()),
         chosen => only(pipeline, chosen)?,
     };
+    let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
+    let pinned = pinned.map_err(|refusal| refused(&refusal))?;
+    pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
+    pipeline.reuse_preparations_of(&cached_upstream);
     check_priority(request.priority)?;
     check_size(&pipeline, &params)?;
     let code_root = match request.code_root.as_str() {
@@ -219,7 +254,10 @@ pub(crate) fn validate(
     let view = ctx.replicated.local_view();
     let cluster = cluster(&view.state);
     for stage in &pipeline.stages {
-        if stage_spec::runs_on_coordinator(stage) && stage.command().is_none() {
+        // A built-in stage fits wherever the stages that need it do.
+        if stage.preparation.is_some()
+            || stage_spec::runs_on_coordinator(stage) && stage.command().is_none()
+        {
             continue;
         }
         let fits = check_ever_schedulable(&cluster, &stage.resources, stage.nodes);
@@ -243,15 +281,7 @@ pub(crate) fn validate(
     };
     warnings.extend(git_requirements::version_1_warning(&ctx.store, &project, &listed, &pipeline));
     let readers = param_usage(&ctx.store, &project, &listed, &whole);
-    // Drop parameters used only by deselected stages. Otherwise they would count as unreferenced,
-    // be passed to every remaining stage, and change its cache key.
-    params.retain(|name, _| {
-        let Ok(name) = Name::new(name) else { return true };
-        let names = |stage: &&Stage| stage_spec::mentions(stage, &name);
-        let reads = |stage: &Stage| readers.get(&name).is_some_and(|all| all.contains(&stage.name));
-        whole.stages.iter().all(|stage| !names(&stage))
-            || pipeline.stages.iter().any(|stage| names(&stage) || reads(stage))
-    });
+    stage_spec::retain_params_of(&pipeline, &whole, &readers, &mut params);
     let code_files = listed;
     let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
     Ok(ValidatedSubmission {
@@ -265,6 +295,8 @@ pub(crate) fn validate(
         code_files,
         warnings,
         policy: RunPolicy { no_promote, ..RunPolicy::default() },
+        pinned,
+        data_trigger,
     })
 }
 
@@ -299,8 +331,9 @@ pub(super) fn missing(
     Ok(open.next().map(|(name, told)| {
         format!(
             "the selected stages need results of stage {name}, which are not cached ({}); start from that \
-             stage with `--from {name}`",
-            told.reason
+             stage with `--from {name}`{}",
+            told.reason,
+            super::expiry::cache_miss_note(&view.state, &checked.project)
         )
     }))
 }
@@ -365,11 +398,13 @@ pub(super) fn only(
     let chosen =
         pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
     let cached_upstream = pipeline.lenders(&chosen);
-    let kept = &chosen | &cached_upstream;
+    let mut kept = &chosen | &cached_upstream;
+    kept.extend(pipeline.preparations_of(&kept));
     pipeline.stages.retain(|stage| kept.contains(&stage.name));
     for stage in &mut pipeline.stages {
         stage.needs.retain(|need| kept.contains(need));
     }
+    pipeline.reuse_preparations_of(&cached_upstream);
     Ok((pipeline, cached_upstream))
 }
 

@@ -14,7 +14,7 @@ use runyard_state::entity::{
 };
 use runyard_types::{AttemptKey, Cause, Outcome, TimestampMs, WorkerKey};
 
-use super::exclusive;
+use super::{exclusive, expiry};
 use crate::api::sweeps;
 
 /// Returns a run with all of its details.
@@ -60,6 +60,7 @@ pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
         view.stages.push(stage);
     }
     add_usage_and_cost(&mut view, state, run);
+    expiry::mark_outputs(&mut view, state, run);
     view
 }
 
@@ -94,6 +95,7 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
                 root: output.root.to_string(),
                 bytes: output.bytes,
                 files: output.files,
+                expired: None,
             })
             .collect(),
         metrics: task.result.metrics.clone(),

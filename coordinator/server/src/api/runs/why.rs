@@ -297,6 +297,11 @@ fn waiting(state: &State, task: &Task) -> String {
     if !open.is_empty() {
         return format!("it is waiting for {}", open.join(", "));
     }
+    if stage.preparation.is_some() {
+        return "it is waiting for another run that fetches the same data, for the results that decide \
+                whether a stage needs the data, or for an agent to list a mount"
+            .to_owned();
+    }
     let tag = stage.image.as_ref().filter(|image| image.digest().is_none());
     if let Some(image) = tag {
         let can_ask = |node: &Arc<Node>| node.accepts_new_work() && !node.containers.is_empty();

@@ -133,6 +133,8 @@ impl<'a> Poll<'a> {
         // Schedules need only the mirror, so they fire while the server is down.
         let result = poll.handle_schedules().await;
         poll.note(result);
+        let result = poll.handle_data_triggers().await;
+        poll.note(result);
         let result = poll.flush().await;
         poll.note(result);
         poll.problems

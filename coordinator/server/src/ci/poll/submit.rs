@@ -8,8 +8,8 @@ use runyard_leader::run_policy::{check_not_reserved, concurrency_groups, may_get
 use runyard_leader::triggers::NoRun;
 use runyard_proto::v1;
 use runyard_replication::ProposalError;
-use runyard_state::entity::{CheckOutcome, RunPolicy, RunTrigger, TriggerEvent};
-use runyard_state::{Command, CommandError, IdempotencyKey, State, SubmitRun};
+use runyard_state::entity::{CheckOutcome, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner};
+use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_support::shortened;
 use runyard_types::Uid;
 use tonic::Code;
@@ -47,7 +47,14 @@ impl Poll<'_> {
         if no_promote.is_none() {
             self.check_not_older(trigger).await?;
         }
+        // Keeps collection away from the commit's files until the run refers to them.
+        let _guard = self.ctx.store.guard();
         let (mut command, warnings) = self.build(&request).await?;
+        let firing = trigger.event.firing().cloned().map(Box::new);
+        command.data_trigger = firing.is_some().then(|| {
+            let (repository, file) = (trigger.repository.clone(), trigger.file.clone());
+            DataTriggerChange::Fire(TriggerOwner::Repository { repository, file })
+        });
         // A branch must not choose which secrets are sent requests, or which runs it holds up.
         if no_promote.is_some() {
             let files = self.default_files().await?;
@@ -56,7 +63,7 @@ impl Poll<'_> {
             command.pipeline.concurrency = trusted.and_then(|one| one.concurrency.clone());
         }
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
-        command.policy = RunPolicy { trigger, no_promote, groups: Vec::new() };
+        command.policy = RunPolicy { trigger, no_promote, firing, ..RunPolicy::default() };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
         let is_pull_request = command.policy.pull_request().is_some();
@@ -118,6 +125,9 @@ impl Poll<'_> {
         let idempotency = IdempotencyKey { principal: self.principal(), key, request: digest };
         let (ctx, path, file) = (self.ctx.clone(), trigger.file.clone(), Arc::clone(request.file));
         let params = request.params.clone();
+        let pins = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
+            self.ctx.replicated.local_view().state.pins_of_firing(&project, firing)
+        });
         let build = move || {
             let stored = snapshot::store(&ctx.store, &project, checkout.path(), (&path, &file))?;
             let submission = v1::SubmitRequest {
@@ -133,7 +143,7 @@ impl Poll<'_> {
                     .collect(),
                 ..Default::default()
             };
-            match validate(&ctx, &submission, BlobRequirement::Stored) {
+            match validate(&ctx, &submission, BlobRequirement::Stored, &pins) {
                 Ok(valid) => Ok((valid.into_command(idempotency, git, false, 0), stored.warnings)),
                 Err(status) if status.code() == Code::InvalidArgument => {
                     Err(Failure::invalid(shortened(status.message(), 8 << 10)))

@@ -2,9 +2,11 @@
 //! The coordinator holds one chunk of them at a time.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
+use runyard_blobs::store::unless_unavailable;
 use runyard_blobs::tree::ChunkSource as _;
 use runyard_blobs::{BlobStore, ChunkRef};
 use runyard_evaluation::gate::ResultsSource;
@@ -86,17 +88,23 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
 }
 
 /// Returns the input of the gate's child process: the job, then the contents of its files.
+/// `is_starved` is set while the input waits for the store, and stays set if that is unavailable.
 pub(super) fn child_input<'a>(
     store: &'a Arc<BlobStore>,
     project: &'a ProjectName,
     job: &GateJob,
+    is_starved: &'a AtomicBool,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
     let chunks: Vec<ChunkRef> = job.files().flat_map(|file| &file.chunks).copied().collect();
     let contents = stream::iter(chunks).then(move |chunk| {
         let (store, project) = (Arc::clone(store), project.clone());
         async move {
-            let read = tokio::task::spawn_blocking(move || read_chunk(&store, &project, chunk));
-            let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
+            is_starved.store(true, Ordering::Relaxed);
+            let read = move || unless_unavailable(|| read_chunk(&store, &project, chunk));
+            let read = tokio::task::spawn_blocking(read).await;
+            let read = read.unwrap_or_else(|error| Some(Err(error.to_string())));
+            is_starved.store(read.is_none(), Ordering::Relaxed);
+            let read = read.unwrap_or_else(|| Err("the blob store is unavailable".to_owned()));
             read.map_err(|error| format!("failed to read the evaluation's results: {error}"))
         }
     });

@@ -95,6 +95,8 @@ fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
         | Source::BestTrial { .. }
         | Source::TopTrials { .. }
         | Source::File(_)
+        | Source::Dataset(_)
+        | Source::Remote(_)
         | Source::Model(_) => None,
     });
     Demand { mounts: mounts.collect(), container: true, ..demand(state, task) }

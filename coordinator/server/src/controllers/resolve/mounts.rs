@@ -1,10 +1,11 @@
 //! Determines the fingerprints of a task's mounts for the cache lookup.
 
+use runyard_leader::resolve::ResolveFailure;
 use runyard_leader::scheduling::demands::demand;
 use runyard_scheduler::Demand;
 use runyard_state::State;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Task};
-use runyard_types::{Digest, Parent};
+use runyard_types::{Cause, Digest, Parent};
 
 use super::previous_inputs::CacheKeyHistory;
 use crate::agents::input_lookup::{FingerprintSubject, LookupStatus};
@@ -94,6 +95,34 @@ impl MountPolicy {
             }
         }
         held
+    }
+}
+
+/// Returns the fingerprint of each input that has one. Before [`MountPolicy::fill`], these are the
+/// in-place dataset versions, as they were when the run verified them.
+pub(super) fn fingerprints(inputs: &[ResolvedInput]) -> Vec<Option<Digest>> {
+    let of = |input: &ResolvedInput| match input.source {
+        ResolvedSource::Mount { found, .. } => found,
+        ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
+    };
+    inputs.iter().map(of).collect()
+}
+
+/// Fails if an input's fingerprint is no longer the one in `verified`.
+pub(super) fn check_still_as_verified(
+    verified: &[Option<Digest>],
+    inputs: &[ResolvedInput],
+) -> Result<(), ResolveFailure> {
+    let mut pairs = verified.iter().zip(fingerprints(inputs));
+    match pairs.position(|(before, now)| before.is_some() && *before != now) {
+        None => Ok(()),
+        Some(changed) => Err((
+            Cause::Failure,
+            format!(
+                "the mounted data of {} has changed since this run verified it; start a new run, which names any changed file",
+                inputs[changed].from
+            ),
+        )),
     }
 }
 

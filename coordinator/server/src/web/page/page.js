@@ -231,10 +231,11 @@ function triggerFacts({ name, trigger }) {
   if (!trigger) return [];
   const event = trigger.kind === "pull_request"
     ? "pull request #" + trigger.pull_request + " into " + trigger.base_branch + (trigger.fork ? ", from a fork" : "")
+    : trigger.data ? trigger.data + ", version " + trigger.data_version
     : trigger.kind + " (" + trigger.ref + ")";
   const pending = "; the status stays pending until an operator runs `runyard approve " + name + "`";
   return [
-    ["Trigger", event], ["Repository", trigger.repository + ", " + trigger.file], ["Approved by", trigger.approver],
+    ["Trigger", event], ["Repository", trigger.repository && trigger.repository + ", " + trigger.file], ["Approved by", trigger.approver],
     ["Changed gates", trigger.changed_gates.join(", ") + (trigger.awaits_gate_approval ? pending : "")],
     ["Withheld secrets", trigger.withheld_secrets.join(", ")],
     ...(trigger.warnings || []).map((warning) => ["Warning", warning]),

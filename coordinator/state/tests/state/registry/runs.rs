@@ -1,7 +1,9 @@
 //! Tests the versions that a run pins and registers.
 
 use runyard_pipeline::{IfRunning, Source};
-use runyard_state::entity::{ConcurrencyGroup, GroupName};
+use runyard_state::Resolution;
+use runyard_state::entity::{ConcurrencyGroup, GroupName, ResolvedSource};
+use runyard_types::Digest;
 
 use super::{add, add_model, events, finalized, remove, restore, restored, step, submit};
 use crate::common::{TestEnv, project, stage, task};
@@ -117,4 +119,25 @@ fn run_that_may_not_promote_registers_nothing_and_says_so() {
         events(&env, "task.registration_skipped"),
         ["work.out is not registered as dataset://tidy: the run is for a pull request"]
     );
+}
+
+#[test]
+fn version_records_a_mount_with_its_fingerprint_if_that_is_certain() {
+    let fingerprint = Digest::of(b"listing");
+    let certain = format!("mount:/data ({})", fingerprint.short());
+    for (is_unsure, expected) in [(false, certain.as_str()), (true, "mount:/data")] {
+        let mut env = finalized();
+        env.submit(
+            "version: 1\nname: p\nstages:\n  train:\n    run: 'true'\n    inputs: { data: 'mount:/data' }\n    \
+             outputs: { out: { path: out, type: model, register: tuned } }\n",
+        );
+        let mut resolution = restored(&[("data", "")], "w");
+        if let Resolution::Restore { inputs, result, .. } = &mut resolution {
+            let (path, found) = ("/data".to_owned(), Some(fingerprint));
+            inputs[0].source = ResolvedSource::Mount { path, digest: false, found };
+            result.mounts_unsure.extend(is_unsure.then(|| "data".to_owned()));
+        }
+        env.resolve_one(&task("p-1/train"), resolution);
+        assert_eq!(made_from(&env), [expected]);
+    }
 }

@@ -139,3 +139,23 @@ fn repository_takes_over_the_trigger_of_its_pipeline() {
     env.ok(change(RepositoryChange::Remove));
     assert!(env.state.data_triggers.triggers.is_empty());
 }
+
+#[test]
+fn renamed_pipeline_is_not_started_by_what_its_new_name_has_made() {
+    let mut env = connected();
+    let set = |env: &mut TestEnv, name| {
+        let pipeline = env.submission(&step(name, "tidy", "other")).pipeline;
+        let declaration = TriggerDeclaration::of(&pipeline).expect("a trigger");
+        let files = [("runyard.yaml".to_owned(), declaration)].into();
+        env.ok(Command::SetRepositoryTriggers(SetRepositoryTriggers {
+            repository: repository(),
+            files,
+        }));
+        env.state.data_triggers.triggers.values().map(|it| it.pending.len()).sum::<usize>()
+    };
+    env.ok(add("raw", "a"));
+    env.submit(&step("clean", "raw", "tidy"));
+    set(&mut env, "train");
+    restore(&mut env, "clean-1/work", "b");
+    assert_eq!((set(&mut env, "train"), set(&mut env, "clean")), (1, 0));
+}

@@ -2,6 +2,7 @@
 //! nothing.
 
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 
 use runyard_types::Digest;
 use tokio::sync::mpsc;
@@ -58,7 +59,8 @@ impl Uploader {
     async fn measure(&self, listing: FileListing) -> Result<MeasuredTree, TransferError> {
         let meter =
             ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
-        let (mut cache, known, unread) = self.split(&listing, &meter).await?;
+        let (listing, nodes) = (Arc::new(listing), OnceLock::new());
+        let (known, unread) = self.split(&listing, &meter).await?;
         let (chunks, to_filter) = mpsc::channel(8);
         let (missing, mut lacking) = mpsc::channel::<Vec<Chunk>>(4);
         let (counted, to_pack) = mpsc::channel(4);
@@ -82,23 +84,20 @@ impl Uploader {
             }
             Ok(bytes)
         };
-        let reading = self.read(&listing, known, unread, &meter, chunks);
-        let filtering = self.filter(to_filter, missing);
-        let ((read, tree), (), missing_bytes, (), packed_bytes) =
+        let reading = self.read(&listing, known, unread, &meter, chunks, &nodes);
+        let filtering = self.filter(to_filter, missing, &nodes);
+        let ((read, root), _, missing_bytes, (), packed_bytes) =
             futures::try_join!(reading, filtering, counting, packing, weighing)?;
-        if let Some(file) = &self.stat_cache {
-            // Update the stat cache, so that a later publish need not read these files again.
-            self.remember(file, &mut cache, &read);
-        }
         let bytes = read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum();
         let measured = |(path, file): (RelPath, &ChunkedFile)| MeasuredFile {
             path,
-            executable: file.found.executable,
+            executable: listing.files[file.index].executable,
             chunks: file.chunks.iter().map(|chunk| chunk.id).collect(),
         };
-        let mut files: Vec<_> = in_tree(&listing, &read)?.into_iter().map(measured).collect();
+        let files = in_tree(&listing, &read).map(|placed| placed.map(measured));
+        let mut files = files.collect::<Result<Vec<_>, _>>()?;
         files.sort_by(|a, b| a.path.as_str().cmp(b.path.as_str()));
-        let (root, skipped) = (tree.root, listing.skipped);
+        let skipped = listing.skipped.clone();
         Ok(MeasuredTree { root, files, bytes, missing_bytes, packed_bytes, skipped })
     }
 }

@@ -57,6 +57,22 @@ pub(crate) struct Faults {
     /// Enables the local fast path. Otherwise all data goes over the network, where faults can be
     /// injected.
     pub(crate) beside: AtomicBool,
+    url_change: Mutex<Option<UrlChange>>,
+}
+
+type UrlChange = Box<dyn FnMut(&mut String) + Send>;
+
+impl Faults {
+    /// Applies `change` to each presigned URL from now on.
+    pub(crate) fn change_urls(&self, change: impl FnMut(&mut String) + Send + 'static) {
+        *self.url_change.lock().expect("not poisoned") = Some(Box::new(change));
+    }
+
+    fn change_url(&self, url: &mut String) {
+        if let Some(change) = &mut *self.url_change.lock().expect("not poisoned") {
+            change(url);
+        }
+    }
 }
 
 #[derive(Clone)]
@@ -110,6 +126,29 @@ impl Blobs for Faulty {
         let messages = messages.take(limit).chain(tokio_stream::iter(end));
         self.inner.receive_pack(&metadata, &extensions, messages).await.map(Response::new)
     }
+    async fn begin_direct_upload(
+        &self,
+        request: Request<BeginDirectUploadRequest>,
+    ) -> Result<Response<BeginDirectUploadResponse>, Status> {
+        let mut answer = self.inner.begin_direct_upload(request).await?;
+        self.faults.change_url(&mut answer.get_mut().url);
+        Ok(answer)
+    }
+    async fn finish_direct_upload(
+        &self,
+        request: Request<FinishDirectUploadRequest>,
+    ) -> Result<Response<FinishDirectUploadResponse>, Status> {
+        self.inner.finish_direct_upload(request).await
+    }
+    async fn presign_chunks(
+        &self,
+        request: Request<PresignChunksRequest>,
+    ) -> Result<Response<PresignChunksResponse>, Status> {
+        let mut answer = self.inner.presign_chunks(request).await?;
+        let ranges = answer.get_mut().windows.iter_mut().flat_map(|window| &mut window.ranges);
+        ranges.for_each(|range| self.faults.change_url(&mut range.url));
+        Ok(answer)
+    }
     type ReadChunksStream =
         Pin<Box<dyn Stream<Item = Result<ReadChunksResponse, Status>> + Send + 'static>>;
     async fn read_chunks(
@@ -148,10 +187,15 @@ pub(crate) async fn serve() -> Served {
     let dir = tempfile::tempdir().expect("a directory");
     let store = Arc::new(BlobStore::open(dir.path().join("store")).expect("opens"));
     let inner = BlobService::new(store.clone(), Arc::new(|_, _, _, _| Ok(())));
+    let (faults, remote) = serve_with_faults(inner).await;
+    Served { dir, store, faults, remote }
+}
+
+/// Starts a server for `inner`, and returns its faults and a client.
+pub(crate) async fn serve_with_faults(inner: BlobService) -> (Arc<Faults>, RemoteStore) {
     let faults = Arc::<Faults>::default();
     let service = BlobsServer::new(Faulty { inner, faults: faults.clone() });
-    let remote = RemoteStore::new(start(service).await, project()).with_retry(quick());
-    Served { dir, store, faults, remote }
+    (faults, RemoteStore::new(start(service).await, project()).with_retry(quick()))
 }
 
 /// Returns a retry policy with very short backoff.

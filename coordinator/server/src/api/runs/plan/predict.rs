@@ -26,6 +26,8 @@ use crate::grpc_status::{self, refused};
 pub(crate) struct CachePrediction {
     pub(crate) stages: BTreeMap<StageName, StagePrediction>,
     pub(crate) warnings: Vec<String>,
+    /// The version that each `dataset://` and `model://` input would have.
+    pub(crate) pinned: BTreeMap<String, u64>,
 }
 
 /// The predicted cache result of a stage.
@@ -117,7 +119,9 @@ pub(crate) fn predict(
             (stage.name.clone(), told)
         })
         .collect();
-    Ok(CachePrediction { stages, warnings: Vec::new() })
+    let pins = state.run(&checked.project, &name).into_iter().flat_map(|run| &run.pinned);
+    let pinned = pins.map(|(source, pin)| (source.clone(), pin.number)).collect();
+    Ok(CachePrediction { stages, warnings: Vec::new(), pinned })
 }
 
 /// Returns the next step of one of the run's sweeps whose trials so far are all cached.

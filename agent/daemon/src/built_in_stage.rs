@@ -1,0 +1,142 @@
+//! The process of a built-in stage, which pins, verifies, fetches or checks an input.
+//!
+//! It runs under a shim like any stage, so its requests have a stage's user and environment, and the
+//! project's secrets are its only credentials.
+
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use runyard_pipeline::{Preparation, PreparationStep, Source, variable_suffix};
+use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
+use runyard_text::{plain, shorten};
+use runyard_types::{ByteSize, Cause};
+
+use crate::fault::WorkerFailure;
+
+/// The argument that makes the binary run a built-in stage. The next one is the path of its
+/// definition.
+pub const BUILT_IN_STAGE_VERB: &str = "__prepare";
+/// The exit status after an error that a retry may overcome: `EX_TEMPFAIL`.
+pub(crate) const TRANSIENT_EXIT: u8 = 75;
+/// The value in `$RUNYARD_OUTPUT` that holds the reason for a failure.
+pub(crate) const ERROR_VALUE: &str = "error";
+/// Maximum length of that reason, in characters. The log has all of it.
+const ERROR_CHARS_MAX: usize = 1_000;
+/// Bytes between progress lines.
+const PROGRESS_INTERVAL_BYTES: u64 = 256 << 20;
+
+/// Runs the built-in stage that the file `definition` describes, and returns the exit status.
+pub fn built_in_stage_main(definition: &Path) -> u8 {
+    let Err(WorkerFailure { cause, reason }) = run(definition) else { return 0 };
+    let reason = plain(&reason);
+    // If either write fails, the exit status still reports the failure.
+    let _ = writeln!(std::io::stderr(), "error: {reason}");
+    let _ = set_value(ERROR_VALUE, &shorten(&reason, ERROR_CHARS_MAX));
+    if cause == Cause::Error { TRANSIENT_EXIT } else { 1 }
+}
+
+fn run(definition: &Path) -> Result<(), WorkerFailure> {
+    let definition = fs_err::read(definition).map_err(host_error)?;
+    let preparation: Preparation = serde_json::from_slice(&definition).map_err(|error| {
+        WorkerFailure::error(format!(
+            "cannot read the stage ({error}); run `runyard nodes upgrade`"
+        ))
+    })?;
+    let (source, include) = (&preparation.input.source, &preparation.input.include);
+    let client = RemoteClient::new(|name| std::env::var(name).ok());
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(host_error)?;
+    let done = match preparation.step {
+        PreparationStep::Pin => {
+            let Source::Remote(remote) = source else {
+                return Err(WorkerFailure::error(format!("{source} cannot be pinned")));
+            };
+            let manifest = runtime.block_on(client.pin(remote, include)).map_err(remote_error)?;
+            let folder = Path::new(Preparation::MANIFEST);
+            fs_err::create_dir(folder).map_err(host_error)?;
+            fs_err::write(folder.join(RemoteManifest::FILE_NAME), manifest.to_bytes())
+                .map_err(host_error)?;
+            set_value(Preparation::PIN_VALUE, &manifest.pin())?;
+            format!("pinned at {}", manifest.pin())
+        }
+        PreparationStep::Verify => {
+            runtime.block_on(client.verify(&manifest()?, include)).map_err(remote_error)?;
+            format!("{source} is unchanged")
+        }
+        PreparationStep::Fetch => {
+            let (manifest, received) = (manifest()?, AtomicU64::new(0));
+            let progress = |bytes| {
+                let before = received.fetch_add(bytes, Ordering::Relaxed);
+                if before / PROGRESS_INTERVAL_BYTES != (before + bytes) / PROGRESS_INTERVAL_BYTES {
+                    log(&format!("{} so far", ByteSize(before + bytes)));
+                }
+            };
+            let fetch = client.fetch(&manifest, include, Path::new(Preparation::FILES), progress);
+            runtime.block_on(fetch).map_err(remote_error)?;
+            format!("fetched {}", ByteSize(received.load(Ordering::Relaxed)))
+        }
+        PreparationStep::Check => return check(&preparation),
+    };
+    log(&done);
+    Ok(())
+}
+
+fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
+    let files =
+        input(Preparation::FILES).ok_or_else(|| WorkerFailure::error("no files to check"))?;
+    let report = runyard_tables::run_checks(&files, &preparation.input.checks);
+    report.passed.iter().for_each(|line| log(&format!("passed: {line}")));
+    match report.failures.is_empty() {
+        true => Ok(()),
+        false => Err(WorkerFailure::failure(report.failures.join("; "))),
+    }
+}
+
+/// Reads the stage's manifest. For mounted data, it then refers to the path that the agent allowed.
+fn manifest() -> Result<RemoteManifest, WorkerFailure> {
+    let folder = input(Preparation::MANIFEST).ok_or_else(|| WorkerFailure::error("no manifest"))?;
+    let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
+    let mut manifest = RemoteManifest::from_bytes(&bytes).map_err(remote_error)?;
+    match input(Preparation::FILES) {
+        Some(mount) => manifest.source = format!("mount:{}", mount.display()),
+        None if manifest.source.starts_with("mount:") => {
+            return Err(WorkerFailure::failure(
+                "the version's manifest is of a mount, but the version is not; add it again",
+            ));
+        }
+        None => {}
+    }
+    Ok(manifest)
+}
+
+fn input(name: &str) -> Option<PathBuf> {
+    std::env::var_os(format!("RUNYARD_INPUT_{}", variable_suffix(name))).map(PathBuf::from)
+}
+
+fn set_value(name: &str, value: &str) -> Result<(), WorkerFailure> {
+    let path = std::env::var_os("RUNYARD_OUTPUT").unwrap_or_default();
+    fs_err::write(path, format!("{name}={}\n", plain(value))).map_err(host_error)
+}
+
+fn log(line: &str) {
+    // A log that cannot be written is no reason to fail.
+    let _ = writeln!(std::io::stdout(), "{}", plain(line));
+}
+
+fn host_error(error: std::io::Error) -> WorkerFailure {
+    WorkerFailure::with_cause_chain(&error)
+}
+
+/// Classifies an error. A server may recover and another node may have disk space, so those are
+/// retried.
+fn remote_error(error: RemoteError) -> WorkerFailure {
+    match error.kind() {
+        RemoteErrorKind::Denied => WorkerFailure::failure(format!(
+            "{error}. A run's credentials are the project's secrets: `runyard secrets set NAME`"
+        )),
+        RemoteErrorKind::Disk => WorkerFailure::error(error.to_string()),
+        _ if error.is_transient() => WorkerFailure::error(error.to_string()),
+        _ => WorkerFailure::failure(error.to_string()),
+    }
+}

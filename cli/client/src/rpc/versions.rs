@@ -1,0 +1,175 @@
+//! Uploads and downloads the files of dataset and model versions.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use runyard_blobs::files::{Checkout, ExcludedEntries, FileError, FileListing};
+use runyard_blobs::{Downloader, PublishedTree, RelPath, TransferError, Tree, TreeFile};
+use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_output::{Progress, bytes, count};
+
+use super::Client;
+use super::upload::{parse_root, stat_cache_file, transfer};
+use crate::paths::CliPaths;
+
+/// The kind of the stat caches that uploads and downloads of a directory share.
+const STAT_CACHE_KIND: &str = "data";
+
+impl CliPaths {
+    /// Returns the stat cache for the data at a canonical path.
+    pub fn data_stat_cache(&self, path: &Path) -> PathBuf {
+        stat_cache_file(self, STAT_CACHE_KIND, path, "")
+    }
+}
+
+impl Client {
+    /// Uploads what `scan` lists, and fails if a second scan shows that any file has changed
+    /// meanwhile. `path` is the canonical path of the data, and `None` for temporary files.
+    ///
+    /// # Panics
+    /// Panics outside a multi-threaded runtime.
+    pub async fn upload_unchanging(
+        &self,
+        scan: &(dyn Fn() -> Result<FileListing, FileError> + Sync),
+        path: Option<&Path>,
+        paths: &CliPaths,
+        progress: &Progress,
+    ) -> Result<(PublishedTree, ExcludedEntries)> {
+        let failed = |error: TransferError| data_transfer_error(error, "no version was added");
+        let scan = || tokio::task::block_in_place(scan).map_err(|error| failed(error.into()));
+        let listing = Arc::new(scan()?);
+        let bar = progress.bytes("uploading");
+        let told = bar.clone();
+        let mut uploader = runyard_blobs::Uploader::new(self.remote()?)
+            .rejecting_changes()
+            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+        if let Some(path) = path {
+            let files = count(listing.files.len() as u64, "file");
+            progress.line(&format!("● reading {files}, {}", bytes(listing.bytes())));
+            uploader = uploader.with_stat_cache(paths.data_stat_cache(path));
+        }
+        let published = uploader.publish(listing.clone()).await;
+        bar.finish();
+        let published = published.map_err(failed)?;
+        listing.check_unchanged(&scan()?).map_err(|error| failed(error.into()))?;
+        Ok((published, listing.excluded.clone()))
+    }
+
+    /// Fetches the listing of a tree.
+    pub async fn tree_listing(&self, root: &str) -> Result<Tree> {
+        let listed = Downloader::new(self.remote()?).tree(parse_root(root)?).await;
+        listed.map_err(|error| data_transfer_error(error, "failed to list the version's files"))
+    }
+
+    /// Writes `files` below the empty directory `dest`.
+    pub async fn fetch_files(
+        &self,
+        files: &[&TreeFile],
+        dest: &Path,
+        progress: &Progress,
+    ) -> Result<()> {
+        let mut dirs = std::collections::BTreeSet::<RelPath>::new();
+        for file in files {
+            let parent = |path: &RelPath| path.split().map(|(parent, _)| parent);
+            dirs.extend(std::iter::successors(parent(&file.path), parent));
+        }
+        self.download(progress, "failed to download the files", async |downloader| {
+            downloader.fetch_files(files, dirs.into_iter().collect(), dest).await.map(drop)
+        })
+        .await
+    }
+
+    /// Downloads what `checkout` needs into its staging directory, and returns the number of bytes
+    /// that were not there yet. `tried` starts the message of an error.
+    ///
+    /// # Panics
+    /// Panics outside a multi-threaded runtime.
+    pub async fn stage_checkout(
+        &self,
+        checkout: &Checkout,
+        tried: &str,
+        progress: &Progress,
+    ) -> Result<u64> {
+        self.download(progress, tried, async |downloader| {
+            let pending = tokio::task::block_in_place(|| checkout.prepare())?;
+            let (staging, mut bytes) = (checkout.staging_path(), 0);
+            for (file, present) in pending.partial {
+                downloader.resume_file(file, present, &staging).await?;
+                bytes += file.chunks[present..].iter().map(|it| u64::from(it.len)).sum::<u64>();
+            }
+            Ok(bytes + downloader.fetch_files(&pending.whole, Vec::new(), &staging).await?.bytes)
+        })
+        .await
+    }
+
+    async fn download<T>(
+        &self,
+        progress: &Progress,
+        tried: &str,
+        work: impl AsyncFnOnce(Downloader) -> Result<T, TransferError>,
+    ) -> Result<T> {
+        let bar = progress.bytes("downloading");
+        let told = bar.clone();
+        let downloader = Downloader::new(self.remote()?)
+            .with_progress(Arc::new(move |now| told.set(now.bytes, now.bytes_total)));
+        let done = work(downloader).await;
+        bar.finish();
+        done.map_err(|error| data_transfer_error(error, tried))
+    }
+}
+
+/// Converts an error of a version's upload or download. `tried` starts its message.
+pub fn data_transfer_error(error: TransferError, tried: &str) -> CliError {
+    use CliErrorKind::{Conflict, Failed, Usage};
+    let (kind, help) = match &error {
+        TransferError::File(FileError::Changed { .. }) | TransferError::Growing(_) => (
+            Conflict,
+            "wait until the data is no longer being written, and repeat the command; it skips what was uploaded",
+        ),
+        TransferError::File(FileError::Io { source, .. }) => match source.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
+                (Failed, "the disk is full; free space and repeat the command, which resumes")
+            }
+            ErrorKind::FileTooLarge => {
+                (Failed, "`ulimit -f` or the file system limits the size of a file")
+            }
+            _ => (Failed, "check the path and its permissions"),
+        },
+        TransferError::File(FileError::Missing(..)) => {
+            (Conflict, "another program has removed it; repeat the command")
+        }
+        TransferError::File(FileError::Occupied { has_directory: true, .. }) => (
+            Conflict,
+            "a directory is in the place of a file; use --force with --delete to replace it, or another --into",
+        ),
+        TransferError::File(FileError::Occupied { .. }) => {
+            (Conflict, "nothing was changed; use --force to overwrite, or another --into")
+        }
+        TransferError::File(FileError::Locked(_)) => (Conflict, "wait for it to finish"),
+        TransferError::File(
+            FileError::Kind { .. } | FileError::BadLink { .. } | FileError::HardLink(_),
+        ) => (Usage, "replace it with a copy, or leave it out with --exclude"),
+        TransferError::File(_) | TransferError::Tree(_) => {
+            return CliError::usage(tried).because(error);
+        }
+        _ => return transfer(error, tried),
+    };
+    CliError::new(kind, tried).because(error).help(help)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_and_changing_file_have_a_cause_and_a_remedy() {
+        let source = ErrorKind::StorageFull.into();
+        let full = FileError::Io { what: "write", path: "data/a".into(), source };
+        let changed = FileError::Changed { path: "data/a".into(), how: "modified" };
+        for (error, remedy) in [(full, "free space"), (changed, "no longer being written")] {
+            let text = data_transfer_error(error.into(), "failed").render();
+            assert!(text.contains("data/a") && text.contains(remedy), "{text}");
+        }
+    }
+}

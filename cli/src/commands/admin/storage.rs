@@ -1,0 +1,50 @@
+//! `runyard storage`: retention, and the usage, collection and verification of the blob store.
+
+mod check;
+mod collect;
+mod explain;
+mod long_request;
+mod retention;
+mod usage;
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+
+/// Arguments of `runyard storage`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: StorageCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum StorageCommand {
+    /// Show stored bytes by project and kind; covers all projects unless --project is given
+    Du,
+    /// Show what keeps some data in the store, and until when
+    Why {
+        /// Run, stage or task; STAGE:OUTPUT; a model's or a dataset's NAME@VERSION; or a digest
+        #[arg(value_name = "REF")]
+        target: String,
+    },
+    /// Show or set how long a project keeps the data of finished runs
+    Retention(retention::Args),
+    /// Delete unreferenced data now; covers all projects unless --project is given
+    Gc(collect::Args),
+    /// Read all packs, and report missing or corrupt data; covers all projects unless --project is
+    /// given
+    Check,
+}
+
+/// Runs a `runyard storage` subcommand.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    // A project that is only configured must not hide the rest of the store.
+    let only = env.settings().0.project.clone().unwrap_or_default();
+    match args.verb {
+        StorageCommand::Du => usage::run(only, env).await,
+        StorageCommand::Why { target } => explain::run(target, env).await,
+        StorageCommand::Retention(args) => retention::run(args, env).await,
+        StorageCommand::Gc(args) => collect::run(args, only, env).await,
+        StorageCommand::Check => check::run(only, env).await,
+    }
+}

@@ -1,0 +1,85 @@
+//! `runyard storage check`: verifies the blob store, and shows what its damage affects.
+
+use runyard_client::CommandContext;
+use runyard_errors::{CliErrorKind, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes, count, json_of, plain};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use super::long_request::result_of;
+
+pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.client().await?;
+    let call = || {
+        let (mut storage, project) = (client.storage(), project.clone());
+        async move { storage.check_storage(v1::CheckStorageRequest { project }).await }
+    };
+    let view = CheckView(
+        result_of(env, call, |it: v1::CheckStorageResponse| (it.progress, it.result)).await?,
+    );
+    env.printer.show(&view)?;
+    if view.0.items.is_empty() {
+        return Ok(ExitOutcome::OK);
+    }
+    if view.0.items.iter().any(|problem| problem.kind != "store") {
+        env.printer.note(
+            "to repair the store, put the packs back from a copy and restart the coordinators, or upload \
+             the same content again",
+        );
+    }
+    Ok(ExitOutcome::of(CliErrorKind::Failed))
+}
+
+struct CheckView(v1::StorageCheckReport);
+
+fn affected(problem: &v1::StorageProblem) -> String {
+    match (problem.affects.join(", "), problem.affects_omitted) {
+        (names, 0) => names,
+        (names, more) => format!("{names} and {more} more"),
+    }
+}
+
+impl Printable for CheckView {
+    fn json(&self) -> Result<Value> {
+        json_of("StorageCheckReport", &self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().map(|it| it.subject.clone()).filter(|name| !name.is_empty()).collect()
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let columns = ["PROJECT", "KIND", "PACK", "PROBLEM", "AFFECTS"].map(Column::new);
+        let mut table = Table::new(columns, "No problems.");
+        for it in &self.0.items {
+            table.row(
+                [&it.project, &it.kind, &it.subject, &it.detail, &affected(it)].map(Cell::new),
+            );
+        }
+        table
+    }
+
+    fn text(&self, _look: &RenderOptions) -> Option<String> {
+        let v1::StorageCheckReport { location, probe, packs, bytes: read, items, items_omitted } =
+            &self.0;
+        let mut lines = vec![
+            format!("store     {location}"),
+            format!("probe     {probe}"),
+            format!("read      {} in {}", bytes(*read), count(*packs, "pack")),
+            format!("problems  {}", items.len() as u64 + items_omitted),
+        ];
+        for problem in items {
+            let place =
+                [&problem.project, &problem.kind, &problem.subject].map(String::as_str).join(" ");
+            lines.extend([String::new(), format!("{}: {}", place.trim(), problem.detail)]);
+            match affected(problem) {
+                names if !names.is_empty() => lines.push(format!("  affects {names}")),
+                _ if problem.kind == "pack" => {
+                    lines.push("  affects nothing that is kept".to_owned())
+                }
+                _ => {}
+            }
+        }
+        Some(lines.iter().map(|line| plain(line) + "\n").collect())
+    }
+}

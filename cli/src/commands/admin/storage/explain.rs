@@ -1,0 +1,63 @@
+//! `runyard storage why`: shows what keeps some data in the store, and until when.
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
+use runyard_proto::v1;
+
+use super::long_request::result_of;
+use crate::commands::list::{IndexedList, ListItem};
+
+pub(super) async fn run(target: String, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.client().await?;
+    let request = v1::ExplainStorageRequest { project: client.project.clone(), target };
+    let call = || {
+        let (mut storage, request) = (client.storage(), request.clone());
+        async move { storage.explain_storage(request).await }
+    };
+    let items = result_of(env, call, |it: v1::ExplainStorageResponse| (it.progress, it.result))
+        .await?
+        .items;
+    env.printer.show(&IndexedList { index: 0, items })?;
+    Ok(ExitOutcome::OK)
+}
+
+impl ListItem for v1::StoredItem {
+    const MESSAGE: &'static str = "StoredItem";
+
+    fn name(&self) -> String {
+        self.digest.clone()
+    }
+
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
+        let columns = [
+            Column::whole("DATA"),
+            Column::whole("KEPT BY"),
+            Column::new("UNTIL"),
+            Column::wide("DIGEST"),
+        ];
+        let mut table = Table::new(columns, "It has no data in the store.");
+        // The keepers of a whole run would fill several screens.
+        let is_brief = items.len() > 1 && look.width.is_some() && !look.wide;
+        for item in items {
+            let mut name = item.name.as_str();
+            let mut row = |keeper: &str, until: &str| {
+                let data = Cell::with_raw(std::mem::take(&mut name), &item.name);
+                table.row([data, Cell::new(keeper), Cell::new(until), Cell::new(&item.digest)]);
+            };
+            for keeper in item.keepers.iter().take(if is_brief { 1 } else { usize::MAX }) {
+                row(if keeper.name == item.name { "itself" } else { &keeper.name }, &keeper.until);
+            }
+            if item.keepers_omitted > 0 && !is_brief {
+                row(&format!("{} more", item.keepers_omitted), "");
+            }
+            match (item.keepers.is_empty(), item.expired.as_str()) {
+                (true, "") => row("nothing", "it is collected"),
+                (true, expired) => row("nothing", expired),
+                (false, "") => {}
+                (false, expired) => row("no longer itself", expired),
+            }
+        }
+        table
+    }
+}

@@ -1,0 +1,66 @@
+//! Follows a storage request that may take minutes. Only silence has a timeout.
+
+use std::time::Duration;
+
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, CliErrorKind, Result};
+use runyard_output::{ByteProgress, Progress, plain};
+use runyard_proto::v1::StorageProgress;
+use tonic::{Code, Response, Status, Streaming};
+
+/// The coordinator reports progress every second.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Sends a request, shows its progress, and returns its result. `split` takes a message apart.
+pub(super) async fn result_of<M, T, F>(
+    env: &CommandContext,
+    mut call: impl FnMut() -> F,
+    split: fn(M) -> (Option<StorageProgress>, Option<T>),
+) -> Result<T>
+where
+    F: Future<Output = Result<Response<Streaming<M>>, Status>>,
+{
+    let mut stream = runyard_client::retry(|| {
+        let sent = call();
+        async move { sent.await.map_err(explain_old_coordinator) }
+    })
+    .await?;
+    let progress = Progress::new(&env.printer);
+    let (mut step, mut bar): (String, Option<ByteProgress>) = Default::default();
+    let ended = loop {
+        let (now, result) = match tokio::time::timeout(SILENCE_TIMEOUT, stream.message()).await {
+            Ok(Ok(Some(message))) => split(message),
+            Ok(Err(status)) => break Err(status.into()),
+            Ok(Ok(None)) | Err(_) => {
+                let message = "the coordinator stopped responding before the request had finished";
+                break Err(
+                    CliError::new(CliErrorKind::Unreachable, message).help("run the command again")
+                );
+            }
+        };
+        if let Some(result) = result {
+            break Ok(result);
+        }
+        let now = now.unwrap_or_default();
+        if now.step != step {
+            bar.iter().for_each(ByteProgress::finish);
+            progress.line(&format!("{}…", plain(&now.step)));
+            bar = (now.total_bytes > 0).then(|| progress.bytes(""));
+            step = now.step;
+        }
+        bar.iter().for_each(|bar| bar.set(now.done_bytes, now.total_bytes));
+    };
+    progress.clear();
+    ended
+}
+
+/// Replaces the empty error of a coordinator that has no `Storage` service.
+pub(super) fn explain_old_coordinator(status: Status) -> Status {
+    match status.code() {
+        Code::Unimplemented => Status::failed_precondition(
+            "the coordinator is too old for `runyard storage`; upgrade the coordinators and run \
+             `runyard cluster finalize`",
+        ),
+        _ => status,
+    }
+}

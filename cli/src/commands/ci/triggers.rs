@@ -1,0 +1,101 @@
+//! `runyard triggers`: shows and removes the triggers with which new data starts pipelines.
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, RenderOptions, Table};
+use runyard_proto::v1;
+
+use crate::commands::list::{IndexedList, ListItem};
+
+/// Arguments of `runyard triggers`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: TriggersCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum TriggersCommand {
+    /// List the pipelines that new data starts, with the outcome of each recent change
+    Ls,
+    /// Stop new data from starting a pipeline that was submitted with `runyard run`
+    Rm {
+        /// Pipeline name
+        pipeline: String,
+    },
+}
+
+/// Runs a `runyard triggers` subcommand.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    match args.verb {
+        TriggersCommand::Ls => {
+            let client = env.reader().await?;
+            let listed = client.read(|client| {
+                let mut datasets = client.datasets();
+                let request = v1::ListDataTriggersRequest { project: client.project };
+                async move { datasets.list_triggers(request).await }
+            });
+            let v1::ListDataTriggersResponse { index, items } = listed.await?;
+            env.printer.show(&IndexedList { index, items })?;
+        }
+        TriggersCommand::Rm { pipeline } => {
+            let client = env.client().await?;
+            let removed = client.write(|client| {
+                let mut datasets = client.datasets();
+                let request = v1::RemoveDataTriggerRequest {
+                    project: client.project,
+                    pipeline: pipeline.clone(),
+                };
+                async move { datasets.remove_trigger(request).await }
+            });
+            removed.await?;
+            env.printer.note(&format!("new data no longer starts {pipeline}"));
+        }
+    }
+    Ok(ExitOutcome::OK)
+}
+
+impl ListItem for v1::DataTrigger {
+    const MESSAGE: &'static str = "DataTrigger";
+
+    fn name(&self) -> String {
+        self.pipeline.clone()
+    }
+
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
+        let columns = ["PIPELINE", "WATCHES", "RUNS", "CHANGE", "AGE", "OUTCOME"].map(Column::new);
+        let empty =
+            "No data triggers; add `triggers: { dataset: [NAME] }` to a pipeline and run it.";
+        let mut table = Table::new(columns, empty);
+        for trigger in items {
+            let runs = match trigger.repository.as_str() {
+                "" => format!("{} again, as {}", trigger.run, trigger.principal),
+                repository => format!("{} of {repository}", trigger.file),
+            };
+            // The trigger is named on the row of its newest change.
+            let mut heading = [trigger.pipeline.clone(), trigger.watched.join(" "), runs];
+            let none = trigger.firings.is_empty().then(v1::DataFiring::default);
+            for firing in trigger.firings.iter().rev().chain(&none) {
+                let [pipeline, watched, runs] = std::mem::take(&mut heading).map(Cell::new);
+                let age = Cell::age(look, firing.at_ms);
+                table.row([
+                    pipeline,
+                    watched,
+                    runs,
+                    Cell::new(&firing.cause),
+                    age,
+                    Cell::new(outcome(firing)),
+                ]);
+            }
+        }
+        table
+    }
+}
+
+fn outcome(firing: &v1::DataFiring) -> String {
+    match (firing.run.as_str(), firing.reason.lines().next()) {
+        ("", None) => firing.state.clone(),
+        ("", Some(reason)) => format!("{}: {reason}", firing.state),
+        (run, _) => format!("started {run}"),
+    }
+}

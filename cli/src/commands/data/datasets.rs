@@ -1,0 +1,203 @@
+//! `runyard datasets`: adds, lists, downloads, compares and removes dataset versions.
+
+mod add;
+mod changes;
+mod diff;
+mod diff_view;
+mod view;
+
+pub(crate) use view::DatasetView;
+
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
+use runyard_output::count;
+use runyard_pipeline::{DatasetAt, DatasetRef};
+use runyard_proto::v1;
+use serde_json::json;
+
+use super::pull::{PullArgs, PulledVersion, pull};
+use crate::commands::list::IndexedList;
+
+/// Arguments of `runyard datasets`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    verb: DatasetsCommand,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum DatasetsCommand {
+    /// Make a directory, a file or a bucket the next version
+    ///
+    /// Only new content is uploaded, so repeating an interrupted command resumes it. Content that
+    /// equals the latest version makes no new version.
+    Add(add::AddArgs),
+    /// List datasets
+    Ls,
+    /// Show a dataset's versions and aliases, or one version
+    Get {
+        /// NAME, NAME@VERSION or NAME@ALIAS
+        name: String,
+    },
+    /// Download a version; repeating an interrupted command resumes it
+    Pull {
+        /// NAME@VERSION, NAME@ALIAS, or NAME for the latest version
+        name: DatasetRef,
+        #[command(flatten)]
+        flags: PullArgs,
+    },
+    /// Show the files that differ between two versions, and the rows and columns of changed tables
+    Diff(diff::DiffArgs),
+    /// Move an alias to a version
+    Alias {
+        /// DATASET@ALIAS, e.g. reviews@train
+        name: String,
+        /// Version that the alias should point to: a number, `latest` or another alias
+        #[arg(required_unless_present = "remove", conflicts_with = "remove")]
+        version: Option<String>,
+        /// Remove the alias
+        #[arg(long)]
+        remove: bool,
+    },
+    /// Permanently remove a version, or a dataset with all its versions
+    Rm {
+        /// NAME@VERSION, or NAME with --all
+        name: String,
+        /// Remove all versions
+        #[arg(long)]
+        all: bool,
+    },
+}
+
+/// Runs a `runyard datasets` subcommand.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    match args.verb {
+        DatasetsCommand::Add(args) => add::run(args, env).await?,
+        DatasetsCommand::Ls => {
+            let client = env.reader().await?;
+            let listed =
+                client.read(|client| {
+                    let mut datasets = client.datasets();
+                    async move {
+                        datasets.list(v1::ListDatasetsRequest { project: client.project }).await
+                    }
+                });
+            let v1::ListDatasetsResponse { index, items } = listed.await?;
+            env.printer.show(&IndexedList { index, items })?;
+        }
+        DatasetsCommand::Get { name } => {
+            env.printer.show(&get(&env.reader().await?, &name).await?)?
+        }
+        DatasetsCommand::Pull { name, flags } => {
+            let client = env.reader().await?;
+            let v1::DatasetVersion { version, root, in_place, .. } =
+                &resolve(&client, &name).await?;
+            let version =
+                PulledVersion { name: name.name.as_str(), number: *version, root, in_place };
+            pull(&client, env, version, flags).await?;
+        }
+        DatasetsCommand::Diff(args) => diff::run(args, env).await?,
+        DatasetsCommand::Alias { name, version, .. } => alias(env, &name, version).await?,
+        DatasetsCommand::Rm { name, all } => remove(env, &name, all).await?,
+    }
+    Ok(ExitOutcome::OK)
+}
+
+fn parse(text: &str) -> Result<DatasetRef> {
+    text.parse::<DatasetRef>().map_err(|error| CliError::usage(error.to_string()))
+}
+
+async fn page(client: &Client, name: &str, selector: &str, before: u64) -> Result<v1::Dataset> {
+    client
+        .read(|client| {
+            let mut datasets = client.datasets();
+            let (project, name, selector) = (client.project, name.to_owned(), selector.to_owned());
+            async move {
+                datasets
+                    .get(v1::GetDatasetRequest { project, name, selector, before, limit: 0 })
+                    .await
+            }
+        })
+        .await
+}
+
+/// Fetches `NAME` with all its versions, or `NAME@VERSION` with that one.
+pub(crate) async fn get(client: &Client, text: &str) -> Result<DatasetView> {
+    let DatasetRef { name, at } = parse(text)?;
+    let is_one_version = text.contains('@');
+    let selector = if is_one_version { at.to_string() } else { String::new() };
+    let mut dataset = page(client, name.as_str(), &selector, 0).await?;
+    while dataset.next_before > 0 {
+        let mut older = page(client, name.as_str(), "", dataset.next_before).await?;
+        older.versions.append(&mut dataset.versions);
+        (dataset.versions, dataset.next_before) = (older.versions, older.next_before);
+    }
+    Ok(DatasetView { dataset, is_one_version })
+}
+
+async fn resolve(client: &Client, reference: &DatasetRef) -> Result<v1::DatasetVersion> {
+    let mut dataset = page(client, reference.name.as_str(), &reference.at.to_string(), 0).await?;
+    let missing =
+        || CliError::new(CliErrorKind::Internal, format!("the response lacks {reference}"));
+    dataset.versions.pop().ok_or_else(missing)
+}
+
+async fn alias(env: &CommandContext, text: &str, target: Option<String>) -> Result<()> {
+    let DatasetRef { name, at: DatasetAt::Alias(alias) } = parse(text)? else {
+        return Err(CliError::usage(format!("`{text}` does not specify an alias"))
+            .help("use DATASET@ALIAS; an alias is neither a number nor `latest`"));
+    };
+    let client = env.client().await?;
+    let version = match target {
+        Some(target) => Some(resolve(&client, &parse(&format!("{name}@{target}"))?).await?.version),
+        None => None,
+    };
+    let moved = client.write(|client| {
+        let mut datasets = client.datasets();
+        let request = v1::SetDatasetAliasRequest {
+            project: client.project,
+            dataset: name.to_string(),
+            alias: alias.to_string(),
+            version: version.unwrap_or(0),
+            remove: version.is_none(),
+        };
+        async move { datasets.set_alias(request).await }
+    });
+    let dataset = moved.await?;
+    env.printer.note(&match version {
+        Some(version) => format!("{name}@{alias} now points to version {version}"),
+        None => format!("removed {name}@{alias}"),
+    });
+    if env.printer.is_structured_format() {
+        env.printer.show(&DatasetView { dataset, is_one_version: false })?;
+    }
+    Ok(())
+}
+
+async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
+    let DatasetRef { name, at } = parse(text)?;
+    let (version, what) = match at {
+        DatasetAt::Version(number) if !all => (Some(number), format!("{name}@{number}")),
+        _ if all && !text.contains('@') => (None, format!("all versions of {name}")),
+        _ => {
+            return Err(CliError::usage(format!("`{text}` does not say exactly what to remove"))
+                .help(format!(
+                    "use {name}@NUMBER for one version, or `{name} --all` for all of them"
+                )));
+        }
+    };
+    env.confirm(&format!("permanently remove {what}?"))?;
+    let client = env.client().await?;
+    let removed = client.write(|client| {
+        let mut datasets = client.datasets();
+        let request =
+            v1::RemoveDatasetRequest { project: client.project, name: name.to_string(), version };
+        async move { datasets.remove(request).await }
+    });
+    let removed = removed.await?.removed;
+    env.printer.note(&match version {
+        Some(_) => format!("removed {what}"),
+        None => format!("removed {} of {name}", count(removed, "version")),
+    });
+    env.printer.answer(&json!({ "name": name.as_str(), "version": version, "removed": removed }))
+}

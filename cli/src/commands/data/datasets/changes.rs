@@ -1,0 +1,185 @@
+//! Finds the files that differ between two versions.
+
+use std::collections::BTreeSet;
+
+use runyard_blobs::{Tree, TreeFile, TreeLink};
+use runyard_remote::{RemoteFile, RemoteManifest};
+use runyard_tables::TableSummary;
+
+/// The files of a version.
+pub(super) enum VersionListing {
+    Stored(Tree),
+    InPlace(RemoteManifest),
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ListedFile<'l> {
+    Stored(&'l TreeFile),
+    Link(&'l TreeLink),
+    InPlace(&'l RemoteFile),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ChangeKind {
+    Added,
+    Removed,
+    Modified,
+    /// The sizes are equal, and the versions record different kinds of checksum.
+    Unknown,
+}
+
+/// A file that differs.
+#[derive(Debug)]
+pub(super) struct FileChange<'l> {
+    pub(super) path: &'l str,
+    pub(super) kind: ChangeKind,
+    /// The file in the old and in the new version.
+    pub(super) files: [Option<ListedFile<'l>>; 2],
+    /// For a table that was read: its old and new summary.
+    pub(super) tables: [Option<TableSummary>; 2],
+    /// Why a table was not compared.
+    pub(super) note: String,
+}
+
+impl ChangeKind {
+    pub(super) const ALL: [Self; 4] = [Self::Added, Self::Removed, Self::Modified, Self::Unknown];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Added => "added",
+            Self::Removed => "removed",
+            Self::Modified => "modified",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+impl<'l> ListedFile<'l> {
+    fn path(self) -> &'l str {
+        match self {
+            Self::Stored(file) => file.path.as_str(),
+            Self::Link(link) => link.path.as_str(),
+            Self::InPlace(file) => &file.path,
+        }
+    }
+
+    pub(super) fn size(self) -> u64 {
+        match self {
+            Self::Stored(file) => file.size,
+            Self::Link(_) => 0,
+            Self::InPlace(file) => file.size,
+        }
+    }
+
+    /// Returns `None` if the listings do not tell.
+    fn is_equal(self, other: Self) -> Option<bool> {
+        let same = |a: &Option<String>, b: &Option<String>| Some(a.as_ref()? == b.as_ref()?);
+        match (self, other) {
+            (Self::Stored(a), Self::Stored(b)) => Some(a == b),
+            (Self::Link(a), Self::Link(b)) => Some(a == b),
+            (Self::Link(_), _) | (_, Self::Link(_)) => Some(false),
+            _ if self.size() != other.size() => Some(false),
+            _ if self.size() == 0 => Some(true),
+            (Self::InPlace(a), Self::InPlace(b)) => {
+                same(&a.sha256, &b.sha256).or_else(|| same(&a.etag, &b.etag))
+            }
+            _ => None,
+        }
+    }
+}
+
+impl VersionListing {
+    fn sorted_files(&self) -> Vec<ListedFile<'_>> {
+        let mut files: Vec<_> = match self {
+            Self::Stored(tree) => tree
+                .files
+                .iter()
+                .map(ListedFile::Stored)
+                .chain(tree.links.iter().map(ListedFile::Link))
+                .collect(),
+            Self::InPlace(manifest) => manifest.files.iter().map(ListedFile::InPlace).collect(),
+        };
+        files.sort_by_key(|file| file.path());
+        files
+    }
+}
+
+/// Returns the changes from `old` to `new`, sorted by path.
+pub(super) fn changes<'l>(old: &'l VersionListing, new: &'l VersionListing) -> Vec<FileChange<'l>> {
+    let mut sides = [old, new].map(|listing| listing.sorted_files().into_iter().peekable());
+    let mut changes = Vec::new();
+    while let Some(path) = sides.iter_mut().filter_map(|side| Some(side.peek()?.path())).min() {
+        let files = sides.each_mut().map(|side| side.next_if(|file| file.path() == path));
+        let kind = match files {
+            [Some(old), Some(new)] => match old.is_equal(new) {
+                Some(true) => continue,
+                Some(false) => ChangeKind::Modified,
+                None => ChangeKind::Unknown,
+            },
+            [None, _] => ChangeKind::Added,
+            [_, None] => ChangeKind::Removed,
+        };
+        changes.push(FileChange { path, kind, files, tables: [None, None], note: String::new() });
+    }
+    changes
+}
+
+/// A column with its type in the old and in the new table. At least one is present.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ColumnChange<'t> {
+    pub(super) name: &'t str,
+    pub(super) types: [Option<String>; 2],
+}
+
+/// Returns the columns that were added, removed or given another type, old ones first.
+pub(super) fn column_changes<'t>(
+    old: &'t TableSummary,
+    new: &'t TableSummary,
+) -> Vec<ColumnChange<'t>> {
+    let mut seen = BTreeSet::new();
+    let names = old.columns.iter().chain(&new.columns).map(|column| column.name.as_str());
+    let changes = names.filter(|name| seen.insert(*name)).map(|name| {
+        let column_type = |table: &TableSummary| {
+            Some(table.columns.iter().find(|it| it.name == name)?.kind.to_string())
+        };
+        ColumnChange { name, types: [old, new].map(column_type) }
+    });
+    changes.filter(|change| change.types[0] != change.types[1]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_with_incomparable_checksums_are_never_reported_as_equal() {
+        let file = |path: &str, size, etag: &str, sha256: &str| RemoteFile {
+            path: path.into(),
+            size,
+            etag: Some(etag.to_owned()).filter(|it| !it.is_empty()),
+            sha256: Some(sha256.to_owned()).filter(|it| !it.is_empty()),
+            version_id: None,
+        };
+        let listing =
+            |files| VersionListing::InPlace(RemoteManifest { files, ..Default::default() });
+        let old = listing(vec![
+            file("a", 1, "1", ""),
+            file("b", 1, "1", ""),
+            file("c", 1, "1", ""),
+            file("d", 1, "1", ""),
+            file("e", 1, "1", ""),
+        ]);
+        let new = listing(vec![
+            file("f", 1, "1", ""),
+            file("b", 1, "1", ""),
+            file("c", 1, "2", ""),
+            file("d", 1, "", "1"),
+            file("e", 2, "", "1"),
+        ]);
+        let found: Vec<_> = changes(&old, &new)
+            .iter()
+            .map(|it| format!("{} {}", it.path, it.kind.name()))
+            .collect();
+        assert_eq!(found, ["a removed", "c modified", "d unknown", "e modified", "f added"]);
+    }
+}

@@ -1,0 +1,119 @@
+//! Prints the difference between two dataset versions.
+
+use runyard_errors::Result;
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, bytes};
+use serde_json::{Value, json};
+
+use super::changes::{ChangeKind, ColumnChange, FileChange, ListedFile, column_changes};
+
+pub(super) struct DiffView<'l> {
+    pub(super) old: String,
+    pub(super) new: String,
+    pub(super) changes: Vec<FileChange<'l>>,
+}
+
+impl DiffView<'_> {
+    fn count(&self, kind: ChangeKind) -> usize {
+        self.changes.iter().filter(|change| change.kind == kind).count()
+    }
+
+    /// Returns a line such as `a@1 → a@2: 1 added, 2 modified`.
+    pub(super) fn summary(&self) -> String {
+        let kinds = ChangeKind::ALL.into_iter().filter(|kind| self.count(*kind) > 0);
+        let counts: Vec<_> =
+            kinds.map(|kind| format!("{} {}", self.count(kind), kind.name())).collect();
+        let unknown = match self.count(ChangeKind::Unknown) {
+            0 => "",
+            _ => " (equal sizes, but the versions record different kinds of checksum)",
+        };
+        format!("{} → {}: {}{unknown}", self.old, self.new, counts.join(", "))
+    }
+}
+
+fn sizes(change: &FileChange<'_>) -> [Option<u64>; 2] {
+    change.files.map(|file| file.map(ListedFile::size))
+}
+
+fn rows(change: &FileChange<'_>) -> [Option<u64>; 2] {
+    change.tables.each_ref().map(|table| Some(table.as_ref()?.rows))
+}
+
+fn columns<'c>(change: &'c FileChange<'_>) -> Vec<ColumnChange<'c>> {
+    match &change.tables {
+        [Some(old), Some(new)] => column_changes(old, new),
+        _ => Vec::new(),
+    }
+}
+
+/// Formats a value of each side that has the file, with `?` where it is unknown.
+fn old_to_new(
+    change: &FileChange<'_>,
+    values: [Option<u64>; 2],
+    format: fn(u64) -> String,
+) -> String {
+    if values == [None, None] {
+        return String::new();
+    }
+    let sides = change.files.iter().zip(values).filter(|(file, _)| file.is_some());
+    let sides = sides.map(|(_, value)| value.map_or_else(|| "?".to_owned(), format));
+    sides.collect::<Vec<_>>().join(" → ")
+}
+
+impl Printable for DiffView<'_> {
+    fn json(&self) -> Result<Value> {
+        let items = self.changes.iter().map(|change| {
+            let ([old_bytes, new_bytes], [old_rows, new_rows]) = (sizes(change), rows(change));
+            let column = |it: ColumnChange<'_>| json!({ "name": it.name, "old_type": it.types[0], "new_type": it.types[1] });
+            json!({
+                "path": change.path,
+                "change": change.kind.name(),
+                "old_bytes": old_bytes,
+                "new_bytes": new_bytes,
+                "old_rows": old_rows,
+                "new_rows": new_rows,
+                "columns": columns(change).into_iter().map(column).collect::<Vec<_>>(),
+                "note": change.note,
+            })
+        });
+        let mut document = json!({ "old": self.old, "new": self.new });
+        for kind in ChangeKind::ALL {
+            document[kind.name()] = json!(self.count(kind));
+        }
+        document["items"] = items.collect();
+        Ok(document)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.changes.iter().map(|change| change.path.to_owned()).collect()
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let titles = [
+            Column::new("CHANGE"),
+            Column::new("PATH"),
+            Column::new("SIZE"),
+            Column::new("ROWS"),
+            Column::new("COLUMNS"),
+            Column::wide_if("NOTE", self.changes.iter().all(|change| change.note.is_empty())),
+        ];
+        let mut table =
+            Table::new(titles, format!("No file differs between {} and {}.", self.old, self.new));
+        for change in &self.changes {
+            let columns =
+                columns(change).into_iter().map(|ColumnChange { name, types }| match types {
+                    [Some(old), Some(new)] => format!("{name} ({old} → {new})"),
+                    [None, Some(new)] => format!("+{name} ({new})"),
+                    [_, None] => format!("-{name}"),
+                });
+            table.row([
+                Cell::new(change.kind.name()),
+                Cell::new(change.path),
+                Cell::new(old_to_new(change, sizes(change), bytes)),
+                Cell::new(old_to_new(change, rows(change), |rows| rows.to_string())),
+                Cell::new(columns.collect::<Vec<_>>().join(", ")),
+                Cell::new(&change.note),
+            ]);
+        }
+        table
+    }
+}

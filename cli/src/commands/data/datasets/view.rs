@@ -1,0 +1,132 @@
+//! Views of the list of datasets, of a dataset and of a version.
+
+use runyard_errors::Result;
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, age, bytes, count, join_lines, json_of, shorten,
+    time,
+};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use crate::commands::inspect::describe::fields;
+use crate::commands::list::ListItem;
+
+/// Width of a message in a table.
+const MESSAGE_CHARS_MAX: usize = 60;
+
+/// Printable details of a dataset.
+#[derive(Debug)]
+pub(crate) struct DatasetView {
+    pub(crate) dataset: v1::Dataset,
+    /// Whether the user selected the one version in `dataset`.
+    pub(crate) is_one_version: bool,
+}
+
+fn aliases_of(dataset: &v1::Dataset, version: u64) -> String {
+    let aliases = dataset.aliases.iter().filter(|alias| alias.version == version);
+    aliases.map(|alias| alias.name.as_str()).collect::<Vec<_>>().join(",")
+}
+
+fn message_cell(version: &v1::DatasetVersion) -> Cell {
+    Cell::with_raw(shorten(&join_lines(&version.message), MESSAGE_CHARS_MAX), &version.message)
+}
+
+impl Printable for DatasetView {
+    fn json(&self) -> Result<Value> {
+        json_of("Dataset", &self.dataset)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.dataset
+            .versions
+            .iter()
+            .map(|it| format!("{}@{}", self.dataset.name, it.version))
+            .collect()
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        let versions = &self.dataset.versions;
+        let columns = [
+            Column::new("VERSION"),
+            Column::new("ALIASES"),
+            Column::new("FILES"),
+            Column::new("SIZE"),
+            Column::new("BY"),
+            Column::new("AGE"),
+            Column::new("MESSAGE"),
+            Column::wide_if("IN PLACE", versions.iter().all(|it| it.in_place.is_empty())),
+            Column::wide("ROOT"),
+        ];
+        let mut table = Table::new(columns, format!("`{}` has no versions.", self.dataset.name));
+        for version in versions {
+            table.row([
+                Cell::new(version.version),
+                Cell::new(aliases_of(&self.dataset, version.version)),
+                Cell::new(version.files),
+                Cell::bytes(version.bytes),
+                Cell::new(if version.run.is_empty() { &version.principal } else { &version.run }),
+                Cell::age(look, version.created_ms),
+                message_cell(version),
+                Cell::new(&version.in_place),
+                Cell::new(&version.root),
+            ]);
+        }
+        table
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let dataset = &self.dataset;
+        if let Some(version) = dataset.versions.first().filter(|_| self.is_one_version) {
+            return Some(fields(&[
+                ("dataset", format!("{}@{}", dataset.name, version.version)),
+                ("aliases", aliases_of(dataset, version.version)),
+                ("message", join_lines(&version.message)),
+                ("size", format!("{}, {}", count(version.files, "file"), bytes(version.bytes))),
+                ("in place", version.in_place.clone()),
+                ("created", time(version.created_ms)),
+                ("by", version.principal.clone()),
+                ("task", version.task.clone()),
+                ("made from", version.made_from.join(", ")),
+                ("root", version.root.clone()),
+            ]));
+        }
+        let alias = |it: &v1::DatasetAlias| {
+            format!("{} → {} ({})", it.name, it.version, age(look.now_ms, it.moved_ms))
+        };
+        let head = fields(&[
+            ("dataset", dataset.name.clone()),
+            ("aliases", dataset.aliases.iter().map(alias).collect::<Vec<_>>().join("; ")),
+            ("starts", dataset.triggers.join(", ")),
+        ]);
+        Some(format!("{head}\n{}", self.table(look).render(look)))
+    }
+}
+
+impl ListItem for v1::Dataset {
+    const MESSAGE: &'static str = "Dataset";
+
+    fn name(&self) -> String {
+        self.name.clone()
+    }
+
+    fn table(items: &[Self], look: &RenderOptions) -> Table {
+        let columns = ["NAME", "VERSIONS", "LATEST", "FILES", "SIZE", "ALIASES", "AGE", "MESSAGE"];
+        let empty = "No datasets yet; add one with `runyard datasets add NAME PATH`.";
+        let mut table = Table::new(columns.map(Column::new), empty);
+        for dataset in items {
+            let latest = dataset.versions.last().cloned().unwrap_or_default();
+            let aliases = dataset.aliases.iter().map(|it| format!("{}={}", it.name, it.version));
+            table.row([
+                Cell::new(&dataset.name),
+                Cell::new(dataset.versions_total),
+                Cell::new(dataset.latest),
+                Cell::new(latest.files),
+                Cell::bytes(latest.bytes),
+                Cell::new(aliases.collect::<Vec<_>>().join(" ")),
+                Cell::age(look, latest.created_ms),
+                message_cell(&latest),
+            ]);
+        }
+        table
+    }
+}

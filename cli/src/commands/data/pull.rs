@@ -1,0 +1,153 @@
+//! Downloads a dataset or model version into a directory.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use runyard_blobs::files::{Checkout, CheckoutOptions, FileError};
+use runyard_blobs::{RelPath, Tree, TreeFile};
+use runyard_client::{Client, CommandContext, data_transfer_error};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_output::{Progress, bytes, count, plain};
+use runyard_pipeline::IncludeFilter;
+use runyard_remote::RemoteManifest;
+use runyard_types::Digest;
+use serde_json::json;
+use tokio::task::block_in_place;
+
+use super::remote::{fetch, read_manifest};
+
+/// The flags of `datasets pull` and `models pull`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct PullArgs {
+    /// Destination directory; files that it already has are not downloaded
+    #[arg(long, value_name = "DIR")]
+    into: PathBuf,
+    /// Download only the matching files; repeatable, and `!GLOB` excludes
+    #[arg(long, value_name = "GLOB")]
+    include: Vec<String>,
+    /// Overwrite files that differ from the version's
+    #[arg(long)]
+    force: bool,
+    /// Delete files that the version does not have; with --include, only matching ones
+    #[arg(long)]
+    delete: bool,
+}
+
+/// The version to download.
+pub(crate) struct PulledVersion<'v> {
+    pub(crate) name: &'v str,
+    pub(crate) number: u64,
+    pub(crate) root: &'v str,
+    /// The location of an in-place version; otherwise empty.
+    pub(crate) in_place: &'v str,
+}
+
+/// Downloads `version`, and prints the result.
+pub(crate) async fn pull(
+    client: &Client,
+    env: &CommandContext,
+    version: PulledVersion<'_>,
+    args: PullArgs,
+) -> Result<()> {
+    let reference = format!("{}@{}", version.name, version.number);
+    let filter = IncludeFilter::new(&args.include).map_err(CliError::usage)?;
+    let (mut tree, manifest) = match version.in_place {
+        "" => (client.tree_listing(version.root).await?, None),
+        location => {
+            let manifest = read_manifest(client, version.root, location).await?;
+            (listing_of(&manifest)?, Some(manifest))
+        }
+    };
+    if !args.include.is_empty() {
+        tree.retain_files(|path| filter.matches(path));
+        if tree.files.is_empty() {
+            return Err(CliError::not_found(format!("--include selects no file of {reference}"))
+                .help("patterns follow gitignore: `*.csv` matches at any depth, and `train/` a directory"));
+        }
+    }
+    let place = plain(&args.into.to_string_lossy());
+    let tried = format!("failed to pull {reference} into `{place}`");
+    let failed = |error: FileError| data_transfer_error(error.into(), &tried);
+    let stat_cache = args.into.canonicalize().ok().map(|real| env.paths.data_stat_cache(&real));
+    let options = CheckoutOptions { overwrite: args.force, delete: args.delete, stat_cache };
+    let checkout =
+        block_in_place(|| Checkout::plan(tree, &args.into, &|path| filter.matches(path), &options));
+    let checkout = checkout.map_err(failed)?;
+    let extra = describe_extra(checkout.extra(), &reference);
+    if let Some(extra) = extra.as_ref().filter(|_| args.delete) {
+        env.confirm(&format!("`{place}` has {extra}; delete permanently?"))?;
+    }
+
+    let progress = Progress::new(&env.printer);
+    let downloaded = match manifest {
+        None => client.stage_checkout(&checkout, &tried, &progress).await?,
+        Some(mut manifest) => {
+            let pending = block_in_place(|| checkout.prepare()).map_err(failed)?;
+            let needed: BTreeSet<&str> =
+                pending.whole.iter().map(|file| file.path.as_str()).collect();
+            manifest.files.retain(|file| needed.contains(file.path.as_str()));
+            progress.line(&format!("● copying from {}", plain(version.in_place)));
+            fetch(&manifest, &checkout.staging_path(), &progress).await?;
+            manifest.total_bytes()
+        }
+    };
+    block_in_place(|| checkout.commit()).map_err(failed)?;
+
+    let (files, size) = (checkout.tree().files.len() as u64, checkout.tree().bytes());
+    let (deleted, kept) =
+        if args.delete { (checkout.extra().len(), 0) } else { (0, checkout.extra().len()) };
+    let deletions = if deleted > 0 {
+        format!(", {} deleted", count(deleted as u64, "file"))
+    } else {
+        String::new()
+    };
+    env.printer.note(&format!(
+        "✓ {reference} is in {place}: {}, {}, {} downloaded{deletions}",
+        count(files, "file"),
+        bytes(size),
+        bytes(downloaded)
+    ));
+    if let Some(extra) = extra.filter(|_| !args.delete) {
+        env.printer
+            .warn(&format!("warning: `{place}` also has {extra}; --delete removes such files"));
+    }
+    if !env.printer.is_structured_format() {
+        env.printer.data(format!("{place}\n").as_bytes())?;
+    }
+    env.printer.answer(&json!({
+        "name": version.name,
+        "version": version.number,
+        "root": version.root,
+        "path": args.into.display().to_string(),
+        "files": files,
+        "bytes": size,
+        "written_files": checkout.needed().count(),
+        "downloaded_bytes": downloaded,
+        "deleted_files": deleted,
+        "extra_files": kept,
+    }))
+}
+
+fn describe_extra(extra: &[PathBuf], reference: &str) -> Option<String> {
+    let first = plain(&extra.first().map(|path| Path::to_string_lossy(path))?);
+    Some(format!(
+        "{} that {reference} does not have, such as `{first}`",
+        count(extra.len() as u64, "file")
+    ))
+}
+
+/// Lists an in-place version as a tree whose files have no chunks.
+fn listing_of(manifest: &RemoteManifest) -> Result<Tree> {
+    let (mut files, mut dirs) = (Vec::new(), BTreeSet::new());
+    for file in &manifest.files {
+        let path = RelPath::parse(&file.path)
+            .context(CliErrorKind::Failed, || "invalid manifest".into())?;
+        let parent =
+            |path: &RelPath| path.split().map(|(parent, _)| parent).filter(|it| !it.is_empty());
+        dirs.extend(std::iter::successors(parent(&path), parent));
+        files.push(TreeFile { path, executable: false, size: file.size, chunks: Vec::new() });
+    }
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    let dirs = dirs.into_iter().collect();
+    Ok(Tree { root: Digest::of(&[]), dirs, files, links: Vec::new(), nodes: BTreeSet::new() })
+}

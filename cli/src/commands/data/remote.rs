@@ -1,0 +1,71 @@
+//! Access to buckets, hubs and mounts, with the user's own variables.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use runyard_client::Client;
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_output::Progress;
+use runyard_remote::{RemoteClient, RemoteError, RemoteErrorKind, RemoteManifest};
+
+/// The coordinator's limit on the size of a manifest.
+const MANIFEST_BYTES_MAX: u64 = 1 << 30;
+
+pub(super) fn remote_client() -> RemoteClient {
+    RemoteClient::new(|name| std::env::var(name).ok())
+}
+
+pub(super) fn remote_error(error: &RemoteError) -> CliError {
+    let kind = match error.kind() {
+        RemoteErrorKind::Invalid => CliErrorKind::Usage,
+        RemoteErrorKind::Denied => CliErrorKind::Auth,
+        RemoteErrorKind::NotFound => CliErrorKind::NotFound,
+        RemoteErrorKind::Changed => CliErrorKind::Conflict,
+        RemoteErrorKind::Truncated | RemoteErrorKind::Unavailable | RemoteErrorKind::Disk => {
+            CliErrorKind::Failed
+        }
+    };
+    CliError::new(kind, error.cause()).help(error.remedy())
+}
+
+/// Writes the files of `manifest` below `dir`.
+pub(super) async fn fetch(
+    manifest: &RemoteManifest,
+    dir: &Path,
+    progress: &Progress,
+) -> Result<()> {
+    if manifest.files.is_empty() {
+        return Ok(());
+    }
+    let (bar, done, total) =
+        (progress.bytes("downloading"), AtomicU64::new(0), manifest.total_bytes());
+    let advance = |more| bar.set(done.fetch_add(more, Ordering::Relaxed) + more, total);
+    let fetched = remote_client().fetch(manifest, &[], dir, advance).await;
+    bar.finish();
+    fetched.map_err(|error| remote_error(&error))
+}
+
+/// Reads the manifest of an in-place version from its tree.
+pub(super) async fn read_manifest(
+    client: &Client,
+    root: &str,
+    location: &str,
+) -> Result<RemoteManifest> {
+    let files = client.read_tree(root, "the version's manifest", MANIFEST_BYTES_MAX).await?;
+    let bytes = files.first().map(|(_, bytes)| bytes.as_slice()).unwrap_or_default();
+    let manifest = RemoteManifest::from_bytes(bytes).map_err(|error| remote_error(&error))?;
+    // Another user wrote the manifest. It must not lead this host anywhere but to the shown place.
+    if manifest.source != location {
+        let error = format!("the manifest of {location} names another location");
+        return Err(CliError::failed(error).help("add the version again"));
+    }
+    Ok(manifest)
+}
+
+/// Creates a directory below `$TMPDIR` that is removed when it is dropped.
+pub(super) fn temporary_dir() -> Result<tempfile::TempDir> {
+    let created = tempfile::Builder::new().prefix("runyard-").tempdir();
+    let created =
+        created.context(CliErrorKind::Failed, || "failed to create a temporary directory".into());
+    created.map_err(|error| error.help("set TMPDIR to a writable directory with free space"))
+}

@@ -1,0 +1,299 @@
+//! The data of a new version: where it comes from, and its upload.
+
+use std::path::{Path, PathBuf};
+
+use runyard_blobs::files::{
+    ExcludedEntries, RootDir, STAGING_DIR, ScanLimits, scan_paths, scan_user_path_excluding,
+};
+use runyard_blobs::{PublishedTree, RelPath};
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_output::{Progress, bytes, count, plain};
+use runyard_pipeline::RemoteSource;
+use runyard_remote::{RemoteManifest, pin_directory};
+use runyard_types::Digest;
+
+use super::remote::{fetch, remote_client, remote_error, temporary_dir};
+
+/// The state of other tools, which is not data and may hold credentials.
+const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
+/// How the coordinator says that a chunk was collected between the upload and the request.
+const INCOMPLETE: &str = "is incomplete in the store";
+const UPLOADS_MAX: u32 = 3;
+
+/// The flags that select the files of a new version.
+#[derive(Debug, clap::Args)]
+pub(crate) struct SelectionArgs {
+    /// Leave out the files that match this gitignore pattern; repeatable
+    #[arg(long, value_name = "GLOB")]
+    exclude: Vec<String>,
+    /// Take only the matching files of a bucket or a hub repository; repeatable
+    #[arg(long, value_name = "GLOB")]
+    include: Vec<String>,
+}
+
+/// The place that a new version comes from.
+#[derive(Debug, PartialEq)]
+pub(crate) enum DataSource {
+    Local {
+        path: PathBuf,
+        exclude: Vec<String>,
+    },
+    /// Data that is downloaded and then stored.
+    Remote {
+        source: RemoteSource,
+        include: Vec<String>,
+    },
+    InPlaceBucket(RemoteSource),
+    InPlaceMount(PathBuf),
+}
+
+/// Files on this host that are ready to be uploaded.
+pub(crate) struct PreparedData {
+    /// Where the data came from. A hub repository is named with its commit.
+    pub(crate) origin: String,
+    path: PathBuf,
+    files: PreparedFiles,
+}
+
+enum PreparedFiles {
+    Local {
+        exclude: Vec<String>,
+    },
+    /// A download, which is kept until the version has been added so that a retry can reuse it.
+    Downloaded(Vec<RelPath>),
+    Manifest {
+        _dir: tempfile::TempDir,
+    },
+}
+
+impl DataSource {
+    /// Interprets the command's `PATH`.
+    pub(crate) fn parse(text: &str, in_place: bool, selection: SelectionArgs) -> Result<Self> {
+        let SelectionArgs { exclude, mut include } = selection;
+        let remote = text.contains("://").then(|| text.parse::<RemoteSource>()).transpose();
+        let remote = remote.map_err(|error| CliError::usage(error.to_string()))?;
+        let refused = |error: &str, help: &str| Err(CliError::usage(error).help(help));
+        match (remote, text.strip_prefix("mount:")) {
+            _ if in_place && !(exclude.is_empty() && include.is_empty()) => refused(
+                "--in-place versions a whole location",
+                "name a narrower one, or select files with `include:` where the dataset is used",
+            ),
+            (Some(source @ RemoteSource::S3 { .. }), _) if in_place => {
+                Ok(Self::InPlaceBucket(source))
+            }
+            (None, Some(path)) if in_place && path.starts_with('/') => {
+                Ok(Self::InPlaceMount(path.into()))
+            }
+            _ if in_place => refused(
+                "--in-place needs a location that the agents can read",
+                "use s3://BUCKET/PREFIX, or mount:/PATH for a path that is the same on every node",
+            ),
+            (None, Some(_)) => refused(
+                "a `mount:` path can only be a dataset with --in-place",
+                "add --in-place, or leave out `mount:` to store a copy",
+            ),
+            (Some(source), _) => {
+                include.extend(exclude.iter().map(|pattern| format!("!{pattern}")));
+                Ok(Self::Remote { source, include })
+            }
+            (None, None) if !include.is_empty() => refused(
+                "--include applies only to a bucket or a hub repository",
+                "use --exclude for a local directory",
+            ),
+            (None, None) => {
+                let exclude =
+                    DEFAULT_EXCLUDES.into_iter().map(str::to_owned).chain(exclude).collect();
+                Ok(Self::Local { path: text.into(), exclude })
+            }
+        }
+    }
+
+    /// Lists, hashes or downloads the data, as its kind requires.
+    pub(crate) async fn prepare(
+        self,
+        env: &CommandContext,
+        progress: &Progress,
+    ) -> Result<PreparedData> {
+        match self {
+            Self::Local { path, exclude } => local(path, exclude),
+            Self::Remote { source, include } => {
+                let pinned = remote_client().pin(&source, &include).await;
+                let manifest = pinned.map_err(|error| remote_error(&error))?;
+                downloaded(manifest, &env.paths.cache.join("downloads"), progress).await
+            }
+            Self::InPlaceBucket(source) => {
+                progress.line(&format!("● listing {}", plain(&source.to_string())));
+                let pinned = remote_client().pin(&source, &[]).await;
+                in_place(pinned.map_err(|error| remote_error(&error))?)
+            }
+            Self::InPlaceMount(path) => {
+                progress.line(&format!("● hashing {}", plain(&path.to_string_lossy())));
+                let pinned = tokio::task::block_in_place(|| pin_directory(&path));
+                in_place(pinned.map_err(|error| remote_error(&error))?)
+            }
+        }
+    }
+}
+
+fn local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
+    let real = path
+        .canonicalize()
+        .context(CliErrorKind::NotFound, || format!("cannot open `{}`", path.display()))?;
+    if real.join(STAGING_DIR).exists() {
+        let error = format!("a pull into `{}` has not finished", path.display());
+        let help = format!(
+            "repeat the pull, or remove `{STAGING_DIR}` there to add the files as they are"
+        );
+        return Err(CliError::new(CliErrorKind::Conflict, error).help(help));
+    }
+    Ok(PreparedData {
+        origin: real.display().to_string(),
+        path,
+        files: PreparedFiles::Local { exclude },
+    })
+}
+
+async fn downloaded(
+    mut manifest: RemoteManifest,
+    downloads: &Path,
+    progress: &Progress,
+) -> Result<PreparedData> {
+    let path = downloads.join(Digest::of(&manifest.to_bytes()).to_string());
+    let origin = origin_of(&manifest);
+    let files =
+        manifest.files.iter().map(|file| RelPath::parse(&file.path)).collect::<Result<_, _>>();
+    let files = files.context(CliErrorKind::Usage, || format!("cannot store {origin}"))?;
+    // A file appears only once it is complete and verified.
+    manifest
+        .files
+        .retain(|file| !path.join(&file.path).metadata().is_ok_and(|it| it.len() == file.size));
+    let (number, size) =
+        (count(manifest.files.len() as u64, "file"), bytes(manifest.total_bytes()));
+    progress.line(&plain(&format!(
+        "● downloading {number}, {size}, from {origin} into {}",
+        path.display()
+    )));
+    fetch(&manifest, &path, progress).await?;
+    Ok(PreparedData { origin, path, files: PreparedFiles::Downloaded(files) })
+}
+
+fn origin_of(manifest: &RemoteManifest) -> String {
+    let before = |separator| manifest.source.split(separator).next().unwrap_or_default();
+    match &manifest.revision {
+        Some(commit) => format!("{}@{commit}", before('@')),
+        // A URL's query can hold a signature.
+        None if manifest.source.starts_with("http") => before('?').to_owned(),
+        None => manifest.source.clone(),
+    }
+}
+
+fn in_place(manifest: RemoteManifest) -> Result<PreparedData> {
+    let dir = temporary_dir()?;
+    let path = dir.path().join(RemoteManifest::FILE_NAME);
+    fs_err::write(&path, manifest.to_bytes())
+        .context(CliErrorKind::Failed, || "failed to write the manifest".into())?;
+    Ok(PreparedData { origin: manifest.source, path, files: PreparedFiles::Manifest { _dir: dir } })
+}
+
+impl PreparedData {
+    /// Uploads the files, and passes their tree's root to `register`.
+    pub(crate) async fn add<T>(
+        &self,
+        client: &Client,
+        env: &CommandContext,
+        progress: &Progress,
+        register: impl AsyncFn(String) -> Result<T>,
+    ) -> Result<(T, PublishedTree)> {
+        let (path, limits) = (&self.path, ScanLimits::default());
+        let scan = || match &self.files {
+            PreparedFiles::Local { exclude } => scan_user_path_excluding(path, limits, exclude),
+            PreparedFiles::Downloaded(files) => scan_paths(RootDir::open(path)?, files, limits),
+            PreparedFiles::Manifest { .. } => scan_user_path_excluding(path, limits, &[]),
+        };
+        let real =
+            matches!(self.files, PreparedFiles::Local { .. }).then(|| Path::new(&self.origin));
+        let (mut uploads, mut new_bytes, mut uploaded_bytes) = (0, 0, 0);
+        loop {
+            let (tree, excluded) =
+                client.upload_unchanging(&scan, real, &env.paths, progress).await?;
+            uploads += 1;
+            new_bytes += tree.new_bytes;
+            uploaded_bytes += tree.uploaded_bytes;
+            if uploads == 1 && excluded.count > 0 {
+                env.printer.note(&plain(&describe_excluded(&excluded)));
+            }
+            match register(tree.root.to_string()).await {
+                Err(error) if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE) => {}
+                Err(error) if error.kind == CliErrorKind::Unreachable => {
+                    return Err(error.help(
+                        "the version may have been added; repeating the command adds no second one",
+                    ));
+                }
+                Err(error) => return Err(error),
+                Ok(added) => {
+                    if let PreparedFiles::Downloaded(_) = self.files
+                        && let Err(error) = fs_err::remove_dir_all(path)
+                    {
+                        env.printer.warn(&format!("warning: {error}"));
+                    }
+                    return Ok((added, PublishedTree { new_bytes, uploaded_bytes, ..tree }));
+                }
+            }
+        }
+    }
+}
+
+fn describe_excluded(excluded: &ExcludedEntries) -> String {
+    let examples: Vec<&str> = excluded.examples.iter().map(RelPath::as_str).collect();
+    match excluded.count - examples.len() as u64 {
+        0 => format!("left out {}", examples.join(", ")),
+        more => format!("left out {} and {more} more", examples.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(text: &str, in_place: bool, include: &[&str], exclude: &[&str]) -> Result<DataSource> {
+        let owned = |patterns: &[&str]| patterns.iter().map(ToString::to_string).collect();
+        DataSource::parse(
+            text,
+            in_place,
+            SelectionArgs { include: owned(include), exclude: owned(exclude) },
+        )
+    }
+
+    #[test]
+    fn flags_that_do_not_apply_to_the_source_are_refused() {
+        for (parsed, remedy) in [
+            (parse("data", true, &[], &[]), "mount:/PATH"),
+            (parse("mount:data", true, &[], &[]), "mount:/PATH"),
+            (parse("hf://org/name@main", true, &[], &[]), "s3://BUCKET"),
+            (parse("mount:/data", false, &[], &[]), "add --in-place"),
+            (parse("s3://bucket/a", true, &[], &["x"]), "narrower"),
+            (parse("data", false, &["x"], &[]), "--exclude"),
+        ] {
+            let text = parsed.expect_err(remedy).render();
+            assert!(text.contains(remedy), "{text}");
+        }
+        assert!(parse("gs://bucket/a", false, &[], &[]).is_err());
+        let source = "s3://bucket/a".parse().expect("a source");
+        let expected = DataSource::Remote { source, include: vec!["*.csv".into(), "!old".into()] };
+        assert_eq!(parse("s3://bucket/a", false, &["*.csv"], &["old"]).expect("valid"), expected);
+    }
+
+    #[test]
+    fn origin_has_the_commit_and_no_signature() {
+        let origin = |source: &str, revision: Option<&str>| {
+            origin_of(&RemoteManifest {
+                source: source.into(),
+                revision: revision.map(Into::into),
+                ..Default::default()
+            })
+        };
+        assert_eq!(origin("hf://org/name@main", Some("abc")), "hf://org/name@abc");
+        assert_eq!(origin("https://example.com/m.bin?sig=1", None), "https://example.com/m.bin");
+    }
+}

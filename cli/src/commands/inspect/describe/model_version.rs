@@ -1,0 +1,58 @@
+//! Detail view of one version of a model.
+
+use runyard_errors::Result;
+use runyard_output::{Printable, RenderOptions, Table, bytes, count, join_lines, time};
+use serde_json::Value;
+
+use super::{ModelView, fields};
+
+/// Printable details of a model that has only the selected version.
+#[derive(Debug)]
+pub(crate) struct ModelVersionView(pub(crate) ModelView);
+
+/// Formats tags or parameters as `KEY=VALUE KEY`.
+pub(super) fn key_values(pairs: &std::collections::BTreeMap<String, String>) -> String {
+    let pair = |(key, value): (&String, &String)| {
+        if value.is_empty() { key.clone() } else { format!("{key}={value}") }
+    };
+    pairs.iter().map(pair).collect::<Vec<_>>().join(" ")
+}
+
+impl Printable for ModelVersionView {
+    fn json(&self) -> Result<Value> {
+        self.0.json()
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.names()
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        self.0.table(look)
+    }
+
+    fn text(&self, _look: &RenderOptions) -> Option<String> {
+        let ModelView(model) = &self.0;
+        let version = model.versions.first()?;
+        let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
+        let size = (version.files > 0)
+            .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
+        Some(fields(&[
+            ("model", format!("{}@{}", model.name, version.version)),
+            ("aliases", aliases.map(|alias| alias.name.as_str()).collect::<Vec<_>>().join(",")),
+            ("status", version.status.clone()),
+            ("description", join_lines(&version.description)),
+            ("tags", key_values(&version.tags)),
+            ("size", size.unwrap_or_default()),
+            ("created", time(version.created_ms)),
+            ("by", version.principal.clone()),
+            ("source", version.source.clone()),
+            ("task", version.task.clone()),
+            ("commit", version.commit.clone()),
+            ("tuned", key_values(&version.tuned_params)),
+            ("made from", version.made_from.join(", ")),
+            ("gate record", version.gate_record.clone()),
+            ("root", version.root.clone()),
+        ]))
+    }
+}

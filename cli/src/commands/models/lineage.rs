@@ -1,0 +1,217 @@
+//! `runyard lineage`: shows what a version or a deployment was made from, and what used it.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt::Write as _;
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of, plain};
+use runyard_proto::v1::{self, LineageNode};
+use serde_json::Value;
+
+/// The depth at which a branch continues as a new tree, so that long chains fit the terminal.
+const DEPTH_MAX: usize = 12;
+
+/// Arguments of `runyard lineage`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// NAME@VERSION or NAME@ALIAS of a dataset or model, or the name of a deployment
+    #[arg(value_name = "REF")]
+    reference: String,
+    /// Show only what it was made from
+    #[arg(long, conflicts_with = "downstream")]
+    upstream: bool,
+    /// Show only the datasets, models and deployments that used it
+    #[arg(long)]
+    downstream: bool,
+}
+
+/// Runs `runyard lineage`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.reader().await?;
+    let request = v1::TraceRequest {
+        project: client.project.clone(),
+        reference: args.reference,
+        skip_upstream: args.downstream,
+        skip_downstream: args.upstream,
+    };
+    let traced = client.read(|client| {
+        let (mut provenance, request) = (client.provenance(), request.clone());
+        async move { provenance.trace(request).await }
+    });
+    let view = LineageView { graph: traced.await?, request };
+    env.printer.show(&view)?;
+    if view.graph.truncated {
+        env.printer.warn("the most distant versions are left out; ask again from one at the edge");
+    }
+    if view.graph.unrecorded_versions > 0 {
+        env.printer.warn(&format!(
+            "the inputs of {} later model versions were not recorded, because they are from before `runyard \
+             cluster finalize`; `runyard why NAME@VERSION` shows what each one read",
+            view.graph.unrecorded_versions
+        ));
+    }
+    Ok(ExitOutcome::OK)
+}
+
+struct LineageView {
+    graph: v1::LineageGraph,
+    request: v1::TraceRequest,
+}
+
+/// The nodes that a tree shows below each node, by its id.
+type Branches<'a> = BTreeMap<&'a str, Vec<&'a LineageNode>>;
+
+impl Printable for LineageView {
+    fn json(&self) -> Result<Value> {
+        json_of("LineageGraph", &self.graph)
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let columns = ["DIRECTION", "ID", "ALIASES", "STATE", "RUN", "COMMIT", "MADE FROM"];
+        let mut table = Table::new(columns.map(Column::new), "");
+        let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
+        for (direction, nodes) in
+            [("subject", subject.as_slice()), ("upstream", upstream), ("downstream", downstream)]
+        {
+            for node in nodes {
+                let (aliases, made_from) = (node.aliases.join(" "), node.made_from.join(", "));
+                let cells: [&str; 7] = [
+                    direction,
+                    &node.id,
+                    &aliases,
+                    &node.state,
+                    &node.run,
+                    &node.commit,
+                    &made_from,
+                ];
+                table.row(cells.map(Cell::new));
+            }
+        }
+        table
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.graph
+            .upstream
+            .iter()
+            .chain(&self.graph.downstream)
+            .map(|node| node.id.clone())
+            .collect()
+    }
+
+    fn text(&self, _look: &RenderOptions) -> Option<String> {
+        let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
+        let subject = subject.as_ref()?;
+        let mut text = format!("{}\n", label(subject));
+        if !self.request.skip_upstream && !upstream.is_empty() {
+            let by_id: BTreeMap<_, _> = upstream.iter().map(|node| (&node.id, node)).collect();
+            let branches = upstream.iter().chain([subject]).map(|node| {
+                (
+                    node.id.as_str(),
+                    node.made_from.iter().filter_map(|id| by_id.get(id).copied()).collect(),
+                )
+            });
+            text.push_str("\nMade from\n");
+            draw(&mut text, subject, &branches.collect());
+        }
+        if !self.request.skip_downstream && subject.kind != "deployment" {
+            let mut branches = Branches::new();
+            for node in downstream {
+                node.made_from.iter().for_each(|id| branches.entry(id).or_default().push(node));
+            }
+            text.push_str(if downstream.is_empty() {
+                "\nUsed by no version or deployment\n"
+            } else {
+                "\nUsed by\n"
+            });
+            draw(&mut text, subject, &branches);
+        }
+        Some(text)
+    }
+}
+
+/// Draws the tree below `root`. A node's branches are drawn only where it first appears.
+fn draw<'a>(text: &mut String, root: &'a LineageNode, branches: &Branches<'a>) {
+    let below = |node: &LineageNode, indent: String, depth: usize| {
+        let nodes = branches.get(node.id.as_str()).into_iter().flatten().rev().enumerate();
+        nodes
+            .map(move |(from_end, node)| (*node, indent.clone(), from_end == 0, depth))
+            .collect::<Vec<_>>()
+    };
+    let (mut drawn, mut roots) = (BTreeSet::new(), VecDeque::from([root]));
+    while let Some(next) = roots.pop_front() {
+        if next.id != root.id {
+            let _ = writeln!(text, "{}, continued", plain(&next.id));
+        }
+        let mut stack = below(next, String::new(), 1);
+        while let Some((node, indent, is_last, depth)) = stack.pop() {
+            let (line, inner) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+            let has_branches = branches.get(node.id.as_str()).is_some_and(|all| !all.is_empty());
+            let shown = if !drawn.insert(&node.id) {
+                format!("{}  (see above)", plain(&node.id))
+            } else if has_branches && depth == DEPTH_MAX {
+                roots.push_back(node);
+                format!("{}  (continued below)", label(node))
+            } else {
+                stack.extend(below(node, format!("{indent}{inner}"), depth + 1));
+                label(node)
+            };
+            let _ = writeln!(text, "{indent}{line}{shown}");
+        }
+    }
+}
+
+fn label(node: &LineageNode) -> String {
+    let mut facts: Vec<String> = node.aliases.iter().map(|alias| format!("@{alias}")).collect();
+    let commit: String = node.commit.chars().take(8).collect();
+    let state = if node.state == "registered" { "" } else { &node.state };
+    let adder = if node.run.is_empty() { &node.principal } else { "" };
+    let place = if node.kind == "dataset" { "in place at " } else { "from " };
+    for (words, value) in [
+        ("", state),
+        ("run ", &node.run),
+        ("commit ", &commit),
+        ("added by ", adder),
+        (place, &node.source),
+    ] {
+        facts.extend((!value.is_empty()).then(|| format!("{words}{value}")));
+    }
+    facts.extend(
+        node.unrecorded.then(|| {
+            format!("inputs not recorded: see `runyard why {}@{}`", node.name, node.version)
+        }),
+    );
+    plain(format!("{}  {}", node.id, facts.join(", ")).trim_end()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn node(id: &str) -> LineageNode {
+        LineageNode { id: id.into(), ..Default::default() }
+    }
+
+    #[test]
+    fn shared_inputs_are_drawn_once_and_control_characters_stay_text() {
+        let [root, left, right, shared] = ["root", "left", "right\u{1b}[2J", "shared"].map(node);
+        let branches =
+            [(&root, vec![&left, &right]), (&left, vec![&shared]), (&right, vec![&shared])];
+        let mut text = String::new();
+        draw(&mut text, &root, &branches.map(|(node, all)| (node.id.as_str(), all)).into());
+        let right = plain(&right.id);
+        assert_eq!(text, format!("├─ left\n│  └─ shared\n└─ {right}\n   └─ shared  (see above)\n"));
+        assert!(!text.contains('\u{1b}'));
+    }
+
+    #[test]
+    fn a_long_chain_keeps_its_lines_short() {
+        let nodes: Vec<_> = (0..10_000).map(|number| node(&number.to_string())).collect();
+        let branches = nodes.windows(2).map(|pair| (pair[0].id.as_str(), vec![&pair[1]])).collect();
+        let mut text = String::new();
+        draw(&mut text, &nodes[0], &branches);
+        assert_eq!(text.lines().filter(|line| line.contains('└')).count(), 9_999);
+        assert!(text.lines().all(|line| line.chars().count() < 80));
+    }
+}

@@ -1,0 +1,142 @@
+//! `runyard reproduce`: runs the stages that made a version again, and compares their outputs.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use runyard_client::{Client, CommandContext};
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, Progress, RenderOptions, Table, json_of, plain};
+use runyard_proto::v1;
+use serde_json::Value;
+
+use crate::commands::runs::run::{AttachOutcome, attached};
+use crate::commands::runs::watch::follow;
+use crate::commands::value_parsers::parse_duration;
+
+/// Arguments of `runyard reproduce`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// NAME@VERSION or NAME@ALIAS of a model or dataset; or a run that this command started, to see
+    /// its comparison
+    #[arg(value_name = "REF")]
+    reference: String,
+    /// Print the name of the new run and exit without waiting
+    #[arg(short, long, conflicts_with = "timeout")]
+    detach: bool,
+    /// Stop waiting after this long (exit code 8)
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    timeout: Option<Duration>,
+}
+
+/// Runs `runyard reproduce`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.client().await?;
+    let is_version = args.reference.find('@').is_some_and(|at| at > 0);
+    let run = if is_version {
+        start(&client, env, &args).await?
+    } else {
+        let run = client.target(&args.reference).await?.run;
+        // Refuses any other run at once, instead of after waiting for it.
+        compare(&client, &run).await?;
+        run
+    };
+    if args.detach {
+        env.printer.next(&format!("runyard reproduce {run}"));
+        return Ok(ExitOutcome::OK);
+    }
+    let progress = Progress::new(&env.printer);
+    let watching = follow(&client, &progress, &run, |_| Ok(false));
+    if let AttachOutcome::Detached(exit) =
+        attached(env, &progress, &run, args.timeout, watching).await?
+    {
+        env.printer.next(&format!("runyard reproduce {run}"));
+        return Ok(exit);
+    }
+    let report = compare(&client, &run).await?;
+    env.printer.show(&ReportView(&report))?;
+    let version = &report.version;
+    match report.verdict.as_str() {
+        "same" => {
+            env.printer.note(&format!("{run} reproduced {version} byte for byte"));
+            Ok(ExitOutcome::OK)
+        }
+        "different" => Err(CliError::failed(format!("the output of {run} differs from {version}")).help(
+            "start with the first output that differs; usual causes are unseeded random numbers, timestamps in \
+             files, nondeterministic GPU kernels and requirements without a fixed version",
+        )),
+        _ => Err(CliError::failed(format!("{run} ended without making {version} again"))
+            .help(format!("run `runyard why {run}` for details"))),
+    }
+}
+
+/// Starts the run and returns its name.
+async fn start(client: &Client, env: &CommandContext, args: &Args) -> Result<String> {
+    let started = client.write(|client| {
+        let mut provenance = client.provenance();
+        let request =
+            v1::ReproduceRequest { project: client.project, reference: args.reference.clone() };
+        async move { provenance.reproduce(request).await }
+    });
+    let started = started.await?;
+    let v1::ReproduceResponse { run, version, original_run, stages } = &started;
+    env.printer.note(&plain(&format!(
+        "{run} repeats {} of {original_run}, which made {version}",
+        stages.join(", ")
+    )));
+    if args.detach && env.printer.is_structured_format() {
+        env.printer.answer(&json_of("ReproduceResponse", &started)?)?;
+    } else if args.detach {
+        env.printer.data(format!("{}\n", plain(run)).as_bytes())?;
+    }
+    Ok(started.run)
+}
+
+async fn compare(client: &Client, run: &str) -> Result<v1::ReproductionReport> {
+    let compared = client.read(|client| {
+        let mut provenance = client.provenance();
+        let request =
+            v1::CompareReproductionRequest { project: client.project, run: run.to_owned() };
+        async move { provenance.compare_reproduction(request).await }
+    });
+    compared.await
+}
+
+struct ReportView<'a>(&'a v1::ReproductionReport);
+
+impl Printable for ReportView<'_> {
+    fn json(&self) -> Result<Value> {
+        json_of("ReproductionReport", self.0)
+    }
+
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let mut table =
+            Table::new(["OUTPUT", "RESULT", "VERSION", "CHANGED FILES"].map(Column::new), "");
+        for output in &self.0.outputs {
+            let more = output.changed_files_total.saturating_sub(output.changed_files.len() as u64);
+            let more = (more > 0).then(|| format!("and {more} more"));
+            let files: Vec<&str> =
+                output.changed_files.iter().chain(&more).map(String::as_str).collect();
+            let version = if output.is_version { self.0.version.as_str() } else { "" };
+            table.row([&output.name, &output.verdict, version, &files.join(", ")].map(Cell::new));
+        }
+        table
+    }
+
+    fn names(&self) -> Vec<String> {
+        vec![self.0.run.clone()]
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let mut text = self.table(look).render(look);
+        for metric in &self.0.metrics {
+            // All digits, because the values may differ only in the last.
+            let [before, now] = [metric.original, metric.value]
+                .map(|it| it.map_or("none".to_owned(), |it| it.to_string()));
+            let _ = writeln!(text, "metric {} was {before} and is {now}", plain(&metric.name));
+        }
+        for change in &self.0.changed_inputs {
+            let _ = writeln!(text, "{}", plain(change));
+        }
+        Some(text)
+    }
+}

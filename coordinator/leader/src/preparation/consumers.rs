@@ -1,0 +1,91 @@
+//! Predicts whether the stages that need a built-in stage will run, so that nothing is fetched for a
+//! stage that is skipped.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::expr::{Expr, Value};
+use runyard_pipeline::{Preparation, Stage, StageKind};
+use runyard_state::State;
+use runyard_state::entity::Run;
+use runyard_types::StageName;
+
+use crate::expressions::TaskEnv;
+
+/// Whether a stage will run, if no further stage fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StageOutlook {
+    Runs,
+    Skipped,
+    /// Its condition, or that of a stage before it, depends on results that do not exist yet.
+    Undecided,
+}
+
+/// The outlook of each stage of a run's pipeline file.
+#[derive(Debug)]
+pub struct StageOutlooks(BTreeMap<StageName, StageOutlook>);
+
+impl StageOutlooks {
+    pub fn of(state: &State, run: &Run) -> Self {
+        let mut all = Self(BTreeMap::new());
+        for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
+            all.0.insert(stage.name.clone(), all.predict(state, run, stage));
+        }
+        all
+    }
+
+    /// Returns the outlook of a built-in stage, from those of the waiting stages that need it.
+    ///
+    /// It is undecided only if all of theirs are. A stage that will be skipped still waits for the
+    /// built-in stage, and an undecided one may wait for that stage in turn.
+    pub(super) fn of_built_in(&self, run: &Run, name: &StageName) -> StageOutlook {
+        let waits = |stage: &&Stage| {
+            stage.needs.contains(name)
+                && run.stages.get(&stage.name).is_some_and(|progress| progress.waiting > 0)
+        };
+        let consumers = run.pipeline.stages.iter().filter(waits);
+        let outlooks = consumers.filter_map(|stage| self.0.get(&stage.name).copied());
+        let combine = |one, other| if one == other { one } else { StageOutlook::Runs };
+        outlooks.reduce(combine).unwrap_or(StageOutlook::Skipped)
+    }
+
+    /// Predicts `stage` from the outlooks of the stages before it.
+    fn predict(&self, state: &State, run: &Run, stage: &Stage) -> StageOutlook {
+        let (mut is_open, mut is_blocked, mut is_unsure) = (false, false, false);
+        for need in stage.needs.iter().filter(|need| !Preparation::is_stage_name(need)) {
+            match run.stages.get(need) {
+                Some(progress) if progress.is_final() => is_blocked |= !progress.is_success(),
+                Some(_) => {
+                    is_open = true;
+                    is_blocked |= self.0.get(need) == Some(&StageOutlook::Skipped);
+                    is_unsure |= self.0.get(need) == Some(&StageOutlook::Undecided);
+                }
+                None => {}
+            }
+        }
+        // A condition that does not parse or evaluate fails its task, which is not a skip.
+        let condition = stage.condition.as_deref().and_then(|source| Expr::parse(source).ok());
+        let asks_status = condition.as_ref().is_some_and(Expr::asks_status);
+        let is_held_back =
+            matches!(stage.kind, StageKind::Deploy(_)) && run.policy.no_promote.is_some();
+        if is_held_back || is_blocked && !asks_status {
+            return StageOutlook::Skipped;
+        }
+        if let Some(condition) = condition {
+            let reads_results = condition.references().any(|(name, _)| name.stage().is_some());
+            if is_open && (asks_status || reads_results) {
+                return StageOutlook::Undecided;
+            }
+            let mut tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
+            let is_false = tasks.all(|task| {
+                matches!(
+                    condition.eval(&TaskEnv { state, run, stage, task }),
+                    Ok(Value::Bool(false))
+                )
+            });
+            if is_false {
+                return StageOutlook::Skipped;
+            }
+        }
+        if is_unsure { StageOutlook::Undecided } else { StageOutlook::Runs }
+    }
+}

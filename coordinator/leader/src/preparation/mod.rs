@@ -1,0 +1,16 @@
+//! Decisions about the built-in stages that pin, verify, fetch and check inputs, and about the
+//! inputs that they prepare.
+
+mod consumers;
+mod credentials;
+mod inputs;
+mod steps;
+#[cfg(test)]
+mod tests;
+
+pub use consumers::StageOutlooks;
+pub(crate) use credentials::credential_names;
+pub(crate) use inputs::{commit_variables, hub_snapshot, prepared_source, unprepared_reason};
+pub use steps::{
+    PreparationReadiness, PreparationWork, keep_recorded, preparation_readiness, same_fetch,
+};

@@ -1,0 +1,210 @@
+//! Resolves the task of a built-in stage: its inputs, its cache key, and whether it must run.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::{
+    Pipeline, Preparation, PreparationStep, RecordedOutput, RecordedPreparation, RemoteSource,
+    Source, Stage,
+};
+use runyard_state::entity::{
+    OutputRoot, ResolvedInput, ResolvedSource, Run, Task, TaskResult, TaskState,
+};
+use runyard_state::{Resolution, State};
+use runyard_types::{Cause, Digest, StageName, encode};
+
+use super::consumers::{StageOutlook, StageOutlooks};
+use super::credentials::credentials_env;
+use super::inputs::{
+    only_task, output_root, prepared_source, step_task, unprepared_reason, verified_mount,
+};
+use crate::permissions::check_owner_may_submit;
+
+/// Increment this when a change to the built-in stages affects their results.
+const KEY_VERSION: u32 = 1;
+
+/// What the state alone determines about the waiting task of a built-in stage.
+#[derive(Debug)]
+pub enum PreparationReadiness {
+    Is(Resolution),
+    /// It is not yet known whether any stage will use the input.
+    Later,
+    Runs(PreparationWork),
+}
+
+/// The task of a built-in stage, ready to be queued or restored.
+#[derive(Debug)]
+pub struct PreparationWork {
+    pub inputs: Vec<ResolvedInput>,
+    pub env: BTreeMap<String, String>,
+    /// Covers neither the code nor the stage's name, so all pipelines of a project share results.
+    /// It covers the names of the credentials, so that a run without them gets nothing that was
+    /// read with them.
+    pub key: Digest,
+    /// Whether a cached result may be restored.
+    pub uses_cache: bool,
+    /// The result in the run that is reproduced.
+    pub recorded: Option<TaskResult>,
+}
+
+/// Decides what happens to the waiting task of a built-in stage.
+///
+/// # Errors
+/// Returns the cause and reason if the task cannot start.
+pub fn preparation_readiness(
+    state: &State,
+    run: &Run,
+    (stage, preparation): (&Stage, &Preparation),
+    outlooks: &StageOutlooks,
+) -> Result<PreparationReadiness, (Cause, String)> {
+    if let Some(reason) = &run.cancelled {
+        return Err((Cause::Cancelled, reason.clone()));
+    }
+    let skip = |reason: String| Ok(PreparationReadiness::Is(Resolution::Skip { reason }));
+    let outlook = outlooks.of_built_in(run, &stage.name);
+    if outlook == StageOutlook::Skipped {
+        return skip("no stage that runs uses the input".to_owned());
+    }
+    if let Some(reason) = unprepared_reason(state, run, stage)? {
+        return skip(reason);
+    }
+    // A pin records the source as it is when the run starts.
+    if outlook == StageOutlook::Undecided && preparation.step != PreparationStep::Pin {
+        return Ok(PreparationReadiness::Later);
+    }
+    let inputs = inputs(state, run, stage, preparation)?;
+    let env = credentials_env(state, run, preparation);
+    let pinned = run.pinned.get(&preparation.input.source.to_string());
+    let is_mounted = inputs.iter().any(|it| matches!(it.source, ResolvedSource::Mount { .. }));
+    let content = inputs.iter().find_map(|input| match input.source {
+        ResolvedSource::Tree(root) => Some(root),
+        _ => None,
+    });
+    let content = content.or(pinned.map(|version| version.root));
+    let source = (preparation.step == PreparationStep::Pin).then_some(&preparation.input.source);
+    let (include, checks) = (&preparation.input.include, &preparation.input.checks);
+    let covered = (preparation.step, source, content, include, checks, &env);
+    let key = Digest::of(&encode(&("built-in stage", KEY_VERSION, covered)));
+    let uses_cache = match preparation.step {
+        PreparationStep::Pin | PreparationStep::Verify => {
+            preparation.reuses_result || is_immutable(&preparation.input.source) && !run.no_cache
+        }
+        PreparationStep::Fetch => true,
+        PreparationStep::Check => !run.no_cache,
+    };
+    let recorded =
+        recorded_result(preparation).filter(|result| !is_mounted || !result.outputs.is_empty());
+    Ok(PreparationReadiness::Runs(PreparationWork { inputs, env, key, uses_cache, recorded }))
+}
+
+/// Returns whether a source names its content, by a digest or a commit.
+fn is_immutable(source: &Source) -> bool {
+    match source {
+        Source::Remote(RemoteSource::Https { sha256, .. }) => sha256.is_some(),
+        Source::Remote(RemoteSource::HuggingFace { revision, .. }) => {
+            revision.len() == 40 && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
+        }
+        _ => false,
+    }
+}
+
+fn inputs(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    Preparation { step, input, .. }: &Preparation,
+) -> Result<Vec<ResolvedInput>, (Cause, String)> {
+    let pinned = run.pinned.get(&input.source.to_string());
+    let mount = pinned.and_then(|version| version.in_place.as_deref()?.strip_prefix("mount:"));
+    if mount.is_some() && run.policy.is_fork() {
+        let reason = format!(
+            "{} lies on a mount, and a fork's run gets no mounts; push the commit to a branch of this \
+             repository to run it",
+            input.source
+        );
+        return Err((Cause::Failure, reason));
+    }
+    let manifest = match step_task(state, run, stage, input, PreparationStep::Pin) {
+        Some(pin) => output_root(pin, Preparation::MANIFEST),
+        None => pinned.map(|version| version.root),
+    };
+    let manifest = manifest.map(ResolvedSource::Tree);
+    let (manifest, files) = match step {
+        PreparationStep::Pin => return Ok(Vec::new()),
+        PreparationStep::Verify => {
+            let whole = |path: &str| ResolvedSource::Mount {
+                path: path.into(),
+                digest: false,
+                found: None,
+            };
+            (manifest, mount.map(whole))
+        }
+        PreparationStep::Fetch => (manifest, verified_mount(state, run, stage, input)),
+        PreparationStep::Check => (None, prepared_source(state, run, stage, input)),
+    };
+    let named = [(Preparation::MANIFEST, manifest), (Preparation::FILES, files)];
+    let resolved = named.into_iter().filter_map(|(name, source)| {
+        let (name, from) = (name.to_owned(), input.source.to_string());
+        Some(ResolvedInput { name, from, source: source?, at: None, folder: None, arch: None })
+    });
+    let resolved: Vec<_> = resolved.collect();
+    match resolved.is_empty() {
+        true => {
+            Err((Cause::Error, format!("{} was not prepared; submit the run again", input.source)))
+        }
+        false => Ok(resolved),
+    }
+}
+
+/// Returns the task of another unfinished run that has fetched the same files as `task` would with
+/// `key`, or that is worth waiting for.
+///
+/// A finished task counts because its cache entry is written only after it has succeeded.
+pub fn same_fetch<'a>(state: &'a State, task: &Task, key: Digest) -> Option<&'a Task> {
+    let runs = state.runs.values().filter(|run| run.project == task.key.project);
+    // Like a fork's cache entries, its results are never used by another run.
+    let mut runs = runs.filter(|run| !run.state.is_final() && !run.policy.is_fork());
+    runs.find_map(|run| {
+        let built_in = run.pipeline.stages.iter().filter(|stage| stage.preparation.is_some());
+        let tasks = built_in.filter_map(|stage| only_task(state, run, &stage.name));
+        tasks.filter(|other| other.content_key == Some(key)).find(|other| match other.state {
+            TaskState::Active | TaskState::Succeeded => true,
+            // Otherwise it could stay queued when `task` would not.
+            TaskState::Queued => {
+                other.resources.constraints == task.resources.constraints
+                    && other.priority >= task.priority
+                    && check_owner_may_submit(state, run).is_ok()
+            }
+            _ => false,
+        })
+    })
+}
+
+/// Makes the built-in stages of a stored run's pipeline restore the pins and contents of that run.
+/// `result` returns the result of a stage that succeeded in it.
+pub fn keep_recorded<'a>(
+    pipeline: &mut Pipeline,
+    result: impl Fn(&StageName) -> Option<&'a TaskResult>,
+) {
+    for stage in &mut pipeline.stages {
+        let Some(preparation) = &mut stage.preparation else { continue };
+        let output = preparation.output();
+        let result = result(&stage.name).filter(|_| preparation.step != PreparationStep::Check);
+        preparation.recorded = result.map(|result| RecordedPreparation {
+            output: output.and_then(|name| result.outputs.get(name)).map(|it| RecordedOutput {
+                root: it.root,
+                bytes: it.bytes,
+                files: it.files,
+            }),
+            values: result.values.clone(),
+        });
+    }
+}
+
+fn recorded_result(preparation: &Preparation) -> Option<TaskResult> {
+    let RecordedPreparation { output, values } = preparation.recorded.clone()?;
+    let output =
+        preparation.output().zip(output).map(|(name, RecordedOutput { root, bytes, files })| {
+            (name.to_owned(), OutputRoot { root, kind: "files".to_owned(), bytes, files })
+        });
+    Some(TaskResult { outputs: output.into_iter().collect(), values, ..TaskResult::default() })
+}

@@ -1,0 +1,208 @@
+use runyard_pipeline::SecretName;
+use runyard_state::entity::{Ciphertext, OutputRoot, ResolvedSource, Run, TaskResult, TaskState};
+use runyard_state::{Command, Resolution, ResolveTasks, RetryRun, STATE_VERSION, SetSecret};
+use runyard_test_state::{StateFixture, submission, task};
+use runyard_types::{Cause, Digest, Outcome, ProjectName, Uid};
+
+use super::credentials::CREDENTIALS_VARIABLE;
+use super::*;
+use crate::resolve::{TaskReadiness, task_readiness};
+
+const SOURCE: &str = "'s3://bucket/rows/'";
+
+fn cluster() -> StateFixture {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env
+}
+
+fn submit(env: &mut StateFixture, name: &str, stages: &str) {
+    let text = format!("version: 2\nname: {name}\nstages:\n{}", stages.replace("SOURCE", SOURCE));
+    let key = (u128::from(env.state.clock.wall.0) << 80) + env.state.runs.size() as u128;
+    let mut command = submission(&text, Uid(key.into()));
+    if let Command::SubmitRun(run) = &mut command {
+        run.pipeline.add_preparation_stages(|_| None);
+    }
+    env.ok(command);
+}
+
+fn run_of<'a>(env: &'a StateFixture, key: &str) -> &'a Run {
+    let key = task(key);
+    env.state.run(&key.project, key.run().expect("a run's task")).expect("it was submitted")
+}
+
+fn readiness(env: &StateFixture, key: &str) -> PreparationReadiness {
+    let run = run_of(env, key);
+    let stage = run.pipeline.stage(key.split_once('/').expect("a stage").1).expect("it exists");
+    let preparation = stage.preparation.as_deref().expect("it is built in");
+    let outlooks = StageOutlooks::of(&env.state, run);
+    preparation_readiness(&env.state, run, (stage, preparation), &outlooks).expect("no failure")
+}
+
+fn work(env: &StateFixture, key: &str) -> PreparationWork {
+    match readiness(env, key) {
+        PreparationReadiness::Runs(work) => work,
+        other => panic!("{key}: {other:?}"),
+    }
+}
+
+fn resolve(env: &mut StateFixture, key: &str, resolution: Resolution) {
+    env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(key), resolution)] }));
+}
+
+fn queue(env: &mut StateFixture, name: &str) {
+    let PreparationWork { inputs, env: variables, key, .. } = work(env, name);
+    let reason = String::new();
+    resolve(
+        env,
+        name,
+        Resolution::Queue { content_key: Some(key), inputs, env: variables, reason },
+    );
+}
+
+/// Finishes a queued task with one output whose digest is that of the output's name.
+fn succeed(env: &mut StateFixture, key: &str, output: &str) {
+    let attempt = env.place(key, &["n1"]);
+    let root = OutputRoot {
+        root: Digest::of(output.as_bytes()),
+        kind: "files".into(),
+        bytes: 1,
+        files: 1,
+    };
+    let result =
+        TaskResult { outputs: [(output.to_owned(), root)].into(), ..TaskResult::default() };
+    env.finish(attempt, Outcome::Succeeded, 0, result);
+}
+
+fn pin(env: &mut StateFixture, key: &str) {
+    queue(env, key);
+    succeed(env, key, "manifest");
+}
+
+fn fail(env: &mut StateFixture, key: &str, reason: &str) {
+    resolve(env, key, Resolution::Fail { cause: Cause::Failure, reason: reason.into() });
+}
+
+fn consumer(env: &StateFixture, key: &str) -> TaskReadiness {
+    let (run, own) = (run_of(env, key), &env.state.tasks[&task(key)]);
+    let stage =
+        run.pipeline.stage(own.stage.as_ref().expect("a stage").as_str()).expect("it exists");
+    task_readiness(&env.state, run, stage, own).expect("no failure")
+}
+
+#[test]
+fn pipelines_share_one_fetch_but_not_with_a_fork() {
+    let mut env = cluster();
+    submit(&mut env, "fork", "  a: { run: x, inputs: { data: SOURCE } }\n");
+    env.mark_as_fork("fork-1");
+    submit(&mut env, "one", "  a: { run: x, inputs: { data: SOURCE } }\n");
+    submit(&mut env, "two", "  b: { run: y, inputs: { rows: { from: SOURCE, at: here } } }\n");
+    for key in ["fork-1/data.pin", "one-1/data.pin", "two-1/rows.pin"] {
+        assert!(!work(&env, key).uses_cache);
+        pin(&mut env, key);
+    }
+    let key = work(&env, "two-1/rows.fetch").key;
+    let other = |env: &StateFixture| {
+        same_fetch(&env.state, &env.state.tasks[&task("two-1/rows.fetch")], key).map(|it| it.state)
+    };
+    queue(&mut env, "fork-1/data.fetch");
+    assert_eq!(other(&env), None);
+    queue(&mut env, "one-1/data.fetch");
+    assert_eq!(other(&env), Some(TaskState::Queued));
+    succeed(&mut env, "one-1/data.fetch", "files");
+    assert_eq!(other(&env), Some(TaskState::Succeeded));
+
+    let TaskReadiness::Runs(inputs) = consumer(&env, "one-1/a") else { panic!("it runs") };
+    assert_eq!(inputs[0].source, ResolvedSource::Tree(Digest::of(b"files")));
+    assert_eq!(inputs[0].from, "s3://bucket/rows/");
+}
+
+#[test]
+fn fork_gets_no_credentials_and_no_result_that_was_read_with_them() {
+    let mut env = cluster();
+    for name in ["AWS_SECRET_ACCESS_KEY", "HF_TOKEN", "OTHER"] {
+        let (project, name) =
+            (ProjectName::default_project(), SecretName::new(name).expect("a name"));
+        let (sealed, principal) = (Ciphertext(vec![0; 64]), "ann".to_owned());
+        env.ok(Command::SetSecret(SetSecret { project, name, sealed, key: 0, principal }));
+    }
+    for run in ["p-1", "p-2"] {
+        submit(&mut env, "p", "  a: { run: x, inputs: { data: SOURCE } }\n");
+        pin(&mut env, &format!("{run}/data.pin"));
+    }
+    env.mark_as_fork("p-2");
+    let (own, fork) = (work(&env, "p-1/data.fetch"), work(&env, "p-2/data.fetch"));
+    assert_eq!(own.env[CREDENTIALS_VARIABLE], "AWS_SECRET_ACCESS_KEY");
+    assert!(fork.env.is_empty() && fork.key != own.key, "{fork:?}");
+}
+
+#[test]
+fn failed_check_skips_even_a_stage_that_always_runs() {
+    let mut env = cluster();
+    let input = "{ data: { from: SOURCE, checks: { min-rows: 5 } } }";
+    submit(&mut env, "p", &format!("  a: {{ run: x, if: always(), inputs: {input} }}\n"));
+    pin(&mut env, "p-1/data.pin");
+    queue(&mut env, "p-1/data.fetch");
+    succeed(&mut env, "p-1/data.fetch", "files");
+    fail(&mut env, "p-1/data.check", "2 rows");
+    let TaskReadiness::Is(Resolution::Skip { reason }) = consumer(&env, "p-1/a") else {
+        panic!("it runs")
+    };
+    assert_eq!(reason, "data.check failed: 2 rows");
+}
+
+#[test]
+fn nothing_is_fetched_for_a_skipped_stage_until_it_is_retried() {
+    let mut env = cluster();
+    let off = "  a: { run: x, if: git.branch == 'none' }\n  b: { run: x, needs: a, inputs: { data: SOURCE } }\n";
+    submit(&mut env, "off", off);
+    assert!(matches!(
+        readiness(&env, "off-1/data.pin"),
+        PreparationReadiness::Is(Resolution::Skip { .. })
+    ));
+
+    let late =
+        "  a: { run: x }\n  b: { run: x, needs: a, if: success(), inputs: { data: SOURCE } }\n";
+    submit(&mut env, "late", late);
+    pin(&mut env, "late-1/data.pin");
+    assert!(matches!(readiness(&env, "late-1/data.fetch"), PreparationReadiness::Later));
+    fail(&mut env, "late-1/a", "exit status 1");
+    let PreparationReadiness::Is(skip) = readiness(&env, "late-1/data.fetch") else {
+        panic!("it runs")
+    };
+    resolve(&mut env, "late-1/data.fetch", skip);
+    let TaskReadiness::Is(skip) = consumer(&env, "late-1/b") else { panic!("it runs") };
+    resolve(&mut env, "late-1/b", skip);
+    env.ok(Command::RetryRun(RetryRun {
+        project: ProjectName::default_project(),
+        run: "late-1".parse().expect("a run"),
+        stage: Some("a".parse().expect("a stage")),
+        principal: "ann".into(),
+    }));
+    env.work("late-1/a", "n1", "out");
+    assert!(work(&env, "late-1/data.fetch").uses_cache);
+}
+
+#[test]
+fn built_in_stage_fits_before_a_nodes_end_time_if_a_stage_that_needs_it_does() {
+    let mut env = cluster();
+    let stages = "  a: { run: x, inputs: { data: SOURCE, other: 's3://bucket/other' } }
+  b: { run: x, timeout: 1h, inputs: { data: SOURCE } }
+";
+    submit(&mut env, "p", stages);
+    let lasts = |key| crate::scheduling::demands::required_node_time_ms(&env.state, &task(key));
+    assert!(lasts("p-1/b").is_some());
+    assert_eq!((lasts("p-1/data.fetch"), lasts("p-1/other.fetch")), (lasts("p-1/b"), None));
+}
+
+#[test]
+fn fetch_does_not_wait_for_a_condition_that_waits_for_it() {
+    let mut env = cluster();
+    let stages = "  a: { run: x, if: git.branch == 'none', inputs: { data: SOURCE } }
+  b: { run: x, needs: a, if: always(), inputs: { data: SOURCE } }
+";
+    submit(&mut env, "p", stages);
+    pin(&mut env, "p-1/data.pin");
+    work(&env, "p-1/data.fetch");
+}

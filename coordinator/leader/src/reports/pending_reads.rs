@@ -1,0 +1,104 @@
+//! Tells a read that the store is about to answer from an outage.
+
+use std::cell::Cell;
+use std::sync::Arc;
+
+use runyard_blobs::StoreError;
+use runyard_types::{Digest, ProjectName};
+
+use crate::context::LeaderContext;
+use crate::soft_state::LeaderSoftState;
+
+/// A context that remembers whether a lookup failed with [`StoreError::Pending`].
+pub(super) struct PendingReads<'a, C> {
+    ctx: &'a C,
+    any: Cell<bool>,
+}
+
+impl<'a, C> PendingReads<'a, C> {
+    pub(super) fn of(ctx: &'a C) -> Self {
+        Self { ctx, any: Cell::new(false) }
+    }
+
+    pub(super) fn any(&self) -> bool {
+        self.any.get()
+    }
+}
+
+impl<C: LeaderContext> LeaderContext for PendingReads<'_, C> {
+    fn live(&self) -> &LeaderSoftState {
+        self.ctx.live()
+    }
+
+    fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
+        let answer = self.ctx.has_tree(project, root);
+        self.any.set(self.any() || matches!(answer, Err(StoreError::Pending)));
+        answer
+    }
+
+    fn merge_trees(
+        &self,
+        project: &ProjectName,
+        roots: &[Digest],
+    ) -> Result<Digest, Arc<StoreError>> {
+        self.ctx.merge_trees(project, roots)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_proto::agent::{Exit, Phase, Result as Ended, SavedCheckpoint, WorkerReport};
+    use runyard_replication::StateView;
+    use runyard_state::Command;
+    use runyard_test_state::StateFixture;
+    use runyard_types::{NodeName, WorkerKey};
+
+    use super::*;
+    use crate::reports::ingest::ingest_reports;
+
+    struct FakeLeader(LeaderSoftState, fn() -> Result<bool, StoreError>);
+
+    impl LeaderContext for FakeLeader {
+        fn live(&self) -> &LeaderSoftState {
+            &self.0
+        }
+
+        fn has_tree(&self, _: &ProjectName, _: Digest) -> Result<bool, StoreError> {
+            self.1()
+        }
+
+        fn merge_trees(&self, _: &ProjectName, _: &[Digest]) -> Result<Digest, Arc<StoreError>> {
+            Err(Arc::new(StoreError::Pending))
+        }
+    }
+
+    #[test]
+    fn last_checkpoint_is_awaited_while_it_is_read_but_not_during_an_outage() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.submit("version: 1\nname: c\nstages: { a: { run: x, checkpoint: saved } }\n");
+        env.queue("c-1/a", Vec::new());
+        let attempt = env.place("c-1/a", &["n1"]);
+        let root = Digest::of(b"checkpoint").to_string();
+        let report = WorkerReport {
+            project: attempt.task.project.to_string(),
+            key: WorkerKey { attempt, rank: 0 }.to_string(),
+            phase: Phase::Finished as i32,
+            result: Some(Ended { succeeded: true, ..Ended::default() }),
+            exit: Some(Exit::default()),
+            checkpoints: vec![SavedCheckpoint { step: "1".into(), root, bytes: 1, saved_ms: 1 }],
+            ..WorkerReport::default()
+        };
+        let view = StateView { index: 1, state: Arc::new(env.state.clone()) };
+        let saves_and_finishes = |answer| {
+            let (ctx, node) = (FakeLeader(LeaderSoftState::new(), answer), NodeName::new("n1"));
+            let ingested =
+                ingest_reports(&ctx, &view, &node.expect("a name"), vec![report.clone()]);
+            let saves = ingested.commands.iter().any(|it| matches!(it, Command::SaveCheckpoint(_)));
+            (saves, !ingested.finished.is_empty())
+        };
+        assert_eq!(saves_and_finishes(|| Err(StoreError::Pending)), (false, false));
+        assert_eq!(saves_and_finishes(|| Ok(true)), (true, true));
+        assert_eq!(saves_and_finishes(|| Err(StoreError::Overloaded)), (false, true));
+    }
+}

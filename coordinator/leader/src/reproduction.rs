@@ -1,0 +1,211 @@
+//! Derives the run that makes a registered version again from the run that made it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_pipeline::{ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod};
+use runyard_state::State;
+use runyard_state::entity::{
+    Ancestor, OriginalTrial, Reproduction, ResolvedSource, Run, RunPolicy, Task, TaskState,
+};
+use runyard_types::StageName;
+
+use crate::preparation::keep_recorded;
+use crate::stage_spec::retain_params_of;
+use crate::sweep::summarize_sweep;
+
+/// Returns `run` reduced to the stages that led to `version`, the output of `task`, with all that
+/// the run had resolved fixed to what it was.
+///
+/// # Errors
+/// Returns a message if the record does not say what the run used.
+pub fn reproducing_run(
+    state: &State,
+    run: &Run,
+    task: &Task,
+    version: Ancestor,
+) -> Result<Run, String> {
+    let own = task.stage.clone().ok_or_else(|| format!("{} has no stage", task.key))?;
+    let mut pipeline = needed_stages(run, &own);
+    let mut reproduction = Reproduction {
+        version,
+        original_run: run.name.clone(),
+        original_policy: run.policy.clone(),
+        git_commits: BTreeMap::new(),
+        trials: BTreeMap::new(),
+    };
+    let ranks = ranks_used(&pipeline);
+    for stage in pipeline.stages.iter_mut().filter(|stage| stage.preparation.is_none()) {
+        let tasks = match (stage.name == own, ranks.get(&stage.name)) {
+            (true, _) => vec![task],
+            (false, Some(count)) => best_trials(state, run, &stage.name, *count),
+            (false, None) => {
+                state.stage_tasks(&run.project, &run.name, &stage.name).map(|it| &**it).collect()
+            }
+        };
+        let Some(first) = tasks.first() else { continue };
+        let commits = first.git_commits().map(|(key, commit)| (key.clone(), commit.clone()));
+        reproduction.git_commits.extend(commits);
+        stage.image = first.image().cloned().or(stage.image.take());
+        stage.outputs.values_mut().for_each(|output| output.register = None);
+        fix_models(state, run, stage, first)?;
+        if let Some(trials) = repeat_trials(stage, &tasks) {
+            reproduction.trials.insert(stage.name.clone(), trials);
+        }
+    }
+    keep_recorded(&mut pipeline, |stage| {
+        let task = state.result_task(run, stage)?;
+        (task.state == TaskState::Succeeded).then(|| &*task.result)
+    });
+
+    let mut again = run.clone();
+    let sources = || pipeline.stages.iter().flat_map(|it| it.inputs.values()).map(|it| &it.source);
+    again
+        .files
+        .retain(|path, _| sources().any(|it| matches!(it, Source::File(own) if own == path)));
+    again.pinned.retain(|source, _| sources().any(|it| it.to_string() == *source));
+    retain_params_of(&pipeline, &run.pipeline, &run.readers, &mut again.params);
+    again.policy = RunPolicy {
+        no_promote: Some(format!("the run reproduces {}", reproduction.version)),
+        reproduces: Some(Box::new(reproduction)),
+        ..RunPolicy::default()
+    };
+    again.pipeline = Arc::new(pipeline);
+    Ok(again)
+}
+
+/// Returns a pipeline of `own` and the stages whose results it used. Their conditions held, so they
+/// are dropped.
+fn needed_stages(run: &Run, own: &StageName) -> Pipeline {
+    let mut pipeline =
+        Pipeline { concurrency: None, notify: Vec::new(), ..(*run.pipeline).clone() };
+    pipeline.stages.iter_mut().for_each(|stage| stage.condition = None);
+    let mut kept = BTreeSet::from([own.clone()]);
+    let succeeded = |name: &StageName| run.stages.get(name).is_some_and(|it| it.is_success());
+    kept.extend(pipeline.lenders(&kept).into_iter().filter(succeeded));
+    kept.extend(pipeline.preparations_of(&kept));
+    pipeline.stages.retain(|stage| kept.contains(&stage.name));
+    for stage in &mut pipeline.stages {
+        stage.needs.retain(|need| kept.contains(need));
+    }
+    pipeline
+}
+
+/// Returns for each sweep how many of its best trials the pipeline uses.
+fn ranks_used(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
+    let sweeps = pipeline.stages.iter().filter(|stage| stage.tune.is_some());
+    let mut ranks: BTreeMap<_, _> = sweeps.map(|stage| (stage.name.clone(), 1)).collect();
+    for input in pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
+        if let Source::TopTrials { stage, count, .. } = &input.source {
+            ranks.entry(stage.clone()).and_modify(|most| *most = (*most).max(*count));
+        }
+    }
+    ranks
+}
+
+fn best_trials<'a>(state: &'a State, run: &'a Run, stage: &StageName, count: u32) -> Vec<&'a Task> {
+    let Some(summary) = summarize_sweep(state, run, stage, state.clock.wall) else {
+        return Vec::new();
+    };
+    let complete = summary.ranked().into_iter().filter(|trial| trial.score().is_some());
+    complete.zip(0..count).map(|(trial, _)| trial.task).collect()
+}
+
+/// Makes a sweep run only the points of `trials`. Returns `None` for any other stage.
+fn repeat_trials(stage: &mut Stage, trials: &[&Task]) -> Option<Vec<OriginalTrial>> {
+    let tune = stage.tune.as_mut()?;
+    tune.start_with = trials.iter().map(|task| StartWith::Point(task.point())).collect();
+    tune.trials = u32::try_from(trials.len()).ok()?;
+    (tune.method, tune.confirm) = (TuneMethod::Random, 0);
+    (tune.early_stop, tune.gpu_time_budget) = (None, None);
+    let original =
+        |task: &&Task| Some(OriginalTrial { number: task.key.index?, seed: task.trial()?.seed });
+    trials.iter().map(original).collect()
+}
+
+/// Replaces the aliases in a stage's `model://` inputs by the versions that `task` read.
+fn fix_models(state: &State, run: &Run, stage: &mut Stage, task: &Task) -> Result<(), String> {
+    for (name, input) in &mut stage.inputs {
+        let pinned = run.pin_for(&stage.name, &input.source).map(|pin| pin.number);
+        let Source::Model(reference) = &mut input.source else { continue };
+        let by_content = || {
+            let read = task.inputs.iter().find(|input| input.name == name.as_str())?;
+            let mut versions = state.model(&run.project, &reference.name)?.versions.iter().rev();
+            Some(versions.find(|it| read.source == ResolvedSource::Tree(it.root))?.number)
+        };
+        let number = pinned.or_else(by_content).ok_or_else(|| {
+            format!("{} does not record which version of {reference} it read", task.key)
+        })?;
+        reference.at = ModelAt::Version(number);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_state::entity::{ResolvedInput, TaskResult};
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::{Digest, ImageRef, Outcome, ProjectName};
+
+    use super::*;
+
+    const PIPELINE: &str = "version: 1
+name: digits
+params: { rate: 0.1, suite: all }
+stages:
+  lint: { run: 'true' }
+  prepare: { run: 'true', outputs: { rows: out } }
+  train:
+    needs: [lint]
+    if: git.branch == ''
+    run: echo $RUNYARD_PARAM_RATE
+    image: python:3
+    inputs: { rows: prepare.rows, base: 'model://digits@champion' }
+    outputs: { model: out }
+  report: { run: echo $RUNYARD_PARAM_SUITE, inputs: { model: train.model } }
+";
+
+    #[test]
+    fn only_the_needed_stages_run_with_the_recorded_image_commit_and_base_model() {
+        let mut env = StateFixture::new();
+        env.node("n1", &[]);
+        env.model();
+        env.submit(PIPELINE);
+        env.work("digits-1/lint", "n1", "none");
+        env.work("digits-1/prepare", "n1", "rows");
+        let tag = ImageRef::parse("python:3").expect("an image");
+        let image = tag.at(Digest::of(b"image"));
+        let git = ResolvedInput::git("https://example.com/lib@main".into(), "abc".into());
+        let source = ResolvedSource::Tree(Digest::of(b"model"));
+        let base = ResolvedInput { name: "base".into(), source, ..git.clone() };
+        env.queue("digits-1/train", vec![base, git, ResolvedInput::image(image.clone(), &tag)]);
+        let attempt = env.place("digits-1/train", &["n1"]);
+        env.finish(attempt, Outcome::Succeeded, 0, TaskResult::default());
+
+        let name = "digits-1".parse().expect("a name");
+        let mut run =
+            Run::clone(env.state.run(&ProjectName::default_project(), &name).expect("a run"));
+        run.params = [("rate", "0.1"), ("suite", "all")].map(|(a, b)| (a.into(), b.into())).into();
+        let version = Ancestor::Model { name: "digits".parse().expect("a name"), version: 2 };
+        let made = &env.state.tasks[&task("digits-1/train")];
+        let again = reproducing_run(&env.state, &run, made, version).expect("it is recorded");
+
+        let [prepare, train] = again.pipeline.stages.as_slice() else { panic!("{again:?}") };
+        assert_eq!(
+            (train.needs.as_slice(), &train.condition),
+            (&[prepare.name.clone()][..], &None)
+        );
+        assert_eq!(train.image, Some(image));
+        let sources: Vec<_> = train.inputs.values().map(|it| it.source.to_string()).collect();
+        assert_eq!(sources, ["model://digits@1", "prepare.rows"]);
+        assert_eq!(Vec::from_iter(again.params.keys()), ["rate"], "train never got `suite`");
+        assert!(again.policy.no_promote.is_some());
+        let commit = crate::git_requirements::commit_in_run(
+            &StateFixture::new().state,
+            &again,
+            "https://example.com/lib@main",
+        )
+        .cloned();
+        assert_eq!(commit.as_deref(), Some("abc"));
+    }
+}

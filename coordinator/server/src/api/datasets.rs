@@ -1,0 +1,227 @@
+//! The `Datasets` service: RPCs for datasets and data triggers.
+
+mod view;
+
+use runyard_pipeline::{DatasetRef, RemoteSource};
+use runyard_proto::v1::datasets_server::Datasets;
+use runyard_proto::v1::{
+    AddDatasetRequest, AddDatasetResponse, Dataset, GetDatasetRequest, ListDataTriggersRequest,
+    ListDataTriggersResponse, ListDatasetsRequest, ListDatasetsResponse, RemoveDataTriggerRequest,
+    RemoveDataTriggerResponse, RemoveDatasetRequest, RemoveDatasetResponse, SetDatasetAliasRequest,
+};
+use runyard_state::entity::{self, TriggerOwner};
+use runyard_state::{
+    AddDatasetVersion, Command, CommandReply, RemoveDataTrigger, RemoveDataset, SetDatasetAlias,
+    State,
+};
+use runyard_types::{AliasName, DatasetName, PipelineName, ProjectName};
+use tonic::{Request, Response, Status};
+
+use super::names;
+use super::versions::NewVersion;
+use crate::auth::{authentication, authorization};
+use crate::context::ServerContext;
+use crate::grpc_status::{status, unexpected_reply};
+use crate::proposals::propose_idempotent;
+
+/// Implements the `Datasets` gRPC service.
+#[derive(Debug, Clone)]
+pub(crate) struct DatasetsService {
+    ctx: ServerContext,
+}
+
+impl DatasetsService {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
+        Self { ctx }
+    }
+}
+
+fn invalid(error: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn parse_names(project: &str, name: &str) -> Result<(ProjectName, DatasetName), Status> {
+    Ok((names::project(project)?, DatasetName::new(name).map_err(invalid)?))
+}
+
+fn find<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    name: &DatasetName,
+) -> Result<&'a entity::Dataset, Status> {
+    let found = state.dataset(project, name).filter(|dataset| dataset.latest().is_some());
+    found.ok_or_else(|| {
+        Status::not_found(format!(
+            "dataset `{name}` not found; list datasets with `runyard datasets ls`"
+        ))
+    })
+}
+
+/// Checks where the data of an in-place version lies. Empty text means that the store holds it.
+fn parse_in_place(text: String) -> Result<Option<String>, Status> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let is_mount = text
+        .strip_prefix("mount:/")
+        .is_some_and(|path| !path.contains('\0') && path.split('/').all(|name| name != ".."));
+    if is_mount || matches!(text.parse::<RemoteSource>(), Ok(RemoteSource::S3 { .. })) {
+        return Ok(Some(text));
+    }
+    Err(invalid(format!(
+        "invalid in-place location {text:?}; use `s3://BUCKET/PREFIX`, or `mount:/PATH` without `..`"
+    )))
+}
+
+#[tonic::async_trait]
+impl Datasets for DatasetsService {
+    async fn add(
+        &self,
+        request: Request<AddDatasetRequest>,
+    ) -> Result<Response<AddDatasetResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let AddDatasetRequest { project, name, root, in_place, message, check_only } =
+            request.into_inner();
+        let (project, name) = parse_names(&project, &name)?;
+        let in_place = parse_in_place(in_place)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
+        drop(view);
+        let new = NewVersion {
+            project: &project,
+            root: &root,
+            in_place: in_place.clone(),
+            check_only,
+            key: principal.key,
+        };
+        let command = |content| {
+            Command::AddDatasetVersion(Box::new(AddDatasetVersion {
+                project: project.clone(),
+                dataset: name.clone(),
+                content,
+                in_place,
+                message,
+                principal: principal.name.clone(),
+            }))
+        };
+        let Some((number, existed)) = new.add(&self.ctx, command).await? else {
+            return Ok(Response::new(AddDatasetResponse::default()));
+        };
+        principal.told.about(format!("{name}@{number}"));
+        let view = self.ctx.replicated.local_view();
+        let version = view.state.dataset(&project, &name).and_then(|it| it.version(number));
+        let triggered =
+            if existed { Vec::new() } else { view::watchers(&view.state, &project, &name) };
+        Ok(Response::new(AddDatasetResponse {
+            version: version.map(view::version),
+            existed,
+            triggered,
+        }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<ListDatasetsRequest>,
+    ) -> Result<Response<ListDatasetsResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let project = names::project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let own = view.state.datasets.values().filter(|dataset| dataset.project == project);
+        let items = own.filter_map(|dataset| view::listed(&view.state, dataset)).collect();
+        Ok(Response::new(ListDatasetsResponse { index: view.index, items }))
+    }
+
+    async fn get(&self, request: Request<GetDatasetRequest>) -> Result<Response<Dataset>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
+        let (project, name) = parse_names(&project, &name)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let dataset = find(&view.state, &project, &name)?;
+        if selector.is_empty() {
+            return Ok(Response::new(view::paged(&view.state, dataset, before, limit)));
+        }
+        let reference: DatasetRef = format!("{name}@{selector}").parse().map_err(invalid)?;
+        let version = view.state.dataset_version(&project, &reference);
+        let version = version.map_err(|error| Status::not_found(error.to_string()))?;
+        let versions = vec![view::version(version)];
+        Ok(Response::new(Dataset { versions, ..view::summary(&view.state, dataset) }))
+    }
+
+    async fn set_alias(
+        &self,
+        request: Request<SetDatasetAliasRequest>,
+    ) -> Result<Response<Dataset>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let (project, name) = parse_names(&request.project, &request.dataset)?;
+        let command = Command::SetDatasetAlias(SetDatasetAlias {
+            project: project.clone(),
+            dataset: name.clone(),
+            alias: AliasName::new(&request.alias).map_err(invalid)?,
+            version: (!request.remove).then_some(request.version),
+            principal: principal.name,
+        });
+        propose_idempotent(&self.ctx.replicated, principal.key, command).await?;
+        let view = self.ctx.replicated.local_view();
+        Ok(Response::new(view::paged(&view.state, find(&view.state, &project, &name)?, 0, 0)))
+    }
+
+    async fn remove(
+        &self,
+        request: Request<RemoveDatasetRequest>,
+    ) -> Result<Response<RemoveDatasetResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let RemoveDatasetRequest { project, name, version } = request.into_inner();
+        let (project, dataset) = parse_names(&project, &name)?;
+        let command = RemoveDataset { project, dataset, version, principal: principal.name };
+        match propose_idempotent(
+            &self.ctx.replicated,
+            principal.key,
+            Command::RemoveDataset(command),
+        )
+        .await?
+        {
+            CommandReply::Version(removed) => Ok(Response::new(RemoveDatasetResponse { removed })),
+            reply => Err(unexpected_reply("remove the dataset", &reply)),
+        }
+    }
+
+    async fn list_triggers(
+        &self,
+        request: Request<ListDataTriggersRequest>,
+    ) -> Result<Response<ListDataTriggersResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let project = names::project(&request.get_ref().project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
+            let delay = match owner {
+                TriggerOwner::Submitted(_) => trigger.delay.clone(),
+                TriggerOwner::Repository { repository, .. } => {
+                    let key = (project.clone(), repository.clone());
+                    let is_paused =
+                        view.state.ci.repositories.get(&key).is_some_and(|it| it.paused);
+                    let problems = self.ctx.repositories.status(&key).problems;
+                    let paused = is_paused.then(|| format!("repository `{repository}` is paused"));
+                    paused.or_else(|| Some(problems.first()?.error.clone()))
+                }
+            };
+            view::trigger(owner, trigger, &delay.unwrap_or_default())
+        });
+        Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
+    }
+
+    async fn remove_trigger(
+        &self,
+        request: Request<RemoveDataTriggerRequest>,
+    ) -> Result<Response<RemoveDataTriggerResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let command = Command::RemoveDataTrigger(RemoveDataTrigger {
+            project: names::project(&request.project)?,
+            pipeline: PipelineName::new(&request.pipeline).map_err(invalid)?,
+            principal: principal.name,
+        });
+        propose_idempotent(&self.ctx.replicated, principal.key, command).await?;
+        Ok(Response::new(RemoveDataTriggerResponse {}))
+    }
+}

@@ -1,0 +1,105 @@
+//! Converts datasets and data triggers to response messages.
+
+use runyard_proto::v1;
+use runyard_state::State;
+use runyard_state::entity::{DataTrigger, Dataset, DatasetVersion, TriggerOwner, WatchedData};
+use runyard_support::shortened;
+use runyard_types::{DatasetName, ProjectName};
+
+use crate::api::versions::{PAGE_BYTES, page};
+
+/// Maximum length of a message and of a location in a list, which has up to a thousand datasets.
+const LISTED_TEXT_BYTES_MAX: usize = 300;
+
+pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
+    let task = version.task.as_ref();
+    v1::DatasetVersion {
+        version: version.number,
+        root: version.root.to_string(),
+        in_place: version.in_place.clone().unwrap_or_default(),
+        bytes: version.bytes,
+        files: version.files,
+        message: version.message.clone(),
+        created_ms: version.created_at.0,
+        principal: version.principal.clone(),
+        run: task.and_then(|task| task.run()).map(ToString::to_string).unwrap_or_default(),
+        task: task.map(ToString::to_string).unwrap_or_default(),
+        made_from: version.made_from.iter().map(ToString::to_string).collect(),
+    }
+}
+
+/// Returns the pipelines that a new version of the dataset starts.
+pub(super) fn watchers(state: &State, project: &ProjectName, name: &DatasetName) -> Vec<String> {
+    let data = WatchedData::Dataset(name.clone());
+    let declared = state.data_triggers_of(project).map(|(_, trigger)| &trigger.declaration);
+    declared.filter(|it| it.watched.contains(&data)).map(|it| it.pipeline.to_string()).collect()
+}
+
+/// Converts a dataset without its versions.
+pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
+    let aliases = dataset.aliases.iter().map(|(name, alias)| v1::DatasetAlias {
+        name: name.to_string(),
+        version: alias.version,
+        moved_ms: alias.moved_at.0,
+        principal: alias.principal.clone(),
+    });
+    v1::Dataset {
+        project: dataset.project.to_string(),
+        name: dataset.name.to_string(),
+        versions: Vec::new(),
+        aliases: aliases.collect(),
+        versions_total: dataset.live_versions().count() as u64,
+        latest: dataset.latest().map_or(0, |latest| latest.number),
+        next_before: 0,
+        triggers: watchers(state, &dataset.project, &dataset.name),
+    }
+}
+
+/// Converts a dataset with a short form of its latest version. `None` if all were removed.
+pub(super) fn listed(state: &State, dataset: &Dataset) -> Option<v1::Dataset> {
+    let mut latest = version(dataset.latest()?);
+    latest.message = shortened(&latest.message, LISTED_TEXT_BYTES_MAX);
+    latest.in_place = shortened(&latest.in_place, LISTED_TEXT_BYTES_MAX);
+    latest.made_from.clear();
+    Some(v1::Dataset { versions: vec![latest], ..summary(state, dataset) })
+}
+
+/// Converts a dataset with one page of its versions. `before` and `limit` are 0 if there is none.
+pub(super) fn paged(state: &State, dataset: &Dataset, before: u64, limit: u32) -> v1::Dataset {
+    let older = dataset.live_versions().rev().filter(|it| before == 0 || it.number < before);
+    let count = if limit == 0 { usize::MAX } else { limit as usize };
+    let (versions, next_before) =
+        page(older.map(|it| (it.number, version(it))), (count, PAGE_BYTES));
+    v1::Dataset { versions, next_before, ..summary(state, dataset) }
+}
+
+/// Converts a trigger whose pending firings wait because of `delay`.
+pub(super) fn trigger(owner: &TriggerOwner, trigger: &DataTrigger, delay: &str) -> v1::DataTrigger {
+    let ended = trigger.recent.iter().map(|record| v1::DataFiring {
+        cause: record.firing.to_string(),
+        state: if record.outcome.is_ok() { "started" } else { "refused" }.to_owned(),
+        run: record.outcome.as_ref().map(ToString::to_string).unwrap_or_default(),
+        reason: record.outcome.clone().err().unwrap_or_default(),
+        at_ms: record.at.0,
+    });
+    let pending = trigger.pending.iter().enumerate().map(|(position, firing)| v1::DataFiring {
+        cause: firing.to_string(),
+        state: "pending".to_owned(),
+        reason: if position == 0 { delay } else { "" }.to_owned(),
+        ..Default::default()
+    });
+    let mut view = v1::DataTrigger {
+        pipeline: trigger.declaration.pipeline.to_string(),
+        watched: trigger.declaration.watched.iter().map(ToString::to_string).collect(),
+        firings: ended.chain(pending).collect(),
+        ..Default::default()
+    };
+    if let TriggerOwner::Repository { repository, file } = owner {
+        (view.repository, view.file) = (repository.to_string(), file.clone());
+    }
+    if let Some(template) = &trigger.template {
+        (view.run, view.principal) = (template.run.to_string(), template.principal.clone());
+        view.file.clone_from(&template.file.name);
+    }
+    view
+}

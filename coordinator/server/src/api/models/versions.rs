@@ -1,0 +1,110 @@
+//! Adds models that no run produced, and changes descriptions and tags.
+
+use runyard_pipeline::ModelRef;
+use runyard_proto::v1::{self, AddModelRequest, AddModelResponse, UpdateModelRequest};
+use runyard_state::entity::{Model, ModelVersion};
+use runyard_state::{AddModelVersion, Command, ModelNotes, State, UpdateModelVersion};
+use runyard_types::{AliasName, ModelName, ProjectName};
+use tonic::Status;
+
+use super::view;
+use crate::api::names;
+use crate::api::versions::NewVersion;
+use crate::auth::authentication::Principal;
+use crate::context::ServerContext;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+pub(super) fn find<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    name: &ModelName,
+) -> Result<&'a Model, Status> {
+    state.model(project, name).map(|model| &**model).ok_or_else(|| {
+        Status::not_found(format!("model `{name}` not found; list models with `runyard models ls`"))
+    })
+}
+
+/// Returns the version that a number or an alias selects.
+pub(super) fn select<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelVersion, Status> {
+    let name = &model.name;
+    let reference = format!("{name}@{selector}").parse::<ModelRef>();
+    let reference = reference.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    model.version_at(&reference.at).ok_or_else(|| {
+        Status::not_found(format!(
+            "model `{name}` has no version or alias `{selector}`; `runyard models get {name}` lists them"
+        ))
+    })
+}
+
+fn show(
+    ctx: &ServerContext,
+    project: &ProjectName,
+    name: &ModelName,
+    number: u64,
+) -> Result<v1::ModelVersion, Status> {
+    let view = ctx.replicated.local_view();
+    let model = find(&view.state, project, name)?;
+    Ok(view::version(&view.state, model, select(model, &number.to_string())?))
+}
+
+pub(super) async fn add(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: AddModelRequest,
+) -> Result<AddModelResponse, Status> {
+    let AddModelRequest { project, name, root, source, description, tags, alias, check_only } =
+        request;
+    let (project, name) = (names::project(&project)?, names::model(&name)?);
+    let alias = (!alias.is_empty()).then(|| AliasName::new(&alias)).transpose();
+    let alias = alias.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let notes = ModelNotes {
+        description: (!description.is_empty()).then_some(description),
+        tags: tags.into_iter().map(|(key, value)| (key, Some(value))).collect(),
+    };
+    let new = NewVersion {
+        project: &project,
+        root: &root,
+        in_place: None,
+        check_only,
+        key: principal.key,
+    };
+    let command = |content| {
+        Command::AddModelVersion(Box::new(AddModelVersion {
+            project: project.clone(),
+            model: name.clone(),
+            content,
+            source,
+            notes,
+            alias,
+            principal: principal.name.clone(),
+        }))
+    };
+    let Some((number, existed)) = new.add(ctx, command).await? else {
+        return Ok(AddModelResponse::default());
+    };
+    principal.told.about(format!("{name}@{number}"));
+    Ok(AddModelResponse { version: Some(show(ctx, &project, &name, number)?), existed })
+}
+
+pub(super) async fn update(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: UpdateModelRequest,
+) -> Result<v1::ModelVersion, Status> {
+    let UpdateModelRequest { project, name, selector, description, tags, remove_tags } = request;
+    let (project, name) = (names::project(&project)?, names::model(&name)?);
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let version = select(find(&view.state, &project, &name)?, &selector)?.number;
+    let removed = remove_tags.into_iter().map(|key| (key, None));
+    let tags = removed.chain(tags.into_iter().map(|(key, value)| (key, Some(value)))).collect();
+    let command = Command::UpdateModelVersion(UpdateModelVersion {
+        project: project.clone(),
+        model: name.clone(),
+        version,
+        notes: ModelNotes { description, tags },
+        principal: principal.name,
+    });
+    propose_idempotent(&ctx.replicated, principal.key, command).await?;
+    show(ctx, &project, &name, version)
+}

@@ -1,0 +1,78 @@
+//! The `Provenance` service: the lineage of registered versions, and their reproduction.
+
+mod comparison;
+mod graph;
+mod reference;
+
+use runyard_proto::v1::provenance_server::Provenance;
+use runyard_proto::v1::{
+    CompareReproductionRequest, LineageGraph, ReproduceRequest, ReproduceResponse,
+    ReproductionReport, TraceRequest,
+};
+use tonic::{Request, Response, Status};
+
+use self::graph::LineageItem;
+use super::names;
+use super::runs::reproduce::reproduce;
+use crate::auth::authentication;
+use crate::context::ServerContext;
+use crate::grpc_status::{status, task_failed};
+
+/// Implements the `Provenance` gRPC service.
+#[derive(Debug, Clone)]
+pub(crate) struct ProvenanceService {
+    ctx: ServerContext,
+}
+
+impl ProvenanceService {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
+        Self { ctx }
+    }
+}
+
+#[tonic::async_trait]
+impl Provenance for ProvenanceService {
+    async fn trace(
+        &self,
+        request: Request<TraceRequest>,
+    ) -> Result<Response<LineageGraph>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let project = names::project(&request.project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let subject = reference::resolve(&view.state, &project, &request.reference)?;
+        let traced = tokio::task::spawn_blocking(move || {
+            graph::trace(&view.state, &project, subject, &request)
+        });
+        traced.await.map(Response::new).map_err(task_failed("trace the lineage"))
+    }
+
+    async fn reproduce(
+        &self,
+        request: Request<ReproduceRequest>,
+    ) -> Result<Response<ReproduceResponse>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        let request = request.into_inner();
+        let project = names::project(&request.project)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        let LineageItem::Data(version) =
+            reference::resolve(&view.state, &project, &request.reference)?
+        else {
+            return Err(Status::invalid_argument(format!(
+                "`{0}` is a deployment; name a model or dataset version, which `runyard lineage {0}` shows",
+                request.reference
+            )));
+        };
+        let (task, _) = reference::origin(&view.state, &project, &version)?;
+        drop(view);
+        reproduce(&self.ctx, principal, &task, version).await.map(Response::new)
+    }
+
+    async fn compare_reproduction(
+        &self,
+        request: Request<CompareReproductionRequest>,
+    ) -> Result<Response<ReproductionReport>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        comparison::compare(&self.ctx, request.into_inner()).await.map(Response::new)
+    }
+}

@@ -1,0 +1,116 @@
+//! Resolves the text that names a dataset version, a model version or a deployment.
+
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelRef};
+use runyard_state::State;
+use runyard_state::entity::Ancestor;
+use runyard_types::{DatasetName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
+use tonic::Status;
+
+use super::graph::LineageItem;
+
+/// Resolves `text`. Without a scheme, `NAME@…` is a dataset or a model, and `NAME` a deployment.
+pub(super) fn resolve(
+    state: &State,
+    project: &ProjectName,
+    text: &str,
+) -> Result<LineageItem, Status> {
+    let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
+    let name = rest.split_once('@').map_or(rest, |(name, _)| name);
+    let is_dataset = DatasetName::new(name).is_ok_and(|it| state.dataset(project, &it).is_some());
+    let is_model = ModelName::new(name).is_ok_and(|it| state.model(project, &it).is_some());
+    let shown = text.escape_debug();
+    match (scheme, rest.contains('@'), is_dataset, is_model) {
+        ("deployment", ..) | ("", false, ..) => revision(state, project, rest),
+        ("dataset", _, true, _) | ("", _, true, false) => dataset(state, project, rest),
+        ("model", _, _, true) | ("", _, false, true) => model(state, project, rest),
+        ("", _, true, true) => Err(Status::invalid_argument(format!(
+            "both a dataset and a model are named `{name}`; write dataset://{shown} or model://{shown}"
+        ))),
+        ("" | "dataset" | "model", ..) => Err(Status::not_found(format!(
+            "`{shown}` not found; `runyard datasets ls` and `runyard models ls` list the names"
+        ))),
+        _ => Err(Status::invalid_argument(format!(
+            "invalid reference `{shown}`; write NAME@VERSION, NAME@ALIAS or the name of a deployment"
+        ))),
+    }
+}
+
+fn invalid(error: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn dataset(state: &State, project: &ProjectName, text: &str) -> Result<LineageItem, Status> {
+    let reference: DatasetRef = text.parse().map_err(invalid)?;
+    // A removed version still has a lineage.
+    let numbered = match reference.at {
+        DatasetAt::Version(number) => {
+            state.dataset(project, &reference.name).and_then(|it| it.version(number))
+        }
+        _ => None,
+    };
+    let version = numbered.map_or_else(|| state.dataset_version(project, &reference), Ok);
+    let version = version.map_err(|error| Status::not_found(error.to_string()))?.number;
+    Ok(LineageItem::Data(Ancestor::Dataset { name: reference.name, version }))
+}
+
+fn model(state: &State, project: &ProjectName, text: &str) -> Result<LineageItem, Status> {
+    let ModelRef { name, at } = text.parse().map_err(invalid)?;
+    let version = state.model(project, &name).and_then(|model| model.version_at(&at));
+    let version = version.ok_or_else(|| {
+        Status::not_found(format!(
+            "model `{name}` has no version or alias `{at}`; `runyard models get {name}` lists them"
+        ))
+    })?;
+    Ok(LineageItem::Data(Ancestor::Model { name, version: version.number }))
+}
+
+/// Resolves `NAME@REVISION`, or `NAME` to its serving revision, or else its newest.
+fn revision(state: &State, project: &ProjectName, text: &str) -> Result<LineageItem, Status> {
+    let (name, number) = text.split_once('@').map_or((text, None), |(name, at)| (name, Some(at)));
+    let deployment =
+        DeploymentName::new(name).ok().and_then(|name| state.deployment(project, &name));
+    let deployment = deployment.ok_or_else(|| {
+        Status::not_found(format!(
+            "deployment `{0}` not found; for a dataset or a model, add a version or an alias, as in {0}@1",
+            name.escape_debug()
+        ))
+    })?;
+    let number = match number {
+        Some(text) => text.parse().ok(),
+        None => deployment.serving.or(Some(deployment.newest())),
+    };
+    let revision = number.and_then(|number| deployment.revision(number)).ok_or_else(|| {
+        Status::not_found(format!(
+            "deployment `{name}` has no such revision; `runyard describe {name}` lists them"
+        ))
+    })?;
+    Ok(LineageItem::Revision(deployment.name.clone(), revision.number))
+}
+
+/// Returns the task that made a version, and the version's tree.
+pub(super) fn origin(
+    state: &State,
+    project: &ProjectName,
+    of: &Ancestor,
+) -> Result<(TaskKey, Digest), Status> {
+    let found = match of {
+        Ancestor::Dataset { name, version } => {
+            let version = state.dataset(project, name).and_then(|it| it.version(*version));
+            version.filter(|it| it.removed.is_none()).map(|it| (it.task.clone(), it.root))
+        }
+        Ancestor::Model { name, version } => {
+            let version = state.model(project, name).and_then(|it| it.version(*version));
+            version.map(|it| (it.task.clone(), it.root))
+        }
+        Ancestor::Remote { .. } | Ancestor::File { .. } => None,
+    };
+    match found {
+        Some((Some(task), root)) => Ok((task, root)),
+        Some((None, _)) => Err(Status::failed_precondition(format!(
+            "{of} was added by a user, so there is no run to repeat; `runyard lineage {of}` shows who added it"
+        ))),
+        None => Err(Status::failed_precondition(format!(
+            "{of} has been removed, and its inputs are no longer kept"
+        ))),
+    }
+}

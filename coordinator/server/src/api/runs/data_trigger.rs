@@ -1,0 +1,64 @@
+//! Decides what a user's submission does to its pipeline's data trigger.
+
+use runyard_pipeline::Pipeline;
+use runyard_proto::v1::SubmitRequest;
+use runyard_state::entity::{Role, SubmittedFile, TriggerDeclaration, TriggerOwner};
+use runyard_state::{DataTriggerChange, State};
+use runyard_types::{PipelineName, ProjectName};
+
+use crate::auth::authentication::Principal;
+
+/// Returns the change that the file asks for. Only a run of the whole pipeline that may promote
+/// speaks for the pipeline.
+pub(super) fn requested_change(
+    state: &State,
+    (project, pipeline): (&ProjectName, &Pipeline),
+    request: &SubmitRequest,
+    file_name: &str,
+) -> Option<DataTriggerChange> {
+    if request.no_promote || !request.only_stages.is_empty() {
+        return None;
+    }
+    let Some(declaration) = TriggerDeclaration::of(pipeline) else {
+        // Without a trigger to withdraw, the submission must suit an older state version.
+        let key = (project.clone(), TriggerOwner::Submitted(pipeline.name.clone()));
+        return state
+            .data_triggers
+            .triggers
+            .contains_key(&key)
+            .then_some(DataTriggerChange::Withdraw);
+    };
+    let (text, params) = (request.pipeline.clone(), request.params.clone());
+    let file = SubmittedFile { name: file_name.to_owned(), text, params };
+    Some(DataTriggerChange::Declare(declaration, file))
+}
+
+/// Drops a change that has no effect or that `principal` may not make. Returns a warning if the
+/// user may not expect the result.
+pub(super) fn review(
+    state: &State,
+    principal: &Principal,
+    (project, pipeline): (&ProjectName, &PipelineName),
+    change: &mut Option<DataTriggerChange>,
+) -> Option<String> {
+    let requested = change.take()?;
+    if state.repository_with_trigger(project, pipeline).is_some() {
+        return None;
+    }
+    let key = (project.clone(), TriggerOwner::Submitted(pipeline.clone()));
+    let current = state.data_triggers.triggers.get(&key);
+    let is_operator = principal.grants.role_in(Some(project)) >= Some(Role::Operator);
+    if !is_operator && current.is_some_and(|it| state.is_privileged_trigger(project, it)) {
+        return Some(format!(
+            "an operator set the data trigger of {pipeline}, so this run leaves it as it is; see \
+             `runyard triggers ls`"
+        ));
+    }
+    let warning = (requested == DataTriggerChange::Withdraw).then(|| {
+        format!(
+            "the file has no `dataset` or `model` trigger, so new data no longer starts {pipeline}"
+        )
+    });
+    *change = Some(requested);
+    warning
+}

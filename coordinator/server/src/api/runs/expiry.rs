@@ -1,0 +1,67 @@
+//! Tells users which of a run's data has expired, so that it is never mistaken for damage.
+
+use runyard_proto::v1;
+use runyard_state::entity::{RetainedData, Run};
+use runyard_state::{BlobLifetime, RetentionRules, State};
+use runyard_types::{ProjectName, TaskKey};
+use tonic::Status;
+
+/// Marks the outputs in `view` that are no longer kept.
+pub(super) fn mark_outputs(view: &mut v1::Run, state: &State, run: &Run) {
+    if !state.is_past_retention(run, RetainedData::Outputs) {
+        return;
+    }
+    let rules = RetentionRules::new(state, &run.project);
+    let retention = rules.for_run(run);
+    let reason = state.retention.describe_expiry(&run.project, RetainedData::Outputs);
+    for shown in view.stages.iter_mut().flat_map(|stage| &mut stage.tasks) {
+        let task =
+            TaskKey::parse(&run.project, &shown.key).ok().and_then(|key| state.tasks.get(&key));
+        if task.is_some_and(|task| matches!(retention.outputs(task), BlobLifetime::Expired(_))) {
+            shown.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
+        }
+    }
+}
+
+/// Checks that an archived run still has the code and inputs with which it is submitted again.
+pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status> {
+    let is_kept = !state.is_past_retention(run, RetainedData::Outputs)
+        || RetentionRules::new(state, &run.project).version_made_by(&run.name).is_some();
+    if is_kept {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "run {} cannot be retried: its files have {}; start a new run with `runyard run`",
+        run.name,
+        state.retention.describe_expiry(&run.project, RetainedData::Outputs)
+    )))
+}
+
+/// Returns warnings for a retry of `run` whose tasks cannot resume from their checkpoints.
+pub(super) fn retry_warnings(state: &State, run: &Run) -> Vec<String> {
+    let tasks = state.tasks_with_expired_checkpoints(run);
+    let Some(first) = tasks.first() else { return Vec::new() };
+    let others = match tasks.len() {
+        1 => String::new(),
+        all => format!(" and {} other tasks", all - 1),
+    };
+    let reason = state.retention.describe_expiry(&run.project, RetainedData::Checkpoints);
+    vec![format!(
+        "the checkpoints of {first}{others} have {reason}, so the work starts from the beginning"
+    )]
+}
+
+/// Returns a clause for the error about a result that is not cached, if retention may be the cause.
+pub(super) fn cache_miss_note(state: &State, project: &ProjectName) -> String {
+    let has_expired = |data| state.retention.mark(project, data).is_some();
+    if !has_expired(RetainedData::Outputs) {
+        return String::new();
+    }
+    let period = |data| state.retention.period(project, data);
+    format!(
+        ". A result also leaves the cache when it is past the retention for outputs ({}) and for cache \
+         ({}); see `runyard storage retention`",
+        period(RetainedData::Outputs),
+        period(RetainedData::Cache)
+    )
+}

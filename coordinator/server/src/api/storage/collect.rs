@@ -1,0 +1,39 @@
+//! Collects projects at a user's request.
+
+use std::time::Duration;
+
+use runyard_proto::v1::{CollectStorageRequest, CollectionReport, ProjectCollection};
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::job::StorageJob;
+use crate::controllers::collect::{CollectOptions, collect_now};
+use crate::controllers::context::ControllerContext;
+
+/// Collects one project after another. A project that fails does not stop the others.
+pub(super) async fn collect(
+    job: StorageJob,
+    ctx: ControllerContext,
+    projects: Vec<ProjectName>,
+    request: CollectStorageRequest,
+) -> Result<CollectionReport, Status> {
+    let (dry_run, grace) = (request.dry_run, request.grace_ms.map(Duration::from_millis));
+    let mut items = Vec::new();
+    for project in projects {
+        job.begin(format!("collecting project {project}"), 0)?;
+        let item =
+            ProjectCollection { project: project.to_string(), dry_run, ..Default::default() };
+        items.push(match collect_now(&ctx, &project, CollectOptions { dry_run, grace }).await {
+            Ok(report) => ProjectCollection {
+                live_bytes: report.live_bytes,
+                freed_bytes: report.freed_bytes,
+                spared_bytes: report.spared_bytes,
+                deleted_packs: report.packs_deleted,
+                written_packs: report.packs_written,
+                ..item
+            },
+            Err(status) => ProjectCollection { error: status.message().to_owned(), ..item },
+        });
+    }
+    Ok(CollectionReport { items })
+}

@@ -1,0 +1,85 @@
+//! Runs a request that may take minutes, and streams its progress so that the client can tell a slow
+//! request from a lost one.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use runyard_proto::v1::StorageProgress;
+use runyard_transport::{FairPermit, task};
+use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Response, Status};
+
+use crate::grpc_status;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) type JobStream<T> = ReceiverStream<Result<T, Status>>;
+
+/// The link between a request's work and its response stream.
+#[derive(Debug, Clone, Default)]
+pub(super) struct StorageJob {
+    progress: Arc<Mutex<StorageProgress>>,
+    is_abandoned: Arc<AtomicBool>,
+}
+
+impl StorageJob {
+    /// Starts a step. `total_bytes` is 0 if its size is unknown.
+    pub(super) fn begin(&self, step: String, total_bytes: u64) -> Result<(), Status> {
+        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) =
+            StorageProgress { step, done_bytes: 0, total_bytes };
+        self.advance(0)
+    }
+
+    /// Records progress. Fails if the client has gone, so that the work stops.
+    pub(super) fn advance(&self, bytes: u64) -> Result<(), Status> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner).done_bytes += bytes;
+        match self.is_abandoned.load(Ordering::Relaxed) {
+            true => Err(Status::cancelled("the client has disconnected")),
+            false => Ok(()),
+        }
+    }
+
+    /// Runs blocking `work` once `scans` has a permit.
+    pub(super) async fn scan<T: Send + 'static>(
+        self,
+        scans: Arc<Semaphore>,
+        work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
+    ) -> Result<T, Status> {
+        self.begin("waiting for other storage requests".to_owned(), 0)?;
+        let permit = scans.acquire_owned().await;
+        let done = tokio::task::spawn_blocking(move || {
+            let _held = permit;
+            self.begin("reading the kept backups".to_owned(), 0)?;
+            work(&self)
+        });
+        done.await.map_err(grpc_status::task_failed("scan the blob store"))?
+    }
+
+    /// Streams the job's progress, and then the result of `work`. If the client disconnects, `work`
+    /// goes on until it next reports progress.
+    pub(super) fn respond<T: Send + 'static, R: Send + 'static>(
+        self,
+        permit: FairPermit<String>,
+        work: impl Future<Output = Result<T, Status>> + Send + 'static,
+        message: fn(Option<StorageProgress>, Option<T>) -> R,
+    ) -> Response<JobStream<R>> {
+        let (send, receive) = mpsc::channel(1);
+        let mut work = Box::pin(work);
+        drop(task::spawn("storage request", async move {
+            let _held = permit;
+            let result = loop {
+                if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
+                    break result;
+                }
+                let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
+                // A client that has not read the last report needs no other.
+                let _ = send.try_send(Ok(message(Some(progress), None)));
+                self.is_abandoned.store(send.is_closed(), Ordering::Relaxed);
+            };
+            let _ = send.send(result.map(|result| message(None, Some(result)))).await;
+        }));
+        Response::new(ReceiverStream::new(receive))
+    }
+}

@@ -1,0 +1,167 @@
+//! The `Storage` service: retention, and the usage, collection and verification of the blob store.
+
+mod check;
+mod collect;
+mod explain;
+mod job;
+mod retention;
+mod usage;
+mod walk;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_proto::v1::storage_server::Storage;
+use runyard_proto::v1::{
+    CheckStorageRequest, CheckStorageResponse, CollectStorageRequest, CollectStorageResponse,
+    ExplainStorageRequest, ExplainStorageResponse, GetRetentionRequest, MeasureStorageRequest,
+    MeasureStorageResponse, RetentionPolicy, SetRetentionRequest,
+};
+use runyard_state::State;
+use runyard_transport::FairPermit;
+use runyard_types::ProjectName;
+use tokio::sync::Semaphore;
+use tonic::{Request, Response, Status};
+
+use self::job::{JobStream, StorageJob};
+use super::names;
+use crate::auth::authentication::{self, Principal};
+use crate::context::ServerContext;
+use crate::grpc_status::status;
+
+/// Maximum number of requests that scan the store at once. Each holds a project's roots in memory.
+const SCANS_MAX: usize = 2;
+
+/// Implements the `Storage` gRPC service.
+#[derive(Debug, Clone)]
+pub(crate) struct StorageService {
+    ctx: ServerContext,
+    scans: Arc<Semaphore>,
+}
+
+impl StorageService {
+    pub(crate) fn new(ctx: ServerContext) -> Self {
+        Self { ctx, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+    }
+
+    /// Admits a long request, and returns the state that it starts from.
+    async fn admit<T>(
+        &self,
+        request: &Request<T>,
+    ) -> Result<(Principal, FairPermit<String>, Arc<State>), Status> {
+        let principal = authentication::user(&self.ctx.replicated, request)?;
+        let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        Ok((principal, permit, Arc::clone(&view.state)))
+    }
+
+    /// Returns the project that a request names, or all that have data if it names none.
+    fn projects(&self, state: &State, named: &str) -> Result<Vec<ProjectName>, Status> {
+        let mut all: BTreeSet<ProjectName> = self.ctx.store.project_names().into_iter().collect();
+        all.extend(state.projects_with_blobs().into_iter().cloned());
+        if named.is_empty() {
+            return Ok(all.into_iter().collect());
+        }
+        let project = names::project(named)?;
+        match all.contains(&project) || state.knows_project(&project) {
+            true => Ok(vec![project]),
+            false => Err(Status::not_found(format!(
+                "project `{project}` has no stored data; `runyard storage du` lists those that have"
+            ))),
+        }
+    }
+}
+
+#[tonic::async_trait]
+impl Storage for StorageService {
+    type MeasureStorageStream = JobStream<MeasureStorageResponse>;
+    type ExplainStorageStream = JobStream<ExplainStorageResponse>;
+    type CollectStorageStream = JobStream<CollectStorageResponse>;
+    type CheckStorageStream = JobStream<CheckStorageResponse>;
+
+    async fn get_retention(
+        &self,
+        request: Request<GetRetentionRequest>,
+    ) -> Result<Response<RetentionPolicy>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        retention::get(&self.ctx, &request.get_ref().project).await.map(Response::new)
+    }
+
+    async fn set_retention(
+        &self,
+        request: Request<SetRetentionRequest>,
+    ) -> Result<Response<RetentionPolicy>, Status> {
+        let principal = authentication::user(&self.ctx.replicated, &request)?;
+        retention::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn measure_storage(
+        &self,
+        request: Request<MeasureStorageRequest>,
+    ) -> Result<Response<Self::MeasureStorageStream>, Status> {
+        let (principal, permit, state) = self.admit(&request).await?;
+        let named = &request.get_ref().project;
+        let may_read = |project: &ProjectName| principal.grants.role_in(Some(project)).is_some();
+        if !named.is_empty() && !may_read(&names::project(named)?) {
+            return Err(Status::permission_denied(format!(
+                "measuring project {named} requires the viewer role in it"
+            )));
+        }
+        let mut projects = self.projects(&state, named)?;
+        projects.retain(may_read);
+        let (job, store) = (StorageJob::default(), Arc::clone(&self.ctx.store));
+        let work = job.clone().scan(Arc::clone(&self.scans), move |job| {
+            usage::measure(job, &state, &store, &projects)
+        });
+        Ok(job
+            .respond(permit, work, |progress, result| MeasureStorageResponse { progress, result }))
+    }
+
+    async fn explain_storage(
+        &self,
+        request: Request<ExplainStorageRequest>,
+    ) -> Result<Response<Self::ExplainStorageStream>, Status> {
+        let (_, permit, state) = self.admit(&request).await?;
+        let ExplainStorageRequest { project, target } = request.into_inner();
+        let project = names::project(&project)?;
+        let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
+        let (job, store) = (StorageJob::default(), Arc::clone(&self.ctx.store));
+        let work = job.clone().scan(Arc::clone(&self.scans), move |job| {
+            explain::explain(job, &state, &store, &project, items)
+        });
+        Ok(job
+            .respond(permit, work, |progress, result| ExplainStorageResponse { progress, result }))
+    }
+
+    async fn collect_storage(
+        &self,
+        request: Request<CollectStorageRequest>,
+    ) -> Result<Response<Self::CollectStorageStream>, Status> {
+        let (_, permit, state) = self.admit(&request).await?;
+        let request = request.into_inner();
+        let projects = self.projects(&state, &request.project)?;
+        if !state.supports_retention() {
+            return Err(Status::failed_precondition(
+                "collection starts only after `runyard cluster finalize`; run that when all \
+                 coordinators are upgraded",
+            ));
+        }
+        let job = StorageJob::default();
+        let work = collect::collect(job.clone(), self.ctx.controller_context(), projects, request);
+        Ok(job
+            .respond(permit, work, |progress, result| CollectStorageResponse { progress, result }))
+    }
+
+    async fn check_storage(
+        &self,
+        request: Request<CheckStorageRequest>,
+    ) -> Result<Response<Self::CheckStorageStream>, Status> {
+        let (_, permit, state) = self.admit(&request).await?;
+        let projects = self.projects(&state, &request.get_ref().project)?;
+        let (job, ctx) = (StorageJob::default(), self.ctx.clone());
+        let work = job
+            .clone()
+            .scan(Arc::clone(&self.scans), move |job| check::check(job, &ctx, &projects));
+        Ok(job.respond(permit, work, |progress, result| CheckStorageResponse { progress, result }))
+    }
+}

@@ -1,0 +1,82 @@
+//! The RPCs that show and set retention.
+
+use std::collections::BTreeMap;
+
+use runyard_proto::v1::{RetentionPolicy, RetentionRule, SetRetentionRequest};
+use runyard_state::entity::RetainedData;
+use runyard_state::{Command, SetRetention, State};
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use crate::api::names;
+use crate::auth::authentication::Principal;
+use crate::context::ServerContext;
+use crate::grpc_status::status;
+use crate::proposals::propose_idempotent;
+
+pub(super) async fn get(ctx: &ServerContext, project: &str) -> Result<RetentionPolicy, Status> {
+    let project = project_or_all(project)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    Ok(policy(&view.state, project.as_ref()))
+}
+
+pub(super) async fn set(
+    ctx: &ServerContext,
+    principal: Principal,
+    request: SetRetentionRequest,
+) -> Result<RetentionPolicy, Status> {
+    let SetRetentionRequest { project, outputs, checkpoints, logs, cache } = request;
+    let project = project_or_all(&project)?;
+    if let Some(project) = &project {
+        check_known(ctx, project).await?;
+    }
+    let mut periods = BTreeMap::new();
+    for (data, text) in RetainedData::ALL.into_iter().zip([outputs, checkpoints, logs, cache]) {
+        let period = match text.as_str() {
+            "" => continue,
+            "default" => None,
+            text => Some(text.parse().map_err(|error: String| Status::invalid_argument(error))?),
+        };
+        periods.insert(data, period);
+    }
+    let command = SetRetention { project: project.clone(), periods, principal: principal.name };
+    propose_idempotent(&ctx.replicated, principal.key, Command::SetRetention(command)).await?;
+    Ok(policy(&ctx.replicated.local_view().state, project.as_ref()))
+}
+
+/// Refuses what may be a typo, which would leave the intended project's data to expire.
+async fn check_known(ctx: &ServerContext, project: &ProjectName) -> Result<(), Status> {
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    if view.state.knows_project(project) || ctx.store.project_names().contains(project) {
+        return Ok(());
+    }
+    Err(Status::not_found(format!(
+        "project `{project}` has no runs, users, secrets or stored data; check its name, or first \
+         give a user a role in it"
+    )))
+}
+
+fn project_or_all(text: &str) -> Result<Option<ProjectName>, Status> {
+    (!text.is_empty()).then(|| names::project(text)).transpose()
+}
+
+fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {
+    let retention = &state.retention;
+    let rule = |data: RetainedData| {
+        let own = project.and_then(|project| retention.own_period(project, data));
+        let mark = project.and_then(|project| retention.mark(project, data));
+        RetentionRule {
+            kind: data.as_str().to_owned(),
+            keep_ms: own
+                .unwrap_or_else(|| retention.default_period(data))
+                .duration()
+                .map(|it| it.0),
+            is_default: own.is_none(),
+            expired_before_ms: mark.map_or(0, |mark| mark.before.0),
+        }
+    };
+    RetentionPolicy {
+        project: project.map(ToString::to_string).unwrap_or_default(),
+        rules: RetainedData::ALL.map(rule).into(),
+    }
+}

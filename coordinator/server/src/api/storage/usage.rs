@@ -1,0 +1,54 @@
+//! Measures the blob store by project and kind of data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::store::{ChunkSet, ChunkWalk};
+use runyard_proto::v1::{StorageUsage, StorageUsageReport};
+use runyard_state::{State, StorageKind};
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::job::StorageJob;
+use super::walk::{RootKey, roots_failed, visit_chunks};
+use crate::storage_roots::RootSources;
+
+/// Counts each stored chunk once, for the first kind that has it.
+pub(super) fn measure(
+    job: &StorageJob,
+    state: &State,
+    store: &BlobStore,
+    projects: &[ProjectName],
+) -> Result<StorageUsageReport, Status> {
+    let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
+    let mut items = Vec::new();
+    for project in projects {
+        let mut unreferenced = store.stored_bytes(project);
+        job.begin(format!("measuring project {project}"), unreferenced)?;
+        let mut by_kind: BTreeMap<StorageKind, BTreeSet<RootKey>> = BTreeMap::new();
+        let listed = sources.roots(project, &mut |root| {
+            by_kind.entry(root.kind).or_default().insert((root.digest, root.shape));
+        });
+        listed.map_err(|error| roots_failed(&error))?;
+        let (mut walk, mut counted) = (ChunkWalk::new(store, project), ChunkSet::default());
+        let usage = |kind: &str, bytes| StorageUsage {
+            project: project.to_string(),
+            kind: kind.to_owned(),
+            bytes,
+        };
+        for (kind, roots) in by_kind {
+            let mut bytes = 0;
+            for root in roots {
+                let before = bytes;
+                visit_chunks(&mut walk, root, |chunk, stored| {
+                    bytes += stored.filter(|_| counted.insert(&chunk)).map_or(0, u64::from);
+                })?;
+                job.advance(bytes - before)?;
+            }
+            unreferenced = unreferenced.saturating_sub(bytes);
+            items.extend((bytes > 0).then(|| usage(kind.as_str(), bytes)));
+        }
+        items.push(usage("unreferenced", unreferenced));
+    }
+    Ok(StorageUsageReport { items })
+}

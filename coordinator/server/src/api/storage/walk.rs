@@ -1,0 +1,76 @@
+//! Walks the chunks below a project's roots, for the requests that measure and check them.
+
+use std::collections::{BTreeSet, HashMap};
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::store::{ChunkWalk, RootShape};
+use runyard_state::BlobKind;
+use runyard_support::error_chain;
+use runyard_types::{Digest, ProjectName};
+use tonic::Status;
+
+use super::job::StorageJob;
+use crate::storage_roots::RootsError;
+
+/// Identifies a root: a digest may be both a blob and, say, the root of a tree.
+pub(super) type RootKey = (Digest, BlobKind);
+
+pub(super) fn roots_failed(error: &RootsError) -> Status {
+    Status::failed_precondition(format!(
+        "cannot list what the store must keep: {}; `runyard storage check` looks for damage",
+        error_chain(error)
+    ))
+}
+
+/// Visits the chunks below `root` that `walk` has not seen, each with its stored size if it exists.
+pub(super) fn visit_chunks(
+    walk: &mut ChunkWalk,
+    (digest, shape): RootKey,
+    visit: impl FnMut(Digest, Option<u32>),
+) -> Result<(), Status> {
+    let shape = match shape {
+        BlobKind::Tree => RootShape::Tree,
+        BlobKind::Blob => RootShape::Blob,
+        BlobKind::Manifest => RootShape::Manifest,
+    };
+    walk.visit(digest, shape, visit).map_err(|error| {
+        Status::failed_precondition(format!(
+            "failed to read {}: {}",
+            digest.short(),
+            error_chain(&error)
+        ))
+    })
+}
+
+/// Returns the roots that have a chunk to which `classify` gives a class, with those classes.
+///
+/// One shared walk first finds out whether there is any such chunk. Only then is each root walked on
+/// its own, because a shared walk skips what an earlier root has too.
+pub(super) fn roots_containing<C: Ord>(
+    job: &StorageJob,
+    (store, project): (&BlobStore, &ProjectName),
+    roots: &BTreeSet<RootKey>,
+    classify: impl Fn(Digest, Option<u32>) -> Option<C>,
+) -> Result<HashMap<RootKey, BTreeSet<C>>, Status> {
+    let (mut shared, mut has_any) = (ChunkWalk::new(store, project), false);
+    for root in roots {
+        job.advance(0)?;
+        visit_chunks(&mut shared, *root, |chunk, stored| {
+            has_any |= classify(chunk, stored).is_some()
+        })?;
+        if has_any {
+            break;
+        }
+    }
+    let mut found = HashMap::new();
+    for root in roots.iter().filter(|_| has_any) {
+        job.advance(0)?;
+        let mut classes = BTreeSet::new();
+        let mut own = ChunkWalk::new(store, project);
+        visit_chunks(&mut own, *root, |chunk, stored| classes.extend(classify(chunk, stored)))?;
+        if !classes.is_empty() {
+            found.insert(*root, classes);
+        }
+    }
+    Ok(found)
+}

@@ -1,0 +1,123 @@
+//! Records the data triggers of the default branch's pipeline files, and starts their runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_replication::ProposalError;
+use runyard_state::entity::{
+    DataFiring, RunTrigger, TriggerDeclaration, TriggerEvent, TriggerOwner,
+};
+use runyard_state::{Command, RefuseFiring, SetRepositoryTriggers};
+use runyard_support::shortened;
+
+use super::files::{PipelineFile, PipelineFiles, status_contexts};
+use super::pass::{Failure, Poll, TEXT_BYTES_MAX, reason_of};
+use super::submit::RunRequest;
+use crate::repositories::problem::Problem;
+
+impl Poll<'_> {
+    pub(super) async fn handle_data_triggers(&mut self) -> Result<(), Problem> {
+        self.flush().await?;
+        let files = self.default_files().await?;
+        // The default branch's head is unknown, which does not remove its triggers.
+        if files.is_empty() {
+            return Ok(());
+        }
+        self.record_declarations(&files).await?;
+        let contexts = status_contexts(&self.repository.settings.files, &[&files], " (data)");
+        let pending: Vec<(String, Vec<DataFiring>)> = {
+            let view = self.ctx.replicated.local_view();
+            let own = view.state.repository_triggers(&self.key);
+            own.map(|(path, it)| (path.clone(), it.pending.iter().cloned().collect())).collect()
+        };
+        for (path, firings) in pending {
+            let (Some(context), Some(file)) = (contexts.get(&path), files.get(&path)) else {
+                continue;
+            };
+            for firing in firings {
+                // Later firings wait, so that the runs are in the order of the versions.
+                if let Err(problem) = self.fire_for_data((&path, context), file, firing).await {
+                    self.note(Err(problem));
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn record_declarations(&self, files: &PipelineFiles) -> Result<(), Problem> {
+        let before: BTreeMap<String, TriggerDeclaration> = {
+            let view = self.ctx.replicated.local_view();
+            let own = view.state.repository_triggers(&self.key);
+            own.map(|(path, trigger)| (path.clone(), trigger.declaration.clone())).collect()
+        };
+        let declared = files.iter().filter_map(|(path, file)| {
+            let declaration = match file {
+                // The trigger stays, so that each version that starts no run is reported.
+                PipelineFile::Invalid(_) => before.get(path).cloned(),
+                PipelineFile::Missing | PipelineFile::Valid(_) => {
+                    TriggerDeclaration::of(file.pipeline()?)
+                }
+            };
+            Some((path.clone(), declaration?))
+        });
+        let files: BTreeMap<_, _> = declared.collect();
+        if files != before {
+            let command = SetRepositoryTriggers { repository: self.key.clone(), files };
+            self.ctx.replicated.propose(Command::SetRepositoryTriggers(command)).await?;
+        }
+        Ok(())
+    }
+
+    /// Starts the run of one firing, or records why there is none.
+    async fn fire_for_data(
+        &mut self,
+        (path, context): (&str, &str),
+        file: &PipelineFile,
+        firing: DataFiring,
+    ) -> Result<(), Problem> {
+        let gone = || Problem::transient("the head of the default branch is no longer available");
+        let (git_ref, head) = self.recorded_default_head().ok_or_else(gone)?;
+        let commit = self.commit(&git_ref, &head).await?.ok_or_else(gone)?;
+        let trigger = RunTrigger {
+            repository: self.key.1.clone(),
+            file: path.to_owned(),
+            git_ref: git_ref.clone(),
+            commit: head,
+            event: TriggerEvent::Data(firing.clone()),
+            context: context.to_owned(),
+            withheld_secrets: BTreeSet::new(),
+            warnings: Vec::new(),
+        };
+        let (branch, params) =
+            (self.repository.default_branch.clone().unwrap_or_default(), &BTreeMap::new());
+        let started = match file.valid(path) {
+            Ok(file) => {
+                self.submit(RunRequest {
+                    trigger,
+                    commit: &commit,
+                    branch,
+                    file,
+                    params,
+                    trusted: None,
+                })
+                .await
+            }
+            Err(reason) => Err(Failure::invalid(reason)),
+        };
+        let reason = match started {
+            Ok(()) => return Ok(()),
+            Err(Failure::Retry(problem)) => return Err(problem),
+            Err(Failure::NoRun(no_run)) => shortened(reason_of(&no_run), 3 * TEXT_BYTES_MAX),
+        };
+        self.explain(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}")).await?;
+        let owner =
+            TriggerOwner::Repository { repository: self.key.1.clone(), file: path.to_owned() };
+        let trigger = (self.key.0.clone(), owner);
+        let refusal = RefuseFiring { trigger, firing: firing.number, reason, is_temporary: false };
+        match self.ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
+            // A refusal means that the firing is no longer pending.
+            Ok(_) | Err(ProposalError::Refused(_)) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

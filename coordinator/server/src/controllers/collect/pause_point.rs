@@ -1,0 +1,18 @@
+//! Lets end-to-end tests stop a collection between two steps. Release builds never stop.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Names a directory. While it has a file named after a step, collections wait after that step,
+/// and say so by creating `STEP.reached`.
+const VARIABLE: &str = "RUNYARD_TEST_COLLECTION_PAUSES";
+
+pub(super) async fn wait(step: &str) {
+    let Some(dir) = std::env::var_os(VARIABLE).filter(|_| cfg!(debug_assertions)) else { return };
+    let file = PathBuf::from(dir).join(step);
+    if file.exists() && fs_err::write(file.with_extension("reached"), "").is_ok() {
+        while file.exists() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+}

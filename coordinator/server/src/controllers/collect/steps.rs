@@ -1,0 +1,160 @@
+//! Runs the steps of one collection in the order that makes it safe.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use runyard_blobs::store::{
+    CollectError, CollectReport, Collection, CollectionMode, RootShape, WalkError,
+};
+use runyard_state::{BlobKind, RetentionRules, State};
+use runyard_support::{error_chain, wall_ms};
+use runyard_types::{Digest, ProjectName, TimestampMs};
+use tokio_util::sync::CancellationToken;
+use tonic::{Code, Status};
+
+use super::grace::grace_period;
+use super::{condemned, pause_point};
+use crate::controllers::context::ControllerContext;
+use crate::grpc_status::{self, status};
+use crate::storage_roots::{self, StorageRoot};
+
+pub(super) async fn run(
+    ctx: &ControllerContext,
+    project: &ProjectName,
+    mode: CollectionMode,
+    grace: Duration,
+) -> Result<CollectReport, Status> {
+    let turn = ctx.store.collection_turn().await.map_err(stopped)?;
+    if mode != CollectionMode::DryRun {
+        condemned::delete_all(ctx, project).await?;
+        // A full disk rejects this command. What has expired earlier can still be collected.
+        if let Err(error) = storage_roots::expire(&ctx.replicated, project).await {
+            tracing::warn!(%project, error = error.message(), "failed to expire old data");
+        }
+    }
+    // Blocking steps end soon after this future is dropped.
+    let stop = CancellationToken::new();
+    let _stop_on_drop = stop.clone().drop_guard();
+    let (store, name) = (Arc::clone(&ctx.store), project.clone());
+    let collection =
+        blocking(move || store.begin_collection(turn, &name, mode, stop).map_err(stopped)).await?;
+    pause_point::wait("begun").await;
+
+    let state = state_to_mark(ctx, project, mode).await?;
+    let grace = grace_period(ctx, &state, project, grace);
+    // A backup of an earlier state may still be on its way to the store.
+    ctx.store.wait_for_holds().await;
+    let (store, name) = (Arc::clone(&ctx.store), project.clone());
+    let (mut collection, mut marked) = step(collection, move |collection| {
+        let mut first_error = Ok(());
+        let listed = storage_roots::roots(&state, &store, &name, |root: StorageRoot<'_>| {
+            if first_error.is_ok() {
+                first_error = mark(collection, &root);
+            }
+        });
+        first_error?;
+        listed.map_err(|error| {
+            let why = error_chain(&error);
+            Status::failed_precondition(format!("nothing was deleted in project {name}: {why}"))
+        })?;
+        collection.plan(grace).map_err(stopped)?;
+        Ok(references(&state, &name))
+    })
+    .await?;
+    pause_point::wait("marked").await;
+
+    loop {
+        let (has_batch, evicted);
+        (collection, has_batch) =
+            step(collection, |collection| collection.copy_next_batch().map_err(stopped)).await?;
+        if !has_batch {
+            return blocking(move || Ok(collection.finish())).await;
+        }
+        pause_point::wait("copied").await;
+        let (state, name) = (Arc::clone(&ctx.replicated.local_view().state), project.clone());
+        (collection, (marked, evicted)) = step(collection, move |collection| {
+            // Guards protect new roots already. This also covers a reference that was copied from
+            // another entity without a check.
+            let latest = references(&state, &name);
+            for (digest, shape) in latest.difference(&marked) {
+                collection.mark(*digest, *shape, false).map_err(stopped)?;
+            }
+            Ok((latest, collection.evict().map_err(stopped)?))
+        })
+        .await?;
+        pause_point::wait("evicted").await;
+        condemned::commit(ctx, project, &evicted).await?;
+        pause_point::wait("condemned").await;
+        condemned::delete(ctx, project, evicted).await?;
+    }
+}
+
+/// Returns a state that includes every command whose guard was dropped before the collection began.
+async fn state_to_mark(
+    ctx: &ControllerContext,
+    project: &ProjectName,
+    mode: CollectionMode,
+) -> Result<Arc<State>, Status> {
+    // A cancelled request drops its guard while its command may still commit.
+    ctx.replicated.wait_for_proposals().await;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    if mode != CollectionMode::DryRun {
+        return Ok(Arc::clone(&view.state));
+    }
+    let (wall, elapsed) = (TimestampMs(wall_ms()), ctx.replicated.elapsed(&view.state));
+    Ok(Arc::new(view.state.with_due_data_expired(project, wall, elapsed)))
+}
+
+fn mark(collection: &mut Collection, root: &StorageRoot<'_>) -> Result<(), Status> {
+    collection.mark(root.digest, shape_of(root.shape), root.is_required).map_err(|error| {
+        let (cause, keeper) = (stopped(error), &root.keeper);
+        let why = cause.message();
+        Status::new(cause.code(), format!("nothing was deleted: cannot mark {keeper}: {why}"))
+    })
+}
+
+/// Returns the roots that the state itself names.
+fn references(state: &State, project: &ProjectName) -> HashSet<(Digest, RootShape)> {
+    let mut found = HashSet::new();
+    state.for_each_project_blob_ref(&RetentionRules::new(state, project), &mut |reference| {
+        if !reference.is_expired() {
+            found.insert((reference.digest, shape_of(reference.shape)));
+        }
+    });
+    found
+}
+
+fn shape_of(kind: BlobKind) -> RootShape {
+    match kind {
+        BlobKind::Tree => RootShape::Tree,
+        BlobKind::Blob => RootShape::Blob,
+        BlobKind::Manifest => RootShape::Manifest,
+    }
+}
+
+/// Runs a step on a blocking thread, and returns the collection with the step's result.
+async fn step<T: Send + 'static>(
+    mut collection: Collection,
+    work: impl FnOnce(&mut Collection) -> Result<T, Status> + Send + 'static,
+) -> Result<(Collection, T), Status> {
+    blocking(move || work(&mut collection).map(|result| (collection, result))).await
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
+) -> Result<T, Status> {
+    tokio::task::spawn_blocking(work).await.map_err(grpc_status::task_failed("collect blobs"))?
+}
+
+fn stopped(error: CollectError) -> Status {
+    match error {
+        CollectError::Store(error) | CollectError::Walk(WalkError::Store(error)) => {
+            grpc_status::store(error)
+        }
+        CollectError::Interrupted => Status::unavailable(error.to_string()),
+        CollectError::Paused | CollectError::Incomplete(_) | CollectError::Walk(_) => {
+            Status::new(Code::FailedPrecondition, error.to_string())
+        }
+    }
+}

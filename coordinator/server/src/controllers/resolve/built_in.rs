@@ -1,0 +1,107 @@
+//! Resolves the tasks of the built-in stages that prepare inputs, so that the same files are fetched
+//! only once in a project.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_leader::preparation::{
+    PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness, same_fetch,
+};
+use runyard_leader::resolve::ResolveFailure;
+use runyard_pipeline::{Preparation, PreparationStep, Stage};
+use runyard_state::entity::{Run, Task, TaskResult, TaskState};
+use runyard_state::{Resolution, State};
+use runyard_types::{Cause, Digest, ProjectName, RunName};
+
+use super::mounts::{FingerprintStatus, MountPolicy};
+use super::previous_inputs::CacheKeyHistory;
+use crate::controllers::context::ControllerContext;
+use crate::stage_cache;
+
+/// What one pass of the controller knows about built-in stages.
+#[derive(Debug, Default)]
+pub(super) struct BuiltInResolver {
+    outlooks: BTreeMap<(ProjectName, RunName), StageOutlooks>,
+    /// The keys of the fetches that this pass has queued, which are not in the state yet.
+    fetches: BTreeSet<(ProjectName, Digest)>,
+}
+
+impl BuiltInResolver {
+    /// Returns the task's resolution, or `None` if it must wait. A plan assumes that no source has
+    /// changed since it was last pinned or verified.
+    pub(super) fn resolve(
+        &mut self,
+        ctx: &ControllerContext,
+        (latest, mounts): (&mut CacheKeyHistory, MountPolicy),
+        (state, run, task): (&State, &Run, &Task),
+        (stage, preparation): (&Stage, &Preparation),
+    ) -> Result<Option<Resolution>, ResolveFailure> {
+        let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
+        let outlooks = outlooks.or_insert_with(|| StageOutlooks::of(state, run));
+        let PreparationWork { mut inputs, env, key, uses_cache, recorded } =
+            match preparation_readiness(state, run, (stage, preparation), outlooks)? {
+                PreparationReadiness::Is(resolution) => return Ok(Some(resolution)),
+                PreparationReadiness::Later => return Ok(None),
+                PreparationReadiness::Runs(work) => work,
+            };
+        let (step, is_plan) = (preparation.step, mounts == MountPolicy::AsBefore);
+        let asks_source = matches!(step, PreparationStep::Pin | PreparationStep::Verify);
+        let is_stored = |result: &TaskResult| {
+            let mut outputs = result.outputs.values();
+            outputs.all(|output| ctx.store.has_tree(&run.project, output.root).unwrap_or(false))
+        };
+        // Pinning again would silently reproduce the run with other data.
+        if step == PreparationStep::Pin && recorded.as_ref().is_some_and(|it| !is_stored(it)) {
+            let reason = format!(
+                "the recorded pin of {} is no longer in the store; `runyard storage check` shows what is missing",
+                preparation.input.source
+            );
+            return Err((Cause::Failure, reason));
+        }
+        let mut found = recorded
+            .filter(is_stored)
+            .map(|result| (result, "as recorded in the run that is reproduced".to_owned()));
+        if found.is_none() && (uses_cache || is_plan && asks_source) {
+            found = stage_cache::find(&ctx.store, &run.project, &key).map(|cached| {
+                let assumed = if asks_source && (!uses_cache || preparation.reuses_result) {
+                    "assumed to be "
+                } else {
+                    ""
+                };
+                (cached.result, format!("the data is {assumed}unchanged since {}", cached.attempt))
+            });
+        }
+        if found.is_none() && step == PreparationStep::Fetch && !is_plan {
+            match same_fetch(state, task, key) {
+                Some(other) if other.state != TaskState::Succeeded => return Ok(None),
+                Some(other) if is_stored(&other.result) => {
+                    let reason = format!("{} has fetched the same data", other.key);
+                    found = Some((TaskResult::clone(&other.result), reason));
+                }
+                _ if run.policy.is_fork() || self.fetches.insert((run.project.clone(), key)) => {}
+                _ => return Ok(None),
+            }
+        }
+        if let Some((result, reason)) = found {
+            return Ok(Some(Resolution::Restore { content_key: key, inputs, result, reason }));
+        }
+        // The fingerprint tells the stages that use a mount whether it is still what was verified.
+        if step == PreparationStep::Verify
+            && mounts.fill(ctx, latest, (state, task), &mut inputs) == FingerprintStatus::Underway
+        {
+            return Ok(None);
+        }
+        let reason = match step {
+            PreparationStep::Pin => "each run pins its remote inputs",
+            PreparationStep::Verify => "each run verifies data that is versioned in place",
+            PreparationStep::Fetch => "the cluster has no copy of this data",
+            PreparationStep::Check if run.no_cache => "the cache is disabled for this run",
+            PreparationStep::Check => "this data has not passed these checks before",
+        };
+        Ok(Some(Resolution::Queue {
+            content_key: Some(key),
+            inputs,
+            env,
+            reason: reason.to_owned(),
+        }))
+    }
+}

@@ -1,0 +1,70 @@
+//! Applies `include:` to the cache key, so that a change to other files of an input keeps it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use runyard_blobs::{BlobStore, Tree};
+use runyard_leader::resolve::ResolveFailure;
+use runyard_leader::stage_spec::include_patterns;
+use runyard_pipeline::{IncludeFilter, Stage};
+use runyard_state::entity::{ResolvedInput, ResolvedSource};
+use runyard_types::{Cause, Digest, ProjectName, encode};
+
+/// The digests of the selections that one pass has computed, by tree and patterns.
+#[derive(Debug, Default)]
+pub(super) struct SelectedFiles(BTreeMap<(Digest, Vec<String>), Digest>);
+
+impl SelectedFiles {
+    /// Returns `inputs` as they count in the cache key: with a digest of the selected files in
+    /// place of the root of each tree that has `include:`.
+    ///
+    /// # Errors
+    /// Fails if an input's patterns select nothing.
+    pub(super) fn for_key<'a>(
+        &mut self,
+        (store, project): (&BlobStore, &ProjectName),
+        stage: &Stage,
+        inputs: &'a [ResolvedInput],
+    ) -> Result<Cow<'a, [ResolvedInput]>, ResolveFailure> {
+        let mut counted = Cow::Borrowed(inputs);
+        for (position, input) in inputs.iter().enumerate() {
+            let (include, ResolvedSource::Tree(root)) =
+                (include_patterns(stage, &input.name), &input.source)
+            else {
+                continue;
+            };
+            if include.is_empty() {
+                continue;
+            }
+            let known = (*root, include.to_vec());
+            let digest = match self.0.get(&known) {
+                Some(digest) => *digest,
+                None => {
+                    let tree = store.tree(project, *root).map_err(|error| {
+                        (Cause::Error, format!("failed to list input `{}`: {error}", input.name))
+                    })?;
+                    selection_digest(tree, include).map_err(|why| {
+                        (Cause::Failure, format!("input `{}` ({}): {why}", input.name, input.from))
+                    })?
+                }
+            };
+            self.0.insert(known, digest);
+            counted.to_mut()[position].source = ResolvedSource::Tree(digest);
+        }
+        Ok(counted)
+    }
+}
+
+fn selection_digest(mut tree: Tree, include: &[String]) -> Result<Digest, String> {
+    let filter = IncludeFilter::new(include)?;
+    tree.retain_files(|path| filter.matches(path));
+    if tree.files.is_empty() {
+        return Err("`include` selects none of its files; check the patterns".to_owned());
+    }
+    let links: Vec<_> =
+        tree.links.iter().map(|it| (it.path.as_str(), it.target.as_str())).collect();
+    Ok(tree.files.iter().fold(Digest::of(&encode(&links)), |digest, file| {
+        let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
+        Digest::of(&encode(&(digest, file.path.as_str(), file.executable, chunks)))
+    }))
+}

@@ -1,0 +1,103 @@
+//! Checks that every digest in the stored types is known to be a root, or known not to be one.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+/// The fields that `blob_refs.rs` and `sources.rs` visit.
+const ROOTS: &[&str] = &[
+    "AgentBinary.root",
+    "Ancestor.File",
+    "Ancestor.Remote",
+    "Archive.manifest",
+    "CheckpointPart.root",
+    "DatasetVersion.root",
+    "GateOutcome.record",
+    "ModelVersion.gate_record",
+    "ModelVersion.root",
+    "OutputRoot.root",
+    "PinnedVersion.root",
+    "ResolvedSource.Tree",
+    "RevisionSpec.code_root",
+    "RevisionSpec.model_root",
+    "Run.code_root",
+    "Run.files",
+    "RunTemplate.code_root",
+    "RunTemplate.files",
+    "SealProgress.manifest",
+    "Task.variant",
+];
+
+/// The fields that keep nothing, with the reason.
+const NOT_ROOTS: &[(&str, &str)] = &[
+    ("GateOutcome.champion", "a model version has it"),
+    ("Node.fingerprint", "the hash of a key"),
+    ("PullRequestSeen.labels", "the hash of label names"),
+    ("RecordedOutput.root", "the run that is reproduced made a version, which keeps it"),
+    ("Repository.started", "the keys of trigger events"),
+    ("Repository.started_order", "the keys of trigger events"),
+    ("ResolvedSource.Mount", "the fingerprint of a host directory"),
+    ("State.answers", "idempotency keys"),
+    ("State.model_rollbacks", "a model version has it"),
+    ("SubmissionRecord.request", "the hash of a request"),
+    ("SweepOrigin.cache_key", "the key of an action object"),
+    ("Task.content_key", "the key of an action object"),
+    ("Token.hash", "the hash of a secret"),
+];
+
+/// Returns `Type.field` or `Enum.Variant` for each member of a type in `source` that has a digest.
+/// It relies on rustfmt's layout.
+fn digest_fields(source: &str) -> Vec<String> {
+    let words = |line: &str| -> Vec<String> {
+        let words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let is_name = |word: &&str| !matches!(*word, "" | "pub" | "crate" | "super");
+        words.filter(is_name).map(str::to_owned).collect()
+    };
+    let (mut found, mut owner, mut member) = (Vec::new(), None, String::new());
+    for line in source.lines().filter(|line| !line.trim_start().starts_with(['/', '#'])) {
+        let words = words(line);
+        match (line.len() - line.trim_start().len(), words.as_slice()) {
+            (0, [keyword, name, ..]) if matches!(keyword.as_str(), "struct" | "enum" | "type") => {
+                (owner, member) = (Some(name.clone()), "0".to_owned());
+            }
+            (0, [keyword]) if keyword == "event_kinds" => owner = Some("EventKind".to_owned()),
+            (0, _) if !line.is_empty() => owner = None,
+            (4, [name, ..]) => member.clone_from(name),
+            _ => {}
+        }
+        if let Some(owner) = owner.as_ref().filter(|_| words.iter().any(|word| word == "Digest")) {
+            found.push(format!("{owner}.{member}"));
+        }
+    }
+    found
+}
+
+fn scan(path: &Path, found: &mut BTreeSet<String>) {
+    if path.is_file() {
+        return found.extend(digest_fields(&fs_err::read_to_string(path).expect("it reads")));
+    }
+    for entry in fs_err::read_dir(path).expect("a directory") {
+        scan(&entry.expect("an entry").path(), found);
+    }
+}
+
+#[test]
+fn every_stored_digest_is_a_root_or_listed_as_none() {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+    let mut found = BTreeSet::new();
+    for path in [
+        "coordinator/state/src/entity",
+        "coordinator/state/src/event",
+        "coordinator/state/src/state.rs",
+        "libs/pipeline/src",
+    ] {
+        scan(&workspace.join(path), &mut found);
+    }
+    let known = ROOTS.iter().chain(NOT_ROOTS.iter().map(|(field, _)| field));
+    let known: BTreeSet<String> = known.map(ToString::to_string).collect();
+    assert_eq!(
+        found.symmetric_difference(&known).collect::<Vec<_>>(),
+        Vec::<&String>::new(),
+        "if a new field names a blob, visit it in blob_refs.rs, or collection deletes that blob; then \
+         update the lists here"
+    );
+}

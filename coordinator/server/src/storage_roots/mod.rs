@@ -1,0 +1,48 @@
+//! The roots of the blob store: everything that collection must keep.
+//!
+//! They come from the state, the archive, the kept backups and the stage cache. Data leaves them
+//! only through a committed command, such as `ExpireData` or `DeleteRun`. Uploads that no command
+//! names yet are not roots; the collector's grace period covers them.
+
+mod backups;
+#[cfg(test)]
+mod digest_fields;
+mod root;
+mod sources;
+#[cfg(test)]
+mod tests;
+
+use runyard_blobs::BlobStore;
+use runyard_replication::ReplicatedState;
+use runyard_state::entity::RetainedData;
+use runyard_state::{Command, ExpireData, State};
+use runyard_types::ProjectName;
+use tonic::Status;
+
+pub(crate) use root::{RootKeeper, StorageRoot};
+pub(crate) use sources::{RootSources, RootsError};
+
+use crate::grpc_status::status;
+
+/// Visits the roots of one project. Blocks, and fails if a root may have been left out.
+pub(crate) fn roots(
+    state: &State,
+    store: &BlobStore,
+    project: &ProjectName,
+    mut visit: impl FnMut(StorageRoot<'_>),
+) -> Result<(), RootsError> {
+    RootSources::load(state, store)?.roots(project, &mut visit)
+}
+
+/// Expires the project's data that is past its retention, which removes it from the roots.
+pub(crate) async fn expire(
+    replicated: &ReplicatedState,
+    project: &ProjectName,
+) -> Result<(), Status> {
+    let retention = replicated.local_view().state.retention.clone();
+    if RetainedData::ALL.iter().any(|data| retention.period(project, *data).duration().is_some()) {
+        let command = Command::ExpireData(ExpireData { project: project.clone() });
+        replicated.propose(command).await.map_err(status)?;
+    }
+    Ok(())
+}

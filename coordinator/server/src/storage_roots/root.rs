@@ -1,0 +1,55 @@
+//! One root of the blob store, and what keeps it.
+
+use std::fmt;
+
+use runyard_state::{BlobKind, BlobLifetime, BlobRef, StorageKind};
+use runyard_types::Digest;
+
+/// An object that must stay in the store, with everything below it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StorageRoot<'a> {
+    pub(crate) digest: Digest,
+    pub(crate) shape: BlobKind,
+    pub(crate) kind: StorageKind,
+    pub(crate) keeper: RootKeeper<'a>,
+    /// Whether the store must have all of it. Cache entries and backups may name data that is gone.
+    pub(crate) is_required: bool,
+}
+
+impl<'a> From<BlobRef<'a>> for StorageRoot<'a> {
+    fn from(held: BlobRef<'a>) -> Self {
+        let BlobRef { digest, shape, kind, .. } = held;
+        Self { digest, shape, kind, keeper: RootKeeper::Reference(held), is_required: true }
+    }
+}
+
+impl<'a> StorageRoot<'a> {
+    pub(super) fn of_backup(digest: Digest, shape: BlobKind, file: &'a str) -> Self {
+        let keeper = RootKeeper::Backup(file);
+        Self { digest, shape, kind: StorageKind::Backups, keeper, is_required: false }
+    }
+}
+
+/// Why an object is a root.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum RootKeeper<'a> {
+    /// The state or the archive references it.
+    Reference(BlobRef<'a>),
+    /// The most recent agent upgrade, to this version, installs it.
+    AgentUpgrade(&'a str),
+    /// The cached result of `attempt` has it as an output.
+    CacheEntry { attempt: &'a str, lifetime: BlobLifetime<'static> },
+    /// The backup with this file name references it.
+    Backup(&'a str),
+}
+
+impl fmt::Display for RootKeeper<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Reference(held) => held.fmt(f),
+            Self::AgentUpgrade(version) => write!(f, "the upgrade of agents to {version}"),
+            Self::CacheEntry { attempt, .. } => write!(f, "cached result of {attempt}"),
+            Self::Backup(file) => write!(f, "backup {file}"),
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Lists a project's roots from all their sources.
+
+use std::collections::HashSet;
+
+use runyard_backup::BackupError;
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_history::archive::format::ArchiveError;
+use runyard_history::archive::scan::{ArchiveScanner, ArchivedWork};
+use runyard_proto::PROGRAMS_PROJECT;
+use runyard_state::entity::{Archive, RetainedData};
+use runyard_state::{BlobKind, BlobLifetime, BlobRef, RetentionRules, State, StorageKind};
+use runyard_types::{Digest, ProjectName, RunName, TimestampMs};
+
+use super::backups::{BackupArchive, KeptBackups};
+use super::root::{RootKeeper, StorageRoot};
+use crate::stage_cache;
+
+/// Why the roots are incomplete. Nothing may be deleted then.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RootsError {
+    #[error("failed to read the kept backups")]
+    Backups(#[source] Box<BackupError>),
+    #[error("failed to read the archived runs")]
+    Archive(#[from] ArchiveError),
+    #[error("failed to read the stage cache")]
+    Cache(#[from] StoreError),
+}
+
+/// A state together with the backups that were kept when it was read. All methods block.
+#[derive(Debug)]
+pub(crate) struct RootSources<'a> {
+    state: &'a State,
+    store: &'a BlobStore,
+    pub(super) backups: KeptBackups,
+}
+
+impl<'a> RootSources<'a> {
+    /// Reads the kept backups.
+    pub(crate) fn load(state: &'a State, store: &'a BlobStore) -> Result<Self, RootsError> {
+        let mut backups = KeptBackups::default();
+        runyard_backup::for_each_kept_state(store, |file, saved| backups.add(file, saved))
+            .map_err(|error| RootsError::Backups(Box::new(error)))?;
+        Ok(Self { state, store, backups })
+    }
+
+    /// Visits the roots of `project`, once per keeper.
+    ///
+    /// # Errors
+    /// Fails if a root may have been left out.
+    pub(crate) fn roots(
+        &self,
+        project: &ProjectName,
+        visit: &mut dyn FnMut(StorageRoot<'_>),
+    ) -> Result<(), RootsError> {
+        let rules = RetentionRules::new(self.state, project);
+        self.state.for_each_project_blob_ref(&rules, &mut |held| {
+            if !held.is_expired() {
+                visit(held.into());
+            }
+        });
+        self.agent_binaries(project, visit);
+        self.cache_entries(&rules, visit)?;
+        let backups = self.backups.0.get(project);
+        for ((digest, shape), (_, file)) in backups.iter().flat_map(|own| &own.roots) {
+            visit(StorageRoot::of_backup(*digest, *shape, file));
+        }
+        self.archives(&rules, backups.map_or(&[][..], |own| &own.archives), visit)
+    }
+
+    fn agent_binaries(&self, project: &ProjectName, visit: &mut dyn FnMut(StorageRoot<'_>)) {
+        let upgrade = self.state.upgrade.as_ref().filter(|_| project.as_str() == PROGRAMS_PROJECT);
+        let Some(upgrade) = upgrade else { return };
+        for binary in upgrade.programs.values() {
+            visit(StorageRoot {
+                digest: binary.root,
+                shape: BlobKind::Tree,
+                kind: StorageKind::Binaries,
+                keeper: RootKeeper::AgentUpgrade(&upgrade.version),
+                is_required: true,
+            });
+        }
+    }
+
+    fn cache_entries(
+        &self,
+        rules: &RetentionRules,
+        visit: &mut dyn FnMut(StorageRoot<'_>),
+    ) -> Result<(), RootsError> {
+        let project = rules.project();
+        for entry in stage_cache::entries(self.store, project)? {
+            let lifetime =
+                rules.lifetime(RetainedData::Cache, Some(TimestampMs(entry.last_used_ms())));
+            // Deleting a run frees its outputs, even if cache entries never expire.
+            let run =
+                entry.attempt.split_once('/').and_then(|(run, _)| run.parse::<RunName>().ok());
+            if matches!(lifetime, BlobLifetime::Expired(_))
+                || run.is_some_and(|run| self.state.is_deleted(project, &run))
+            {
+                continue;
+            }
+            for output in entry.result.outputs.values() {
+                visit(StorageRoot {
+                    digest: output.root,
+                    shape: BlobKind::Tree,
+                    kind: StorageKind::Cache,
+                    keeper: RootKeeper::CacheEntry { attempt: &entry.attempt, lifetime },
+                    is_required: false,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Visits the roots in the archive, and in the older versions of it that backups have. They share
+    /// most segments, so each record is read once and judged for all that may have it.
+    fn archives(
+        &self,
+        rules: &RetentionRules,
+        backups: &[BackupArchive],
+        visit: &mut dyn FnMut(StorageRoot<'_>),
+    ) -> Result<(), RootsError> {
+        let mut scanner = ArchiveScanner::new(self.store, rules.project());
+        if let Some(archive) = self.state.archives.get(rules.project()) {
+            scanner.scan(archive, &mut |work| {
+                let mut kept = HashSet::new();
+                visit_work(&work, archive, rules, &mut |held| {
+                    kept.insert((held.digest, held.shape));
+                    visit(held.into());
+                });
+                visit_for_backups(&work, backups, kept, visit);
+            })?;
+        }
+        for backup in backups {
+            let scanned = scanner.scan(&backup.archive, &mut |work| {
+                visit_for_backups(&work, backups, HashSet::new(), visit);
+            });
+            match scanned {
+                // A restore could not read that part either.
+                Err(error) if error.is_damage() => {
+                    tracing::warn!(backup = %backup.file, %error, "part of a backup's archive is gone");
+                }
+                other => other?,
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Visits what only backups keep of `work`. `kept` has the roots that were already visited.
+fn visit_for_backups(
+    work: &ArchivedWork,
+    backups: &[BackupArchive],
+    mut kept: HashSet<(Digest, BlobKind)>,
+    visit: &mut dyn FnMut(StorageRoot<'_>),
+) {
+    for backup in backups {
+        visit_work(work, &backup.archive, &backup.rules, &mut |held| {
+            if kept.insert((held.digest, held.shape)) {
+                visit(StorageRoot::of_backup(held.digest, held.shape, &backup.file));
+            }
+        });
+    }
+}
+
+/// Visits the unexpired references of `work`, unless it is a run that `archive` does not have.
+fn visit_work(
+    work: &ArchivedWork,
+    archive: &Archive,
+    rules: &RetentionRules,
+    visit: &mut dyn FnMut(BlobRef<'_>),
+) {
+    let mut unexpired = |held: BlobRef<'_>| {
+        if !held.is_expired() {
+            visit(held);
+        }
+    };
+    match work {
+        ArchivedWork::Run(run, tasks) if archive.has(&run.name) => {
+            rules.visit_run(run, tasks.iter().map(|task| &**task), &mut unexpired);
+        }
+        ArchivedWork::Run(..) => {}
+        ArchivedWork::Replica(task) => rules.visit_replica(task, &mut unexpired),
+    }
+}

@@ -1,0 +1,171 @@
+//! A reference to an object in the blob store, with its owner and lifetime.
+
+use std::fmt;
+
+use runyard_types::{
+    DatasetName, DeploymentName, Digest, ModelName, PipelineName, ProjectName, RunName, TaskKey,
+};
+
+use crate::blob_lifetime::BlobLifetime;
+
+/// A reference from the state to an object in the blob store.
+#[derive(Debug, Clone, Copy)]
+pub struct BlobRef<'a> {
+    pub project: &'a ProjectName,
+    pub digest: Digest,
+    pub shape: BlobKind,
+    pub owner: BlobOwner<'a>,
+    pub part: BlobPart<'a>,
+    pub kind: StorageKind,
+    pub lifetime: BlobLifetime<'a>,
+}
+
+impl<'a> BlobRef<'a> {
+    /// Creates a reference to the tree that is the owner's content and lasts as long as it does.
+    pub(crate) fn new(
+        project: &'a ProjectName,
+        owner: BlobOwner<'a>,
+        kind: StorageKind,
+        digest: Digest,
+    ) -> Self {
+        let (shape, part, lifetime) = (BlobKind::Tree, BlobPart::Content, BlobLifetime::WithOwner);
+        Self { project, digest, shape, owner, part, kind, lifetime }
+    }
+
+    pub(crate) fn lasting(self, lifetime: BlobLifetime<'a>) -> Self {
+        let is_provenance = matches!(lifetime, BlobLifetime::WithVersion(_));
+        Self {
+            lifetime,
+            kind: if is_provenance { StorageKind::Provenance } else { self.kind },
+            ..self
+        }
+    }
+
+    /// Returns whether the reference no longer keeps its object.
+    pub fn is_expired(&self) -> bool {
+        matches!(self.lifetime, BlobLifetime::Expired(_))
+    }
+}
+
+/// Names the object for users, such as `output model of task digits-42/train`.
+impl fmt::Display for BlobRef<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let owner = self.owner;
+        match self.part {
+            BlobPart::Content => owner.fmt(f),
+            BlobPart::Code => write!(f, "code of {owner}"),
+            BlobPart::File(path) => write!(f, "file:{path} of {owner}"),
+            BlobPart::Input(name) => write!(f, "input {name} of {owner}"),
+            BlobPart::Output(name) => write!(f, "output {name} of {owner}"),
+            BlobPart::GateRecord => write!(f, "gate decision of {owner}"),
+            BlobPart::Checkpoint(step) => write!(f, "checkpoint {step} of {owner}"),
+            BlobPart::Log { attempt, rank } => write!(f, "log of {owner}.{attempt}:{rank}"),
+            BlobPart::Metrics { attempt, rank } => write!(f, "metrics of {owner}.{attempt}:{rank}"),
+        }
+    }
+}
+
+/// How a referenced object is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum BlobKind {
+    /// The root of a tree.
+    Tree,
+    /// A single blob.
+    Blob,
+    /// A blob that lists the segments of a log or metrics stream.
+    Manifest,
+}
+
+/// The entity that holds a blob reference.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlobOwner<'a> {
+    Run(&'a RunName),
+    Task(&'a TaskKey),
+    /// A version of a model.
+    Model(&'a ModelName, u64),
+    /// A version of a dataset.
+    Dataset(&'a DatasetName, u64),
+    /// A revision of a deployment.
+    Deployment(&'a DeploymentName, u32),
+    /// The data trigger of a submitted pipeline.
+    Trigger(&'a PipelineName),
+    Archive,
+}
+
+impl fmt::Display for BlobOwner<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Run(run) => write!(f, "run {run}"),
+            Self::Task(task) => write!(f, "task {task}"),
+            Self::Model(model, version) => write!(f, "model {model}@{version}"),
+            Self::Dataset(dataset, version) => write!(f, "dataset {dataset}@{version}"),
+            Self::Deployment(deployment, revision) => {
+                write!(f, "deployment {deployment}@{revision}")
+            }
+            Self::Trigger(pipeline) => write!(f, "the data trigger of {pipeline}"),
+            Self::Archive => f.write_str("the archive"),
+        }
+    }
+}
+
+/// What an object is to its owner.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlobPart<'a> {
+    /// The files of a version, the model of a revision, or the archive's log.
+    Content,
+    Code,
+    File(&'a str),
+    Input(&'a str),
+    Output(&'a str),
+    GateRecord,
+    Checkpoint(&'a str),
+    Log {
+        attempt: u32,
+        rank: u32,
+    },
+    Metrics {
+        attempt: u32,
+        rank: u32,
+    },
+}
+
+/// The heading under which stored bytes are counted. Shared bytes count for the first kind.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum StorageKind {
+    Models,
+    Datasets,
+    Deployments,
+    /// The code, inputs and upstream outputs from which versions were made.
+    Provenance,
+    /// Code snapshots and `file:` inputs.
+    Code,
+    Outputs,
+    Checkpoints,
+    Logs,
+    /// The archive and gate decisions.
+    History,
+    /// Agent binaries.
+    Binaries,
+    Cache,
+    Backups,
+}
+
+impl StorageKind {
+    /// Returns the name shown to users.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Models => "models",
+            Self::Datasets => "datasets",
+            Self::Deployments => "deployments",
+            Self::Provenance => "provenance",
+            Self::Code => "code",
+            Self::Outputs => "outputs",
+            Self::Checkpoints => "checkpoints",
+            Self::Logs => "logs",
+            Self::History => "history",
+            Self::Binaries => "binaries",
+            Self::Cache => "cache",
+            Self::Backups => "backups",
+        }
+    }
+}

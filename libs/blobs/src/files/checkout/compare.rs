@@ -1,0 +1,155 @@
+//! Compares a directory with a tree.
+
+use std::collections::BTreeSet;
+use std::io::{ErrorKind, Read as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use runyard_types::Digest;
+
+use super::{CheckoutOptions, STAGING_DIR, failed};
+use crate::chunk::CHUNK_BYTES_MAX;
+use crate::files::{FileError, FileStat, RootDir, StatCache};
+use crate::tree::{RelPath, Tree, TreeFile};
+
+/// Entries of other tools, which never count as extra and so are never deleted.
+const TOOL_ENTRIES: [&str; 3] = [".git", ".dvc", ".runyard"];
+
+/// How a directory differs from a tree.
+#[derive(Debug, Default)]
+pub(super) struct DirectoryDifference {
+    /// Whether the directory has no entry, not even a staging directory.
+    pub(super) is_untouched: bool,
+    /// The positions of the tree's files that must be written.
+    pub(super) needed: Vec<usize>,
+    /// Files and links in the place of a file with other content.
+    pub(super) replaced: Vec<RelPath>,
+    /// Files and links in the place of a directory or of another link.
+    pub(super) obstacles: Vec<RelPath>,
+    /// Directories in the place of a file or link.
+    pub(super) replaced_dirs: Vec<RelPath>,
+    pub(super) kept_links: BTreeSet<RelPath>,
+    /// The selected files and links that the tree lacks.
+    pub(super) extra: Vec<PathBuf>,
+    /// The selected directories that the tree lacks, parents first.
+    pub(super) extra_dirs: Vec<PathBuf>,
+}
+
+impl DirectoryDifference {
+    /// Walks `dest` without following links.
+    pub(super) fn of(
+        tree: &Tree,
+        dest: &RootDir,
+        is_selected: &dyn Fn(&str) -> bool,
+        options: &CheckoutOptions,
+    ) -> Result<Self, FileError> {
+        let mut found = Self { is_untouched: true, ..Self::default() };
+        let cache = options.stat_cache.as_deref().map(StatCache::load).unwrap_or_default();
+        let mut comparer = FileComparer { dest, cache, has_recorded: false };
+        let mut is_equal = vec![false; tree.files.len()];
+        let mut todo = vec![(PathBuf::new(), true)];
+        while let Some((dir, is_in_tree)) = todo.pop() {
+            let at = dest.path().join(&dir);
+            let entries = match fs_err::read_dir(&at) {
+                // Such as `lost+found`.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied && !is_in_tree => {
+                    continue;
+                }
+                entries => entries.map_err(failed("list", &at))?,
+            };
+            for entry in entries {
+                let entry = entry.map_err(failed("list", &at))?;
+                let is_dir = entry.file_type().map_err(failed("list", &at))?.is_dir();
+                let (name, local) = (entry.file_name(), dir.join(entry.file_name()));
+                found.is_untouched = false;
+                // A name that no tree can have gives the empty path, which matches no entry.
+                let path =
+                    local.to_str().and_then(|it| RelPath::parse(it).ok()).unwrap_or_default();
+                let file = tree.files.binary_search_by(|file| file.path.cmp(&path)).ok();
+                let link = tree.links.binary_search_by(|link| link.path.cmp(&path)).ok();
+                match (file, link, tree.dirs.binary_search(&path).is_ok()) {
+                    (Some(_), ..) | (_, Some(_), _) if is_dir => found.replaced_dirs.push(path),
+                    (Some(index), ..) => {
+                        is_equal[index] = comparer.is_equal(&tree.files[index]);
+                        found.replaced.extend((!is_equal[index]).then_some(path));
+                    }
+                    (_, Some(index), _) => {
+                        let parent = path.split().map(|(parent, _)| parent).unwrap_or_default();
+                        let text = tree.links[index].target.relative_to(&parent);
+                        match dest.read_link(&path).is_ok_and(|it| it == Path::new(&text)) {
+                            true => drop(found.kept_links.insert(path)),
+                            false => found.obstacles.push(path),
+                        }
+                    }
+                    (.., true) if is_dir => todo.push((local, true)),
+                    (.., true) => found.obstacles.push(path),
+                    _ if name == STAGING_DIR || TOOL_ENTRIES.iter().any(|it| name == *it) => {}
+                    _ => {
+                        if is_selected(&local.to_string_lossy()) {
+                            let list =
+                                if is_dir { &mut found.extra_dirs } else { &mut found.extra };
+                            list.push(local.clone());
+                        }
+                        todo.extend(is_dir.then_some((local, false)));
+                    }
+                }
+            }
+        }
+        found.needed = (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
+        found.extra.sort();
+        if let Some(file) = options.stat_cache.as_ref().filter(|_| comparer.has_recorded)
+            && let Err(error) = comparer.cache.save(file)
+        {
+            tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
+        }
+        Ok(found)
+    }
+}
+
+/// Compares local files with a tree's, and records the equal ones in a stat cache.
+struct FileComparer<'d> {
+    dest: &'d RootDir,
+    cache: StatCache,
+    has_recorded: bool,
+}
+
+impl FileComparer<'_> {
+    /// An unreadable file counts as different.
+    fn is_equal(&mut self, file: &TreeFile) -> bool {
+        let seen = SystemTime::now();
+        let Ok(raw) = self.dest.stat(&file.path) else { return false };
+        let stat = FileStat::of(&raw);
+        if stat.size != file.size || (raw.st_mode & 0o100 != 0) != file.executable {
+            return false;
+        }
+        if self.cache.get(&file.path, &stat).is_some_and(|chunks| chunks == file.chunks) {
+            return true;
+        }
+        let is_equal = verified_prefix(self.dest, file) == Some((file.chunks.len(), file.size));
+        if is_equal && stat.settled(seen) {
+            self.cache.record(&file.path, stat, &file.chunks);
+            self.has_recorded = true;
+        }
+        is_equal
+    }
+}
+
+/// Returns how many chunks and bytes of `file` its copy in `dir` starts with. `None` if that is not
+/// a readable regular file with the same executable bit.
+pub(super) fn verified_prefix(dir: &RootDir, file: &TreeFile) -> Option<(usize, u64)> {
+    let mut local = dir.read(&file.path).ok()?;
+    let metadata = local.metadata().ok()?;
+    if !metadata.is_file() || (metadata.permissions().mode() & 0o100 != 0) != file.executable {
+        return None;
+    }
+    let (mut buffer, mut chunks, mut bytes) = (Vec::new(), 0, 0);
+    for chunk in file.chunks.iter().take_while(|chunk| chunk.len as usize <= CHUNK_BYTES_MAX) {
+        buffer.resize(chunk.len as usize, 0);
+        if local.read_exact(&mut buffer).is_err() || Digest::of(&buffer) != chunk.id {
+            break;
+        }
+        (chunks, bytes) = (chunks + 1, bytes + u64::from(chunk.len));
+    }
+    Some((chunks, bytes))
+}

@@ -1,0 +1,103 @@
+//! The requests that hand out presigned URLs and verify what was uploaded to them.
+
+use std::sync::atomic::Ordering;
+
+use runyard_proto::v1::{
+    BeginDirectUploadRequest, BeginDirectUploadResponse, FinishDirectUploadRequest,
+    FinishDirectUploadResponse, PresignChunksRequest, PresignChunksResponse,
+};
+use runyard_transport::ConnectInfo;
+use tokio::task::spawn_blocking;
+use tonic::{Extensions, Request, Status};
+
+use super::{BlobAccess, BlobService, digests, joined, pack_id, status};
+
+/// Set this variable to `0` to switch direct transfers off: on a client for that client, and on a
+/// coordinator for all.
+const SWITCH: &str = "RUNYARD_DIRECT_TRANSFERS";
+/// Bounds the work of one request.
+const CHUNKS_MAX: usize = 4096;
+
+pub(crate) fn are_direct_transfers_on() -> bool {
+    !matches!(std::env::var(SWITCH).as_deref(), Ok("0" | "false"))
+}
+
+impl BlobService {
+    pub(super) fn offers_direct_transfers(&self, extensions: &Extensions) -> bool {
+        // On another machine, a loopback URL would send packs to any process that has that port.
+        let connection = extensions.get::<ConnectInfo>();
+        let is_remote =
+            connection.is_some_and(|info| !info.peer_addr.ip().to_canonical().is_loopback());
+        self.is_direct_allowed
+            && self.store.has_direct_access()
+            && !(is_remote && self.store.is_bucket_on_loopback())
+    }
+
+    pub(super) async fn begin_direct(
+        &self,
+        request: Request<BeginDirectUploadRequest>,
+    ) -> Result<BeginDirectUploadResponse, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let pack = pack_id(&request.pack)?;
+        if !self.offers_direct_transfers(&extensions) {
+            return Ok(BeginDirectUploadResponse::default());
+        }
+        let (permit, store) = (self.stream(&project)?, self.store.clone());
+        let begin = spawn_blocking(move || {
+            let _permit = permit;
+            store.begin_direct_upload(&project, pack, request.size_bytes)
+        });
+        let begun = joined(begin.await)?.map_err(|error| status(&error))?;
+        let (url, ticket) = begun.map(|upload| (upload.url, upload.ticket)).unwrap_or_default();
+        Ok(BeginDirectUploadResponse { url, ticket })
+    }
+
+    pub(super) async fn finish_direct(
+        &self,
+        request: Request<FinishDirectUploadRequest>,
+    ) -> Result<FinishDirectUploadResponse, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let pack = pack_id(&request.pack)?;
+        let (permit, store, traffic) =
+            (self.stream(&project)?, self.store.clone(), self.traffic.clone());
+        let finish = spawn_blocking(move || {
+            let _permit = permit;
+            if request.etag.is_empty() {
+                store.abandon_direct_upload(&project, &request.ticket);
+                traffic.direct_uploads_abandoned.fetch_add(1, Ordering::Relaxed);
+                return Ok(0);
+            }
+            store.adopt_direct_upload(&project, pack, &request.ticket, &request.etag).inspect(
+                |_| {
+                    traffic.direct_uploads_stored.fetch_add(1, Ordering::Relaxed);
+                },
+            )
+        });
+        let chunks = joined(finish.await)?.map_err(|error| status(&error))?;
+        Ok(FinishDirectUploadResponse { chunks })
+    }
+
+    pub(super) async fn presign(
+        &self,
+        request: Request<PresignChunksRequest>,
+    ) -> Result<PresignChunksResponse, Status> {
+        let (metadata, extensions, request) = request.into_parts();
+        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
+        let ids = digests(&request.chunks[..request.chunks.len().min(CHUNKS_MAX)])?;
+        if !self.offers_direct_transfers(&extensions) {
+            return Ok(PresignChunksResponse::default());
+        }
+        let (permit, store) = (self.stream(&project)?, self.store.clone());
+        let presign = spawn_blocking(move || {
+            let _permit = permit;
+            store.presign_windows(&project, &ids)
+        });
+        let windows = joined(presign.await)?.map_err(|error| status(&error))?;
+        let ranges = windows.iter().flat_map(|window| &window.ranges);
+        let bytes = ranges.map(|range| range.end - range.start).sum();
+        self.traffic.presigned.fetch_add(bytes, Ordering::Relaxed);
+        Ok(PresignChunksResponse { windows })
+    }
+}

@@ -1,0 +1,96 @@
+//! The built-in stages that prepare an input before the stages that use it start.
+
+use std::collections::BTreeMap;
+
+use runyard_types::{Digest, StageName};
+use serde::{Deserialize, Serialize};
+
+use crate::model::Input;
+
+/// What a built-in stage does with its input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PreparationStep {
+    /// Lists the current contents of a remote source in a manifest.
+    Pin,
+    /// Compares the data of an in-place dataset version with its manifest.
+    Verify,
+    /// Copies the files of a manifest into the blob store.
+    Fetch,
+    /// Runs the input's `checks:`.
+    Check,
+}
+
+impl PreparationStep {
+    /// Returns the word that ends the stage's name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pin => "pin",
+            Self::Verify => "verify",
+            Self::Fetch => "fetch",
+            Self::Check => "check",
+        }
+    }
+}
+
+/// The definition of a built-in stage. Pipeline files cannot contain one.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Preparation {
+    pub step: PreparationStep,
+    /// The input without its `at`, and with its checks only in a [`PreparationStep::Check`].
+    pub input: Input,
+    /// Whether the stage serves only deselected stages, and so may take its last result instead of
+    /// contacting the source.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reuses_result: bool,
+    /// The result to restore, in a run that reproduces another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded: Option<RecordedPreparation>,
+}
+
+/// The result of a built-in stage in an earlier run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedPreparation {
+    /// The stage's output, if it has one.
+    pub output: Option<RecordedOutput>,
+    pub values: BTreeMap<String, String>,
+}
+
+/// The tree that a built-in stage stored in an earlier run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordedOutput {
+    pub root: Digest,
+    pub bytes: u64,
+    pub files: u64,
+}
+
+impl Preparation {
+    /// The name and path of a pin stage's output, and of the input that passes a manifest on.
+    pub const MANIFEST: &str = "manifest";
+    /// The name and path of a fetch stage's output, and of the input of a check stage.
+    pub const FILES: &str = "files";
+    /// The value in which a pin stage identifies what it found, such as a commit or an ETag.
+    pub const PIN_VALUE: &str = "pin";
+
+    /// Returns whether a name in a stage's `needs` is that of a built-in stage. The stage names in
+    /// a pipeline file contain no `.`.
+    pub fn is_stage_name(name: &StageName) -> bool {
+        name.as_str().contains('.')
+    }
+
+    /// Returns the name of the stage's output, if it has one.
+    pub fn output(&self) -> Option<&'static str> {
+        match self.step {
+            PreparationStep::Pin => Some(Self::MANIFEST),
+            PreparationStep::Fetch => Some(Self::FILES),
+            PreparationStep::Verify | PreparationStep::Check => None,
+        }
+    }
+
+    /// Returns whether the stage prepares `input`.
+    pub fn serves(&self, input: &Input) -> bool {
+        self.input.source == input.source
+            && self.input.include == input.include
+            && (self.step != PreparationStep::Check || self.input.checks == input.checks)
+    }
+}

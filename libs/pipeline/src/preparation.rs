@@ -1,0 +1,314 @@
+//! Adds the built-in stages that pin, fetch and check the inputs of a pipeline.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_types::{CpuMilli, DurationMs, Name, Resources, StageName};
+
+use crate::model::{
+    Collect, Input, Output, Pipeline, Preparation, PreparationStep, Retry, Source, Stage, StageKind,
+};
+
+/// Maximum length of the part of a built-in stage's name that comes from its input's name.
+const STEM_BYTES_MAX: usize = 40;
+/// The delay before the first retry after a transient error of a server.
+const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
+
+impl Pipeline {
+    /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
+    /// source and `include` share them. `in_place` returns where the data of a dataset input lies,
+    /// if its version is in place.
+    ///
+    /// A pipeline that already has built-in stages is left as it is.
+    pub fn add_preparation_stages<'a>(&mut self, in_place: impl Fn(&Source) -> Option<&'a str>) {
+        if self.stages.iter().any(|stage| stage.preparation.is_some()) {
+            return;
+        }
+        let mut expansion = StageExpansion::default();
+        for mut stage in std::mem::take(&mut self.stages) {
+            let mut needs: BTreeSet<_> = stage.needs.iter().cloned().collect();
+            for (name, input) in &stage.inputs {
+                let mut earlier = Vec::new();
+                for step in steps(input, in_place(&input.source)) {
+                    let added = expansion.provide(&stage, (name, input), step, &earlier);
+                    earlier.push(added);
+                }
+                needs.extend(earlier);
+            }
+            stage.needs = needs.into_iter().collect();
+            expansion.stages.push(stage);
+        }
+        self.stages = expansion.stages;
+    }
+
+    /// Returns the built-in stage that does `step` for an input of `stage`, if there is one.
+    pub fn preparing_stage(
+        &self,
+        stage: &StageName,
+        input: &Name,
+        step: PreparationStep,
+    ) -> Option<&Stage> {
+        let stage = self.stage(stage.as_str())?;
+        self.preparing_need(stage, stage.inputs.get(input)?, step)
+    }
+
+    /// Returns the need of `stage` that does `step` for `input`, if there is one.
+    pub fn preparing_need(
+        &self,
+        stage: &Stage,
+        input: &Input,
+        step: PreparationStep,
+    ) -> Option<&Stage> {
+        let built_in = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
+        built_in.filter_map(|need| self.stage(need.as_str())).find(|need| {
+            need.preparation.as_ref().is_some_and(|it| it.step == step && it.serves(input))
+        })
+    }
+
+    /// Returns the built-in stages that `stages` need.
+    pub fn preparations_of(&self, stages: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        let named = self.stages.iter().filter(|stage| stages.contains(&stage.name));
+        let needs = named.flat_map(|stage| &stage.needs);
+        needs.filter(|need| Preparation::is_stage_name(need)).cloned().collect()
+    }
+
+    /// Lets the built-in stages that only the `deselected` stages need reuse their last results.
+    pub fn reuse_preparations_of(&mut self, deselected: &BTreeSet<StageName>) {
+        let own = self.stages.iter().filter(|stage| stage.preparation.is_none());
+        let selected =
+            own.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
+        let wanted = self.preparations_of(&selected.collect());
+        for stage in &mut self.stages {
+            if let Some(preparation) = &mut stage.preparation {
+                preparation.reuses_result = !wanted.contains(&stage.name);
+            }
+        }
+    }
+}
+
+/// Returns the steps that `input` needs, in order.
+fn steps(input: &Input, in_place: Option<&str>) -> Vec<PreparationStep> {
+    let mut steps = match in_place {
+        None if matches!(input.source, Source::Remote(_)) => {
+            vec![PreparationStep::Pin, PreparationStep::Fetch]
+        }
+        None => Vec::new(),
+        // A directory can only be mounted whole, so a selection of its files is copied.
+        Some(location) if location.starts_with("mount:") && input.include.is_empty() => {
+            vec![PreparationStep::Verify]
+        }
+        Some(_) => vec![PreparationStep::Verify, PreparationStep::Fetch],
+    };
+    if !input.checks.is_empty() {
+        steps.push(PreparationStep::Check);
+    }
+    steps
+}
+
+/// The stages of a pipeline while the built-in ones are added.
+#[derive(Default)]
+struct StageExpansion {
+    stages: Vec<Stage>,
+    /// The position in `stages` of each built-in stage, by its serialized definition.
+    positions: BTreeMap<String, usize>,
+    names: BTreeSet<StageName>,
+    /// How many names were tried for each stem and step.
+    tried: BTreeMap<(String, PreparationStep), u32>,
+}
+
+impl StageExpansion {
+    /// Returns the name of the stage that does `step` for an input of `consumer`, and adds that
+    /// stage if it is new.
+    fn provide(
+        &mut self,
+        consumer: &Stage,
+        (name, input): (&Name, &Input),
+        step: PreparationStep,
+        needs: &[StageName],
+    ) -> StageName {
+        let checks = if step == PreparationStep::Check { input.checks.clone() } else { Vec::new() };
+        let input = Input { at: None, checks, ..input.clone() };
+        let preparation = Preparation { step, input, reuses_result: false, recorded: None };
+        let definition = serde_json::to_string(&preparation).expect("all keys are strings");
+        if let Some(&position) = self.positions.get(&definition) {
+            let stage = &mut self.stages[position];
+            share_with(stage, consumer);
+            return stage.name.clone();
+        }
+        let name = self.free_name(name, step);
+        self.positions.insert(definition, self.stages.len());
+        self.stages.push(built_in_stage(name.clone(), preparation, needs, consumer));
+        name
+    }
+
+    /// Returns an unused name such as `data.fetch` or `data-2.fetch`.
+    fn free_name(&mut self, input: &Name, step: PreparationStep) -> StageName {
+        let stem: String = input.as_str().chars().take(STEM_BYTES_MAX).collect();
+        let stem = stem.trim_end_matches(['.', '_', '-']);
+        let tried = self.tried.entry((stem.to_owned(), step)).or_default();
+        loop {
+            *tried += 1;
+            let number = if *tried == 1 { String::new() } else { format!("-{tried}") };
+            let name = StageName::new(&format!("{stem}{number}.{}", step.as_str()))
+                .expect("the stem is a valid name, and short enough");
+            if self.names.insert(name.clone()) {
+                return name;
+            }
+        }
+    }
+}
+
+/// Creates a stage that fits on every node on which `consumer` does, and takes no GPU.
+fn built_in_stage(
+    name: StageName,
+    preparation: Preparation,
+    needs: &[StageName],
+    consumer: &Stage,
+) -> Stage {
+    let mut resources = Resources::default();
+    resources.cpu = CpuMilli(resources.cpu.0.min(consumer.resources.cpu.0));
+    if let Some(theirs) = &consumer.resources.constraints {
+        // The source may be reachable only from the nodes that the consumer selects.
+        resources.constrain(|own| {
+            own.tolerations.clone_from(&theirs.tolerations);
+            own.labels.clone_from(&theirs.labels);
+        });
+    }
+    let output = preparation.output().map(|name| {
+        let output = Output {
+            path: name.to_owned(),
+            kind: "files".to_owned(),
+            from: Collect::First,
+            exclude: Vec::new(),
+            register: None,
+        };
+        (Name::new(name).expect("a constant"), output)
+    });
+    let mut needs = needs.to_vec();
+    needs.sort();
+    Stage {
+        name,
+        kind: StageKind::Task,
+        needs,
+        condition: None,
+        run: None,
+        shell: None,
+        inputs: BTreeMap::new(),
+        evaluates: BTreeSet::new(),
+        outputs: output.into_iter().collect(),
+        resources,
+        nodes: 1,
+        launch: Default::default(),
+        network: None,
+        matrix: None,
+        tune: None,
+        retry: Retry { backoff: RETRY_BACKOFF, ..Retry::default() },
+        timeout: None,
+        cache: true,
+        code: Vec::new(),
+        python: None,
+        image: None,
+        env: BTreeMap::new(),
+        secrets: BTreeSet::new(),
+        args: None,
+        results: None,
+        lost_after: None,
+        lease: None,
+        checkpoint: None,
+        idle: None,
+        priority: consumer.priority,
+        preparation: Some(Box::new(preparation)),
+    }
+}
+
+/// Widens a built-in stage so that it also fits on every node on which `consumer` does.
+fn share_with(stage: &mut Stage, consumer: &Stage) {
+    stage.priority = stage.priority.max(consumer.priority);
+    stage.resources.cpu = CpuMilli(stage.resources.cpu.0.min(consumer.resources.cpu.0));
+    let theirs = consumer.resources.constraints.as_deref().cloned().unwrap_or_default();
+    stage.resources.constrain(|own| {
+        own.tolerations.extend(theirs.tolerations);
+        own.labels.retain(|key, values| {
+            theirs.labels.get(key).map(|more| values.extend(more.iter().cloned())).is_some()
+        });
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn expanded(stages: &str) -> Pipeline {
+        let parsed =
+            crate::parse("runyard.yaml", &format!("version: 2\nname: p\nstages:\n{stages}"));
+        let mut pipeline = parsed.unwrap_or_else(|errors| panic!("{errors:#?}")).pipeline;
+        pipeline.add_preparation_stages(|source| {
+            (source.to_string() == "dataset://outside@1").then_some("s3://bucket/outside")
+        });
+        pipeline
+    }
+
+    fn graph(pipeline: &Pipeline) -> Vec<String> {
+        let line = |stage: &Stage| {
+            let needs: Vec<_> = stage.needs.iter().map(StageName::as_str).collect();
+            format!("{}({})", stage.name, needs.join(" "))
+        };
+        pipeline.stages.iter().map(line).collect()
+    }
+
+    #[test]
+    fn equal_inputs_share_their_stages_and_different_ones_get_distinct_names() {
+        let mut pipeline = expanded(
+            "  a: { run: x, inputs: { data: 's3://bucket/one/', plain: 'dataset://stored@1' } }
+  b: { run: x, inputs: { rows: { from: 's3://bucket/one/', checks: [{ min-rows: 1 }] } } }
+  c: { run: x, inputs: { data: 'dataset://outside@1' } }
+",
+        );
+        let expected = [
+            "data.pin()",
+            "data.fetch(data.pin)",
+            "a(data.fetch data.pin)",
+            "rows.check(data.fetch data.pin)",
+            "b(data.fetch data.pin rows.check)",
+            "data.verify()",
+            "data-2.fetch(data.verify)",
+            "c(data-2.fetch data.verify)",
+        ];
+        assert_eq!(graph(&pipeline), expected);
+        pipeline.add_preparation_stages(|_| None);
+        assert_eq!(graph(&pipeline), expected, "a resubmitted run keeps its stages");
+
+        let (stage, input) = ("b".parse().expect("a name"), "rows".parse().expect("a name"));
+        let found = pipeline.preparing_stage(&stage, &input, PreparationStep::Pin);
+        assert_eq!(found.expect("it has one").name.as_str(), "data.pin");
+    }
+
+    #[test]
+    fn longest_input_name_gives_a_valid_stage_name() {
+        let name = format!("{}.{}", "a".repeat(39), "b".repeat(23));
+        let pipeline =
+            expanded(&format!("  a: {{ run: x, inputs: {{ {name}: 's3://bucket/k' }} }}\n"));
+        assert_eq!(pipeline.stages[0].name.as_str(), format!("{}.pin", "a".repeat(39)));
+    }
+
+    #[test]
+    fn built_in_stage_takes_no_gpu_and_fits_wherever_a_consumer_does() {
+        let mut pipeline = expanded("  a: { run: x }\n  b: { run: x }\n");
+        let labels = [[("zone", "a"), ("disk", "ssd")], [("zone", "b"), ("rack", "1")]];
+        for (stage, (labels, taint)) in
+            pipeline.stages.iter_mut().zip(labels.into_iter().zip(["spot", "slow"]))
+        {
+            let source = Source::Remote("s3://bucket/k".parse().expect("a source"));
+            stage.inputs.insert("data".parse().expect("a name"), Input::new(source));
+            stage.resources.gpu.count = 8;
+            stage.resources.constrain(|own| {
+                own.tolerations.insert(taint.parse().expect("a taint"));
+                own.labels = labels.map(|(key, value)| (key.into(), [value.into()].into())).into();
+            });
+        }
+        pipeline.add_preparation_stages(|_| None);
+        let resources = &pipeline.stages[1].resources;
+        let constraints = resources.constraints.as_ref().expect("it has some");
+        assert_eq!((resources.gpu.count, constraints.tolerations.len()), (0, 2));
+        assert_eq!(constraints.labels, [("zone".into(), ["a".into(), "b".into()].into())].into());
+    }
+}

@@ -1,0 +1,79 @@
+//! The schema of a stage's inputs and outputs.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+
+use super::{Amount, From, OneOrMany};
+
+either! {
+    /// One check or a list of up to 100.
+    enum DataChecks { One(DataCheck), Many(Vec<DataCheck>), }
+    /// A list of names, or a map from names to types.
+    enum ColumnsOr { Names(Vec<String>), Types(BTreeMap<String, ColumnType>), }
+    /// `[MIN, MAX]`, or a map.
+    enum RangeOr { Ends(Vec<f64>), Range(Range), }
+}
+
+words! {
+    enum ColumnType { Int, Float, Bool, String, Timestamp, Binary, List, Struct, Any, }
+}
+
+describe! {
+    struct Input {
+        /// The source: `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`,
+        /// `model://NAME@ALIAS`, `s3://BUCKET/KEY`, `https://…` or `hf://ORG/NAME@REVISION`. For a
+        /// sweep: `stage.best.output`, `stage.top(3)` or `stage.top(3).output`.
+        from: String,
+        /// Where to place the input, relative to the working directory. Default: `inputs/NAME`, or
+        /// the host path for a mount.
+        at: Option<String>,
+        /// Whether a mount's cache key uses file contents instead of file sizes and modification
+        /// times. Only for `mount:`. Default: false.
+        digest: Option<bool>,
+        /// Up to 100 patterns for the files to take from a dataset, a model, a bucket or a hub
+        /// repository. A pattern without `/` matches a name at any depth, a directory selects its
+        /// contents, and `!` excludes. Default: all files.
+        include: Option<OneOrMany>,
+        /// Conditions that the tables of a dataset or remote input must meet before the stage
+        /// starts.
+        checks: Option<DataChecks>,
+        /// The SHA-256 digest that the file at a URL must have. Required with `http://`.
+        sha256: Option<String>,
+    }
+    /// Conditions on CSV, JSON Lines and Parquet files. See [Data checks](data-checks.md).
+    struct DataCheck {
+        /// Patterns for the files to check, as in `include`. Default: every table.
+        files: Option<OneOrMany>,
+        /// The columns that each file must have. Other columns are allowed.
+        columns: Option<ColumnsOr>,
+        /// The minimum number of rows, in all files together.
+        min_rows: Option<u32>,
+        /// The largest share of null values in each named column, such as `0` or `5%`.
+        max_nulls: Option<BTreeMap<String, Amount>>,
+        /// The allowed values of each named column, including both ends.
+        ranges: Option<BTreeMap<String, RangeOr>>,
+    }
+    struct Range {
+        /// The smallest allowed value.
+        min: Option<f64>,
+        /// The largest allowed value.
+        max: Option<f64>,
+    }
+    struct Output {
+        /// The output's path, relative to the working directory.
+        path: String,
+        /// The output's type, such as `model` or `dataset`. Default: `files`.
+        r#type: Option<String>,
+        /// Whether a gang's output is collected from the `first` worker or from `all` workers.
+        /// Default: `first`.
+        from: Option<From>,
+        /// Up to 100 patterns for files that are not stored, written as in `.gitignore` and
+        /// relative to `path`, such as `checkpoint-*/`. Default: none.
+        exclude: Option<OneOrMany>,
+        /// The dataset of which the output becomes the next version. It is a model instead if
+        /// `type` is `model`, or if the output is named `model` and has no `type`. A run that may
+        /// not promote registers nothing.
+        register: Option<String>,
+    }
+}

@@ -1,0 +1,86 @@
+//! The facts about one file's columns from which every check can be decided.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_pipeline::ColumnType;
+
+use crate::error::{TableError, quoted};
+
+/// Maximum number of columns in a table.
+const COLUMNS_MAX: usize = 100_000;
+
+/// The columns whose values are examined. The names of all columns are always read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum ColumnChoice<'a> {
+    /// All columns, but only as far as needed to find their types.
+    AllTypes,
+    Named(&'a BTreeSet<&'a str>),
+}
+
+impl ColumnChoice<'_> {
+    pub(crate) fn includes(self, name: &str) -> bool {
+        match self {
+            Self::AllTypes => true,
+            Self::Named(names) => names.contains(name),
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct TableProfile {
+    pub(crate) rows: u64,
+    pub(crate) columns: Vec<ColumnProfile>,
+    /// Whether the format has no types, so that every value is also a string.
+    pub(crate) is_untyped: bool,
+}
+
+impl TableProfile {
+    /// Appends a column and returns its index.
+    pub(crate) fn add_column(&mut self, name: &str) -> Result<usize, TableError> {
+        if self.columns.len() == COLUMNS_MAX {
+            return Err(TableError::Malformed(format!("it has more than {COLUMNS_MAX} columns")));
+        }
+        self.columns.push(ColumnProfile { name: name.to_owned(), ..ColumnProfile::default() });
+        Ok(self.columns.len() - 1)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct ColumnProfile {
+    pub(crate) name: String,
+    /// The number of values that are not null.
+    pub(crate) values: u64,
+    /// The types that occur, each with its first value and position. A schema has no such example.
+    pub(crate) types: BTreeMap<ColumnType, Option<(String, u64)>>,
+    /// The smallest and the largest number, with their positions: a line, or in Parquet a row.
+    pub(crate) min: Option<(f64, u64)>,
+    pub(crate) max: Option<(f64, u64)>,
+}
+
+impl ColumnProfile {
+    /// Records a value that is not null.
+    pub(crate) fn add_value(&mut self, kind: ColumnType, at: u64, text: impl FnOnce() -> String) {
+        self.values += 1;
+        self.types.entry(kind).or_insert_with(|| Some((quoted(&text()), at)));
+    }
+
+    pub(crate) fn extend_range(&mut self, number: f64, at: u64) {
+        if self.min.is_none_or(|(min, _)| number < min) {
+            self.min = Some((number, at));
+        }
+        if self.max.is_none_or(|(max, _)| number > max) {
+            self.max = Some((number, at));
+        }
+    }
+
+    /// Returns the narrowest type that describes all values.
+    pub(crate) fn kind(&self) -> ColumnType {
+        let types: Vec<ColumnType> = self.types.keys().copied().collect();
+        match types.as_slice() {
+            [only] => *only,
+            [ColumnType::Int, ColumnType::Float] => ColumnType::Float,
+            [ColumnType::String, ColumnType::Timestamp] => ColumnType::String,
+            _ => ColumnType::Any,
+        }
+    }
+}

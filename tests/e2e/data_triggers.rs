@@ -1,0 +1,99 @@
+//! Tests that new data starts a submitted pipeline, and that only trusted runs register versions.
+
+use std::time::Duration;
+
+use runyard_harness::{COORDINATOR, Cluster, wait_for, write_files};
+use serde_json::{Value, json};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+const CLEAN: &str = r#"version: 2
+name: clean
+params: { suffix: plain }
+triggers: { dataset: [raw, tidy] }
+stages:
+  work:
+    resources: { cpu: 0.1 }
+    code: [main.sh]
+    inputs: { data: "dataset://raw@latest" }
+    outputs: { out: { path: out, register: tidy } }
+    run: sh main.sh
+  report:
+    resources: { cpu: 0.1 }
+    run: echo "seen=$CAUSE" >> "$RUNYARD_OUTPUT"
+    env: { CAUSE: "${{ trigger.kind }} ${{ trigger.name }} ${{ trigger.version }} ${{ params.suffix }}" }
+"#;
+
+/// `extra.txt` is outside the stage's `code:`, so it is not in the cache key.
+const MAIN: &str = r#"mkdir out
+cat "$RUNYARD_INPUT_DATA/rows.csv" extra.txt > out/rows.csv
+"#;
+
+fn json(cluster: &Cluster, args: &[&str]) -> Value {
+    cluster.cli(cluster.root(), &[args, &["-o", "json"]].concat()).exits(0).json()
+}
+
+fn add_rows(cluster: &Cluster, rows: &str) {
+    let folder = cluster.folder("raw");
+    write_files(&folder, &[("rows.csv", rows)]);
+    cluster.cli(&folder, &["datasets", "add", "raw", "."]).exits(0);
+}
+
+#[track_caller]
+fn succeeded(cluster: &Cluster, run: &str) -> Value {
+    wait_for("the run to exist", PATIENCE, || cluster.run(run));
+    let run = cluster.wait_over(run, PATIENCE);
+    assert_eq!(run["state"], "succeeded", "{run}");
+    run
+}
+
+fn task<'a>(run: &'a Value, stage: &str) -> &'a Value {
+    let stages = run["stages"].as_array().expect("stages");
+    &stages.iter().find(|one| one["name"] == stage).expect("the stage")["tasks"][0]
+}
+
+#[test]
+fn new_version_repeats_the_latest_trusted_run_once_and_untrusted_results_are_never_registered() {
+    let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
+    let code = cluster.folder("code");
+    write_files(&code, &[("runyard.yaml", CLEAN), ("main.sh", MAIN), ("extra.txt", "poison\n")]);
+    let missing = cluster.cli(&code, &["run", "--wait"]);
+    assert!(missing.stderr.contains("runyard datasets add raw PATH"), "{}", missing.stderr);
+    add_rows(&cluster, "a\n");
+    let plan = cluster.cli(&code, &["plan", "-o", "json"]).exits(0).json();
+    assert_eq!(plan["pinned"], json!({ "dataset://raw@latest": 1 }));
+
+    cluster.cli(&code, &["run", "--wait", "--no-promote"]).exits(0);
+    let skipped = "not registered as dataset://tidy: the run has `--no-promote`";
+    assert_eq!(succeeded(&cluster, "clean-1")["registered"]["work.out"], skipped);
+    assert_eq!(json(&cluster, &["triggers", "ls"])["items"], json!([]));
+
+    write_files(&code, &[("extra.txt", "")]);
+    cluster.cli(&code, &["run", "--wait", "--param", "suffix=kept"]).exits(0);
+    let trusted = succeeded(&cluster, "clean-2");
+    assert_eq!(task(&trusted, "work")["cached"], false, "clean-1 left a result under the same key");
+    assert_eq!(trusted["registered"]["work.out"], "registered as dataset://tidy@1");
+
+    add_rows(&cluster, "b\n");
+    cluster.kill(COORDINATOR);
+    cluster.start(COORDINATOR);
+    let triggered = succeeded(&cluster, "clean-3");
+    assert_eq!(task(&triggered, "report")["values"]["seen"], "dataset raw 2 kept");
+    assert_eq!(triggered["pinned"], json!({ "dataset://raw@latest": 2 }));
+    assert_eq!(triggered["trigger"]["data"], "dataset://raw");
+
+    // Version 3 has the content of version 1, so its result comes from the cache.
+    add_rows(&cluster, "a\n");
+    let restored = succeeded(&cluster, "clean-4");
+    assert_eq!(task(&restored, "work")["cached"], true);
+    assert_eq!(restored["registered"]["work.out"], "registered as dataset://tidy@3");
+
+    let listed = json(&cluster, &["triggers", "ls"]);
+    let firings = listed["items"][0]["firings"].as_array().expect("firings");
+    let states: Vec<&str> = firings.iter().filter_map(|firing| firing["state"].as_str()).collect();
+    assert_eq!(states, ["refused", "started", "refused", "started", "refused"], "{listed}");
+    let shown = cluster.cli(&code, &["triggers", "ls", "-o", "wide"]).exits(0).stdout;
+    assert!(shown.contains("does not trigger itself"), "{shown}");
+    cluster.cli(&code, &["triggers", "rm", "clean"]).exits(0);
+    assert_eq!(json(&cluster, &["triggers", "ls"])["items"], json!([]));
+}

@@ -1,0 +1,104 @@
+//! Tests retention and the `storage` verbs on a real cluster.
+
+use std::time::Duration;
+
+use runyard_harness::{Cluster, wait_for, write_files};
+use serde_json::Value;
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+
+const PIPELINE: &str = r#"version: 2
+name: keep
+defaults: { resources: { cpu: 0.5 } }
+stages:
+  prepare:
+    run: echo prepared; head -c 300000 /dev/urandom > raw
+    outputs: { raw: raw }
+  publish:
+    inputs: { raw: { from: prepare.raw, at: raw } }
+    run: head -c 2000000 /dev/urandom > rows
+    outputs: { rows: { path: rows, type: dataset, register: rows } }
+  scratch:
+    needs: publish
+    run: head -c 3000000 /dev/urandom > big
+    outputs: { big: big }
+"#;
+const FAILS: &str = "version: 2\nname: fails\nstages:\n  fail: { run: exit 3, retry: 0 }\n";
+
+fn bytes_of(usage: &Value, kind: &str) -> u64 {
+    let items = usage["items"].as_array().expect("items").iter();
+    items.filter(|item| item["kind"] == kind).filter_map(|item| item["bytes"].as_u64()).sum()
+}
+
+#[test]
+fn retention_frees_outputs_but_keeps_versions_and_check_names_damage() {
+    let cluster = Cluster::builder(BINARY).start();
+    let folder = cluster.folder("keep");
+    write_files(&folder, &[("runyard.yaml", PIPELINE), ("fails.yaml", FAILS)]);
+    let cli = |line: &str| cluster.cli(&folder, &line.split(' ').collect::<Vec<_>>());
+    let json = |line: &str| cli(&format!("{line} -o json")).exits(0).json();
+    let refuses = |line: &str, code: i32, words: &str| {
+        let stderr = cli(line).exits(code).stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(stderr.contains(words), "{line}: {stderr}");
+    };
+    // A scheduled backup would keep what the runs reference.
+    cli("backup schedule --off").exits(0);
+    cli("run --wait -f fails.yaml").exits(1);
+    cli("run --wait").exits(0);
+
+    assert_eq!(json("storage retention")["rules"][0]["keep_ms"], 90 * 86_400_000_u64);
+    let usage = json("storage du");
+    for (kind, least) in [("datasets", 2_000_000), ("provenance", 300_000), ("outputs", 3_000_000)]
+    {
+        assert!((least..least + 100_000).contains(&bytes_of(&usage, kind)), "{kind}: {usage}");
+    }
+    let why = cli("storage why keep-1/prepare:raw -o csv").exits(0).stdout;
+    assert!(why.contains("as long as dataset rows@1 exists"), "{why}");
+    let digest = json("storage why rows@latest")["items"][0]["digest"]
+        .as_str()
+        .expect("a digest")
+        .to_owned();
+    assert_eq!(
+        json(&format!("storage why {digest}"))["items"][0]["keepers"][0]["name"],
+        "dataset rows@1"
+    );
+    refuses("storage retention --project defautl --outputs never", 5, "check its name");
+    refuses("rm keep-1", 6, "produced dataset rows@1");
+
+    cli("storage retention --outputs 1s --logs 1s --cache 1s").exits(0);
+    wait_for("the outputs to be due", Duration::from_secs(60), || {
+        let report = json("storage gc --dry-run --grace 0");
+        let freed = report["items"][0]["freed_bytes"].as_u64().unwrap_or(0);
+        (freed >= 3_000_000).then_some(()).ok_or(report.to_string())
+    });
+    wait_for("the outputs to be freed", Duration::from_secs(60), || {
+        cli("storage gc --grace 0").exits(0);
+        let usage = json("storage du");
+        (bytes_of(&usage, "outputs") + bytes_of(&usage, "unreferenced") < 1_000_000)
+            .then_some(())
+            .ok_or(usage.to_string())
+    });
+    cli("storage retention --outputs never --logs default").exits(0);
+    refuses("artifacts get keep-1/scratch", 5, "retention for outputs of project default (1s");
+    refuses("logs keep-1/prepare", 5, "retention for logs");
+    refuses("retry fails-1", 6, "retention for outputs");
+    cli("artifacts get keep-1/prepare").exits(0);
+    cli("storage gc --grace 0").exits(0);
+    assert_eq!(json("storage check")["probe"], "ok");
+
+    let packs = fs_err::read_dir(cluster.coordinator_dir().join("blobs/projects/default/packs"));
+    let packs = packs.expect("packs").map(|entry| entry.expect("an entry").path());
+    let largest = packs.max_by_key(|path| path.metadata().expect("a file").len()).expect("a pack");
+    let mut bytes = fs_err::read(&largest).expect("it reads");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs_err::write(&largest, bytes).expect("written");
+    let corrupt = cli("storage check").exits(1).stdout;
+    assert!(
+        corrupt.contains("affects dataset rows@1, reproducing dataset rows@1, run keep-1"),
+        "{corrupt}"
+    );
+    fs_err::remove_file(&largest).expect("removed");
+    let missing = cli("storage check").exits(1).stdout;
+    assert!(missing.contains("missing") && missing.contains("affects dataset rows@1"), "{missing}");
+}
