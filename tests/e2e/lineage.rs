@@ -23,14 +23,16 @@ stages:
     outputs: { model: out }
     tune:
       method: grid
+      confirm: 1
       metric: { name: loss, goal: min }
       parameters: { x: { values: [3, 1, 2] } }
     run: sh train.sh
   export:
     resources: { cpu: 0.1 }
     inputs: { model: search.best.model }
+    env: { SCORE: "${{ search.best.value }}" }
     outputs: { model: { path: out, type: model, register: tuned } }
-    run: mkdir out; cat "$RUNYARD_INPUT_MODEL/weights" > out/weights; echo "$RUNYARD_PARAM_GREETING" >> out/weights
+    run: mkdir out; cat "$RUNYARD_INPUT_MODEL/weights" > out/weights; echo "$RUNYARD_PARAM_GREETING $SCORE" >> out/weights
   serve:
     needs: export
     resources: { cpu: 0.1 }
@@ -44,7 +46,7 @@ stages:
 const TRAIN: &str = r#"mkdir out
 cat "$RUNYARD_INPUT_ROWS/rows.csv" "$RUNYARD_INPUT_BASE/weights" > out/weights
 echo "$RUNYARD_PARAM_X $RUNYARD_TRIAL $RUNYARD_TRIAL_SEED" >> out/weights
-echo "{\"loss\": $RUNYARD_PARAM_X}" >> "$RUNYARD_METRICS"
+echo "{\"loss\": $RUNYARD_PARAM_X.$RUNYARD_TRIAL_SEED}" >> "$RUNYARD_METRICS"
 "#;
 
 const NOISY: &str = r#"version: 2
@@ -74,7 +76,7 @@ fn field<'a>(items: &'a Value, name: &str) -> Vec<&'a str> {
 
 #[test]
 fn lineage_links_data_to_deployments_and_reproduction_uses_the_recorded_inputs() {
-    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start();
+    let cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
     add_inputs(&cluster, "b\na\n", "first\n");
     let code = cluster.folder("code");
     write_files(&code, &[("runyard.yaml", TUNE), ("train.sh", TRAIN)]);

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use runyard_pipeline::expr::{Reference, Template};
 use runyard_pipeline::{ModelAt, Pipeline, Source, Stage, StartWith, TuneMethod};
 use runyard_state::State;
 use runyard_state::entity::{
     Ancestor, OriginalTrial, Reproduction, ResolvedSource, Run, RunPolicy, Task, TaskState,
 };
-use runyard_types::StageName;
+use runyard_types::{Name, StageName};
 
 use crate::preparation::keep_recorded;
-use crate::stage_spec::retain_params_of;
+use crate::stage_spec::visible_params;
 use crate::sweep::summarize_sweep;
 
 /// Returns `run` reduced to the stages that led to `version`, the output of `task`, with all that
@@ -34,7 +35,7 @@ pub fn reproducing_run(
         git_commits: BTreeMap::new(),
         trials: BTreeMap::new(),
     };
-    let ranks = ranks_used(&pipeline);
+    let (ranks, scored) = (ranks_used(&pipeline), scores_used(&pipeline));
     for stage in pipeline.stages.iter_mut().filter(|stage| stage.preparation.is_none()) {
         let tasks = match (stage.name == own, ranks.get(&stage.name)) {
             (true, _) => vec![task],
@@ -49,7 +50,7 @@ pub fn reproducing_run(
         stage.image = first.image().cloned().or(stage.image.take());
         stage.outputs.values_mut().for_each(|output| output.register = None);
         fix_models(state, run, stage, first)?;
-        if let Some(trials) = repeat_trials(stage, &tasks) {
+        if let Some(trials) = repeat_trials(stage, &tasks, &scored) {
             reproduction.trials.insert(stage.name.clone(), trials);
         }
     }
@@ -64,7 +65,8 @@ pub fn reproducing_run(
         .files
         .retain(|path, _| sources().any(|it| matches!(it, Source::File(own) if own == path)));
     again.pinned.retain(|source, _| sources().any(|it| it.to_string() == *source));
-    retain_params_of(&pipeline, &run.pipeline, &run.readers, &mut again.params);
+    again.readers = param_receivers(run, &pipeline);
+    again.params.retain(|name, _| again.readers.contains_key(name.as_str()));
     again.policy = RunPolicy {
         no_promote: Some(format!("the run reproduces {}", reproduction.version)),
         reproduces: Some(Box::new(reproduction)),
@@ -91,6 +93,32 @@ fn needed_stages(run: &Run, own: &StageName) -> Pipeline {
     pipeline
 }
 
+/// Returns for each parameter the stages of `part` that received it in `run`. `part` cannot tell,
+/// because it lacks the conditions and the other stages that mentioned a parameter.
+fn param_receivers(run: &Run, part: &Pipeline) -> BTreeMap<Name, BTreeSet<StageName>> {
+    let mut receivers: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for stage in part.stages.iter().filter_map(|stage| run.pipeline.stage(stage.name.as_str())) {
+        for name in visible_params(run, stage).into_keys() {
+            receivers.entry(name).or_default().insert(stage.name.clone());
+        }
+    }
+    receivers
+}
+
+/// Returns the sweeps whose `best.value` a variable of the pipeline reads.
+fn scores_used(pipeline: &Pipeline) -> BTreeSet<String> {
+    let mut sweeps = BTreeSet::new();
+    let texts = pipeline.stages.iter().flat_map(|stage| stage.env.values());
+    for template in texts.filter_map(|text| Template::parse(text).ok()) {
+        for (reference, _) in template.references() {
+            if let Reference::BestValue { stage } = reference {
+                sweeps.insert(stage.clone());
+            }
+        }
+    }
+    sweeps
+}
+
 /// Returns for each sweep how many of its best trials the pipeline uses.
 fn ranks_used(pipeline: &Pipeline) -> BTreeMap<StageName, u32> {
     let sweeps = pipeline.stages.iter().filter(|stage| stage.tune.is_some());
@@ -111,12 +139,20 @@ fn best_trials<'a>(state: &'a State, run: &'a Run, stage: &StageName, count: u32
     complete.zip(0..count).map(|(trial, _)| trial.task).collect()
 }
 
-/// Makes a sweep run only the points of `trials`. Returns `None` for any other stage.
-fn repeat_trials(stage: &mut Stage, trials: &[&Task]) -> Option<Vec<OriginalTrial>> {
+/// Makes a sweep run only the points of `trials`, and its confirmation runs if it is in `scored`,
+/// because its `best.value` is their mean. Returns `None` for any other stage.
+fn repeat_trials(
+    stage: &mut Stage,
+    trials: &[&Task],
+    scored: &BTreeSet<String>,
+) -> Option<Vec<OriginalTrial>> {
     let tune = stage.tune.as_mut()?;
     tune.start_with = trials.iter().map(|task| StartWith::Point(task.point())).collect();
     tune.trials = u32::try_from(trials.len()).ok()?;
-    (tune.method, tune.confirm) = (TuneMethod::Random, 0);
+    tune.method = TuneMethod::Random;
+    if !scored.contains(stage.name.as_str()) {
+        tune.confirm = 0;
+    }
     (tune.early_stop, tune.gpu_time_budget) = (None, None);
     let original =
         |task: &&Task| Some(OriginalTrial { number: task.key.index?, seed: task.trial()?.seed });
@@ -167,7 +203,7 @@ stages:
 
     #[test]
     fn only_the_needed_stages_run_with_the_recorded_image_commit_and_base_model() {
-        let mut env = StateFixture::new();
+        let mut env = StateFixture::finalized();
         env.node("n1", &[]);
         env.model();
         env.submit(PIPELINE);
@@ -207,5 +243,33 @@ stages:
         )
         .cloned();
         assert_eq!(commit.as_deref(), Some("abc"));
+    }
+
+    #[test]
+    fn each_stage_gets_the_parameters_that_it_had() {
+        let mut env = StateFixture::finalized();
+        env.node("n1", &[]);
+        env.submit(
+            "version: 1
+name: digits
+params: { fast: true, seed: 1 }
+stages:
+  prepare: { run: 'true', outputs: { rows: out } }
+  train: { if: params.fast, run: 'true', inputs: { rows: prepare.rows }, outputs: { model: out } }
+",
+        );
+        env.work("digits-1/prepare", "n1", "rows");
+        env.work("digits-1/train", "n1", "model");
+        let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
+        run.params = [("fast", "true"), ("seed", "1")].map(|(a, b)| (a.into(), b.into())).into();
+        let version = Ancestor::Model { name: "digits".parse().expect("a name"), version: 1 };
+        let made = &env.state.tasks[&task("digits-1/train")];
+        let again = reproducing_run(&env.state, &run, made, version).expect("it is recorded");
+
+        let received = ["prepare", "train"].map(|name| {
+            let stage = again.pipeline.stage(name).expect("a stage");
+            Vec::from_iter(visible_params(&again, stage).keys().map(Name::as_str)).join(" ")
+        });
+        assert_eq!(received, ["seed", "fast seed"]);
     }
 }

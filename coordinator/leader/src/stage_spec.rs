@@ -17,7 +17,7 @@ use crate::preparation::credential_names;
 /// A parameter that some stages reference (in their command, variables, arguments or condition)
 /// goes only to those stages and to stages whose code reads it, so that changing it does not
 /// invalidate the other stages' cached results. A parameter that no stage references could be read
-/// by any script, and goes to all stages.
+/// by any script, and goes to all stages. A reproduction lists all receivers in `readers`.
 pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String> {
     run.params
         .iter()
@@ -25,7 +25,8 @@ pub(crate) fn visible_params(run: &Run, stage: &Stage) -> BTreeMap<Name, String>
         .filter(|(name, _)| {
             mentions(stage, name)
                 || run.readers.get(name).is_some_and(|readers| readers.contains(&stage.name))
-                || !run.pipeline.stages.iter().any(|other| mentions(other, name))
+                || run.policy.reproduces.is_none()
+                    && !run.pipeline.stages.iter().any(|other| mentions(other, name))
         })
         .collect()
 }
