@@ -151,7 +151,7 @@ async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model>
     let mut model = page(client, name, &selector, 0).await?;
     // A coordinator of release 0.1.0 ignores the selector.
     let aliased = model.aliases.iter().find(|alias| alias.name == selector);
-    let number = aliased.map(|alias| alias.version).or_else(|| selector.parse().ok());
+    let number = selector.parse().ok().or(aliased.map(|alias| alias.version));
     model.versions.retain(|version| Some(version.version) == number);
     if model.versions.is_empty() {
         return Err(CliError::not_found(format!(
