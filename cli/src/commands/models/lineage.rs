@@ -182,7 +182,7 @@ fn label(node: &LineageNode) -> String {
             format!("inputs not recorded: see `runyard why {}@{}`", node.name, node.version)
         }),
     );
-    plain(format!("{}  {}", node.id, facts.join(", ")).trim_end()).to_string()
+    plain(format!("{}  {}", node.id, facts.join(", ")).trim_end())
 }
 
 #[cfg(test)]

@@ -42,7 +42,7 @@ pub(crate) async fn attached(
     let limit = limit.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
     let ended = tokio::select! {
         // All branches are cancel-safe: following a run is read-only.
-        over = following => over.map(|run| AttachOutcome::Over(Box::new(run))),
+        over = Box::pin(following) => over.map(|run| AttachOutcome::Over(Box::new(run))),
         _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
         () = tokio::time::sleep(limit) => {
             let waited = humantime::format_duration(limit);
