@@ -9,7 +9,9 @@ use runyard_blobs::store::{BlobLocation, StoreCopy, StoreFiles};
 use crate::blob_dir::{is_same, remember, remembered};
 use crate::directory::store_dir;
 use crate::error::InitError;
-use crate::store_marker::{INCOMING_DIR, StoreOwnership, mark_incoming, mark_owned, ownership};
+use crate::store_marker::{
+    INCOMING_DIR, StoreOwnership, foreign_entry, mark_incoming, mark_owned, ownership,
+};
 
 /// The reason why a location was rejected as the cluster's blob store. Each `dir` is a path or an
 /// `s3://` URL.
@@ -25,6 +27,11 @@ pub enum SharedBlobDirError {
     Place(#[from] InitError),
     #[error("{dir} contains the blobs of cluster {}, not of cluster {group}", found.escape_debug())]
     OtherGroup { dir: String, found: String, group: String },
+    #[error(
+        "{dir} already holds other data, such as `{}`; specify an unused prefix, such as {dir}/runyard",
+        found.escape_debug()
+    )]
+    Occupied { dir: String, found: String },
     /// The location is on a local disk, or on a different mount or server from the one that the
     /// other coordinators use.
     #[error("{dir} is not this cluster's blob store: {}", how_to_share(dir))]
@@ -107,6 +114,19 @@ fn access(location: &BlobLocation) -> impl Fn(StoreError) -> SharedBlobDirError 
     move |source| SharedBlobDirError::Access { dir: location.to_string(), source: Box::new(source) }
 }
 
+/// Fails if a prefix of a bucket holds other data. A later move would copy that data, and report
+/// that the prefix can be deleted.
+fn check_unused(files: &StoreFiles) -> Result<(), SharedBlobDirError> {
+    let location = files.location();
+    if location.folder().is_some() {
+        return Ok(());
+    }
+    match foreign_entry(files).map_err(access(location))? {
+        Some(found) => Err(SharedBlobDirError::Occupied { dir: location.to_string(), found }),
+        None => Ok(()),
+    }
+}
+
 /// Sets up a coordinator to use a shared blob store. All methods block.
 #[derive(Debug)]
 pub struct SharedDirSetup<'a> {
@@ -161,6 +181,9 @@ impl SharedDirSetup<'_> {
                 if had_some && !is_filled()? {
                     let before = before.as_ref().map(ToString::to_string);
                     return Err(SharedBlobDirError::Empty { dir, before });
+                }
+                if mark == Unclaimed && !is_known {
+                    check_unused(files)?;
                 }
                 self.finish(files)?;
             }
@@ -224,6 +247,7 @@ impl SharedDirSetup<'_> {
         match self.ownership(to)? {
             StoreOwnership::Incoming => Ok(()),
             StoreOwnership::Unclaimed if !to.has_blobs().map_err(access(location))? => {
+                check_unused(to)?;
                 mark_incoming(to, self.group).map_err(access(location))
             }
             _ => {

@@ -15,6 +15,19 @@ const OWNER: &str = "group";
 pub(crate) const INCOMING_DIR: &str = "coming";
 const INCOMING_OWNER: &str = "coming/group";
 const MOVE_NUMBER: &str = "move";
+/// The names in the top directory of a store.
+const STORE_ENTRIES: [&str; 10] = [
+    OWNER,
+    INCOMING_DIR,
+    MOVE_NUMBER,
+    "format",
+    "writers",
+    "probe",
+    "projects",
+    "backups",
+    "saved-backups",
+    "audit",
+];
 
 /// What a store's markers say about its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +51,12 @@ pub(crate) fn ownership(files: &StoreFiles, group: &str) -> Result<StoreOwnershi
         });
     }
     Ok(StoreOwnership::Unclaimed)
+}
+
+/// Returns a name in the top directory that is no part of a blob store, if there is one.
+pub(crate) fn foreign_entry(files: &StoreFiles) -> Result<Option<String>, StoreError> {
+    let names = files.list("")?.into_iter().map(|file| file.name);
+    Ok(names.chain(files.list_dirs("")?).find(|name| !STORE_ENTRIES.contains(&name.as_str())))
 }
 
 /// Marks the store as the target of a copy.

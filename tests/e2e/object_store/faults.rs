@@ -98,7 +98,8 @@ fn coordinator_that_cannot_use_its_bucket_says_why_and_changes_nothing() {
         let dir = tempfile::tempdir().expect("a folder");
         offline(dir.path(), &s3.variables(), &["server", "init", "--dir", "c"]).exits(0);
         s3.put("taken/group", "OTHER\n");
-        let (url, taken) = (s3.url("blobs"), s3.url("taken"));
+        s3.put("used/rows/a.csv", "n\n");
+        let (url, taken, used) = (s3.url("blobs"), s3.url("taken"), s3.url("used"));
         for (url, (name, value), cause) in [
             (
                 url.as_str(),
@@ -116,6 +117,7 @@ fn coordinator_that_cannot_use_its_bucket_says_why_and_changes_nothing() {
             ("s3://mistyped/blobs", ("UNUSED", ""), "the bucket does not exist"),
             ("gs://runyard/blobs", ("UNUSED", ""), "`gs:` is not supported"),
             (&taken, ("UNUSED", ""), "contains the blobs of cluster OTHER"),
+            (&used, ("UNUSED", ""), "already holds other data, such as `rows`"),
         ] {
             let mut variables = s3.variables();
             variables.insert(name.into(), value.into());

@@ -102,7 +102,8 @@ impl StoreCopy<'_> {
             }
         }
         let dirs = source.dirs.iter().map(|name| below(name));
-        dirs.filter(|dir| !is_work_in_progress(dir)).try_for_each(|dir| self.plan(&dir, plan))
+        dirs.filter(|dir| !is_work_in_progress(dir) && !belongs_to_file_system(dir))
+            .try_for_each(|dir| self.plan(&dir, plan))
     }
 
     /// Creates a directory at the destination, and removes what an interrupted round left in it.
@@ -214,6 +215,11 @@ impl StoreCopy<'_> {
         }
         Ok(copied)
     }
+}
+
+/// The root of a mount can have directories such as `.snapshot`, which may be unreadable or large.
+fn belongs_to_file_system(dir: &str) -> bool {
+    dir == "lost+found" || dir.starts_with('.')
 }
 
 fn is_work_in_progress(dir: &str) -> bool {

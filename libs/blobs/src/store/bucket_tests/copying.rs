@@ -66,6 +66,17 @@ fn store_moves_through_folders_and_a_bucket_while_it_is_written() {
 }
 
 #[test]
+fn directories_of_the_file_system_are_not_copied() {
+    let (root, to) = (tempfile::tempdir().expect("a folder"), TestBucket::new());
+    let (from, to) = (StoreFiles::folder(root.path()), to.files());
+    for name in ["lost+found/1", ".snapshot/hourly/group", "backups/one.backup"] {
+        from.put(name, "x").expect("written");
+    }
+    StoreCopy { from: &from, to: &to, in_use: false }.run(|_| true).expect("copied");
+    assert_eq!(to.list_dirs("").expect("listed"), ["backups"]);
+}
+
+#[test]
 fn last_round_is_complete_or_fails_whichever_request_fails() {
     let bucket = TestBucket::new();
     let kept = write_in_every_way(&bucket, &leader(&bucket, 1), 1);
