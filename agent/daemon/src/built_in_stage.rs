@@ -136,7 +136,10 @@ fn remote_error(error: RemoteError) -> WorkerFailure {
             "{error}. A run's credentials are the project's secrets: `runyard secrets set NAME`"
         )),
         RemoteErrorKind::Disk => WorkerFailure::error(error.to_string()),
-        _ if error.is_transient() => WorkerFailure::error(error.to_string()),
+        // Unlike the coordinator and the CLI, a stage does not get AWS_CA_BUNDLE.
+        _ if error.is_transient() => WorkerFailure::error(
+            error.to_string().replace("AWS_CA_BUNDLE", "the agent's SSL_CERT_FILE"),
+        ),
         _ => WorkerFailure::failure(error.to_string()),
     }
 }

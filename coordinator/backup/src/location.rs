@@ -77,7 +77,8 @@ impl BackupDir {
     }
 
     fn missing(&self, name: &str) -> BackupError {
-        BackupError::io(&self.path().join(name))(io::ErrorKind::NotFound.into())
+        let why = "it does not exist; `runyard backup ls --dir LOCATION` lists the backups";
+        BackupError::io(&self.path().join(name))(io::Error::new(io::ErrorKind::NotFound, why))
     }
 
     pub(crate) fn open(&self, name: &str) -> Result<(BackupHeader, BackupReader), BackupError> {

@@ -173,11 +173,13 @@ impl BucketSource {
         let open: &[&RemoteFile] = &open.into_values().collect::<Vec<_>>();
         let check = |index: usize| async move {
             let (file, key) = (open[index], self.key_of(manifest, open[index]));
-            let found = retrying(|| self.head(&key, file.version_id.as_deref())).await?;
-            if is_same(file, &found) {
-                return Ok(());
-            }
-            Err(RemoteError::changed(&manifest.name_of(&file.path), "it was overwritten"))
+            let how = match retrying(|| self.head(&key, file.version_id.as_deref())).await {
+                Ok(found) if is_same(file, &found) => return Ok(()),
+                Ok(_) => "it was overwritten",
+                Err(error) if error.kind() == RemoteErrorKind::NotFound => "it is missing",
+                Err(error) => return Err(error),
+            };
+            Err(RemoteError::changed(&manifest.name_of(&file.path), how))
         };
         stream::iter(0..open.len()).map(Ok).try_for_each_concurrent(REQUESTS_MAX, check).await
     }

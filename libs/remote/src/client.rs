@@ -13,23 +13,29 @@ use crate::bucket::BucketSource;
 use crate::directory::{MOUNT_SCHEME, copy_pinned, path_of, verify_directory};
 use crate::download::{FetchContext, REQUESTS_MAX};
 use crate::error::{RemoteError, RemoteErrorKind};
-use crate::https::{UrlSource, token_variable};
+use crate::https::{TOKEN_PREFIX, UrlSource, token_variable};
 use crate::hub::{HUB_VARIABLES, HubSource};
 use crate::manifest::{RemoteFile, RemoteManifest, include_filter};
 use crate::partial_file::blocking;
 
+const S3_VARIABLES: [&str; 7] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_SESSION_TOKEN",
+    "AWS_REGION",
+    "AWS_DEFAULT_REGION",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+];
+
+/// Returns whether [`variables_for`] can return `name` for some source.
+pub fn is_source_variable(name: &str) -> bool {
+    S3_VARIABLES.contains(&name) || HUB_VARIABLES.contains(&name) || name.starts_with(TOKEN_PREFIX)
+}
+
 /// Returns the variables that configure access to `source` and that a project may supply. Those
 /// that name local files or switch on the metadata service are not among them.
 pub fn variables_for(source: &RemoteSource) -> Vec<String> {
-    const S3_VARIABLES: [&str; 7] = [
-        "AWS_ACCESS_KEY_ID",
-        "AWS_SECRET_ACCESS_KEY",
-        "AWS_SESSION_TOKEN",
-        "AWS_REGION",
-        "AWS_DEFAULT_REGION",
-        "AWS_ENDPOINT_URL",
-        "AWS_ENDPOINT_URL_S3",
-    ];
     match source {
         RemoteSource::S3 { .. } => S3_VARIABLES.map(str::to_owned).into(),
         RemoteSource::HuggingFace { .. } => HUB_VARIABLES.map(str::to_owned).into(),

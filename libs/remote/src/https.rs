@@ -11,6 +11,8 @@ use crate::error::{RemoteError, RemoteErrorKind, retrying};
 use crate::manifest::{RemoteFile, path_fault};
 use crate::web::WebServer;
 
+pub(crate) const TOKEN_PREFIX: &str = "HTTPS_TOKEN_";
+
 pub(crate) struct UrlSource {
     server: WebServer,
     url: Url,
@@ -29,7 +31,7 @@ pub(crate) fn token_variable(url: &Url) -> Option<String> {
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
     let name = host.to_ascii_uppercase().replace('-', "__").replace('.', "_");
-    host.split('.').all(is_label).then(|| format!("HTTPS_TOKEN_{name}"))
+    host.split('.').all(is_label).then(|| format!("{TOKEN_PREFIX}{name}"))
 }
 
 impl UrlSource {

@@ -17,7 +17,7 @@ mod partial_file;
 mod tests;
 mod web;
 
-pub use client::{RemoteClient, variables_for};
+pub use client::{RemoteClient, is_source_variable, variables_for};
 pub use directory::{pin_directory, verify_directory, verify_directory_at};
 pub use error::{RemoteError, RemoteErrorKind};
 pub use manifest::{RemoteFile, RemoteManifest};

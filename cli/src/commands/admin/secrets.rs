@@ -55,6 +55,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 })
                 .await?;
             env.printer.show(&IndexedList { index: 0, items: vec![set] })?;
+            if runyard_remote::is_source_variable(&name) {
+                env.printer.note("remote inputs use this secret without any `secrets:` entry");
+            }
             env.printer.next(&format!(
                 "add `secrets: [{name}]` at the top of runyard.yaml and to each stage that needs it"
             ));

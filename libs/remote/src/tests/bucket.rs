@@ -90,7 +90,8 @@ async fn check_server(s3: &S3Server, has_versions: bool) {
         assert_fails(verified, "p/large has changed");
         assert_fails(fetched, "p/large has changed");
         s3.delete("p/large");
-        assert_fails(client.verify(&folder, &[]).await, "p/large");
+        let missing = "p/large has changed since it was pinned: it is missing";
+        assert_fails(client.verify(&folder, &[]).await, missing);
     }
 
     assert_fails(pin(&client, &s3.url("nothing")).await, "has no files");
