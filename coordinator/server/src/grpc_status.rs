@@ -1,7 +1,7 @@
 //! The single place that maps the server's errors to gRPC statuses.
 
 use runyard_blobs::StoreError;
-use runyard_blobs::segment::ManifestChainError;
+use runyard_blobs::manifest_chain::ManifestChainError;
 use runyard_consensus::{ProposeError, ReadError};
 use runyard_replication::ProposalError;
 use runyard_state::{CommandError, CommandReply};

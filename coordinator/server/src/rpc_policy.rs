@@ -274,7 +274,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/UpdateModel", Submitter, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .audit_fields(&[AuditField::Text(3, "version")]),
+        .audit_fields(&[AuditField::Text(3, "selector")]),
     users("/runyard.v1.Provenance/Trace", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Provenance/Reproduce", Submitter, RoleScope::Project)
         .subject_field(2)
@@ -343,7 +343,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
             AuditField::Text(4, "logs"),
             AuditField::Text(5, "cache"),
         ]),
-    users("/runyard.v1.Storage/MeasureStorage", Viewer, RoleScope::Somewhere).traffic(Stream),
+    users("/runyard.v1.Storage/MeasureStorage", Viewer, RoleScope::ProjectOrAll(1)).traffic(Stream),
     users("/runyard.v1.Storage/ExplainStorage", Viewer, RoleScope::Project).traffic(Stream),
     users("/runyard.v1.Storage/CollectStorage", Admin, RoleScope::ProjectOrAll(1))
         .traffic(Stream)

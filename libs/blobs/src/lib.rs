@@ -8,6 +8,7 @@ pub mod cache;
 pub mod chunk;
 pub mod client;
 pub mod files;
+pub mod manifest_chain;
 pub mod pack;
 pub mod segment;
 pub mod service;

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use csv::{ByteRecord, ReaderBuilder};
+use csv::{ByteRecord, ReaderBuilder, Terminator};
 use runyard_pipeline::ColumnType;
 
 use crate::error::TableError;
@@ -22,10 +22,18 @@ pub(crate) fn read(
     delimiter: Option<u8>,
     choice: ColumnChoice<'_>,
 ) -> Result<TableProfile, TableError> {
-    let delimiter = delimiter.unwrap_or(detect_delimiter(text.fill_buf()?));
+    let start = text.fill_buf()?;
+    let delimiter = delimiter.unwrap_or(detect_delimiter(start));
+    // A row must end at the `\n` of a `\r\n`, or the parser's line number is one too low.
+    let terminator = if start.contains(&b'\r') && !start.contains(&b'\n') {
+        Terminator::CRLF
+    } else {
+        Terminator::Any(b'\n')
+    };
     let input = text.chain(&b"\n"[..]).chain(END_ROW).take(ROW_BYTES_MAX);
     let mut reader = ReaderBuilder::new()
         .delimiter(delimiter)
+        .terminator(terminator)
         .has_headers(false)
         .flexible(true)
         .from_reader(input);
@@ -33,7 +41,7 @@ pub(crate) fn read(
     let (mut record, mut chosen) = (ByteRecord::new(), Vec::new());
     loop {
         let has_record = reader.read_byte_record(&mut record).map_err(io::Error::from)?;
-        // The record's own position is before any blank lines, and before the `\n` of a `\r\n`.
+        // The record's own position is before any blank lines.
         let spanned = record.as_slice().iter().filter(|byte| **byte == b'\n').count() as u64;
         let start = record.position().map_or(1, csv::Position::line);
         let line = start.max(reader.position().line().saturating_sub(spanned + 1));
@@ -47,9 +55,12 @@ pub(crate) fn read(
             return Err(TableError::at_line(start, "the row exceeds 64 MiB; is a quote unclosed?"));
         }
         reader.get_mut().set_limit(ROW_BYTES_MAX);
+        if record.len() == 1 && record.as_slice() == b"\r" {
+            continue;
+        }
         if table.columns.is_empty() {
             for name in &record {
-                let name = String::from_utf8_lossy(name);
+                let name = String::from_utf8_lossy(name.strip_suffix(b"\r").unwrap_or(name));
                 let index = table.add_column(&name)?;
                 chosen.extend(choice.includes(&name).then_some(index));
             }

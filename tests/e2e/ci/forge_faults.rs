@@ -8,8 +8,7 @@ use runyard_harness::{scored_model_pipeline, scored_model_rows, skip_without, wa
 use runyard_test_forge::{MockKind, MockPullRequest, RecordedRequest, WebhookReceiver};
 
 use super::mock_forge::{
-    FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, output_of, pipeline, set_secret,
-    start_cluster,
+    FILE, MAIN, Repository, TIMEOUT, TOKEN, assert_contains, output_of, pipeline, start_cluster,
 };
 
 const PASSES: &str = "  test: { run: \"true\" }\n";
@@ -35,11 +34,11 @@ fn wrong_or_expired_credential_is_explained_never_shown_and_loses_nothing() {
     for (kind, name) in [(MockKind::GitHub, "hub"), (MockKind::GitLab, "lab")] {
         let file = pipeline(name, "", PASSES);
         let repository = Repository::create(&cluster, kind, name, &[(FILE, &file)]);
-        set_secret(&cluster, "FORGE", wrong);
+        cluster.set_secret("FORGE", wrong);
         let refused = repository.add();
         assert_ne!(refused.code, Some(0), "{refused}");
         assert_contains(&refused.stderr, "runyard secrets set");
-        set_secret(&cluster, "FORGE", TOKEN);
+        cluster.set_secret("FORGE", TOKEN);
         let added = repository.add().exits(0);
 
         repository.forge.set_token(renewed);
@@ -50,7 +49,7 @@ fn wrong_or_expired_credential_is_explained_never_shown_and_loses_nothing() {
         assert_contains(&shown.stdout, "credential");
         assert_contains(&shown.stdout, "runyard secrets set");
 
-        set_secret(&cluster, "FORGE", renewed);
+        cluster.set_secret("FORGE", renewed);
         repository.poll();
         repository.wait_status(pull, "success", &repository.run_of(pull));
         let comment = repository.wait_comment(pull, "succeeded");
@@ -129,7 +128,7 @@ fn only_a_correctly_signed_webhook_starts_a_poll() {
     let (secret, body) = ("It's a Secret to Everybody", "Hello, World!");
     let signature = "757107ea0eb2509fc211221cce984b8a37570b6d7586c22c46f4379c8b043e17";
     let cluster = start_cluster();
-    set_secret(&cluster, "HOOK", secret);
+    cluster.set_secret("HOOK", secret);
     let ca = cluster.root().join("webhook-ca.pem");
     fs_err::write(&ca, cluster.cli(cluster.root(), &["cert", "ca"]).exits(0).stdout).expect("a CA");
     for (kind, name, header, proof) in [
@@ -178,9 +177,9 @@ notify:
 ";
     let (cluster, key) = (start_cluster(), "signing-key-b5bb9d8014a0");
     let (slack, hook) = (WebhookReceiver::start(), WebhookReceiver::start());
-    set_secret(&cluster, "SLACK", &slack.url());
-    set_secret(&cluster, "HOOK", &hook.url());
-    set_secret(&cluster, "KEY", key);
+    cluster.set_secret("SLACK", &slack.url());
+    cluster.set_secret("HOOK", &hook.url());
+    cluster.set_secret("KEY", key);
     let (file, rows) = (scored_model_pipeline("shop", KEYS), scored_model_rows());
     let files = [(FILE, file.as_str()), ("rows.csv", &rows)];
     let repository = Repository::connect(&cluster, MockKind::GitHub, "shop", &files);

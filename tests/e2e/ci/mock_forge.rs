@@ -25,15 +25,6 @@ pub(super) fn pipeline(name: &str, on_pull: &str, stages: &str) -> String {
     )
 }
 
-pub(super) fn set_secret(cluster: &Cluster, name: &str, value: &str) {
-    let path = cluster.folder("secret-values").join(name);
-    fs_err::write(&path, value).expect("the directory is writable");
-    let mut command = cluster.command(cluster.root(), &["secrets", "set", name]);
-    command.stdin(fs_err::File::open(path).expect("the file exists").into_parts().0);
-    let output = command.output().expect("the binary starts");
-    assert!(output.status.success(), "{output:?}");
-}
-
 /// Runs a program that must succeed, and returns its trimmed output.
 pub(super) fn output_of(command: &mut Command) -> String {
     let output = command.output().expect("the program is installed");
@@ -87,7 +78,7 @@ impl<'a> Repository<'a> {
         files: &[(&str, &str)],
     ) -> Self {
         let repository = Self::create(cluster, kind, name, files);
-        set_secret(cluster, "FORGE", TOKEN);
+        cluster.set_secret("FORGE", TOKEN);
         repository.add().exits(0);
         repository
     }

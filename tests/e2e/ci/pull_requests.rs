@@ -4,9 +4,7 @@ use runyard_harness::skip_without;
 use runyard_test_forge::{MockKind, MockPullRequest};
 use serde_json::Value;
 
-use super::mock_forge::{
-    FILE, MAIN, Repository, assert_contains, pipeline, set_secret, start_cluster,
-};
+use super::mock_forge::{FILE, MAIN, Repository, assert_contains, pipeline, start_cluster};
 
 const FORGES: [(MockKind, &str); 2] = [(MockKind::GitHub, "hub"), (MockKind::GitLab, "lab")];
 const SCRIPT: &str = "  test: { run: sh test.sh }\n";
@@ -202,7 +200,7 @@ fn fork_gets_no_secrets_mounts_or_main_branch_and_writes_no_cache() {
 secrets: [DATA_KEY]
 "#;
     let cluster = start_cluster();
-    set_secret(&cluster, "DATA_KEY", "only for this repository");
+    cluster.set_secret("DATA_KEY", "only for this repository");
     for (kind, name) in FORGES {
         let file = cluster.hold().named_in(&pipeline(name, "forks: allow", STAGES));
         // The second file keeps the two repositories from sharing cached results.

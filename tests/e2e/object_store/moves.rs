@@ -68,7 +68,9 @@ fn move_survives_the_loss_of_the_leader_and_can_be_followed_by_another() {
     let moved = outcome(moving).exits(0);
     let old = root.join("blobs");
     assert!(
-        moved.stderr.contains(&format!("delete the old directory {}", old.display())),
+        moved
+            .stderr
+            .contains(&format!("no longer needs its data in the old directory {}", old.display())),
         "{moved}"
     );
     fs_err::remove_dir_all(&old).expect("it can go");

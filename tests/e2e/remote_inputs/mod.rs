@@ -40,13 +40,9 @@ fn pipeline(cluster: &Cluster, name: &str, stages: &str) -> PathBuf {
     folder
 }
 
-fn set_secret(cluster: &Cluster, name: &str, value: &str) {
-    cluster.cli_typed(cluster.root(), &["secrets", "set", name], value).exits(0);
-}
-
 fn set_s3_secrets(cluster: &Cluster, proxy: &FaultProxy) {
     for (name, value) in proxy.variables().iter().filter(|(name, _)| *name != "AWS_ALLOW_HTTP") {
-        set_secret(cluster, name, value);
+        cluster.set_secret(name, value);
     }
 }
 
@@ -87,7 +83,7 @@ fn remote_inputs_are_fetched_once_and_bad_ones_stop_the_run_before_it_takes_a_gp
     let (one, two) = (pipeline(&cluster, "one", TRAIN), pipeline(&cluster, "two", TRAIN));
     s3.put("rows/a.csv", "n\n1\n2\n");
     set_s3_secrets(&cluster, &proxy);
-    set_secret(&cluster, "HF_TOKEN", TOKEN);
+    cluster.set_secret("HF_TOKEN", TOKEN);
 
     // The second run reaches its fetch while the first one is still downloading.
     proxy.hold_matching(is_download);
@@ -130,7 +126,7 @@ fn remote_inputs_are_fetched_once_and_bad_ones_stop_the_run_before_it_takes_a_gp
     assert_stops(&cluster, &one, "one-5", "1 row");
 
     s3.put("rows/a.csv", "n\n1\n2\n");
-    set_secret(&cluster, "AWS_SECRET_ACCESS_KEY", "not-the-right-key");
+    cluster.set_secret("AWS_SECRET_ACCESS_KEY", "not-the-right-key");
     assert_stops(&cluster, &one, "one-6", "runyard secrets set");
     set_s3_secrets(&cluster, &proxy);
     cluster.cli(&one, &["retry", "one-6"]).exits(0);
@@ -152,7 +148,7 @@ fn reading(input: &str) -> String {
 fn download_that_is_truncated_or_has_another_digest_stops_the_run() {
     let hub = MockHub::start();
     let cluster = Cluster::builder(BINARY).agents(1).env("HF_ENDPOINT", hub.endpoint()).start();
-    set_secret(&cluster, "HF_TOKEN", TOKEN);
+    cluster.set_secret("HF_TOKEN", TOKEN);
     let url = |sha256: &str| {
         reading(&format!("{{ from: '{}/hello.txt', sha256: '{sha256}' }}", hub.endpoint()))
     };
@@ -199,7 +195,7 @@ fn huggingface_hub_loads_pinned_repositories_offline() {
     }
     let hub = MockHub::start();
     let cluster = Cluster::builder(BINARY).agents(1).env("HF_ENDPOINT", hub.endpoint()).start();
-    set_secret(&cluster, "HF_TOKEN", TOKEN);
+    cluster.set_secret("HF_TOKEN", TOKEN);
     let stages = r#"
   train:
     inputs: { base: "hf://org/name@v1", rows: "hf://datasets/org/name@v1" }

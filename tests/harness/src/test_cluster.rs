@@ -130,6 +130,16 @@ impl Cluster {
         BackgroundCommand::new(command.spawn().expect("the binary starts"))
     }
 
+    /// Sets a secret of the default project.
+    pub fn set_secret(&self, name: &str, value: &str) {
+        let path = self.folder("secret-values").join(name);
+        fs_err::write(&path, value).expect("the directory is writable");
+        let mut command = self.command(self.root(), &["secrets", "set", name]);
+        command.stdin(fs_err::File::open(path).expect("the file exists").into_file());
+        let output = command.output().expect("the binary starts");
+        assert!(output.status.success(), "{output:?}");
+    }
+
     /// Runs the CLI in a terminal and types `typed`. The result's `stderr` is the terminal's
     /// output.
     pub fn cli_typed(&self, folder: &Path, args: &[&str], typed: &str) -> CliOutput {

@@ -31,6 +31,13 @@ impl StateFixture {
         Self::default()
     }
 
+    /// Returns a fixture whose state has the newest version.
+    pub fn finalized() -> Self {
+        let mut fixture = Self::new();
+        fixture.state.version = runyard_state::STATE_VERSION;
+        fixture
+    }
+
     pub fn ok(&mut self, command: Command) -> CommandReply {
         self.apply_after(1, command)
     }

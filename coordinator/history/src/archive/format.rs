@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use runyard_blobs::StoreError;
-use runyard_blobs::segment::{ManifestChainError, SegmentError, SegmentRef};
+use runyard_blobs::manifest_chain::ManifestChainError;
+use runyard_blobs::segment::{SegmentError, SegmentRef};
 use runyard_types::{DecodeError, Digest};
 use serde::{Deserialize, Serialize};
 

@@ -4,7 +4,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
-use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef, newest_first, segments_from};
+use runyard_blobs::manifest_chain::{newest_first, segments_from};
+use runyard_blobs::segment::{Segment, SegmentRecord, SegmentRef};
 use runyard_replication::ArchiveRecord;
 use runyard_state::Event;
 use runyard_state::entity::{Archive, Run, Task};

@@ -30,6 +30,16 @@ pub struct CheckoutOptions {
     pub stat_cache: Option<PathBuf>,
 }
 
+/// Unlocks explicitly, because a child process that is being started shares the descriptor.
+#[derive(Debug)]
+struct DirectoryLock(File);
+
+impl Drop for DirectoryLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
+}
+
 /// A planned checkout. It holds a lock on the destination.
 #[derive(Debug)]
 pub struct Checkout {
@@ -37,7 +47,7 @@ pub struct Checkout {
     dest: RootDir,
     delete: bool,
     difference: DirectoryDifference,
-    _lock: File,
+    _lock: DirectoryLock,
 }
 
 /// The downloads that remain after the staged data has been verified.
@@ -86,7 +96,7 @@ impl Checkout {
             let has_directory = !difference.replaced_dirs.is_empty();
             return Err(FileError::Occupied { first, count, has_directory });
         }
-        Ok(Self { tree, dest, delete: options.delete, difference, _lock: lock })
+        Ok(Self { tree, dest, delete: options.delete, difference, _lock: DirectoryLock(lock) })
     }
 
     pub fn tree(&self) -> &Tree {

@@ -13,12 +13,10 @@
 //! Offsets count bytes of the worker's log. A record covers `data.len() + cut_bytes` of them.
 
 mod manifest;
-mod manifest_chain;
 mod reader;
 mod writer;
 
 pub use manifest::{ManifestError, SegmentManifest, SegmentRef};
-pub use manifest_chain::{ManifestChainError, newest_first, segments_from};
 pub use reader::{Segment, SegmentRecords};
 pub use writer::SegmentWriter;
 

@@ -114,7 +114,7 @@ fn register_makes_a_model_only_of_a_model_output() {
 fn a_run_cannot_register_two_versions_of_one_name() {
     let twice = "outputs: { a: { path: a, register: d }, b: { path: b, register: d } }";
     assert!(only(&with_task(twice)).contains("two outputs register the dataset `d`"));
-    let matrix = "matrix: { n: [1, 2] }\noutputs: { a: { path: a, register: d } }";
+    let matrix = "matrix: { axes: { n: [1, 2] } }\noutputs: { a: { path: a, register: d } }";
     let found = crate::common::refused(&with_task(matrix));
     assert!(found.iter().any(|found| found.message.contains("`matrix` or `tune`")), "{found:?}");
 }

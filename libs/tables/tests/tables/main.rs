@@ -48,6 +48,7 @@ fn the_same_rows_pass_in_every_text_form() {
     for (name, content) in [
         ("a.csv", csv.as_bytes().to_vec()),
         ("a.CSV", format!("\u{feff}{}", csv.replace(',', ";").replace('\n', "\r\n")).into_bytes()),
+        ("cr.csv", csv.replace('\n', "\r").into_bytes()),
         ("a.tsv", csv.replace(',', "\t").into_bytes()),
         ("a.csv.gz", gzip(csv.as_bytes())),
         ("a.jsonl", json.to_vec()),
@@ -62,9 +63,7 @@ fn the_same_rows_pass_in_every_text_form() {
 #[test]
 fn a_failure_names_the_file_column_line_and_value() {
     let text = "id,age\n1,30\n\n2,150\n3.5,\n4,-1\n";
-    for text in
-        [text.to_owned(), text.replace('\n', "\r\n").replace("\r\n\r\n2,150", "\r\n9,9\r\n2,150")]
-    {
+    for text in [text.to_owned(), text.replace('\n', "\r\n")] {
         let checks = "{ columns: { id: int, label: any }, ranges: { age: [0, 120] } }";
         assert_eq!(
             check(&[("train/a.csv", text.as_bytes())], checks).failures,

@@ -61,7 +61,7 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     ));
     if !left.is_empty() {
         let kind = if left.starts_with("s3://") { "prefix" } else { "directory" };
-        env.printer.note(&format!("you can delete the old {kind} {left}"));
+        env.printer.note(&format!("the cluster no longer needs its data in the old {kind} {left}"));
     }
     env.printer.next("runyard cluster add HOST");
     Ok(())

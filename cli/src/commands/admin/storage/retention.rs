@@ -91,7 +91,7 @@ fn shortened(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
 /// Formats a period so that `6m` cannot be taken for months.
 fn period_in_words(ms: u64) -> String {
     let units = [(DAY_MS, "day"), (3_600_000, "hour"), (60_000, "minute"), (1_000, "second")];
-    match units.into_iter().find(|(unit, _)| ms % unit == 0) {
+    match units.into_iter().find(|(unit, _)| ms.is_multiple_of(*unit)) {
         Some((unit, name)) => runyard_output::count(ms / unit, name),
         None => DurationMs(ms).to_string(),
     }

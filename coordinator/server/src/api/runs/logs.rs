@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use runyard_blobs::segment::newest_first;
+use runyard_blobs::manifest_chain::newest_first;
 use runyard_leader::sweep::{TrialStatus, TrialSummary};
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_state::State;

@@ -241,9 +241,10 @@ impl Runs for RunsService {
         let ctx = self.ctx.with_model_origin(project, model, selector).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         // Building the lineage reads the archive, which blocks.
-        let told =
-            tokio::task::spawn_blocking(move || lineage::lineage(&ctx, &view.state, &request));
-        told.await.map_err(grpc_status::task_failed("build the lineage"))?.map(Response::new)
+        let answer = tokio::task::spawn_blocking(move || {
+            grpc_status::with_available_store(|| lineage::lineage(&ctx, &view.state, &request))?
+        });
+        answer.await.map_err(grpc_status::task_failed("build the lineage"))?.map(Response::new)
     }
 
     async fn events(

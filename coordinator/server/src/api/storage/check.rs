@@ -55,6 +55,10 @@ fn check_project(
             return Ok(());
         }
     };
+    // Otherwise, uploading the same content again would skip the lost chunks.
+    if let Err(error) = ctx.store.forget_lost(project, &audit) {
+        report.items.push(problem(Some(project), "store", error_chain(&error)));
+    }
     report.packs += audit.packs;
     report.bytes += audit.bytes;
     let mut lost: HashMap<Digest, usize> = HashMap::new();

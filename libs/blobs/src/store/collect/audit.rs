@@ -6,7 +6,7 @@ use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
 use super::compaction::chunk_of;
-use super::read_index;
+use super::{read_index, write_index};
 use crate::pack::verify_pack;
 use crate::store::index::ChunkFile;
 use crate::store::project::ProjectStore;
@@ -28,7 +28,7 @@ pub struct PackProblem {
     /// The pack's physical name.
     pub pack: String,
     pub why: String,
-    /// The chunks that the store serves from this pack and that can no longer be read from it.
+    /// The chunks that can no longer be read from this pack, and that no other pack serves.
     pub chunks: Vec<Digest>,
 }
 
@@ -62,12 +62,9 @@ impl BlobStore {
             };
             audit.packs += 1;
             if let Some(why) = why {
+                let chunks = forgotten_chunks(&project, pack, &intact)?;
                 faulty.insert(ChunkFile::Pack(pack), (audit.problems.len(), intact));
-                audit.problems.push(PackProblem {
-                    pack: pack.to_string(),
-                    why,
-                    chunks: Vec::new(),
-                });
+                audit.problems.push(PackProblem { pack: pack.to_string(), why, chunks });
             }
         }
         if !faulty.is_empty() {
@@ -80,6 +77,54 @@ impl BlobStore {
         }
         Ok(audit)
     }
+
+    /// Removes the chunks that `audit` found lost from the index, as a failed read does, so that an
+    /// upload no longer skips them. A chunk with a second copy is served from there. Blocks.
+    ///
+    /// # Errors
+    /// Fails, and changes nothing, if a pack is temporarily unreadable.
+    pub fn forget_lost(&self, project: &ProjectName, audit: &PackAudit) -> Result<(), StoreError> {
+        let Some(project) = self.existing(project) else { return Ok(()) };
+        let (mut lost, mut missing) = (HashMap::new(), BTreeSet::new());
+        for problem in &audit.problems {
+            let Some(pack) = PackName::parse(&problem.pack) else { continue };
+            // The damage may have happened in transit, or been repaired since.
+            let bytes = project.read_pack(pack)?;
+            missing.extend(bytes.is_none().then_some(pack));
+            let bytes = bytes.unwrap_or_default();
+            for id in &problem.chunks {
+                let place = project.locate(id).filter(|(home, _)| *home == ChunkFile::Pack(pack));
+                if place.is_some_and(|(_, entry)| chunk_of(&bytes, &entry).is_none()) {
+                    lost.insert(*id, pack);
+                }
+            }
+        }
+        if lost.is_empty() && missing.is_empty() {
+            return Ok(());
+        }
+        let (others, mut copies) = (read_index(&project).packs_with_duplicates(), Vec::new());
+        for pack in others.into_iter().filter(|pack| !missing.contains(pack)) {
+            let entries = project.read_pack_index(pack)?.unwrap_or_default().into_iter();
+            let entries = entries.filter(|it| lost.get(&it.id).is_some_and(|bad| *bad != pack));
+            copies.extend(entries.map(|entry| (pack, entry)));
+        }
+        let mut index = write_index(&project);
+        lost.iter().for_each(|(id, pack)| index.forget(id, ChunkFile::Pack(*pack)));
+        index.drop_packs(&missing);
+        copies.into_iter().for_each(|(pack, entry)| index.add_copy(pack, entry));
+        Ok(())
+    }
+}
+
+/// Returns the chunks of a faulty pack that are not `intact` and have already left the index.
+fn forgotten_chunks(
+    project: &ProjectStore,
+    pack: PackName,
+    intact: &HashSet<Digest>,
+) -> Result<Vec<Digest>, StoreError> {
+    let entries = project.read_pack_index(pack)?.unwrap_or_default();
+    let (index, ids) = (read_index(project), entries.iter().map(|entry| entry.id));
+    Ok(ids.filter(|id| !intact.contains(id) && index.peek(id).is_none()).collect())
 }
 
 /// Returns the chunks of a corrupt pack that still verify. If its index is corrupt, the next writer

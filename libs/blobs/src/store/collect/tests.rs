@@ -167,6 +167,34 @@ fn live_chunk_that_a_read_found_corrupt_keeps_its_pack_until_it_is_repaired() {
 }
 
 #[test]
+fn upload_repairs_what_an_audit_found_lost() {
+    for is_missing in [false, true] {
+        let backend = SharedBackend::folder();
+        let (store, tree) = (backend.leader(1), TestTree::of(&[1, 2]));
+        let [single, double] = [0, 1].map(|at| tree.chunks[at].id);
+        tree.upload(&store, true);
+        upload_pack(&store, &tree.chunks[1..2]);
+        if is_missing {
+            let (path, _) = store.place(&project(), &single).expect("a pack");
+            fs_err::remove_file(path).expect("removed");
+        } else {
+            corrupt(&store, &single);
+            corrupt(&store, &double);
+        }
+        let audit = || store.verify_packs(&project()).expect("audited");
+        store.forget_lost(&project(), &audit()).expect("forgotten");
+        assert_eq!(store.find_missing(&project(), &[single, double]), [single]);
+        if !is_missing {
+            assert_eq!(audit().problems[0].chunks, [single], "it is still named");
+        }
+        tree.upload(&store, true);
+        collect(&store, &[&tree], NO_GRACE);
+        assert_eq!(audit().problems, []);
+        assert!(tree.is_readable(&store) && tree.is_readable(&backend.leader(2)));
+    }
+}
+
+#[test]
 fn packs_whose_deletion_was_not_committed_are_evicted_again() {
     let backend = SharedBackend::folder();
     let store = backend.leader(1);

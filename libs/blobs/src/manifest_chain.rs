@@ -3,7 +3,7 @@
 
 use runyard_types::{DecodeError, Digest, ProjectName};
 
-use super::{SegmentManifest, SegmentRef};
+use crate::segment::{SegmentManifest, SegmentRef};
 use crate::{BlobStore, StoreError};
 
 /// An error reading a log's manifests.
