@@ -3,7 +3,8 @@
 
 use std::time::Duration;
 
-use runyard_blobs::segment::{Segment, SegmentRecord, segments_from};
+use runyard_blobs::manifest_chain::segments_from;
+use runyard_blobs::segment::{Segment, SegmentRecord};
 use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;

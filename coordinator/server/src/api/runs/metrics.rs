@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use runyard_blobs::segment::{Segment, segments_from};
+use runyard_blobs::manifest_chain::segments_from;
+use runyard_blobs::segment::Segment;
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
 use runyard_state::entity::{Attempt, Task};

@@ -25,7 +25,7 @@ use tonic::{Request, Response, Status};
 
 use self::job::{JobStream, StorageJob};
 use super::names;
-use crate::auth::authentication::{self, Principal};
+use crate::auth::authentication;
 use crate::context::ServerContext;
 use crate::grpc_status::status;
 
@@ -48,11 +48,11 @@ impl StorageService {
     async fn admit<T>(
         &self,
         request: &Request<T>,
-    ) -> Result<(Principal, FairPermit<String>, Arc<State>), Status> {
+    ) -> Result<(FairPermit<String>, Arc<State>), Status> {
         let principal = authentication::user(&self.ctx.replicated, request)?;
         let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        Ok((principal, permit, Arc::clone(&view.state)))
+        Ok((permit, Arc::clone(&view.state)))
     }
 
     /// Returns the project that a request names, or all that have data if it names none.
@@ -99,7 +99,7 @@ impl Storage for StorageService {
         &self,
         request: Request<MeasureStorageRequest>,
     ) -> Result<Response<Self::MeasureStorageStream>, Status> {
-        let (_, permit, state) = self.admit(&request).await?;
+        let (permit, state) = self.admit(&request).await?;
         let projects = self.projects(&state, &request.get_ref().project)?;
         let (job, store) = (StorageJob::default(), Arc::clone(&self.ctx.store));
         let work = job.clone().scan(Arc::clone(&self.scans), move |job| {
@@ -113,7 +113,7 @@ impl Storage for StorageService {
         &self,
         request: Request<ExplainStorageRequest>,
     ) -> Result<Response<Self::ExplainStorageStream>, Status> {
-        let (_, permit, state) = self.admit(&request).await?;
+        let (permit, state) = self.admit(&request).await?;
         let ExplainStorageRequest { project, target } = request.into_inner();
         let project = names::project(&project)?;
         let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
@@ -129,7 +129,7 @@ impl Storage for StorageService {
         &self,
         request: Request<CollectStorageRequest>,
     ) -> Result<Response<Self::CollectStorageStream>, Status> {
-        let (_, permit, state) = self.admit(&request).await?;
+        let (permit, state) = self.admit(&request).await?;
         let request = request.into_inner();
         let projects = self.projects(&state, &request.project)?;
         if !state.supports_retention() {
@@ -148,7 +148,7 @@ impl Storage for StorageService {
         &self,
         request: Request<CheckStorageRequest>,
     ) -> Result<Response<Self::CheckStorageStream>, Status> {
-        let (_, permit, state) = self.admit(&request).await?;
+        let (permit, state) = self.admit(&request).await?;
         let projects = self.projects(&state, &request.get_ref().project)?;
         let (job, ctx) = (StorageJob::default(), self.ctx.clone());
         let work = job
