@@ -4,10 +4,11 @@ use std::path::PathBuf;
 
 use prost::Message as _;
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 14] = [
     "runyard/v1/common.proto",
     "runyard/v1/runs.proto",
     "runyard/v1/sweeps.proto",
+    "runyard/v1/experiments.proto",
     "runyard/v1/fleet.proto",
     "runyard/v1/models.proto",
     "runyard/v1/datasets.proto",
