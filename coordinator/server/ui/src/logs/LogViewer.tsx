@@ -1,0 +1,131 @@
+// The log of one worker, with its toolbar. The URL parameters are `line`, `find` and `times`.
+
+import type { ComponentChildren } from "preact";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { apiUrl } from "../api";
+import { ErrorBox, Icon, Notice, SearchInput } from "../components";
+import { formatCount, plural } from "../format";
+import { hrefWith, setParams, useParam } from "../router";
+import { useLogBuffer, useLogSearch } from "./hooks";
+import type { LineRange } from "./buffer";
+import { formatLineRange, parseLineRange, ROW_HEIGHT, ScrollGeometry } from "./geometry";
+import { FOLLOW, LogRows } from "./LogRows";
+
+/** Rows shown above a linked line. */
+const CONTEXT_ROWS = 6;
+
+/** Give it `worker` as its key. `children` start the toolbar. */
+export function LogViewer({ worker, children }: { worker: string; children?: ComponentChildren }) {
+  const [line] = useParam("line");
+  const [find] = useParam("find");
+  const [times, setTimes] = useParam("times");
+  const selection = parseLineRange(line);
+  const [offset, setOffset] = useState(selection ? (selection.start - CONTEXT_ROWS) * ROW_HEIGHT : FOLLOW);
+  const [viewportHeight, setViewportHeight] = useState(600);
+  const { buffer, error, retry } = useLogBuffer(worker, (total) => new ScrollGeometry(total, viewportHeight).rows(offset));
+  const geometry = new ScrollGeometry(buffer.total, viewportHeight);
+
+  const reveal = ({ start, end }: LineRange) => {
+    const firstVisible = Math.ceil(geometry.clamp(offset) / ROW_HEIGHT);
+    setOffset(geometry.reveal(Math.max(Math.min(firstVisible, end - 1), start), offset));
+  };
+  useLayoutEffect(() => {
+    if (selection && buffer.isLoaded) reveal(selection);
+  }, [line]);
+  // A link names the worker, so that it still leads to the same line after a retry.
+  const linkTo = (range: LineRange) => ({ task: worker, line: formatLineRange(range) });
+  const select = (range: LineRange) => {
+    setParams(linkTo(range));
+    reveal(range);
+  };
+  const toggleFollow = () => {
+    if (offset !== FOLLOW) setParams({ line: undefined });
+    setOffset(offset === FOLLOW ? geometry.offsetMax : FOLLOW);
+  };
+
+  return (
+    <div class="log-viewer">
+      <div class="log-toolbar">
+        {children}
+        <span class="grow" />
+        <LogFinder worker={worker} text={find} total={buffer.total} line={selection?.start} onFind={(start) => select({ start, end: start + 1 })} />
+        <button type="button" aria-pressed={times !== ""} onClick={() => setTimes(times ? "" : "1")}>Timestamps</button>
+        {buffer.isLoaded && !buffer.isComplete && <button type="button" aria-pressed={offset === FOLLOW} onClick={toggleFollow}>Follow</button>}
+        <a class="button" href={apiUrl(`log-file/${worker}`)} download title="Download the log" aria-label="Download the log"><Icon name="download" /></a>
+      </div>
+      {error && <ErrorBox error={error} onRetry={retry} />}
+      {buffer.note && <Notice>{buffer.note}</Notice>}
+      {buffer.isLoaded && selection && selection.start >= buffer.total && (
+        <Notice>The link names line {formatCount(selection.start + 1)}, but this log has {plural(buffer.total, "line")}.</Notice>
+      )}
+      <LogRows
+        buffer={buffer}
+        geometry={geometry}
+        offset={offset}
+        onScroll={setOffset}
+        onResize={setViewportHeight}
+        selection={selection}
+        onSelect={select}
+        hrefOf={(range) => hrefWith(linkTo(range))}
+        highlight={find}
+        showTimes={times !== ""}
+      />
+      <div class="log-status">
+        <span class="number">{buffer.isLoaded ? `${plural(buffer.total, "line")} · ${buffer.isComplete ? "complete" : "live"}` : error ? "" : "Loading…"}</span>
+        <span class="grow truncate log-hint">Click a line number to link to it, and shift-click for a range</span>
+        <button type="button" class="quiet" onClick={() => setOffset(0)}><Icon name="up" size={12} /> Start</button>
+        <button type="button" class="quiet" onClick={() => setOffset(FOLLOW)}><Icon name="down" size={12} /> End</button>
+      </div>
+    </div>
+  );
+}
+
+interface LogFinderProps {
+  worker: string;
+  text: string;
+  total: number;
+  /** The index of the selected line. */
+  line: number | undefined;
+  onFind: (line: number) => void;
+}
+
+/** The search field. Enter goes to the next match, and Shift+Enter to the previous one. */
+function LogFinder({ worker, text, total, line, onFind }: LogFinderProps) {
+  const { search, isSearching, error } = useLogSearch(worker, text, total);
+  const { matches } = search;
+  /** The text whose first match is shown when it arrives. A link to a line keeps that line. */
+  const pendingText = useRef(line === undefined ? text : undefined);
+  useEffect(() => {
+    if (pendingText.current !== text || matches[0] === undefined) return;
+    pendingText.current = undefined;
+    onFind(matches[0]);
+  });
+  const change = (next: string) => {
+    pendingText.current = next;
+    setParams({ find: next });
+  };
+  const step = (direction: 1 | -1) => {
+    const match = search.neighbor(line, direction);
+    if (match !== undefined) onFind(match);
+  };
+  const handleKey = (event: KeyboardEvent) => {
+    if (event.key === "Enter" && event.target instanceof HTMLInputElement && event.target.value === text) step(event.shiftKey ? -1 : 1);
+  };
+  const position = line === undefined ? 0 : matches.indexOf(line) + 1;
+  const count = formatCount(matches.length) + (isSearching || search.isTruncated ? "+" : "");
+  const found = position > 0 ? `${formatCount(position)} of ${count}` : `${count} ${count === "1" ? "match" : "matches"}`;
+  return (
+    <div class="log-finder" role="search" onKeyDown={handleKey}>
+      <span class={`log-matches number ${error ? "bad" : "muted"}`} role="status">
+        {text && (error ? `The search failed: ${error.message}` : matches.length > 0 ? found : isSearching ? "Searching…" : "No matches")}
+      </span>
+      {matches.length > 0 && (
+        <>
+          <button type="button" class="quiet" aria-label="Previous match" title="Previous match (Shift+Enter)" onClick={() => step(-1)}><Icon name="up" /></button>
+          <button type="button" class="quiet" aria-label="Next match" title="Next match (Enter)" onClick={() => step(1)}><Icon name="down" /></button>
+        </>
+      )}
+      <SearchInput key="input" label="Search the log" value={text} onChange={change} />
+    </div>
+  );
+}

@@ -1,0 +1,36 @@
+import type { ComponentChildren } from "preact";
+import type { Run } from "../../api";
+import { Age, Elapsed, Icon } from "../../components";
+import { formatDuration } from "../../format";
+import { describeTrigger, forgeLinks } from "./origin";
+import { formatMoney } from "./usage";
+
+function ForgeLink({ url, children }: { url: string | undefined; children: ComponentChildren }) {
+  return url ? <a href={url} target="_blank" rel="noopener noreferrer">{children}</a> : <>{children}</>;
+}
+
+/** The change that a run tests, who started it, and what it has used. */
+export function Headline({ run }: { run: Run }) {
+  const { git, trigger } = run;
+  const forge = forgeLinks(git, trigger?.pull_request ?? 0);
+  const cost = formatMoney(run.cost_micros);
+  return (
+    <>
+      {git?.subject && <p class="run-subject">{git.subject}</p>}
+      <ul class="run-meta">
+        {git?.branch && <li><Icon name="branch" /> {git.branch}</li>}
+        {git?.commit && (
+          <li>
+            <ForgeLink url={forge.commit}><code title={git.commit}>{git.commit.slice(0, 8)}</code></ForgeLink>
+            {git.dirty && <span class="warn"> with uncommitted changes</span>}
+          </li>
+        )}
+        {trigger && <li><ForgeLink url={forge.pullRequest}>{describeTrigger(trigger)}</ForgeLink></li>}
+        <li>by {run.principal}, <Age ms={run.created_ms} /></li>
+        {run.started_ms > 0 && run.ended_ms !== run.started_ms && <li><Icon name="clock" /> <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /></li>}
+        {run.device_ms > 0 && <li>{formatDuration(run.device_ms)} of GPU time</li>}
+        {cost && <li>{cost}</li>}
+      </ul>
+    </>
+  );
+}

@@ -1,0 +1,119 @@
+// A run's first view: what needs attention, then the pipeline, then the details.
+
+import { useRpc, type Run, type Stage } from "../../api";
+import { Markdown } from "../../artifacts/Markdown";
+import { Card, Facts, Notice } from "../../components";
+import { formatCount, formatNumber } from "../../format";
+import { links, useParam } from "../../router";
+import { GateSummary } from "../gate";
+import { ApprovalRequest, RetryWarnings } from "./Actions";
+import { Explanation, Message } from "./Explanation";
+import { findActivity, findFailures, findWarnings, type Finding } from "./findings";
+import { PipelineGraph } from "./PipelineGraph";
+import { RunFacts } from "./RunFacts";
+import { TaskDetails } from "./TaskDetails";
+import { findByKey, hasFailed, taskName } from "./tasks";
+import { TaskTable } from "./TaskTable";
+
+const FINDINGS_SHOWN = 3;
+const SUMMARIES_SHOWN = 8;
+
+export function Overview({ run }: { run: Run }) {
+  const [stageName] = useParam("stage");
+  const [taskKey] = useParam("task");
+  const selection = findByKey(run, taskKey);
+  const stage = run.stages.find(({ name }) => name === stageName);
+  const shownStages = stage ? [stage] : run.stages;
+  // A stage with one task is that task.
+  const task = selection?.task ?? (stage?.tasks.length === 1 && !stage.sweep ? stage.tasks[0] : undefined);
+  const taskStage = selection?.stage ?? stage;
+  const gates = run.stages.flatMap(({ kind, tasks }) => (kind === "gate" ? tasks.filter(({ state }) => state === "succeeded" || state === "running") : []));
+  return (
+    <div class="stack">
+      <ApprovalRequest run={run} />
+      <RunNotices run={run} />
+      <Explanations run={run} findings={findFailures(run)} />
+      {gates.map(({ key, state }) => <GateSummary key={key} task={key} state={state} />)}
+      <PipelineGraph run={run} selected={taskStage?.name} />
+      <div class="run-columns">
+        <div class="stack">
+          {task && taskStage && <TaskDetails key={task.key} run={run} stage={taskStage} task={task} />}
+          {!task && !stage && <Explanations run={run} findings={findActivity(run)} />}
+          {(!task || !stage || stage.tasks.length > 1) && <TaskTable run={run} stage={stage} selected={task} />}
+          {shownStages.map((shown) => <SweepCard key={shown.name} run={run} stage={shown} />)}
+          {!task && <Summaries run={run} stages={shownStages} />}
+        </div>
+        <RunFacts run={run} />
+      </div>
+    </div>
+  );
+}
+
+function RunNotices({ run }: { run: Run }) {
+  return (
+    <>
+      {run.state === "cancelled" && <Notice tone="idle"><b>This run was cancelled.</b> {run.reason}</Notice>}
+      {run.waiting_for && !run.trigger?.awaits_approval && <Notice tone="idle">Waiting for <Message text={run.waiting_for} /></Notice>}
+      <RetryWarnings run={run} />
+      {run.trigger?.warnings.map((warning, index) => <Notice key={index}><Message text={warning} /></Notice>)}
+      {findWarnings(run).slice(0, FINDINGS_SHOWN).map(({ target, task, alike }) => task && (
+        <Notice key={target}>
+          <a href={links.run(run.name, { task: target })}>{taskName(task)}</a>{alike > 0 && ` and ${formatCount(alike)} more`}: <Message text={task.warning} />
+        </Notice>
+      ))}
+    </>
+  );
+}
+
+function Explanations({ run, findings }: { run: Run; findings: Finding[] }) {
+  const omitted = findings.slice(FINDINGS_SHOWN).reduce((sum, { alike }) => sum + alike + 1, 0);
+  return (
+    <>
+      {findings.slice(0, FINDINGS_SHOWN).map((finding) => {
+        const View = finding.stage.kind === "gate" && hasFailed(finding.stage) ? GateFailure : Explanation;
+        return <View key={`${finding.target} ${finding.task?.state} ${finding.task?.ended_ms}`} run={run} finding={finding} />;
+      })}
+      {omitted > 0 && <p class="muted">And {formatCount(omitted)} more. Choose a task below to see its explanation.</p>}
+    </>
+  );
+}
+
+/** A gate fails either by its verdict, or before it has one. */
+function GateFailure({ run, finding }: { run: Run; finding: Finding }) {
+  const { data, isLoading } = useRpc("Models/GetGate", { target: finding.target }, { intervalMs: 0 });
+  if (data?.verdict) return <GateSummary task={finding.target} state={finding.stage.state} />;
+  return isLoading ? null : <Explanation run={run} finding={finding} />;
+}
+
+function SweepCard({ run, stage: { name, sweep, tasks } }: { run: Run; stage: Stage }) {
+  if (!sweep || tasks.length === 0) return null;
+  const { confirmed, best_task: best } = sweep;
+  const interval = confirmed?.low === undefined ? "" : ` (95% interval ${formatNumber(confirmed.low)} to ${formatNumber(confirmed.high)})`;
+  return (
+    <Card title={`Sweep ${name}`} actions={<a class="button" href={links.sweep(`${run.name}/${name}`)}>Open the sweep</a>}>
+      <Facts
+        items={[
+          ["Trials", `${sweep.finished} of ${sweep.planned} finished: ${sweep.complete} complete, ${sweep.stopped} stopped early, ${sweep.failed} failed`],
+          ["Best", best && <a href={links.run(run.name, { task: best })}>{sweep.metric} {formatNumber(sweep.best_value)}</a>],
+          ["Parameters", best && <code>{Object.entries(sweep.best_params).sort().map(([key, value]) => `${key}=${value}`).join("  ")}</code>],
+          ["Confirmed", confirmed && formatNumber(confirmed.value) + interval],
+        ]}
+      />
+    </Card>
+  );
+}
+
+/** The Markdown that tasks wrote to `$RUNYARD_SUMMARY`. Of a sweep, only the best trial's is shown. */
+function Summaries({ run, stages }: { run: Run; stages: Stage[] }) {
+  const tasks = stages.flatMap(({ tasks, sweep }) => tasks.filter(({ key, summary }) => summary && (!sweep || key === sweep.best_task)));
+  return (
+    <>
+      {tasks.slice(0, SUMMARIES_SHOWN).map((task) => (
+        <Card key={task.key} title={<span>Summary of <a href={links.run(run.name, { task: task.key })}>{taskName(task)}</a></span>}>
+          <div class="run-summary"><Markdown text={task.summary} /></div>
+        </Card>
+      ))}
+      {tasks.length > SUMMARIES_SHOWN && <p class="muted">{formatCount(tasks.length - SUMMARIES_SHOWN)} more tasks have a summary. Choose a task to read it.</p>}
+    </>
+  );
+}

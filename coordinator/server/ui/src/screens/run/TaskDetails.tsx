@@ -1,0 +1,101 @@
+// Everything that is known about one task.
+
+import { useLayoutEffect, useRef } from "preact/hooks";
+import type { Attempt, Run, Stage, Task, Worker } from "../../api";
+import { Markdown } from "../../artifacts/Markdown";
+import { Age, Card, Elapsed, Facts, Icon, StateBadge } from "../../components";
+import { formatBytes, formatDuration, formatNumber, plural } from "../../format";
+import { hrefWith, links } from "../../router";
+import { outputSource } from "./ArtifactsTab";
+import { Explanation, Message } from "./Explanation";
+import { sortedEntries } from "./RunFacts";
+import { attemptNumber, attemptState, isFinal, shortKey, taskName, taskState } from "./tasks";
+import { formatMoney } from "./usage";
+
+export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task: Task }) {
+  const element = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => element.current?.scrollIntoView({ block: "nearest" }), []);
+  const isOnlyTask = stage.tasks.length === 1 && !stage.sweep;
+  const metrics = sortedEntries(task.metrics);
+  const values = sortedEntries(task.values);
+  const outputs = task.outputs.map(({ name, bytes, files, expired }) => (
+    <div key={name}>
+      <a href={links.run(run.name, { tab: "artifacts", source: outputSource(task, name) })}>{name}</a>{" "}
+      <span class="muted">{formatBytes(bytes)}, {plural(files, "file")}{expired !== undefined && ", expired"}</span>
+    </div>
+  ));
+  const actions = (
+    <>
+      {stage.kind === "gate" && <a class="button" href={links.gate(task.key)}>Open the gate</a>}
+      {stage.kind === "deploy" && <a class="button" href={links.deployment()}>Deployments</a>}
+      {task.attempts.length > 0 && <a class="button" href={links.logs(task.key)}>Log</a>}
+      {(task.attempts.length > 0 || metrics.length > 0) && <a class="button" href={links.run(run.name, { tab: "metrics", of: task.key })}>Curves</a>}
+      <a class="button quiet" href={hrefWith({ task: undefined, ...(isOnlyTask && { stage: undefined }) })} aria-label="Close the task"><Icon name="cross" /></a>
+    </>
+  );
+  return (
+    <div ref={element} class="stack">
+      <Card class="run-task" title={<>{taskName(task)} <StateBadge state={taskState(task)} /></>} actions={actions}>
+        <div class="stack">
+          <Facts
+            items={[
+              ["Reason", task.reason && <Message text={task.reason} />],
+              ["Warning", task.warning && <span class="warn"><Message text={task.warning} /></span>],
+              ["Cache", task.cache_reason && <Message text={`${task.cached ? "hit" : "miss"}: ${task.cache_reason}`} />],
+              ["Cost", isOnlyTask && formatMoney(stage.cost_micros)],
+              ["Metrics", metrics.length > 0 && metrics.map(([name, value]) => <span key={name} class="run-metric"><span class="muted">{name}</span> {formatNumber(value, 6)}</span>)],
+              ["Values", values.length > 0 && values.map(([name, value]) => <div key={name}><span class="muted">{name}</span> <code>{value}</code></div>)],
+              ["Outputs", outputs.length > 0 && outputs],
+              ["Content key", task.content_key && <code title={task.content_key}>{task.content_key.slice(0, 12)}</code>],
+              ["Needs", stage.needs.join(", ")],
+            ]}
+          />
+          {task.attempts.toReversed().map((attempt) => <AttemptDetails key={attempt.key} attempt={attempt} />)}
+          {task.summary && <div class="run-attempt"><Markdown text={task.summary} /></div>}
+        </div>
+      </Card>
+      {!isFinal(task) && <Explanation key={task.state} run={run} finding={{ target: task.key, stage, task, alike: 0 }} />}
+    </div>
+  );
+}
+
+function AttemptDetails({ attempt }: { attempt: Attempt }) {
+  const { from, saved, lost_ms: lostMs } = attempt;
+  const notes = [
+    from && `resumed from checkpoint ${from.step} of ${shortKey(from.attempt)}`,
+    saved && `last checkpoint ${saved.step}`,
+    lostMs && attempt.outcome !== "succeeded" && `${formatDuration(lostMs)} of work lost`,
+    attempt.ended_ms > 0 && !attempt.released && "devices not released yet",
+  ].filter(Boolean);
+  return (
+    <div class="run-attempt">
+      <div class="row">
+        <b>Attempt {attemptNumber(attempt)}</b>
+        <StateBadge state={attemptState(attempt)} />
+        <Elapsed startedMs={attempt.started_ms} endedMs={attempt.ended_ms} />
+        <span class="grow"><Message text={attempt.reason} /></span>
+        <span class="muted"><Age ms={attempt.placed_ms} /></span>
+      </div>
+      {notes.length > 0 && <p>{notes.join("; ")}</p>}
+      {attempt.workers.map((worker, rank) => (
+        <p key={worker.key} class="muted">
+          <a href={links.logs(worker.key)}>{attempt.workers.length > 1 ? `Log of worker ${rank}` : "Log"}</a> · {describeWorker(worker, attempt)}
+        </p>
+      ))}
+    </div>
+  );
+}
+
+function describeWorker(worker: Worker, attempt: Attempt): string {
+  const gpus = worker.share_thousandths === undefined ? worker.devices.length : worker.share_thousandths / 1000;
+  return [
+    `on ${worker.node}`,
+    gpus > 0 && plural(gpus, "GPU"),
+    (!attempt.outcome || worker.phase === "wedged") && [worker.phase, worker.detail].filter(Boolean).join(": "),
+    worker.exit_code !== undefined && `exit code ${worker.exit_code}`,
+    worker.signal !== undefined && `signal ${worker.signal}`,
+    worker.oom && "out of memory",
+    worker.memory_peak_bytes > 0 && `peak memory ${formatBytes(worker.memory_peak_bytes)}`,
+    worker.cpu_ms > 0 && `${formatDuration(worker.cpu_ms)} of CPU time`,
+  ].filter(Boolean).join(" · ");
+}

@@ -1,0 +1,112 @@
+// Facts about the stages and tasks of a run.
+
+import type { Attempt, Run, Stage, Task, Worker } from "../../api";
+
+const FINAL_STATES = ["succeeded", "failed", "error", "cancelled", "skipped"];
+
+export function isFinal({ state }: { state: string }): boolean {
+  return FINAL_STATES.includes(state);
+}
+
+export function hasFailed({ state }: { state: string }): boolean {
+  return state === "failed" || state === "error";
+}
+
+export function allTasks(run: Run): Task[] {
+  return run.stages.flatMap((stage) => stage.tasks);
+}
+
+/** Removes the run's name from a key. */
+export function shortKey(key: string): string {
+  return key.slice(key.indexOf("/") + 1);
+}
+
+/** Returns a name such as `train[2] seed=7`. */
+export function taskName(task: Task): string {
+  return `${shortKey(task.key)} ${task.label}`.trimEnd();
+}
+
+/** Returns the state to show: a trial's status, or `waiting_approval` for a gate that needs an approver. */
+export function taskState(task: Task): string {
+  // The task of a gate has no attempts, and only its reason says that it waits for an approver.
+  const needsApprover = !isFinal(task) && task.attempts.length === 0 && task.reason.includes("`runyard gate approve ");
+  return needsApprover ? "waiting_approval" : task.trial || task.state;
+}
+
+export function stageState(stage: Stage): string {
+  return stage.kind === "gate" && stage.tasks[0] ? taskState(stage.tasks[0]) : stage.state;
+}
+
+export function attemptState(attempt: Attempt): string {
+  return attempt.outcome === "failure" ? "failed" : attempt.outcome || attempt.state;
+}
+
+export function attemptNumber(attempt: Attempt): string {
+  return attempt.key.slice(attempt.key.lastIndexOf(".") + 1);
+}
+
+export function nodesOf(attempt: Attempt | undefined): string {
+  return [...new Set(attempt?.workers.map((worker) => worker.node))].join(", ");
+}
+
+/** Counts tasks by their state, most frequent first. */
+export function countStates(tasks: readonly Task[]): [state: string, count: number][] {
+  const counts = new Map<string, number>();
+  for (const state of tasks.map(taskState)) counts.set(state, (counts.get(state) ?? 0) + 1);
+  return [...counts].sort((a, b) => b[1] - a[1]);
+}
+
+/** Returns when a stage's first task started and its last one ended; 0 if that has not happened. */
+export function stageTimes(stage: Stage): { startedMs: number; endedMs: number } {
+  const started = stage.tasks.reduce((first, task) => Math.min(first, task.started_ms || Infinity), Infinity);
+  const ended = stage.tasks.reduce((last, task) => Math.max(last, task.ended_ms), 0);
+  return { startedMs: started === Infinity ? 0 : started, endedMs: isFinal(stage) ? ended : 0 };
+}
+
+/** Returns the stages that a stage waits for. A gate also waits for the stages that it added, such as `eval.champion`. */
+export function parentStages(run: Run, stage: Stage): Stage[] {
+  const isAddedFor = (name: string) => stage.kind === "gate" && stage.needs.some((need) => name.startsWith(`${need}.`));
+  return run.stages.filter(({ name, kind }) => stage.needs.includes(name) || (kind === "evaluation" && isAddedFor(name)));
+}
+
+export interface TaskSelection {
+  stage: Stage;
+  task: Task;
+  /** Absent unless the key names one. */
+  attempt?: Attempt;
+  worker?: Worker;
+}
+
+/** Finds what the key of a task, an attempt or a worker names. The run's name may be left out. */
+export function findByKey(run: Run, text: string): TaskSelection | undefined {
+  const key = text.includes("/") ? text : `${run.name}/${text}`;
+  for (const stage of run.stages) {
+    for (const task of stage.tasks.filter((candidate) => key.startsWith(candidate.key))) {
+      if (key === task.key) return { stage, task };
+      for (const attempt of task.attempts) {
+        const worker = attempt.workers.find((candidate) => candidate.key === key);
+        if (worker || attempt.key === key) return { stage, task, attempt, worker };
+      }
+    }
+  }
+  return undefined;
+}
+
+/** Returns the task whose log matters most: the first that failed, or a running one, or the one that ran longest. */
+export function defaultLogTask(tasks: readonly Task[]): Task | undefined {
+  const attempted = tasks.filter((task) => task.attempts.length > 0);
+  const failed = attempted.filter((task) => hasFailed(task) && !task.trial).sort((a, b) => a.ended_ms - b.ended_ms);
+  const duration = (task: Task) => (task.started_ms ? task.ended_ms - task.started_ms : 0);
+  return failed[0] ?? attempted.find((task) => !isFinal(task)) ?? attempted.sort((a, b) => duration(b) - duration(a))[0] ?? tasks[0];
+}
+
+/** Returns the worker that failed by itself, or else the first. */
+export function defaultWorker(attempt: Attempt | undefined): Worker | undefined {
+  return attempt?.workers.find((worker) => worker.oom || worker.exit_code) ?? attempt?.workers[0];
+}
+
+/** Returns a predicate for the tasks whose name, values or state contain `text`. */
+export function matchingTasks(text: string): (task: Task) => boolean {
+  const wanted = text.trim().toLowerCase();
+  return (task) => wanted === "" || `${taskName(task)} ${taskState(task)}`.toLowerCase().includes(wanted);
+}
