@@ -1,0 +1,1920 @@
+// Generated from the protobuf files by `npm run generate`. Do not edit.
+
+export interface RpcMethods {
+  "Datasets/Add": { request: AddDatasetRequest; response: AddDatasetResponse };
+  "Datasets/List": { request: ListDatasetsRequest; response: ListDatasetsResponse };
+  "Datasets/Get": { request: GetDatasetRequest; response: Dataset };
+  "Datasets/SetAlias": { request: SetDatasetAliasRequest; response: Dataset };
+  "Datasets/Remove": { request: RemoveDatasetRequest; response: RemoveDatasetResponse };
+  "Datasets/ListTriggers": { request: ListDataTriggersRequest; response: ListDataTriggersResponse };
+  "Datasets/RemoveTrigger": { request: RemoveDataTriggerRequest; response: RemoveDataTriggerResponse };
+  "Experiments/SearchRuns": { request: SearchRunsRequest; response: SearchRunsResponse };
+  "Experiments/CompareRuns": { request: CompareRunsRequest; response: CompareRunsResponse };
+  "Fleet/ListNodes": { request: ListNodesRequest; response: ListNodesResponse };
+  "Fleet/GetNode": { request: GetNodeRequest; response: Node };
+  "Fleet/SetEligibility": { request: SetEligibilityRequest; response: Node };
+  "Fleet/TaintNode": { request: TaintNodeRequest; response: Node };
+  "Fleet/LabelNode": { request: LabelNodeRequest; response: Node };
+  "Fleet/ListMaintenance": { request: ListMaintenanceRequest; response: ListMaintenanceResponse };
+  "Fleet/PlanMaintenance": { request: PlanMaintenanceRequest; response: Maintenance };
+  "Fleet/CancelMaintenance": { request: CancelMaintenanceRequest; response: CancelMaintenanceResponse };
+  "Fleet/CreateToken": { request: CreateTokenRequest; response: CreateTokenResponse };
+  "Fleet/ListTokens": { request: ListTokensRequest; response: ListTokensResponse };
+  "Fleet/RevokeToken": { request: RevokeTokenRequest; response: RevokeTokenResponse };
+  "Fleet/ListUsers": { request: ListUsersRequest; response: ListUsersResponse };
+  "Fleet/SetUser": { request: SetUserRequest; response: User };
+  "Fleet/RemoveUser": { request: RemoveUserRequest; response: RemoveUserResponse };
+  "Fleet/Audit": { request: AuditRequest; response: { items: AuditEntry[] } };
+  "Fleet/ListSecrets": { request: ListSecretsRequest; response: ListSecretsResponse };
+  "Fleet/SetSecret": { request: SetSecretRequest; response: SecretInfo };
+  "Fleet/RemoveSecret": { request: RemoveSecretRequest; response: RemoveSecretResponse };
+  "Fleet/RotateSealingKey": { request: RotateSealingKeyRequest; response: RotateSealingKeyResponse };
+  "Fleet/ListQuotas": { request: ListQuotasRequest; response: ListQuotasResponse };
+  "Fleet/SetQuota": { request: SetQuotaRequest; response: Quota };
+  "Fleet/GetQueue": { request: QueueRequest; response: QueueResponse };
+  "Fleet/GetUsage": { request: UsageRequest; response: UsageResponse };
+  "Fleet/RemoveNode": { request: RemoveNodeRequest; response: RemoveNodeResponse };
+  "Fleet/StopOrphan": { request: StopOrphanRequest; response: Node };
+  "Fleet/ListCertificates": { request: ListCertificatesRequest; response: ListCertificatesResponse };
+  "Fleet/RotateCertificate": { request: RotateCertificateRequest; response: RotateCertificateResponse };
+  "Fleet/RotateAuthority": { request: RotateAuthorityRequest; response: RotateAuthorityResponse };
+  "Fleet/CheckNode": { request: CheckNodeRequest; response: CheckNodeResponse };
+  "Fleet/NodeCache": { request: NodeCacheRequest; response: NodeCacheResponse };
+  "Fleet/UpgradeNodes": { request: UpgradeNodesRequest; response: NodesUpgrade };
+  "Fleet/GetUpgrade": { request: GetUpgradeRequest; response: NodesUpgrade };
+  "Fleet/SteerUpgrade": { request: SteerUpgradeRequest; response: NodesUpgrade };
+  "Fleet/Status": { request: StatusRequest; response: StatusResponse };
+  "Fleet/CreateLoginCode": { request: CreateLoginCodeRequest; response: CreateLoginCodeResponse };
+  "Fleet/MoveBlobs": { request: MoveBlobsRequest; response: { items: MoveBlobsResponse[] } };
+  "Fleet/AddPeer": { request: AddPeerRequest; response: AddPeerResponse };
+  "Fleet/ReplacePeer": { request: ReplacePeerRequest; response: AddPeerResponse };
+  "Fleet/RemovePeer": { request: RemovePeerRequest; response: StatusResponse };
+  "Fleet/TransferLeader": { request: TransferLeaderRequest; response: StatusResponse };
+  "Fleet/Finalize": { request: FinalizeRequest; response: StatusResponse };
+  "Fleet/Backup": { request: BackupRequest; response: { items: BackupChunk[] } };
+  "Fleet/ListBackups": { request: ListBackupsRequest; response: ListBackupsResponse };
+  "Fleet/ScheduleBackups": { request: ScheduleBackupsRequest; response: BackupSchedule };
+  "Models/ListModels": { request: ListModelsRequest; response: ListModelsResponse };
+  "Models/GetModel": { request: GetModelRequest; response: Model };
+  "Models/SetAlias": { request: SetAliasRequest; response: Model };
+  "Models/AddModel": { request: AddModelRequest; response: AddModelResponse };
+  "Models/UpdateModel": { request: UpdateModelRequest; response: ModelVersion };
+  "Models/GetGate": { request: GetGateRequest; response: GateView };
+  "Models/DecideGate": { request: DecideGateRequest; response: GateView };
+  "Models/ListDeployments": { request: ListDeploymentsRequest; response: ListDeploymentsResponse };
+  "Models/GetDeployment": { request: GetDeploymentRequest; response: Deployment };
+  "Models/Rollback": { request: RollbackRequest; response: Deployment };
+  "Models/RemoveDeployment": { request: RemoveDeploymentRequest; response: RemoveDeploymentResponse };
+  "Provenance/Trace": { request: TraceRequest; response: LineageGraph };
+  "Provenance/Reproduce": { request: ReproduceRequest; response: ReproduceResponse };
+  "Provenance/CompareReproduction": { request: CompareReproductionRequest; response: ReproductionReport };
+  "Repositories/AddRepository": { request: SetRepositoryRequest; response: Repository };
+  "Repositories/UpdateRepository": { request: SetRepositoryRequest; response: Repository };
+  "Repositories/ListRepositories": { request: ListRepositoriesRequest; response: ListRepositoriesResponse };
+  "Repositories/GetRepository": { request: RepositoryRequest; response: Repository };
+  "Repositories/PollRepository": { request: RepositoryRequest; response: Repository };
+  "Repositories/PauseRepository": { request: PauseRepositoryRequest; response: Repository };
+  "Repositories/RemoveRepository": { request: RepositoryRequest; response: RemoveRepositoryResponse };
+  "Repositories/ApproveRun": { request: ApproveRunRequest; response: ApproveRunResponse };
+  "Runs/Submit": { request: SubmitRequest; response: SubmitResponse };
+  "Runs/Plan": { request: SubmitRequest; response: PlanResponse };
+  "Runs/Get": { request: GetRunRequest; response: Run };
+  "Runs/List": { request: ListRunsRequest; response: ListRunsResponse };
+  "Runs/Cancel": { request: CancelRequest; response: CancelResponse };
+  "Runs/Retry": { request: RetryRequest; response: RetryResponse };
+  "Runs/Delete": { request: DeleteRequest; response: DeleteResponse };
+  "Runs/Why": { request: WhyRequest; response: WhyResponse };
+  "Runs/Lineage": { request: LineageRequest; response: LineageResponse };
+  "Runs/Events": { request: EventsRequest; response: { items: Event[] } };
+  "Runs/Logs": { request: LogsRequest; response: { items: LogRecord[] } };
+  "Runs/Metrics": { request: MetricsRequest; response: MetricsResponse };
+  "Sweeps/GetSweep": { request: GetSweepRequest; response: Sweep };
+  "Sweeps/ExtendSweep": { request: ExtendSweepRequest; response: ExtendSweepResponse };
+  "Sweeps/StopSweep": { request: StopSweepRequest; response: StopSweepResponse };
+}
+
+export interface AddDatasetRequest {
+  project: string;
+  name: string;
+  root: string;
+  in_place: string;
+  message: string;
+  check_only: boolean;
+}
+
+export interface AddDatasetResponse {
+  version?: DatasetVersion;
+  existed: boolean;
+  triggered: string[];
+}
+
+export interface AddModelRequest {
+  project: string;
+  name: string;
+  root: string;
+  source: string;
+  description: string;
+  tags: Record<string, string>;
+  alias: string;
+  check_only: boolean;
+}
+
+export interface AddModelResponse {
+  version?: ModelVersion;
+  existed: boolean;
+}
+
+export interface AddPeerRequest {
+  host: string;
+  two: boolean;
+}
+
+export interface AddPeerResponse {
+  token: string;
+  id: string;
+  expires_ms: number;
+  addresses: string[];
+  blobs: string;
+  dir: string;
+  peer: string;
+  host: string;
+}
+
+export interface AgentProgram {
+  platform: string;
+  root: string;
+  bytes: number;
+}
+
+export interface Alias {
+  name: string;
+  version: number;
+  protected: boolean;
+  moved_ms: number;
+  revision: number;
+}
+
+export interface ApproveRunRequest {
+  project: string;
+  run: string;
+}
+
+export interface ApproveRunResponse {
+  run: string;
+  commit: string;
+  approved: string;
+  pending_gates: string[];
+}
+
+export interface Attempt {
+  key: string;
+  state: string;
+  outcome: string;
+  reason: string;
+  workers: Worker[];
+  placed_ms: number;
+  started_ms: number;
+  ended_ms: number;
+  released: boolean;
+  from?: Checkpoint;
+  saved?: Checkpoint;
+  lost_ms?: number;
+}
+
+export interface AuditEntry {
+  at_ms: number;
+  user: string;
+  token: string;
+  address: string;
+  call: string;
+  project: string;
+  subject: string;
+  result: string;
+  message: string;
+  request: string;
+  times: number;
+  peer: string;
+  missing: boolean;
+}
+
+export interface AuditRequest {
+  since_ms: number;
+  user: string;
+  call: string;
+  result: string;
+  limit: number;
+  group: boolean;
+  in_project: string;
+  subject: string;
+  until_ms: number;
+  address: string;
+}
+
+export interface AwaitedPeer {
+  host: string;
+  until_ms: number;
+  replaces: string;
+}
+
+export interface AwaitedWorker {
+  key: string;
+  why: string;
+}
+
+export interface BackupChunk {
+  data: string;
+  blobs_kept_until_ms: number;
+  blobs_not_kept: string;
+}
+
+export interface BackupFile {
+  file: string;
+  bytes: number;
+  saved_ms: number;
+  index: number;
+  generation: number;
+  runs: number;
+  trouble: string;
+}
+
+export interface BackupRequest {
+}
+
+export interface BackupSchedule {
+  every_ms?: number;
+  keep: number;
+  saved_ms: number;
+  trouble: string;
+}
+
+export interface BestSoFar {
+  task: string;
+  value: number;
+  at_ms: number;
+  trials: number;
+}
+
+export interface BestTrial {
+  task: string;
+  value: number;
+  params: Record<string, string>;
+  trial_value: number;
+  confirmed?: ConfirmedScore;
+}
+
+export interface CacheItem {
+  kind: string;
+  name: string;
+  bytes: number;
+  count: number;
+  used_ms: number;
+  held_by: string;
+  pruned_bytes: number;
+  trouble: string;
+}
+
+export interface CachePrune {
+  unused_ms?: number;
+  keep_bytes?: number;
+  dry_run: boolean;
+}
+
+export interface CancelMaintenanceRequest {
+  number: number;
+}
+
+export interface CancelMaintenanceResponse {
+}
+
+export interface CancelRequest {
+  project: string;
+  run: string;
+  reason: string;
+}
+
+export interface CancelResponse {
+  stopped: number;
+}
+
+export interface Certificate {
+  kind: string;
+  name: string;
+  fingerprint: string;
+  until_ms: number;
+  authority: string;
+  peer: string;
+  trouble: string;
+}
+
+export interface CheckNodeRequest {
+  name: string;
+}
+
+export interface CheckNodeResponse {
+  items: HostCheck[];
+}
+
+export interface Checkpoint {
+  attempt: string;
+  step: string;
+  saved_ms: number;
+}
+
+export interface CodeFile {
+  path: string;
+  executable: boolean;
+  chunks: string[];
+}
+
+export interface CompareReproductionRequest {
+  project: string;
+  run: string;
+}
+
+export interface CompareRunsRequest {
+  project: string;
+  targets: string[];
+  names: string[];
+  points_max: number;
+  summary_only: boolean;
+  from_step?: number;
+  to_step?: number;
+}
+
+export interface CompareRunsResponse {
+  items: ComparedRun[];
+}
+
+export interface ComparedMetric {
+  name: string;
+  original?: number;
+  value?: number;
+}
+
+export interface ComparedOutput {
+  name: string;
+  verdict: string;
+  original_root: string;
+  root: string;
+  is_version: boolean;
+  changed_files: string[];
+  changed_files_total: number;
+}
+
+export interface ComparedRun {
+  summary?: ExperimentRun;
+  curves: MetricCurve[];
+  gpu_curves: MetricCurve[];
+  notes: string[];
+  mlflow_runs: ExperimentRun[];
+}
+
+export interface ConfirmedScore {
+  value: number;
+  low?: number;
+  high?: number;
+  runs: number;
+}
+
+export interface CreateLoginCodeRequest {
+}
+
+export interface CreateLoginCodeResponse {
+  code: string;
+  ttl_ms: number;
+  page: string;
+}
+
+export interface CreateTokenRequest {
+  kind: string;
+  name: string;
+  ttl_ms: number;
+  project: string;
+  role: string;
+  binding?: NodeBinding;
+}
+
+export interface CreateTokenResponse {
+  token: string;
+  id: string;
+  expires_ms: number;
+}
+
+export interface DataFiring {
+  cause: string;
+  state: string;
+  run: string;
+  reason: string;
+  at_ms: number;
+}
+
+export interface DataInput {
+  stage: string;
+  name: string;
+  source: string;
+  root: string;
+}
+
+export interface DataTrigger {
+  pipeline: string;
+  watched: string[];
+  repository: string;
+  file: string;
+  run: string;
+  principal: string;
+  firings: DataFiring[];
+}
+
+export interface Dataset {
+  project: string;
+  name: string;
+  versions: DatasetVersion[];
+  aliases: DatasetAlias[];
+  versions_total: number;
+  latest: number;
+  next_before: number;
+  triggers: string[];
+}
+
+export interface DatasetAlias {
+  name: string;
+  version: number;
+  moved_ms: number;
+  principal: string;
+}
+
+export interface DatasetVersion {
+  version: number;
+  root: string;
+  in_place: string;
+  bytes: number;
+  files: number;
+  message: string;
+  created_ms: number;
+  principal: string;
+  run: string;
+  task: string;
+  made_from: string[];
+}
+
+export interface DecideGateRequest {
+  project: string;
+  target: string;
+  approve: boolean;
+  reason: string;
+}
+
+export interface DeleteRequest {
+  project: string;
+  run: string;
+}
+
+export interface DeleteResponse {
+}
+
+export interface Deployment {
+  project: string;
+  name: string;
+  model: string;
+  alias: string;
+  state: string;
+  serving_revision: number;
+  revisions: Revision[];
+  addresses: string[];
+}
+
+export interface Device {
+  index: number;
+  uuid: string;
+  model: string;
+  memory_bytes: number;
+  simulated: boolean;
+  health: string;
+  held_by: string;
+  last?: DeviceSample;
+  busy: string;
+  warning: string;
+  driver: string;
+  cuda: string;
+  pci: string;
+  numa_node?: number;
+  nvlink_peers: string[];
+  slice_of: string;
+  processes: DeviceProcess[];
+  compute_capability: string;
+  check?: DeviceCheck;
+  sign: string;
+  vbios: string;
+  divided: boolean;
+  topology: Record<string, string>;
+  shares: DeviceShare[];
+}
+
+export interface DeviceCheck {
+  at_ms: number;
+  passed?: boolean;
+  found: string;
+  copied_bytes_per_second?: number;
+}
+
+export interface DeviceProcess {
+  pid: number;
+  memory_bytes?: number;
+}
+
+export interface DeviceSample {
+  at_ms: number;
+  utilization_ratio?: number;
+  memory_used_bytes?: number;
+  temperature_celsius?: number;
+  power_watts?: number;
+  energy_joules?: number;
+  sm_clock_mhz?: number;
+  memory_clock_mhz?: number;
+  slowed?: string;
+  pcie_sent_bytes?: number;
+  pcie_received_bytes?: number;
+  nvlinks?: number;
+  ecc_corrected?: number;
+  ecc_uncorrected?: number;
+  rows_remapped?: number;
+  remap_pending?: boolean;
+  remap_failed?: boolean;
+  last_xid?: number;
+  xids: Record<string, number>;
+  power_limit_watts?: number;
+  memory_celsius?: number;
+  memory_busy_ratio?: number;
+  encoder_ratio?: number;
+  decoder_ratio?: number;
+  memory_reserved_bytes?: number;
+  pcie_replays?: number;
+  nvlink_sent_bytes?: number;
+  nvlink_received_bytes?: number;
+  nvlink_errors?: number;
+  ecc_corrected_ever?: number;
+  ecc_uncorrected_ever?: number;
+  rows_remapped_uncorrected?: number;
+}
+
+export interface DeviceSeries {
+  node: string;
+  device: string;
+  samples: DeviceSample[];
+}
+
+export interface DeviceShare {
+  worker: string;
+  thousandths: number;
+  memory_bytes: number;
+  memory_used_bytes?: number;
+}
+
+export interface DeviceUse {
+  worker: string;
+  node: string;
+  device: string;
+  time_ms: number;
+  utilization_ratio?: number;
+  utilization_parts: number[];
+  memory_peak_bytes?: number;
+  energy_joules?: number;
+  slowed_ms?: number;
+  unread_ms: number;
+  share_thousandths?: number;
+}
+
+export interface DiskRoom {
+  state: string;
+  free_bytes: number;
+  rebuilt_ms: number;
+  bucket: string;
+  trouble: string;
+}
+
+export interface EndingCertificate {
+  kind: string;
+  name: string;
+  until_ms: number;
+  remedy: string;
+}
+
+export interface Event {
+  index: number;
+  n: number;
+  at_ms: number;
+  project: string;
+  kind: string;
+  subject: string;
+  message: string;
+  attributes: Record<string, string>;
+  bookmark: boolean;
+}
+
+export interface EventsRequest {
+  project: string;
+  from_index: number;
+  from_n: number;
+  follow: boolean;
+  subject: string;
+  limit: number;
+}
+
+export interface ExperimentRun {
+  target: string;
+  label: string;
+  state: string;
+  created_ms: number;
+  ended_ms: number;
+  params: Record<string, string>;
+  metrics: Record<string, number>;
+  run?: Run;
+  mlflow?: MlflowRunInfo;
+  columns: Record<string, string>;
+}
+
+export interface ExtendSweepRequest {
+  project: string;
+  run: string;
+  stage: string;
+  trials: number;
+  gpu_ms: number;
+}
+
+export interface ExtendSweepResponse {
+  sweep: string;
+  progress?: SweepProgress;
+}
+
+export interface FairShare {
+  project: string;
+  user: string;
+  weight: number;
+  gpu?: ResourceShare;
+  cpu?: ResourceShare;
+  hidden: boolean;
+}
+
+export interface FinalizeRequest {
+  oldest_agent?: string;
+}
+
+export interface GateView {
+  task: string;
+  verdict: string;
+  decision: string;
+  record: string;
+  record_json: string;
+  text: string;
+  markdown: string;
+  approver: string;
+  reason: string;
+  no_promote: string;
+}
+
+export interface GetDatasetRequest {
+  project: string;
+  name: string;
+  selector: string;
+  before: number;
+  limit: number;
+}
+
+export interface GetDeploymentRequest {
+  project: string;
+  name: string;
+}
+
+export interface GetGateRequest {
+  project: string;
+  target: string;
+}
+
+export interface GetModelRequest {
+  project: string;
+  name: string;
+  selector: string;
+  before: number;
+}
+
+export interface GetNodeRequest {
+  name: string;
+}
+
+export interface GetRunRequest {
+  project: string;
+  run: string;
+}
+
+export interface GetSweepRequest {
+  project: string;
+  run: string;
+  stage: string;
+}
+
+export interface GetUpgradeRequest {
+}
+
+export interface Git {
+  commit: string;
+  branch: string;
+  author: string;
+  subject: string;
+  dirty: boolean;
+  remote: string;
+  tag: string;
+}
+
+export interface Grant {
+  project: string;
+  role: string;
+}
+
+export interface HostCheck {
+  name: string;
+  state: string;
+  found: string;
+  remedy: string;
+}
+
+export interface LabelNodeRequest {
+  name: string;
+  add: string[];
+  remove: string[];
+}
+
+export interface LineageGraph {
+  subject?: LineageNode;
+  upstream: LineageNode[];
+  downstream: LineageNode[];
+  truncated: boolean;
+  unrecorded_versions: number;
+}
+
+export interface LineageNode {
+  id: string;
+  kind: string;
+  name: string;
+  version: number;
+  aliases: string[];
+  state: string;
+  run: string;
+  commit: string;
+  principal: string;
+  source: string;
+  pin: string;
+  made_from: string[];
+  unrecorded: boolean;
+}
+
+export interface LineageRequest {
+  project: string;
+  model: string;
+  selector: string;
+}
+
+export interface LineageResponse {
+  model: string;
+  version: number;
+  aliases: string[];
+  run: string;
+  git?: Git;
+  principal: string;
+  code_root: string;
+  data: DataInput[];
+  evaluation_root: string;
+  evaluation_rows: number;
+  gate_task: string;
+  gate_record: string;
+  gate_json: string;
+  approver: string;
+  events: Event[];
+  status: string;
+  params: Record<string, string>;
+}
+
+export interface ListBackupsRequest {
+}
+
+export interface ListBackupsResponse {
+  index: number;
+  items: BackupFile[];
+  schedule?: BackupSchedule;
+}
+
+export interface ListCertificatesRequest {
+}
+
+export interface ListCertificatesResponse {
+  index: number;
+  items: Certificate[];
+}
+
+export interface ListDataTriggersRequest {
+  project: string;
+}
+
+export interface ListDataTriggersResponse {
+  index: number;
+  items: DataTrigger[];
+}
+
+export interface ListDatasetsRequest {
+  project: string;
+}
+
+export interface ListDatasetsResponse {
+  index: number;
+  items: Dataset[];
+}
+
+export interface ListDeploymentsRequest {
+  project: string;
+}
+
+export interface ListDeploymentsResponse {
+  index: number;
+  items: Deployment[];
+}
+
+export interface ListMaintenanceRequest {
+}
+
+export interface ListMaintenanceResponse {
+  index: number;
+  items: Maintenance[];
+}
+
+export interface ListModelsRequest {
+  project: string;
+}
+
+export interface ListModelsResponse {
+  index: number;
+  items: Model[];
+}
+
+export interface ListNodesRequest {
+}
+
+export interface ListNodesResponse {
+  index: number;
+  items: Node[];
+}
+
+export interface ListQuotasRequest {
+}
+
+export interface ListQuotasResponse {
+  index: number;
+  items: Quota[];
+}
+
+export interface ListRepositoriesRequest {
+  project: string;
+}
+
+export interface ListRepositoriesResponse {
+  index: number;
+  items: Repository[];
+}
+
+export interface ListRunsRequest {
+  project: string;
+  all: boolean;
+  limit: number;
+  page_token: string;
+}
+
+export interface ListRunsResponse {
+  index: number;
+  items: Run[];
+  next_page_token: string;
+}
+
+export interface ListSecretsRequest {
+  project: string;
+}
+
+export interface ListSecretsResponse {
+  index: number;
+  items: SecretInfo[];
+}
+
+export interface ListTokensRequest {
+  project: string;
+}
+
+export interface ListTokensResponse {
+  index: number;
+  items: TokenInfo[];
+}
+
+export interface ListUsersRequest {
+  project: string;
+}
+
+export interface ListUsersResponse {
+  index: number;
+  items: User[];
+}
+
+export interface LogRecord {
+  worker: string;
+  offset: number;
+  at_ms: number;
+  stderr: boolean;
+  data: string;
+  cut_bytes: number;
+  end: boolean;
+}
+
+export interface LogsRequest {
+  project: string;
+  target: string;
+  follow: boolean;
+  tail_lines: number;
+  since_ms: number;
+  failed: boolean;
+  attempt: number;
+  worker?: number;
+  from_offset: number;
+  system: boolean;
+  together: boolean;
+  without_trials: boolean;
+}
+
+export interface Maintenance {
+  number: number;
+  node: string;
+  label: string;
+  from_ms: number;
+  until_ms: number;
+  lead_ms: number;
+  reason: string;
+  principal: string;
+  closed: string[];
+  state: string;
+  every_ms: number;
+}
+
+export interface MetricCurve {
+  name: string;
+  key: string;
+  task: string;
+  label: string;
+  steps: number[];
+  times_ms: number[];
+  values: number[];
+  count: number;
+  last?: Point;
+  lowest?: Point;
+  highest?: Point;
+  lower_is_better?: boolean;
+  resumed_at: number[];
+}
+
+export interface MetricsRequest {
+  project: string;
+  target: string;
+  names: string[];
+  points_max: number;
+}
+
+export interface MetricsResponse {
+  series: Series[];
+  devices: DeviceSeries[];
+  used: DeviceUse[];
+  notes: string[];
+}
+
+export interface MlflowRunInfo {
+  experiment: string;
+  user: string;
+  parent_id: string;
+  task: string;
+  tags: Record<string, string>;
+}
+
+export interface Model {
+  project: string;
+  name: string;
+  versions: ModelVersion[];
+  aliases: Alias[];
+  versions_total: number;
+  next_before: number;
+}
+
+export interface ModelVersion {
+  version: number;
+  root: string;
+  run: string;
+  task: string;
+  created_ms: number;
+  status: string;
+  gate_record: string;
+  commit: string;
+  tuned_params: Record<string, string>;
+  description: string;
+  tags: Record<string, string>;
+  source: string;
+  principal: string;
+  bytes: number;
+  files: number;
+  made_from: string[];
+}
+
+export interface MoveBlobsRequest {
+  dir: string;
+}
+
+export interface MoveBlobsResponse {
+  copied_bytes: number;
+  all_bytes: number;
+  is_done: boolean;
+  left: string;
+}
+
+export interface Node {
+  name: string;
+  liveness: string;
+  eligibility: string;
+  health: string;
+  cpu_milli: number;
+  cpu_milli_used: number;
+  memory_bytes: number;
+  memory_bytes_used: number;
+  devices: Device[];
+  version: string;
+  address: string;
+  labels: Record<string, string>;
+  isolation: string;
+  workers: string[];
+  orphans: string[];
+  last_seen_ms: number;
+  boot_id: string;
+  reason: string;
+  gateway: string;
+  networks: string[];
+  key_fingerprint: string;
+  certificate_until_ms: number;
+  awaited: AwaitedWorker[];
+  empty_in_ms?: number;
+  until_ms: number;
+  taints: string[];
+  maintenance_ms: number;
+  wedged: WedgedWorker[];
+  behind_nat: boolean;
+  apart: string[];
+  link_bytes_per_second: number;
+  link_slow: string;
+  warning: string;
+}
+
+export interface NodeBinding {
+  labels: Record<string, string>;
+  networks: string[];
+  devices?: number;
+  taints: string[];
+}
+
+export interface NodeCacheRequest {
+  name: string;
+  prune?: CachePrune;
+}
+
+export interface NodeCacheResponse {
+  items: CacheItem[];
+  limit_bytes: number;
+}
+
+export interface NodeUpgrade {
+  name: string;
+  state: string;
+  reason: string;
+  version: string;
+}
+
+export interface NodesUpgrade {
+  version: string;
+  state: string;
+  reason: string;
+  principal: string;
+  begun_ms: number;
+  max_unavailable: number;
+  settle_ms: number;
+  items: NodeUpgrade[];
+  within_ms: number;
+}
+
+export interface Output {
+  name: string;
+  kind: string;
+  root: string;
+  bytes: number;
+  files: number;
+  expired?: string;
+}
+
+export interface ParameterImportance {
+  name: string;
+  share: number;
+}
+
+export interface PauseRepositoryRequest {
+  project: string;
+  name: string;
+  paused: boolean;
+}
+
+export interface PeerView {
+  id: string;
+  role: string;
+  address: string;
+  addresses: string[];
+  version: string;
+  state_version: number;
+  clock_off_ms?: number;
+  trouble: string;
+  silent_ms?: number;
+  applied_index?: number;
+  behind?: number;
+  log_disk?: DiskRoom;
+  blobs_disk?: DiskRoom;
+  successor?: string;
+  waits_for: string;
+}
+
+export interface PlanMaintenanceRequest {
+  node: string;
+  label: string;
+  from_ms: number;
+  lasts_ms: number;
+  lead_ms: number;
+  reason: string;
+  every_ms: number;
+}
+
+export interface PlanResponse {
+  stages: PlannedStage[];
+  warnings: string[];
+  pinned: Record<string, number>;
+}
+
+export interface PlannedStage {
+  stage: string;
+  needs: string[];
+  tasks: number;
+  cached: boolean;
+  reason: string;
+  node: string;
+  placement: string;
+}
+
+export interface Point {
+  step: number;
+  at_ms: number;
+  value: number;
+}
+
+export interface QueueEntry {
+  position: number;
+  last_position: number;
+  tasks: number;
+  task: string;
+  project: string;
+  user: string;
+  priority: string;
+  resources?: Resources;
+  nodes: number;
+  queued_at_ms: number;
+  status: string;
+  hidden: boolean;
+}
+
+export interface QueueRequest {
+  all: boolean;
+}
+
+export interface QueueReservation {
+  task: string;
+  project: string;
+  nodes: string[];
+  starts_within_ms?: number;
+  hidden: boolean;
+}
+
+export interface QueueResponse {
+  index: number;
+  items: QueueEntry[];
+  tasks_omitted: number;
+  reservations: QueueReservation[];
+  projects: FairShare[];
+  users: FairShare[];
+}
+
+export interface Quota {
+  name: string;
+  runs?: number;
+  tasks?: number;
+  runs_used: number;
+  tasks_used: number;
+  stored_bytes?: number;
+  stored_bytes_used: number;
+  gpus?: number;
+  gpus_used: number;
+  gpu_thousandths_used: number;
+  is_new: boolean;
+  weight: number;
+}
+
+export interface Reason {
+  reason: string;
+  nodes: number;
+  examples: string[];
+  holders: string[];
+}
+
+export interface RemoveDataTriggerRequest {
+  project: string;
+  pipeline: string;
+}
+
+export interface RemoveDataTriggerResponse {
+}
+
+export interface RemoveDatasetRequest {
+  project: string;
+  name: string;
+  version?: number;
+}
+
+export interface RemoveDatasetResponse {
+  removed: number;
+}
+
+export interface RemoveDeploymentRequest {
+  project: string;
+  name: string;
+}
+
+export interface RemoveDeploymentResponse {
+}
+
+export interface RemoveNodeRequest {
+  name: string;
+  force: boolean;
+}
+
+export interface RemoveNodeResponse {
+}
+
+export interface RemovePeerRequest {
+  id: string;
+  two: boolean;
+}
+
+export interface RemoveRepositoryResponse {
+}
+
+export interface RemoveSecretRequest {
+  project: string;
+  name: string;
+}
+
+export interface RemoveSecretResponse {
+}
+
+export interface RemoveUserRequest {
+  name: string;
+}
+
+export interface RemoveUserResponse {
+}
+
+export interface ReplacePeerRequest {
+  id: string;
+  host: string;
+}
+
+export interface Replica {
+  task: string;
+  node: string;
+  address: string;
+  ready: boolean;
+  state: string;
+}
+
+export interface Repository {
+  project: string;
+  name: string;
+  settings?: RepositorySettings;
+  paused: boolean;
+  added_by: string;
+  added_ms: number;
+  default_branch: string;
+  polled_ms: number;
+  problems: RepositoryProblem[];
+  decisions: TriggerDecision[];
+  undelivered: number;
+  refs: number;
+  pull_requests: number;
+  polling: boolean;
+}
+
+export interface RepositoryProblem {
+  error: string;
+  remedy: string;
+}
+
+export interface RepositoryRequest {
+  project: string;
+  name: string;
+}
+
+export interface RepositorySettings {
+  url: string;
+  forge: string;
+  api: string;
+  credential: string;
+  ssh_key: string;
+  webhook_secret: string;
+  poll_ms: number;
+  files: string[];
+  release: string[];
+  branch_secrets: string[];
+  link: string;
+}
+
+export interface ReproduceRequest {
+  project: string;
+  reference: string;
+}
+
+export interface ReproduceResponse {
+  run: string;
+  version: string;
+  original_run: string;
+  stages: string[];
+}
+
+export interface ReproductionReport {
+  run: string;
+  version: string;
+  original_run: string;
+  verdict: string;
+  outputs: ComparedOutput[];
+  metrics: ComparedMetric[];
+  changed_inputs: string[];
+}
+
+export interface ResourceHolder {
+  project: string;
+  user: string;
+  run: string;
+  gpu_thousandths: number;
+  cpu_milli: number;
+  memory_bytes: number;
+  has_reservation: boolean;
+  hidden: boolean;
+}
+
+export interface ResourceShare {
+  share: number;
+  held: number;
+  waiting: number;
+  recent_ms: number;
+  recent_fraction: number;
+}
+
+export interface Resources {
+  gpu_count: number;
+  gpu_models: string[];
+  gpu_memory_bytes_min: number;
+  gpu_memory_bytes_max: number;
+  cpu_milli: number;
+  memory_bytes: number;
+  gpu_share_thousandths?: number;
+  gpu_share_bytes?: number;
+  gpu_mig?: string;
+}
+
+export interface RetryRequest {
+  project: string;
+  run: string;
+  stage: string;
+}
+
+export interface RetryResponse {
+  tasks: string[];
+  run: string;
+  warnings: string[];
+}
+
+export interface Revision {
+  number: number;
+  model_version: number;
+  model_root: string;
+  code_root: string;
+  state: string;
+  weight_permille: number;
+  replicas: Replica[];
+  requests: number;
+  errors: number;
+  e_value: number;
+  created_ms: number;
+  reason: string;
+  run: string;
+  image: string;
+  git_commits: Record<string, string>;
+  latency_ms: Record<string, number>;
+  model: string;
+}
+
+export interface RevokeTokenRequest {
+  id: string;
+  project: string;
+}
+
+export interface RevokeTokenResponse {
+}
+
+export interface RollbackRequest {
+  project: string;
+  deployment: string;
+  to_revision: number;
+  reason: string;
+}
+
+export interface RotateAuthorityRequest {
+  finish: boolean;
+  force: boolean;
+  certificates_pem: string;
+  key_pem: string;
+}
+
+export interface RotateAuthorityResponse {
+  fingerprint: string;
+  is_alone: boolean;
+}
+
+export interface RotateCertificateRequest {
+  name: string;
+  peer: string;
+}
+
+export interface RotateCertificateResponse {
+  until_ms: number;
+}
+
+export interface RotateSealingKeyRequest {
+}
+
+export interface RotateSealingKeyResponse {
+  key: string;
+}
+
+export interface Run {
+  project: string;
+  name: string;
+  uid: string;
+  pipeline: string;
+  state: string;
+  created_ms: number;
+  started_ms: number;
+  ended_ms: number;
+  git?: Git;
+  params: Record<string, string>;
+  principal: string;
+  stages: Stage[];
+  device_ms: number;
+  cpu_ms: number;
+  code_root: string;
+  reason: string;
+  again: string;
+  energy_joules?: number;
+  cost_micros: Record<string, number>;
+  trigger?: Trigger;
+  no_promote: string;
+  waiting_for: string;
+  pinned: Record<string, number>;
+  registered: Record<string, string>;
+}
+
+export interface ScheduleBackupsRequest {
+  every_ms?: number;
+  keep?: number;
+  off: boolean;
+}
+
+export interface SearchRunsRequest {
+  project: string;
+  filter: string;
+  text: string;
+  order_by: string[];
+  active_only: boolean;
+  mlflow: boolean;
+  limit: number;
+  page_token: string;
+  columns: string[];
+}
+
+export interface SearchRunsResponse {
+  index: number;
+  items: ExperimentRun[];
+  next_page_token: string;
+  total: number;
+  param_names: string[];
+  metric_names: string[];
+  columns: string[];
+  notes: string[];
+}
+
+export interface SecretInfo {
+  name: string;
+  set_by: string;
+  set_ms: number;
+  revision: number;
+}
+
+export interface Series {
+  task: string;
+  name: string;
+  points: Point[];
+  label: string;
+}
+
+export interface SetAliasRequest {
+  project: string;
+  model: string;
+  alias: string;
+  version: number;
+  remove: boolean;
+  override_reason: string;
+  expected_revision?: number;
+}
+
+export interface SetDatasetAliasRequest {
+  project: string;
+  dataset: string;
+  alias: string;
+  version: number;
+  remove: boolean;
+}
+
+export interface SetEligibilityRequest {
+  name: string;
+  eligibility: string;
+  reason: string;
+  patience_ms?: number;
+}
+
+export interface SetQuotaRequest {
+  name: string;
+  runs?: number;
+  tasks?: number;
+  unlimited_runs: boolean;
+  unlimited_tasks: boolean;
+  stored_bytes?: number;
+  unlimited_stored: boolean;
+  gpus?: number;
+  unlimited_gpus: boolean;
+  weight?: number;
+}
+
+export interface SetRepositoryRequest {
+  project: string;
+  name: string;
+  settings?: RepositorySettings;
+}
+
+export interface SetSecretRequest {
+  project: string;
+  name: string;
+  value: string;
+}
+
+export interface SetUserRequest {
+  project: string;
+  name: string;
+  role: string;
+  disabled?: boolean;
+}
+
+export interface Stage {
+  name: string;
+  kind: string;
+  state: string;
+  needs: string[];
+  tasks: Task[];
+  reason: string;
+  cost_micros: Record<string, number>;
+  sweep?: SweepProgress;
+}
+
+export interface StatusRequest {
+}
+
+export interface StatusResponse {
+  version: string;
+  commit: string;
+  group: string;
+  generation: number;
+  peer: number;
+  role: string;
+  term: number;
+  commit_index: number;
+  applied_index: number;
+  state_version: number;
+  now_ms: number;
+  principal: string;
+  page: string;
+  disk: string;
+  started_ms: number;
+  peers: PeerView[];
+  grants: Grant[];
+  known_state_version: number;
+  backups?: BackupSchedule;
+  age_ms: number;
+  log_disk?: DiskRoom;
+  blobs_disk?: DiskRoom;
+  awaited: AwaitedPeer[];
+  ending: EndingCertificate[];
+  oldest_agent: string;
+  trouble: string;
+  authorities_der: string[];
+}
+
+export interface SteerUpgradeRequest {
+  to: string;
+  reason: string;
+}
+
+export interface StopOrphanRequest {
+  node: string;
+  worker: string;
+  reason: string;
+}
+
+export interface StopSweepRequest {
+  project: string;
+  run: string;
+  stage: string;
+  now: boolean;
+}
+
+export interface StopSweepResponse {
+  sweep: string;
+  progress?: SweepProgress;
+}
+
+export interface SubmitRequest {
+  project: string;
+  idempotency_key: string;
+  pipeline: string;
+  file_name: string;
+  params: Record<string, string>;
+  code_root: string;
+  files: Record<string, string>;
+  git?: Git;
+  no_cache: boolean;
+  strict: boolean;
+  only_stages: string[];
+  priority: number;
+  code_files: CodeFile[];
+  no_promote: boolean;
+}
+
+export interface SubmitResponse {
+  run: string;
+  uid: string;
+  warnings: string[];
+  index: number;
+  existed: boolean;
+}
+
+export interface Sweep {
+  name: string;
+  state: string;
+  reason: string;
+  method: string;
+  parameters: string[];
+  progress?: SweepProgress;
+  best?: BestTrial;
+  trials: Trial[];
+  confirmations: Trial[];
+  history: BestSoFar[];
+  importance: ParameterImportance[];
+  gpu_ms: number;
+  gpu_ms_saved: number;
+  run_ms: number;
+  run_ms_saved: number;
+}
+
+export interface SweepProgress {
+  metric: string;
+  goal: string;
+  planned: number;
+  finished: number;
+  running: number;
+  complete: number;
+  stopped: number;
+  failed: number;
+  best_task: string;
+  best_value?: number;
+  confirmations_planned: number;
+  confirmations_finished: number;
+  confirmed?: ConfirmedScore;
+  gpu_ms_budget?: number;
+  best_params: Record<string, string>;
+  confirming: boolean;
+}
+
+export interface TaintNodeRequest {
+  name: string;
+  add: string[];
+  remove: string[];
+}
+
+export interface Task {
+  key: string;
+  label: string;
+  state: string;
+  cached: boolean;
+  cache_reason: string;
+  attempts: Attempt[];
+  outputs: Output[];
+  metrics: Record<string, number>;
+  values: Record<string, string>;
+  content_key: string;
+  reason: string;
+  started_ms: number;
+  ended_ms: number;
+  summary: string;
+  logs: string;
+  warning: string;
+  trial: string;
+}
+
+export interface TokenInfo {
+  id: string;
+  kind: string;
+  name: string;
+  created_ms: number;
+  expires_ms: number;
+  used: boolean;
+  revoked: boolean;
+  project: string;
+  role: string;
+  binding?: NodeBinding;
+}
+
+export interface TraceRequest {
+  project: string;
+  reference: string;
+  skip_upstream: boolean;
+  skip_downstream: boolean;
+}
+
+export interface TransferLeaderRequest {
+  from: string;
+  to: string;
+}
+
+export interface Trial {
+  task: string;
+  number: number;
+  status: string;
+  value?: number;
+  params: Record<string, string>;
+  stopped_step?: number;
+  reason: string;
+  cached: boolean;
+  started_ms: number;
+  ended_ms: number;
+  gpu_ms: number;
+}
+
+export interface Trigger {
+  kind: string;
+  repository: string;
+  file: string;
+  ref: string;
+  pull_request: number;
+  base_branch: string;
+  fork: boolean;
+  approver: string;
+  changed_gates: string[];
+  withheld_secrets: string[];
+  awaits_approval: boolean;
+  awaits_gate_approval: boolean;
+  warnings: string[];
+  data: string;
+  data_version: number;
+  causes: string[];
+}
+
+export interface TriggerDecision {
+  at_ms: number;
+  ref: string;
+  commit: string;
+  subject: string;
+  file: string;
+  run: string;
+  reason: string;
+}
+
+export interface UpdateModelRequest {
+  project: string;
+  name: string;
+  selector: string;
+  description?: string;
+  tags: Record<string, string>;
+  remove_tags: string[];
+}
+
+export interface UpgradeNodesRequest {
+  version: string;
+  programs: AgentProgram[];
+  nodes: string[];
+  labels: Record<string, string>;
+  max_unavailable: number;
+  max_unavailable_percent: number;
+  settle_ms?: number;
+  within_ms?: number;
+}
+
+export interface Usage {
+  project: string;
+  user: string;
+  gpu_ms: number;
+  gpu_hours: number;
+  utilization?: number;
+  measured_gpu_ms: number;
+  cpu_ms: number;
+  hidden: boolean;
+}
+
+export interface UsageRequest {
+  since_ms: number;
+  by: string;
+}
+
+export interface UsageResponse {
+  index: number;
+  items: Usage[];
+  total?: Usage;
+  since_ms: number;
+  until_ms: number;
+  recorded_since_ms?: number;
+}
+
+export interface User {
+  name: string;
+  grants: Grant[];
+  disabled: boolean;
+  created_ms: number;
+}
+
+export interface WedgedWorker {
+  key: string;
+  why: string;
+  since_ms: number;
+}
+
+export interface WhyRequest {
+  project: string;
+  target: string;
+}
+
+export interface WhyResponse {
+  task: string;
+  state: string;
+  sentence: string;
+  nodes_total: number;
+  reasons: Reason[];
+  position: number;
+  cheapest_change: string;
+  attempt: string;
+  log: string;
+  next: string;
+  holders: ResourceHolder[];
+  holders_omitted: number;
+}
+
+export interface Worker {
+  key: string;
+  node: string;
+  devices: string[];
+  phase: string;
+  exit_code?: number;
+  signal?: number;
+  oom: boolean;
+  memory_peak_bytes: number;
+  cpu_ms: number;
+  log_bytes: number;
+  log_sealed_bytes: number;
+  detail: string;
+  port: number;
+  share_thousandths?: number;
+}

@@ -1,0 +1,79 @@
+// Logging in with a token or a one-time link, and loading the session.
+
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { postJson, send, useQuery } from "../api";
+import { ErrorBox, Loading } from "../components";
+import { links, navigate, type Route } from "../router";
+import { DEFAULT_PROJECT, sessionStore, type Session } from "../session";
+
+async function loadSession(): Promise<null> {
+  const session = (await (await send("api/v1/me")).json()) as Session;
+  const [first] = session.projects;
+  const lacksDefault = !session.cluster_role && !session.projects.some(({ name }) => name === DEFAULT_PROJECT);
+  if (first && lacksDefault && !new URLSearchParams(location.search).get("project")) {
+    history.replaceState(null, "", `?project=${encodeURIComponent(first.name)}${location.hash}`);
+  }
+  sessionStore.set(session);
+  return null;
+}
+
+/** Asks the coordinator whether the browser is logged in, until it answers. */
+export function SessionLoader() {
+  const { error, refresh } = useQuery(["session"], loadSession);
+  return <main class="login">{error ? <ErrorBox error={error} onRetry={refresh} /> : <Loading />}</main>;
+}
+
+export function Login({ route }: { route: Route }) {
+  const [error, setError] = useState<Error>();
+  const [isPending, setPending] = useState(false);
+  const field = useRef<HTMLInputElement>(null);
+  const code = route.screen === "login" ? route.params.get("code") : null;
+  const next = route.params.get("next") ?? "";
+  const destination = next.startsWith("/") && !next.startsWith("/login") ? `#${next}` : links.runs();
+
+  const logIn = async (credentials: { token: string } | { code: string }) => {
+    setPending(true);
+    try {
+      await postJson("login", credentials);
+      sessionStore.set(undefined);
+    } catch (thrown) {
+      setError(thrown as Error);
+      setPending(false);
+      // A link that was used before still works in a browser that is logged in.
+      if (!("code" in credentials) || !(await loadSession().then(() => true, () => false))) return;
+    }
+    if (route.screen === "login") navigate(destination, { replace: true });
+  };
+  useLayoutEffect(() => {
+    document.title = "Log in · Runyard";
+    if (!code) return;
+    // The code must not stay in the browser's history.
+    navigate(`#/login?next=${encodeURIComponent(next)}`, { replace: true });
+    void logIn({ code });
+  }, [code]);
+  useEffect(() => field.current?.focus(), [isPending]);
+
+  const submit = (event: Event) => {
+    event.preventDefault();
+    if (!field.current) return;
+    void logIn({ token: field.current.value });
+    field.current.value = "";
+  };
+  return (
+    <main class="login">
+      <form id="login" class="card stack" onSubmit={submit}>
+        <img src="icon.svg" width={36} height={36} alt="" />
+        <h1>Log in to Runyard</h1>
+        <label class="field">
+          Token
+          <input ref={field} id="token" type="password" autocomplete="current-password" placeholder="runyard_…" required disabled={isPending} />
+        </label>
+        {error && <ErrorBox error={error} />}
+        <button type="submit" class="primary" disabled={isPending}>{isPending ? "Logging in…" : "Log in"}</button>
+        <p class="muted">
+          Or run <code>runyard open</code>, which opens this page logged in. An admin creates tokens with <code>runyard token create user NAME</code>.
+        </p>
+      </form>
+    </main>
+  );
+}

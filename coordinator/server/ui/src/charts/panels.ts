@@ -1,0 +1,118 @@
+// Turns the curves of compared runs into one panel per metric.
+
+import type { ComparedRun, MetricCurve } from "../api/types";
+import type { Range } from "./axes";
+import type { ChartSeries } from "./geometry";
+
+export type XAxis = "step" | "elapsed" | "time";
+
+/** A curve and where it comes from. */
+export interface PanelCurve {
+  curve: MetricCurve;
+  label: string;
+  /** The target that it belongs to. */
+  target: string;
+  /** The position in the palette: its target's among several targets, and otherwise its task's. */
+  colorIndex: number;
+  /** The time of its task's first point. */
+  originMs: number;
+}
+
+export interface Panel {
+  name: string;
+  curves: PanelCurve[];
+  /** Whether no curve has more than one point. */
+  isScalar: boolean;
+}
+
+/** Returns how to name a target: a run by its name, and an MLflow run by its label. */
+export function targetLabel({ summary }: ComparedRun): string {
+  return (summary?.mlflow ? summary.label : "") || (summary?.target ?? "");
+}
+
+function taskLabel(curve: MetricCurve): string {
+  return [curve.task.split("/").slice(1).join("/"), curve.label].filter(Boolean).join(" ");
+}
+
+function labelledCurves(items: ComparedRun[], kind: "curves" | "gpu_curves"): PanelCurve[] {
+  return items.flatMap((item, itemIndex) => {
+    const all = [...item.curves, ...item.gpu_curves];
+    const origins = new Map<string, number>();
+    for (const { task, times_ms } of all) origins.set(task, times_ms.reduce((a, b) => Math.min(a, b), origins.get(task) ?? Infinity));
+    const tasks = [...origins.keys()];
+    const nameCounts = new Map<string, number>();
+    for (const { name } of item[kind]) nameCounts.set(name, (nameCounts.get(name) ?? 0) + 1);
+    return item[kind].map((curve) => {
+      const detail = items.length === 1 || nameCounts.get(curve.name) !== 1 ? taskLabel(curve) : "";
+      return {
+        curve,
+        label: items.length === 1 ? detail || targetLabel(item) : `${targetLabel(item)} ${detail}`.trim(),
+        target: item.summary?.target ?? "",
+        colorIndex: items.length === 1 ? tasks.indexOf(curve.task) : itemIndex,
+        originMs: origins.get(curve.task) ?? 0,
+      };
+    });
+  });
+}
+
+function groupByName(curves: PanelCurve[], nameOf: (curve: MetricCurve) => string): Panel[] {
+  const panels = new Map<string, Panel>();
+  for (const one of curves) {
+    const name = nameOf(one.curve);
+    const panel = panels.get(name) ?? { name, curves: [], isScalar: true };
+    panel.curves.push(one);
+    panel.isScalar &&= one.curve.count <= 1;
+    panels.set(name, panel);
+  }
+  return [...panels.values()];
+}
+
+/** Returns the metrics' panels: losses first, single values last, and otherwise by name. */
+export function metricPanels(items: ComparedRun[]): Panel[] {
+  const rank = ({ name, isScalar }: Panel) => (isScalar ? 2 : /loss/i.test(name) ? 0 : 1);
+  return groupByName(labelledCurves(items, "curves"), (curve) => curve.name)
+    .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name, "en", { numeric: true }));
+}
+
+/** Returns one panel per quantity, such as `utilization`, with a curve for each device. */
+export function gpuPanels(items: ComparedRun[]): Panel[] {
+  const quantity = (curve: MetricCurve) => curve.name.slice(curve.name.lastIndexOf("/") + 1);
+  const panels = groupByName(labelledCurves(items, "gpu_curves"), quantity);
+  for (const { curves } of panels) {
+    const hasDevices = new Set(curves.map(({ curve }) => curve.name)).size > 1;
+    curves.forEach((one, index) => {
+      if (!hasDevices) return;
+      one.label += ` ${one.curve.name.slice(0, one.curve.name.lastIndexOf("/"))}`;
+      if (items.length === 1) one.colorIndex = index;
+    });
+  }
+  return panels;
+}
+
+/** Returns an exponential moving average without a bias towards 0 at the start. Values that are not finite stay. */
+export function smooth(values: number[], weight: number): number[] {
+  let [sum, total] = [0, 0];
+  return values.map((value) => {
+    if (!Number.isFinite(value)) return value;
+    sum = sum * weight + value;
+    total = total * weight + 1;
+    return sum / total;
+  });
+}
+
+/** Returns a curve's points along an axis, smoothed with a weight from 0 (not at all) to below 1. */
+export function curvePoints({ curve, originMs }: PanelCurve, axis: XAxis, smoothing: number): Pick<ChartSeries, "x" | "y" | "rawY"> {
+  let [x, y] = [curve.steps, curve.values];
+  if (axis !== "step") {
+    const order = curve.times_ms.map((ms, index) => ({ ms, value: curve.values[index] ?? NaN })).sort((a, b) => a.ms - b.ms);
+    x = order.map(({ ms }) => (axis === "elapsed" ? ms - originMs : ms));
+    y = order.map(({ value }) => value);
+  }
+  return smoothing > 0 ? { x, y: smooth(y, smoothing), rawY: y } : { x, y };
+}
+
+/** Parses `FROM..TO`, two ascending integers. */
+export function parseRange(text: string): Range | undefined {
+  const [, from, to] = /^(-?\d{1,15})\.\.(-?\d{1,15})$/.exec(text) ?? [];
+  return Number(from) < Number(to) ? [Number(from), Number(to)] : undefined;
+}

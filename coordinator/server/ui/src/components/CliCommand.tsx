@@ -1,0 +1,31 @@
+import { useEffect, useState } from "preact/hooks";
+import { shellQuote } from "../format";
+import { currentProject, DEFAULT_PROJECT } from "../session";
+import { Icon } from "./Icon";
+
+export function CopyButton({ text, label = "Copy" }: { text: string; label?: string }) {
+  const [outcome, setOutcome] = useState<"check" | "cross">();
+  useEffect(() => {
+    if (!outcome) return;
+    const timer = setTimeout(() => setOutcome(undefined), 1500);
+    return () => clearTimeout(timer);
+  }, [outcome]);
+  const copy = () => void navigator.clipboard.writeText(text).then(() => setOutcome("check"), () => setOutcome("cross"));
+  return (
+    <button type="button" class="quiet" title={label} aria-label={label} onClick={copy}>
+      <Icon name={outcome ?? "copy"} />
+    </button>
+  );
+}
+
+/** Shows `runyard ARGS…` to copy. It quotes the arguments, and adds `--project` unless `clusterWide` is set. */
+export function CliCommand({ args, clusterWide = false }: { args: string[]; clusterWide?: boolean }) {
+  const project = clusterWide || currentProject() === DEFAULT_PROJECT ? [] : ["--project", currentProject()];
+  const command = ["runyard", ...args, ...project].map(shellQuote).join(" ");
+  return (
+    <span class="cli">
+      <code title={command}>{command}</code>
+      <CopyButton text={command} label="Copy the command" />
+    </span>
+  );
+}

@@ -1,0 +1,43 @@
+// The current route, and the screen state that is kept in it.
+
+import { href, joinList, parseRoute, splitList, type Route, type RouteParams } from "./routes";
+import { createStore, useStore } from "./store";
+
+export { href, links, runOf, type Route, type RouteParams } from "./routes";
+
+const routeStore = createStore(parseRoute(location.hash));
+addEventListener("hashchange", () => routeStore.set(parseRoute(location.hash)));
+
+export function useRoute(): Route {
+  return useStore(routeStore);
+}
+
+/** Goes to an address from `links` or `href`. With `replace`, the browser's history does not grow. */
+export function navigate(to: string, { replace = false } = {}): void {
+  history[replace ? "replaceState" : "pushState"](null, "", to);
+  routeStore.set(parseRoute(to));
+}
+
+/** Returns the current address with some parameters changed or, if `undefined`, removed. */
+export function hrefWith(changes: RouteParams): string {
+  const { screen, name, params } = routeStore.get();
+  return href(screen, name, { ...Object.fromEntries(params), ...changes });
+}
+
+export function setParams(changes: RouteParams): void {
+  navigate(hrefWith(changes), { replace: true });
+}
+
+/** Like `useState`, but kept in the URL. The default value is left out of it. */
+export function useParam(name: string, defaultValue = ""): [string, (value: string) => void] {
+  const value = useRoute().params.get(name) ?? defaultValue;
+  return [value, (next) => setParams({ [name]: next === defaultValue ? undefined : next })];
+}
+
+/** Like `useParam`, for a list. The third result adds a value or removes it. */
+export function useListParam(name: string): [string[], (values: string[]) => void, (value: string) => void] {
+  const [text, setText] = useParam(name);
+  const values = splitList(text);
+  const set = (next: string[]) => setText(joinList(next));
+  return [values, set, (value) => set(values.includes(value) ? values.filter((other) => other !== value) : [...values, value])];
+}

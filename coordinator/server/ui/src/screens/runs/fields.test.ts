@@ -1,0 +1,24 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import type { ExperimentRun } from "../../api/types";
+import { differingParams, fieldName, parseField, withComparison } from "./fields";
+
+test("any name survives as a field", () => {
+  assert.equal(fieldName("metrics", "val/acc"), "metrics.val/acc");
+  for (const name of ["a b", 'say "x"', "a<b", "train[2]:loss", "'quoted'"]) {
+    assert.deepEqual(parseField(fieldName("params", name)), { kind: "params", name });
+  }
+  assert.equal(parseField("branch"), undefined);
+});
+
+test("a comparison is added once, with quotes where needed", () => {
+  const filter = withComparison(withComparison("", "branch", "main"), "params.note", "a and b");
+  assert.equal(filter, 'branch = main and params.note = "a and b"');
+  assert.equal(withComparison(filter, "branch", "main"), filter);
+  assert.equal(withComparison(filter, "params.note", "a and b"), filter);
+});
+
+test("a parameter that one run lacks differs", () => {
+  const runs = [{ params: { lr: "1", seed: "0", extra: "" } }, { params: { lr: "2", seed: "0" } }] as unknown as ExperimentRun[];
+  assert.deepEqual(differingParams(runs, ["lr", "seed", "extra", "constructor"]), ["lr", "extra"]);
+});

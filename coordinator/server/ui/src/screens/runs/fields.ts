@@ -1,0 +1,45 @@
+// The fields by which runs are filtered, sorted and shown, such as `params.lr` and `metrics.val/acc`.
+
+import type { ExperimentRun, SearchRunsResponse } from "../../api/types";
+import { entryOf } from "../../format";
+
+const DEFAULT_PARAMS = 2;
+const DEFAULT_METRICS = 3;
+
+/** Quotes a name or a value for a filter if it is not a plain word. */
+export function quoteWord(word: string): string {
+  if (/^[\w./:@-]+$/.test(word) && word.toLowerCase() !== "and") return word;
+  const quote = ['"', "'", "`"].find((mark) => !word.includes(mark)) ?? '"';
+  return quote + word + quote;
+}
+
+export function fieldName(kind: "params" | "metrics", name: string): string {
+  return `${kind}.${quoteWord(name)}`;
+}
+
+/** Reverses `fieldName`. */
+export function parseField(field: string): { kind: "params" | "metrics"; name: string } | undefined {
+  const [, kind, name = ""] = /^(params|metrics)\.(.+)$/s.exec(field) ?? [];
+  return kind === "params" || kind === "metrics" ? { kind, name: name.replace(/^(["'`])(.*)\1$/s, "$2") } : undefined;
+}
+
+/** Returns the names of the parameters whose values are not the same in all runs. A missing value counts as a value. */
+export function differingParams(runs: ExperimentRun[], names: string[]): string[] {
+  return names.filter((name) => new Set(runs.map((run) => entryOf(run.params, name))).size > 1);
+}
+
+/** Chooses columns from the most frequent fields: parameters with several values on the page, and metrics. */
+export function defaultFields({ items, param_names, metric_names }: SearchRunsResponse): string[] {
+  const varies = (name: string) => new Set(items.flatMap((run) => entryOf(run.params, name) ?? [])).size > 1;
+  return [
+    ...param_names.filter(varies).slice(0, DEFAULT_PARAMS).map((name) => fieldName("params", name)),
+    ...metric_names.slice(0, DEFAULT_METRICS).map((name) => fieldName("metrics", name)),
+  ];
+}
+
+/** Returns `filter` with one more comparison, unless it has it. */
+export function withComparison(filter: string, field: string, value: string): string {
+  const comparison = `${field} = ${quoteWord(value)}`;
+  if (!filter.trim()) return comparison;
+  return ` and ${filter} and `.includes(` and ${comparison} and `) ? filter : `${filter} and ${comparison}`;
+}

@@ -1,0 +1,34 @@
+// The logged-in user, and the project that the page shows.
+
+import { createStore, useStore } from "./store";
+
+const ROLES = ["viewer", "submitter", "operator", "admin"] as const;
+export type Role = (typeof ROLES)[number];
+
+/** The response of `GET me`. */
+export interface Session {
+  principal: string;
+  projects: { name: string; role: Role }[];
+  cluster_role?: Role | "" | null;
+}
+
+/** `undefined` until the coordinator has answered, and `null` when logged out. */
+export const sessionStore = createStore<Session | null | undefined>(undefined);
+
+export const DEFAULT_PROJECT = "default";
+
+/** Returns the project in the address, as in `/?project=vision`. Changing it reloads the page. */
+export function currentProject(): string {
+  return new URLSearchParams(location.search).get("project") || DEFAULT_PROJECT;
+}
+
+/** Returns the user's role in the current project, or in all projects. */
+export function useRole(scope: "project" | "cluster" = "project"): Role | undefined {
+  const session = useStore(sessionStore);
+  const project = scope === "project" ? session?.projects.find(({ name }) => name === currentProject()) : undefined;
+  return project?.role ?? (session?.cluster_role || undefined);
+}
+
+export function roleIncludes(role: Role | undefined, needed: Role): boolean {
+  return role !== undefined && ROLES.indexOf(role) >= ROLES.indexOf(needed);
+}
