@@ -122,6 +122,9 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
+    /// The listener for stages' MLflow clients cannot be started.
+    #[error("cannot listen on 127.0.0.1 for the MLflow clients of stages")]
+    Mlflow(#[source] io::Error),
     /// The gateway failed.
     #[error(transparent)]
     Gateway(#[from] runyard_gateway::GatewayError),

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | `run` | Startup and shutdown; gives each subsystem its context |
 //! | `session`, `reconciler` | Receive desired sets and requests; execute the state machine's effects |
-//! | `health`, `diagnostics`, `cache`, `exec`, `logs` | Services that act on the workers and the host |
+//! | `health`, `diagnostics`, `cache`, `exec`, `logs`, `mlflow` | Services that act on the workers and the host |
 //! | `worker` | The worker registry and each step of a worker's life cycle |
 //! | `config`, `upgrade`, `stores`, `containers`, `mounts`, `gpus` | Settings and resources of the node |
 //! | `client`, `inbox`, `outbox`, `tasks`, `state_dir`, `host` and the rest | Shared infrastructure |
@@ -33,6 +33,7 @@ mod health;
 mod host;
 mod inbox;
 mod logs;
+mod mlflow;
 mod mounts;
 mod outbox;
 mod reconciler;

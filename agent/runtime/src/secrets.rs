@@ -69,9 +69,10 @@ impl StageSecrets {
         self.bytes.split(|b| *b == 0).filter(|p| p.contains(&b'='))
     }
 
-    /// Returns a masker for one output stream, or `None` if there is nothing to mask.
-    pub(crate) fn mask(&self) -> Option<SecretMasker> {
-        let mut patterns: Vec<Vec<u8>> = Vec::new();
+    /// Returns a masker for one output stream, or `None` if there is nothing to mask. It masks the
+    /// texts in `more` too.
+    pub(crate) fn mask(&self, more: &[String]) -> Option<SecretMasker> {
+        let mut patterns: Vec<Vec<u8>> = more.iter().map(|text| text.clone().into()).collect();
         for pair in self.pairs() {
             let at = pair.iter().position(|b| *b == b'=').map_or(0, |p| p + 1);
             let value = pair[at..].trim_ascii();
@@ -143,8 +144,10 @@ impl SecretMasker {
         while at < text.len() {
             let rest = &text[at..];
             if !self.first[usize::from(rest[0])] {
-                out.push(rest[0]);
-                at += 1;
+                let plain = rest.iter().position(|byte| self.first[usize::from(*byte)]);
+                let plain = plain.unwrap_or(rest.len());
+                out.extend_from_slice(&rest[..plain]);
+                at += plain;
                 continue;
             }
             // Wait for a longer secret that may still match before accepting a shorter one.
@@ -193,7 +196,7 @@ mod tests {
     fn mask(pairs: &[(&str, &str)]) -> SecretMasker {
         let pairs: Vec<_> = pairs.iter().map(|(k, v)| (k.to_string(), v.to_string())).collect();
         let bytes = StageSecrets::encode(&pairs);
-        StageSecrets::read(&bytes[..]).expect("from memory").mask().expect("patterns")
+        StageSecrets::read(&bytes[..]).expect("from memory").mask(&[]).expect("patterns")
     }
 
     #[test]

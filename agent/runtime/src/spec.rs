@@ -55,6 +55,8 @@ pub struct WorkerSpec {
     pub env_if_closed: Vec<(OsString, OsString)>,
     /// Lines that the shim writes to the log before the stage starts.
     pub notices: Vec<String>,
+    /// Texts that are masked in the log, like the secrets.
+    pub masked: Vec<String>,
     /// The stage's user and groups. Requires root. `None` uses those of the agent.
     pub user: Option<UnixUser>,
     /// Resource limits as (kernel resource number, soft limit, hard limit).
@@ -296,6 +298,9 @@ impl WorkerSpec {
         for line in &self.notices {
             put("notice", line.as_bytes());
         }
+        for text in &self.masked {
+            put("mask", text.as_bytes());
+        }
         if let Some(u) = &self.user {
             let groups = u.groups.iter().map(|g| format!(" {g}")).collect::<String>();
             // Mandatory: a shim that skipped this field would run the stage as the agent's user.
@@ -378,6 +383,7 @@ impl WorkerSpec {
             "closed" => self.closed.push(path()),
             "env.closed" => self.env_if_closed.push(pair().ok_or(refuse("missing `=`"))?),
             "notice" => self.notices.push(String::from_utf8_lossy(value).into_owned()),
+            "mask" => self.masked.push(String::from_utf8_lossy(value).into_owned()),
             "!user" => {
                 let ids = numbers(name, value)?;
                 let id = |n: u64| u32::try_from(n).map_err(|_| refuse("an ID exceeds 32 bits"));
@@ -520,6 +526,7 @@ mod tests {
             closed: vec!["/dev/nvidia1".into(), "/dev/nvidia-caps/nvidia-cap3".into()],
             env_if_closed: vec![("A".into(), "0,1".into())],
             notices: vec!["left out `ä`".into()],
+            masked: vec!["~0123".into()],
             user: Some(UnixUser { uid: 7, gid: 8, groups: vec![8, 9] }),
             rlimits: vec![(4, 0, u64::MAX)],
             spool: SpoolLimits { segment_bytes: 4096, head_bytes: 1, tail_bytes: 2 },

@@ -133,7 +133,9 @@ fn desired_worker(
     let mut spec = match &key.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let run = state.run(&key.attempt.task.project, run)?;
-            stage_spec(run, task, attempt, key)?
+            let mut spec = stage_spec(run, task, attempt, key)?;
+            stage_spec::set_metric_sources(state, &mut spec);
+            spec
         }
         Parent::Revision { deployment, revision } => {
             let deployment = state.deployment(&key.attempt.task.project, deployment)?;
@@ -203,7 +205,7 @@ fn stage_spec(
         spec.env.insert(runyard_pipeline::param_variable(&name), value);
     }
     spec.env.extend(stage_spec::trial_variables(run, task));
-    spec.rung_rule = stage_spec::rung_rule(stage, task);
+    spec.rung_rule = stage_spec::rung_rule(stage, task, attempt);
     for (axis, value) in stage_spec::matrix_values(task) {
         spec.env.insert(
             format!("RUNYARD_MATRIX_{}", runyard_pipeline::variable_suffix(axis)),

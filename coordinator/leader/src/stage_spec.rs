@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_pipeline::{
     Pipeline, PythonSource, SecretName, Source, Stage, StageKind, command_line, param_variable,
 };
-use runyard_proto::agent::RungRule;
-use runyard_state::entity::{PythonEnvironment, Run, Task};
-use runyard_state::stage_uses_new_features;
+use runyard_proto::agent::{RungRule, WorkerSpec};
+use runyard_state::entity::{Attempt, PythonEnvironment, Run, Task};
+use runyard_state::{State, stage_uses_new_features};
 use runyard_types::{Name, StageName};
 
 use crate::preparation::credential_names;
@@ -70,11 +70,20 @@ pub(crate) fn trial_variables(run: &Run, task: &Task) -> Vec<(String, String)> {
 }
 
 /// Returns what a worker must report for its trial to be stopped early, or `None` if it never is.
-pub(crate) fn rung_rule(stage: &Stage, task: &Task) -> Option<RungRule> {
+pub(crate) fn rung_rule(stage: &Stage, task: &Task, attempt: &Attempt) -> Option<RungRule> {
     let tune =
         stage.tune.as_ref().filter(|_| task.trial().is_some_and(|it| it.confirms.is_none()))?;
     let steps = runyard_tuning::rungs(tune.early_stop.as_ref()?);
-    Some(RungRule { metric: tune.metric.name.clone(), steps })
+    let is_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    Some(RungRule { metric: tune.metric.name.clone(), steps, is_resumed })
+}
+
+/// Selects where a stage's worker gets metrics from, in addition to `$RUNYARD_METRICS`.
+pub(crate) fn set_metric_sources(state: &State, spec: &mut WorkerSpec) {
+    const URI: &str = "MLFLOW_TRACKING_URI";
+    spec.merges_metrics = state.supports_merged_metrics() && spec.preparation.is_empty();
+    let has_own_server = spec.env.contains_key(URI) || spec.secrets.iter().any(|name| name == URI);
+    spec.serves_mlflow = spec.merges_metrics && spec.pipeline_version >= 2 && !has_own_server;
 }
 
 /// Returns whether the stage's definition in the pipeline file references the parameter.

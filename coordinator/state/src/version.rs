@@ -83,6 +83,7 @@ pub(crate) const V3: u32 = 3;
 ///   expired cannot be reopened, and a run that made a version cannot be deleted.
 /// * Collection deletes unreferenced blobs, and records the packs that it has condemned.
 /// * The blobs can be kept in a bucket, and a shared blob store can be moved.
+/// * Projects have a root of the data that MLflow clients log.
 pub(crate) const V4: u32 = 4;
 const NEWEST: u32 = V4;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
@@ -234,6 +235,7 @@ impl State {
             }
             Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
             Command::SetRetention(_) => "a retention",
+            Command::SetTrackingRoot(_) => "MLflow tracking",
             _ => "this",
         };
         Err(CommandError::precondition(format!(
@@ -294,6 +296,11 @@ impl State {
 
     /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
     pub fn preempts_within_class(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether projects can store what MLflow clients log.
+    pub fn stores_tracking_data(&self) -> bool {
         self.version >= V4
     }
 
@@ -393,6 +400,11 @@ impl State {
 
     /// Returns whether all coordinators can read trees that have symbolic links.
     pub fn supports_links(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether all coordinators can read the lines that agents add to a metric series.
+    pub fn supports_merged_metrics(&self) -> bool {
         self.version >= V4
     }
 

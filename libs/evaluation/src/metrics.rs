@@ -5,6 +5,9 @@
 //! `{"name": "loss", "value": 0.1, "step": 3}`. `NaN`, `Infinity` and `-Infinity` (as Python writes
 //! them) and numbers outside the range of a double are accepted and passed on, so that the consumer
 //! can report them.
+//!
+//! A worker's sealed series has the same form. The agent adds lines to it for TensorBoard and MLflow
+//! points and for GPU samples, and those carry their own time.
 
 use serde_json::{Map, Value};
 
@@ -13,7 +16,11 @@ use crate::results::{not_finite, parse_value};
 /// Maximum number of distinct metrics per worker.
 pub const NAMES_MAX: usize = 1_000;
 /// Maximum length of a metric name, in bytes.
-const NAME_BYTES_MAX: usize = 200;
+pub const NAME_BYTES_MAX: usize = 200;
+/// The key of a point's own time in Unix milliseconds, in a line with `name` and `value`.
+pub const AT_MS_KEY: &str = "_at_ms";
+/// The start of the names of GPU samples, such as `runyard/gpu0/utilization`.
+pub const GPU_PREFIX: &str = "runyard/gpu";
 /// Maximum length of a line in bytes, including the newline. Longer lines are skipped and reported.
 const LINE_BYTES_MAX: usize = 1 << 20;
 /// Keys that hold a line's step, in order of preference.
@@ -28,10 +35,22 @@ pub struct Line {
     pub number: u64,
     /// The step, if the line has one.
     pub step: Option<i64>,
+    /// The time of the line's point in Unix milliseconds, if the agent recorded it.
+    pub at_ms: Option<u64>,
     /// Each metric's name and value, which may be NaN or infinite.
     pub values: Vec<(String, f64)>,
     /// The reason the line, or its first rejected metric, was skipped.
     pub refused: Option<String>,
+}
+
+/// Returns whether `name` can be the name of a metric.
+pub fn is_valid_name(name: &str) -> bool {
+    !name.is_empty() && name.len() <= NAME_BYTES_MAX && !name.contains(char::is_control)
+}
+
+/// Returns the name of a GPU sample's curve, such as `gpu0/utilization`, or `None` for a metric.
+pub fn gpu_curve_name(name: &str) -> Option<&str> {
+    name.strip_prefix("runyard/").filter(|_| name.starts_with(GPU_PREFIX))
 }
 
 /// A streaming parser for metric lines. Input chunks may be split at any byte.
@@ -103,6 +122,7 @@ impl Line {
         self.step = STEP.iter().find_map(|key| whole(object.get(*key)?));
         if let (Some(Value::String(name)), Some(value)) = (object.get("name"), object.get("value"))
         {
+            self.at_ms = object.get(AT_MS_KEY).and_then(Value::as_u64);
             match number(value) {
                 Some(value) => self.put(name.clone(), value),
                 None => self.refuse("`value` is not a number".into()),
@@ -121,7 +141,7 @@ impl Line {
     }
 
     fn put(&mut self, name: String, value: f64) {
-        if name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
+        if !is_valid_name(&name) {
             let shown: String = name.chars().take(40).flat_map(char::escape_default).collect();
             self.refuse(format!(
                 "invalid metric name `{shown}` (must be 1 to {NAME_BYTES_MAX} bytes, without control \
@@ -198,6 +218,16 @@ mod tests {
             let line = line_of(when);
             assert_eq!((line.step, line.values.len()), (step, 1), "{when}: {line:?}");
         }
+    }
+
+    #[test]
+    fn only_a_line_with_name_and_value_has_its_own_time() {
+        let point = line(r#"{"name": "runyard/gpu0/utilization", "value": 1, "_at_ms": 7}"#);
+        assert_eq!(point.at_ms, Some(7));
+        assert_eq!(gpu_curve_name(&point.values[0].0), Some("gpu0/utilization"));
+        assert_eq!(gpu_curve_name("runyard/loss"), None);
+        let flat = line(r#"{"loss": 1, "_at_ms": 7}"#);
+        assert_eq!((flat.at_ms, flat.values.len()), (None, 2));
     }
 
     #[test]

@@ -24,12 +24,15 @@ struct OpenChannels {
     bulk: Channel,
     exec: Channel,
     tails: Channel,
+    tracking: Channel,
+    artifacts: Channel,
 }
 
 impl OpenChannels {
     fn new(target: &ClusterTarget) -> Self {
         let (unary, bulk) = (target.lazy(), target.lazy_for_long_messages());
-        Self { unary, bulk, exec: target.lazy(), tails: target.lazy() }
+        let (tracking, artifacts) = (target.lazy(), target.lazy_for_long_messages());
+        Self { unary, bulk, exec: target.lazy(), tails: target.lazy(), tracking, artifacts }
     }
 }
 
@@ -60,6 +63,17 @@ impl AgentChannels {
     /// fills the connection.
     pub(crate) fn tails(&self) -> Channel {
         self.lock().tails.clone()
+    }
+
+    /// Returns the channel for stages' MLflow requests, kept separate so that they cannot delay the
+    /// agent's own.
+    pub(crate) fn tracking(&self) -> Channel {
+        self.lock().tracking.clone()
+    }
+
+    /// Returns the channel for stages' MLflow artifacts, which can be large and be read slowly.
+    pub(crate) fn artifacts(&self) -> Channel {
+        self.lock().artifacts.clone()
     }
 
     /// Makes later requests open new connections, with the current certificate of `target` and to

@@ -1,39 +1,70 @@
 //! Ships a running worker's metrics: the latest values go into its report, and all lines into the
 //! store.
 
-use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use runyard_blobs::segment::SegmentRecord;
-use runyard_proto::agent::{Channel, RungValues, WorkerReport};
+use runyard_proto::agent::{Channel, WorkerReport};
 use runyard_runtime::clock;
-use tokio::time::Instant;
 
 use super::LogContext;
+use super::gpu_samples::GpuSampler;
+use super::seal_schedule::SealSchedule;
+use super::series_queue::{SeriesPosition, SeriesQueue};
 use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
 use crate::fault::{WorkerFailure, blocking};
-use crate::worker::{MetricsTracker, SERIES_BYTES_MAX, WorkerHandle, open_stage_file};
+use crate::worker::{
+    self, MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_BYTES_MAX, WorkerHandle,
+};
 
-/// Interval between size checks of the metrics file.
+/// Interval between checks for new metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum time that lines wait before they are sealed into the store.
-const SEAL_AFTER: Duration = Duration::from_secs(30);
+/// Bytes of merged points that are read at a time.
+const READ_BYTES: u64 = 1 << 20;
+/// How often shipping starts over from the coordinator's offset after a rejected segment.
+const RESTARTS_MAX: usize = 3;
 
 /// Ships a worker's metrics until the worker ends.
 pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
-    let file = job.workspace(&ctx.paths).metrics();
-    let mut series = MetricsShipper::new(ctx, job);
+    for restart in 0..=RESTARTS_MAX {
+        // Part of an adopted worker's series may already be sealed; resume from there.
+        let may_be_sealed = restart > 0 || job.is_adopted();
+        match ship(ctx, job, may_be_sealed).await {
+            Ok(()) | Err(SegmentSealError::Unknown) => return,
+            Err(SegmentSealError::OffsetMismatch) => {}
+        }
+    }
+    tracing::warn!(worker = %job.key, "failed to seal metrics; the series ends early");
+}
+
+async fn ship(
+    ctx: &Arc<LogContext>,
+    job: &Arc<WorkerHandle>,
+    may_be_sealed: bool,
+) -> Result<(), SegmentSealError> {
+    let mut sealed = SeriesPosition::default();
+    if may_be_sealed {
+        let offset = upload::sealed_to(ctx, &job.key, Channel::Metrics).await?;
+        sealed = SeriesPosition::load(&job.folder(&ctx.paths), offset);
+    }
+    let mut series = MetricsShipper::new(ctx, job, sealed);
     loop {
         let over = tokio::time::timeout(POLL_INTERVAL, job.ended()).await.is_ok();
-        let size = file.symlink_metadata().map_or(0, |meta| meta.len());
-        if size > series.read_to && !series.read().await {
-            return;
+        let has_read = series.read_stage_file().await?;
+        let has_merged = series.merge(over).await;
+        if has_read || has_merged {
+            series.report();
         }
-        if series.seal(over).await.is_err() || over {
-            return;
+        series.queue_merged(over).await?;
+        if over {
+            let is_empty = series.queue.end().offset == 0;
+            return if is_empty { Ok(()) } else { series.seal(true).await };
+        }
+        if series.schedule.is_due(&ctx.early_seals, Instant::now()) {
+            series.seal(false).await?;
         }
     }
 }
@@ -41,129 +72,137 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
 struct MetricsShipper {
     ctx: Arc<LogContext>,
     job: Arc<WorkerHandle>,
+    /// The values in `$RUNYARD_METRICS` up to offset `read_to`.
     metrics: MetricsTracker,
     read_to: u64,
-    /// The series is sealed up to this offset. `None` until the coordinator has been asked.
-    sealed_to: Option<u64>,
-    /// Records read but not yet sealed.
-    waiting: Vec<SegmentRecord>,
-    waiting_bytes: usize,
-    waiting_since: Option<Instant>,
+    merged: MergedSummary,
+    gpus: GpuSampler,
+    queue: SeriesQueue,
+    schedule: SealSchedule,
+    /// The number of rungs in the last report.
+    rungs_reported: usize,
 }
 
 impl MetricsShipper {
-    fn new(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> Self {
+    fn new(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>, sealed: SeriesPosition) -> Self {
         Self {
             ctx: ctx.clone(),
             job: job.clone(),
             metrics: MetricsTracker::new(job.spec().rung_rule.as_ref()),
             read_to: 0,
-            sealed_to: None,
-            waiting: Vec::new(),
-            waiting_bytes: 0,
-            waiting_since: None,
+            merged: MergedSummary::default(),
+            gpus: GpuSampler::default(),
+            queue: SeriesQueue::new(sealed),
+            schedule: SealSchedule::default(),
+            rungs_reported: 0,
         }
     }
 
-    /// Reads newly written metrics. Returns `false` if the file is no longer readable or sealing
-    /// fails.
-    async fn read(&mut self) -> bool {
-        if self.sealed_to.is_none() {
-            match upload::sealed_to(&self.ctx, &self.job.key, Channel::Metrics).await {
-                Ok(at) => self.sealed_to = Some(at),
-                Err(_) => return false,
-            }
-        }
-        let sealed = self.sealed_to.unwrap_or(0);
-        let count = |rungs: Option<&RungValues>| rungs.map_or(0, |rungs| rungs.values.len());
-        let rungs_before = count(self.metrics.rungs());
-        let root = self.job.folder(&self.ctx.paths).join("space");
-        loop {
-            let (root, from) = (root.clone(), self.read_to);
-            let bytes = match blocking(move || chunk(&root, from)).await {
-                Ok(bytes) => bytes,
-                Err(fault) => {
-                    tracing::info!(worker = %self.job.key, reason = fault.reason, "metrics");
-                    return false;
-                }
-            };
-            if bytes.is_empty() {
-                break;
-            }
+    /// Reads and queues what is new in `$RUNYARD_METRICS`. Returns whether there was any.
+    async fn read_stage_file(&mut self) -> Result<bool, SegmentSealError> {
+        let file = self.job.workspace(&self.ctx.paths).metrics().symlink_metadata();
+        let size = file.ok().filter(|meta| meta.is_file()).map_or(0, |meta| meta.len());
+        let before = self.read_to;
+        while self.read_to < size {
+            let (root, from) = (self.job.folder(&self.ctx.paths).join("space"), self.read_to);
+            let bytes = blocking(move || worker::read_metrics_chunk(&root, from)).await;
+            let Some(bytes) = self.or_log(bytes).filter(|bytes| !bytes.is_empty()) else { break };
             self.metrics.push(&bytes);
-            let end = self.read_to + bytes.len() as u64;
-            self.keep(&bytes, sealed);
-            self.read_to = end;
-            if self.waiting_bytes >= SEGMENT_BYTES
-                && self.seal_pending_records(false).await.is_err()
-            {
-                return false;
-            }
+            self.queue.push_stage(from, &bytes, clock::utc_ms());
+            self.read_to += bytes.len() as u64;
+            self.note_queued(true).await?;
         }
-        let last = self.metrics.last().clone();
-        let end = self.read_to;
+        Ok(self.read_to > before)
+    }
+
+    /// Merges what is new in the other sources. Returns whether there were metrics among it.
+    async fn merge(&mut self, over: bool) -> bool {
+        let (paths, spec) = (&self.ctx.paths, self.job.spec());
+        let merged = if over {
+            worker::merge_all_metrics(paths, &self.job).await
+        } else {
+            let gpu_lines = match spec.devices.is_empty() {
+                true => Vec::new(),
+                false => self.gpus.take(&spec.devices, &self.ctx.devices.samples()),
+            };
+            worker::merge_new_metrics(paths, &self.job, gpu_lines).await
+        };
+        let Some(merged) = self.or_log(merged) else { return false };
+        let has_metrics = merged.metric_bytes > self.merged.metric_bytes;
+        self.merged = merged;
+        has_metrics
+    }
+
+    fn report(&mut self) {
+        let mut found = WorkerReport {
+            metrics: self.metrics.last().clone(),
+            rungs: self.metrics.rungs().cloned(),
+            ..WorkerReport::default()
+        };
+        self.merged.add_to(&mut found, false);
+        let rungs = found.rungs.as_ref().map_or(0, |rungs| rungs.values.len());
+        let end = (self.read_to + self.merged.metric_bytes).min(SERIES_BYTES_MAX);
         let update = |report: &mut WorkerReport| {
             // When the worker ends, the whole file is read again; do not overwrite those final
             // values.
             if report.exit.is_none() {
-                report.metrics = last;
-                report.metrics_end = end.min(SERIES_BYTES_MAX);
-                report.rungs = self.metrics.rungs().cloned();
+                (report.metrics, report.rungs, report.metrics_end) =
+                    (found.metrics, found.rungs, end);
             }
         };
         // The leader may stop the trial at a new rung, so that report does not wait.
-        if count(self.metrics.rungs()) > rungs_before {
+        if rungs > std::mem::replace(&mut self.rungs_reported, rungs) {
             self.ctx.outbox.update_soon(&self.job.key, update);
         } else {
             self.ctx.outbox.update_later(&self.job.key, update);
         }
-        true
     }
 
-    /// Queues the bytes after offset `sealed` for sealing.
-    fn keep(&mut self, bytes: &Bytes, sealed: u64) {
-        let skip = usize::try_from(sealed.saturating_sub(self.read_to)).unwrap_or(usize::MAX);
-        // Cap the series so that one worker cannot exhaust the store or its readers.
-        let room = SERIES_BYTES_MAX.saturating_sub(self.read_to);
-        let end = usize::try_from(room).unwrap_or(usize::MAX).min(bytes.len());
-        if skip >= end {
-            return;
+    async fn queue_merged(&mut self, over: bool) -> Result<(), SegmentSealError> {
+        let end = self.merged.bytes;
+        if over {
+            self.queue.finish_stage(self.queue.end().merged < end, clock::utc_ms());
         }
-        let data = bytes.slice(skip..end);
-        self.waiting_bytes += data.len();
-        self.waiting_since.get_or_insert_with(Instant::now);
-        self.waiting.push(SegmentRecord {
-            offset: self.read_to + skip as u64,
-            at_ms: clock::utc_ms(),
-            stderr: false,
-            data,
-            cut_bytes: 0,
-        });
-    }
-
-    async fn seal(&mut self, over: bool) -> Result<(), SegmentSealError> {
-        let due = self.waiting_since.is_some_and(|since| since.elapsed() >= SEAL_AFTER);
-        if over && self.read_to > 0 || due {
-            return self.seal_pending_records(over).await;
+        while self.queue.accepts_merged() && self.queue.end().merged < end {
+            let (folder, from) = (self.job.folder(&self.ctx.paths), self.queue.end().merged);
+            let lines = blocking(move || {
+                merged_lines(&folder, from, end).map_err(|it| WorkerFailure::with_cause_chain(&it))
+            });
+            let lines = lines.await;
+            let Some(lines) = self.or_log(lines) else { break };
+            self.queue.push_merged(lines, clock::utc_ms());
+            self.note_queued(from < self.merged.metric_bytes).await?;
         }
         Ok(())
     }
 
-    async fn seal_pending_records(&mut self, last: bool) -> Result<(), SegmentSealError> {
-        let (ctx, key) = (&self.ctx, &self.job.key);
-        let records = std::mem::take(&mut self.waiting);
-        (self.waiting_bytes, self.waiting_since) = (0, None);
-        let end = self.read_to.min(SERIES_BYTES_MAX);
-        let from = records.first().map_or(end, |record| record.offset);
+    /// Starts the wait of the queued records, or seals them if they fill a segment.
+    async fn note_queued(&mut self, has_metrics: bool) -> Result<(), SegmentSealError> {
+        match self.queue.end().offset - self.queue.start() {
+            0 => {}
+            bytes if bytes >= SEGMENT_BYTES as u64 => self.seal(false).await?,
+            _ => self.schedule.queued(has_metrics, Instant::now()),
+        }
+        Ok(())
+    }
+
+    async fn seal(&mut self, last: bool) -> Result<(), SegmentSealError> {
+        let (from, end) = (self.queue.start(), self.queue.end());
+        self.schedule.sealed();
         let mut draft = SegmentBuilder::new(from);
-        let pushed = records.iter().try_for_each(|record| draft.push(record));
-        let part = match pushed.and_then(|()| draft.finish()) {
-            Ok(part) => part,
-            Err(error) => {
-                tracing::warn!(worker = %key, %error, "failed to build metrics segment");
-                return Err(SegmentSealError::OffsetMismatch);
-            }
-        };
+        let pushed = self.queue.take().iter().try_for_each(|record| draft.push(record));
+        let (ctx, key) = (&self.ctx, &self.job.key);
+        let part = pushed.and_then(|()| draft.finish()).map_err(|error| {
+            tracing::warn!(worker = %key, %error, "failed to build metrics segment");
+            SegmentSealError::OffsetMismatch
+        })?;
+        // Without merged points, an offset in the series is the same in `$RUNYARD_METRICS`.
+        if end.merged > 0 {
+            let folder = self.job.folder(&ctx.paths);
+            let save = move || end.save(&folder).map_err(|it| WorkerFailure::with_cause_chain(&it));
+            let saved = blocking(save).await;
+            self.or_log(saved);
+        }
         let sealed = match part {
             Some(part) => {
                 upload::upload_and_seal_segment(ctx, key, Channel::Metrics, &part, last).await?
@@ -171,20 +210,25 @@ impl MetricsShipper {
             None if last => upload::close(ctx, key, Channel::Metrics, from).await?,
             None => return Ok(()),
         };
-        self.sealed_to = Some(sealed);
-        Ok(())
+        // A seal of the previous agent process may have arrived late.
+        if sealed == end.offset { Ok(()) } else { Err(SegmentSealError::OffsetMismatch) }
+    }
+
+    /// Logs a failure to read or write a file. The next poll tries again.
+    fn or_log<T>(&self, result: Result<T, WorkerFailure>) -> Option<T> {
+        let log = |fault: &WorkerFailure| {
+            tracing::debug!(worker = %self.job.key, reason = fault.reason, "failed to access metrics");
+        };
+        result.inspect_err(log).ok()
     }
 }
 
-/// Reads up to 1 MiB of the metrics file at `from`. The stage controls the file, so it may be
-/// missing or not a regular file.
-fn chunk(root: &Path, from: u64) -> Result<Bytes, WorkerFailure> {
-    let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::failure)?;
-    let read = |file: &mut std::fs::File| {
-        file.seek(SeekFrom::Start(from))?;
-        let mut bytes = Vec::new();
-        file.take(1 << 20).read_to_end(&mut bytes)?;
-        Ok::<_, std::io::Error>(bytes)
-    };
-    read(&mut file).map(Bytes::from).map_err(|error| WorkerFailure::error(error.to_string()))
+/// Reads the next whole lines of the merged points, between the offsets `from` and `end`.
+fn merged_lines(folder: &Path, from: u64, end: u64) -> std::io::Result<Bytes> {
+    let mut bytes = vec![0; (end - from).min(READ_BYTES) as usize];
+    fs_err::File::open(folder.join(MERGED_POINTS_FILE))?.file().read_exact_at(&mut bytes, from)?;
+    if let Some(last) = bytes.iter().rposition(|byte| *byte == b'\n') {
+        bytes.truncate(last + 1);
+    }
+    Ok(bytes.into())
 }

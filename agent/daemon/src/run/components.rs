@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runyard_devices::DeviceManager;
 use runyard_gateway::Gateway;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cache::CacheContext;
 use crate::client::CoordinatorClient;
@@ -13,7 +13,8 @@ use crate::diagnostics::DiagnosticsContext;
 use crate::exec::ExecContext;
 use crate::health::metrics::MetricsContext;
 use crate::inbox::ReconcilerInbox;
-use crate::logs::{LogContext, TailContext};
+use crate::logs::{EarlySealLimit, LogContext, TailContext};
+use crate::mlflow::{self, MlflowContext};
 use crate::mounts::MountScanner;
 use crate::outbox::ReportOutbox;
 use crate::session::renewal::RenewalContext;
@@ -22,7 +23,9 @@ use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::tasks::{LoopWatchdog, TaskSpawner};
 use crate::upgrade::{self, UpgradeContext};
-use crate::worker::{DeviceUsageRecorder, ProcessHost, WorkerContext, WorkerRegistry};
+use crate::worker::{
+    DeviceUsageRecorder, MlflowAccess, ProcessHost, WorkerContext, WorkerRegistry,
+};
 
 /// The long-lived components of a running agent. Only startup and shutdown see all of them; each
 /// subsystem gets a context with the ones that it uses.
@@ -33,6 +36,7 @@ pub(super) struct Components {
     pub(super) stores: Arc<LocalStores>,
     pub(super) devices: Arc<DeviceManager>,
     pub(super) gateway: Option<Arc<Gateway>>,
+    pub(super) mlflow: Arc<MlflowAccess>,
     pub(super) mount_scanner: Arc<MountScanner>,
     pub(super) registry: Arc<WorkerRegistry>,
     pub(super) outbox: Arc<ReportOutbox>,
@@ -50,6 +54,7 @@ impl Components {
             host: self.host.clone(),
             stores: self.stores.clone(),
             devices: self.devices.clone(),
+            mlflow: self.mlflow.clone(),
             mount_scanner: self.mount_scanner.clone(),
             registry: self.registry.clone(),
             outbox: self.outbox.clone(),
@@ -64,7 +69,20 @@ impl Components {
             paths: self.paths.clone(),
             outbox: self.outbox.clone(),
             client: self.client.clone(),
+            devices: self.devices.clone(),
+            early_seals: EarlySealLimit::default(),
             stop: self.tasks.stop.clone(),
+        })
+    }
+
+    pub(super) fn mlflow_context(&self) -> Arc<MlflowContext> {
+        Arc::new(MlflowContext {
+            paths: self.paths.clone(),
+            access: self.mlflow.clone(),
+            registry: self.registry.clone(),
+            client: self.client.clone(),
+            tasks: self.tasks.clone(),
+            requests: Arc::new(Semaphore::new(mlflow::REQUESTS_MAX)),
         })
     }
 

@@ -26,6 +26,7 @@ use crate::error::AgentError;
 use crate::gpus;
 use crate::health::{self, NodePressure, metrics};
 use crate::inbox::ReconcilerInbox;
+use crate::mlflow::{self, MlflowListener};
 use crate::mounts::MountScanner;
 use crate::outbox::ReportOutbox;
 use crate::reconciler::{self, Reconciler};
@@ -87,6 +88,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         Some(address) => Some(metrics::listen(address).await?),
         None => None,
     };
+    let mlflow_listener = MlflowListener::bind(&paths).await?;
     let (inbox, inputs) = ReconcilerInbox::channel();
     let core = AgentCore::new(paths.load_desired_set_version());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
@@ -102,6 +104,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         }),
         devices: host.devices,
         gateway: gateway.map(Arc::new),
+        mlflow: mlflow_listener.access.clone(),
         mount_scanner: Arc::new(MountScanner::new(config.mounts.clone())),
         outbox: Arc::default(),
         inbox,
@@ -132,6 +135,7 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     if let Some(listener) = scraped {
         tasks.spawn_io("metrics", metrics::serve(agent.metrics_context(), tasks.clone(), listener));
     }
+    tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
     tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
     tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
     let (cleanup_tx, cleanup_rx) = mpsc::unbounded_channel();

@@ -52,6 +52,7 @@ fn revision(project: &ProjectName, one: &wire::RouteRevision) -> Result<RouteRev
 
 /// Returns the gateway's report on each revision.
 pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionReport> {
+    let bounds = runyard_gateway::LATENCY_BUCKETS_MS.map(|ms| ms.try_into().unwrap_or(u32::MAX));
     let all = gateway.reports().into_iter().map(|report| wire::RevisionReport {
         project: report.project.to_string(),
         deployment: report.deployment.to_string(),
@@ -66,6 +67,7 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         reason: report.reason,
         failed: report.failed,
         affected: report.affected,
+        latency_ms: bounds.into_iter().chain([u32::MAX]).zip(report.latency).collect(),
     });
     all.collect()
 }

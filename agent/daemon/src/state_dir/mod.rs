@@ -82,6 +82,10 @@ impl AgentPaths {
     pub(crate) fn devices(&self) -> PathBuf {
         self.root.join(DEVICES_FILE)
     }
+    /// Returns the path of the file with the MLflow endpoint's port and key.
+    pub(crate) fn mlflow_endpoint(&self) -> PathBuf {
+        self.root.join("mlflow.json")
+    }
     fn memory(&self) -> PathBuf {
         self.root.join(AGENT_FILE)
     }

@@ -6,7 +6,7 @@ use runyard_devices::DeviceManager;
 use runyard_runtime::{Account, Isolation, Launcher, WorkerDirPool};
 
 use super::directory_pool::WorkspacePool;
-use super::{WorkerHandle, WorkerRegistry};
+use super::{MlflowAccess, WorkerHandle, WorkerRegistry};
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
 use crate::inbox::ReconcilerInbox;
@@ -24,6 +24,7 @@ pub(crate) struct WorkerContext {
     pub(crate) host: Arc<ProcessHost>,
     pub(crate) stores: Arc<LocalStores>,
     pub(crate) devices: Arc<DeviceManager>,
+    pub(crate) mlflow: Arc<MlflowAccess>,
     pub(crate) mount_scanner: Arc<MountScanner>,
     pub(crate) registry: Arc<WorkerRegistry>,
     pub(crate) outbox: Arc<ReportOutbox>,

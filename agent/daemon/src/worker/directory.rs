@@ -4,6 +4,8 @@
 //! * `report`: the collected result, if collecting it again would be costly.
 //! * `uses`: the device usage.
 //! * `space/`: the workspace.
+//! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
+//!   not from `$RUNYARD_METRICS`, and how far they are merged and sealed.
 //! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
 //!   container, and the marker of a checkpoint request.
 //! * `over-share`: why the agent stops the worker, if it exceeded its share of GPU memory.

@@ -11,14 +11,18 @@ use runyard_runtime::environment::EnvironmentPin;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 use runyard_runtime::{ExitStatus, WorkerDir, WorkerError};
 use runyard_types::{Digest, WorkerKey};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::checkpoints::CheckpointWatcher;
 use super::gpu_share::ShareState;
+use super::merged_metrics::MergedMetrics;
 use super::prepare::PreparedWorker;
 use super::watcher::WorkerEvents;
 use crate::state_dir::AgentPaths;
+
+/// Maximum concurrent MLflow requests of one worker. Others wait.
+const MLFLOW_REQUESTS_MAX: usize = 32;
 
 /// The state of one worker, for as long as the agent tracks it.
 #[derive(Debug)]
@@ -38,6 +42,9 @@ pub(crate) struct WorkerHandle {
     until_ms: watch::Sender<u64>,
     /// The checkpoint state. The lock is held while checkpoints are saved.
     pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointWatcher>>,
+    pub(super) merged_metrics: MergedMetrics,
+    /// Keeps one worker from taking all of the MLflow endpoint's capacity.
+    pub(crate) mlflow_requests: Arc<Semaphore>,
     inner: Mutex<WorkerHandleState>,
 }
 
@@ -126,6 +133,8 @@ impl WorkerHandle {
             finished: watch::Sender::new(false),
             until_ms: watch::Sender::new(0),
             checkpoint_dir: tokio::sync::Mutex::default(),
+            merged_metrics: MergedMetrics::default(),
+            mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             inner: Mutex::new(WorkerHandleState {
                 wanted,
                 prepared: None,

@@ -1,15 +1,29 @@
 //! Tracks the latest values of the metrics that a stage writes to `$RUNYARD_METRICS`.
 
 use std::collections::BTreeMap;
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::path::Path;
 
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
 use runyard_proto::agent::{RungRule, RungValues};
 
+use super::open_stage_file;
 use super::rungs::RungTracker;
+use crate::fault::WorkerFailure;
 
 /// Maximum bytes of a worker's metrics that are stored as a series. The latest values cover the
 /// whole file regardless.
 pub(crate) const SERIES_BYTES_MAX: u64 = 256 << 20;
+
+/// Reads up to 1 MiB of `$RUNYARD_METRICS` in the workspace `root`, at offset `from`. The stage
+/// controls the file, so it may be missing or not a regular file.
+pub(crate) fn read_metrics_chunk(root: &Path, from: u64) -> Result<Vec<u8>, WorkerFailure> {
+    let mut file = open_stage_file(root, "run/metrics.jsonl").map_err(WorkerFailure::failure)?;
+    let mut bytes = Vec::new();
+    let read =
+        file.seek(SeekFrom::Start(from)).and_then(|_| file.take(1 << 20).read_to_end(&mut bytes));
+    read.map(|_| bytes).map_err(|error| WorkerFailure::error(error.to_string()))
+}
 
 /// Tracks the latest value of each metric, from input that may be split mid-line.
 #[derive(Debug, Default)]

@@ -21,7 +21,9 @@ mod hub_cache;
 mod inputs;
 mod lease;
 mod library_setup;
+mod merged_metrics;
 mod metrics;
+mod mlflow_access;
 mod operator_settings;
 mod outcome;
 mod output_values;
@@ -54,7 +56,12 @@ pub(crate) use framework_caches::{FrameworkCache, FrameworkCaches};
 pub(crate) use gpu_share::watch_gpu_shares;
 pub(crate) use handle::{CompletionAction, WorkerHandle};
 pub(crate) use lease::renew_lease;
-pub(crate) use metrics::{MetricsTracker, SERIES_BYTES_MAX};
+pub(crate) use merged_metrics::{
+    MERGED_POINTS_FILE, MergedSummary, MlflowPoint, MlflowRecord, merge_all_metrics,
+    merge_new_metrics, write_gpu_line,
+};
+pub(crate) use metrics::{MetricsTracker, SERIES_BYTES_MAX, read_metrics_chunk};
+pub(crate) use mlflow_access::MlflowAccess;
 pub(crate) use outcome::duration;
 pub(crate) use prepare::{prepare, try_prepare_inline};
 pub(crate) use publish::{publish, try_publish_inline};

@@ -20,6 +20,13 @@ pub(super) fn operator_settings() -> &'static [(String, String)] {
     &READ
 }
 
+/// Returns the MLflow server that the operator has chosen for stages, if any. Read once.
+pub(super) fn operator_mlflow_uri() -> Option<&'static str> {
+    static READ: LazyLock<Option<String>> =
+        LazyLock::new(|| std::env::var("MLFLOW_TRACKING_URI").ok());
+    READ.as_deref()
+}
+
 fn select(all: impl Iterator<Item = (String, String)>, nccl_conf: &str) -> Vec<(String, String)> {
     let is_passed = |(name, value): &(String, String)| {
         is_setting(name) && !value.is_empty() && !is_credential(name, value)
@@ -42,7 +49,8 @@ fn is_setting(name: &str) -> bool {
     (has_prefix && is_shell_name) || name == "TORCH_HOME"
 }
 
-fn is_credential(name: &str, value: &str) -> bool {
+/// Returns whether a variable may hold a credential.
+pub(super) fn is_credential(name: &str, value: &str) -> bool {
     const WORDS: [&str; 8] =
         ["TOKEN", "SECRET", "PASSWORD", "PASSWD", "CREDENTIAL", "_AUTH", "_KEY", "APIKEY"];
     let name = name.to_ascii_uppercase();

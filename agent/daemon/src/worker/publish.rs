@@ -15,8 +15,8 @@ use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
     MetricsTracker, SERIES_BYTES_MAX, WorkerContext, WorkerHandle, checkpoints, container,
-    device_usage, directory, gpu_share, hub_cache, outcome, output_values, result_files,
-    stage_files,
+    device_usage, directory, gpu_share, hub_cache, merged_metrics, outcome, output_values,
+    result_files, stage_files,
 };
 use crate::fault::{WorkerFailure, blocking, chain};
 use crate::mounts;
@@ -32,7 +32,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(600);
 const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fast path: collects the result of a worker that left only an exit status, as most small ones do,
-/// with four small disk reads. Returns `None` if there is more to collect, or if these reads cannot
+/// with a few small disk reads. Returns `None` if there is more to collect, or if these reads cannot
 /// rule that out.
 pub(crate) fn try_publish_inline(
     ctx: &WorkerContext,
@@ -50,6 +50,9 @@ pub(crate) fn try_publish_inline(
     let no_outputs = spec.serve.is_some() || !has_outputs(&ctx.paths, job, &spec);
     let surveyed = !stopped && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
     if outcome == Outcome::Succeeded && (surveyed || !no_outputs) {
+        return None;
+    }
+    if !merged_metrics::has_nothing_to_merge(&ctx.paths, job) {
         return None;
     }
     note_left(job, &report);
@@ -131,12 +134,13 @@ async fn take(
     let ended = ended(ctx, job, &spec, stopped, report)?;
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
     let told = read_stage_files(&ctx.paths, job, report).await;
+    let merged = add_merged_metrics(&ctx.paths, job, stopped, report).await;
     if let Outcome::Ended { cause, reason } = ended {
         let described =
             outcome::built_in_failure(&spec, report).filter(|_| cause == Cause::Failure);
         return Err(described.unwrap_or(WorkerFailure { cause, reason }));
     }
-    told?;
+    told.and(merged)?;
     let root = job.folder(&ctx.paths).join(directory::SPACE);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         warn(report, warning);
@@ -283,6 +287,27 @@ async fn read_stage_files(
     report.summary = told.summary;
     report.detail = told.detail;
     refused.map_or(Ok(()), |why| Err(WorkerFailure::failure(why)))
+}
+
+/// Adds the stage's TensorBoard and MLflow metrics to `report`.
+async fn add_merged_metrics(
+    paths: &AgentPaths,
+    job: &Arc<WorkerHandle>,
+    stopped: bool,
+    report: &mut WorkerReport,
+) -> Result<(), WorkerFailure> {
+    let merged = merged_metrics::merge_all_metrics(paths, job).await?;
+    let was_killed = stopped || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
+    for warning in merged.add_to(report, was_killed) {
+        warn(report, warning);
+    }
+    let bytes = report.metrics_end + merged.metric_bytes;
+    if merged.metric_bytes > 0 && bytes > SERIES_BYTES_MAX {
+        let limit = ByteSize(SERIES_BYTES_MAX);
+        warn(report, format!("the task's curves end after {limit} of points; log less often"));
+    }
+    report.metrics_end = bytes.min(SERIES_BYTES_MAX);
+    Ok(())
 }
 
 /// Returns the sizes of the metrics, summary and output files. Most stages write none of them.

@@ -69,6 +69,14 @@ impl WorkerRegistry {
         self.lock().values().any(|job| job.uid == uid)
     }
 
+    /// Returns the first worker whose uid satisfies `is_wanted`.
+    pub(crate) fn find_by_uid(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Option<Arc<WorkerHandle>> {
+        self.lock().values().find(|job| is_wanted(&job.uid)).cloned()
+    }
+
     /// Returns whether any worker remains that the cluster has not finished with.
     pub(crate) fn has_workers(&self) -> bool {
         !self.lock().is_empty()

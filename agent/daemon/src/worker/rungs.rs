@@ -10,17 +10,22 @@ pub(super) struct RungTracker {
     reached: RungValues,
     /// The number of points so far, which is the step of a point that has none.
     points: u64,
+    is_resumed: bool,
 }
 
 impl RungTracker {
     pub(super) fn new(rule: &RungRule) -> Self {
         let reached = RungValues { metric: rule.metric.clone(), ..RungValues::default() };
-        Self { steps: rule.steps.clone(), reached, points: 0 }
+        Self { steps: rule.steps.clone(), reached, points: 0, is_resumed: rule.is_resumed }
     }
 
     pub(super) fn take(&mut self, line: &Line) {
         let point = line.values.iter().find(|(name, _)| *name == self.reached.metric);
         let Some((_, value)) = point else { return };
+        // The points before the checkpoint are unknown, so the count would name too early a rung.
+        if self.is_resumed && line.step.is_none() {
+            return;
+        }
         self.points += 1;
         let step = line.step.map_or(self.points, |step| u64::try_from(step).unwrap_or(0));
         // A point counts only for the last rung that it reaches. Otherwise a trial that reports
@@ -41,7 +46,12 @@ mod tests {
     use super::*;
 
     fn reached(points: &[(Option<i64>, &str, f64)]) -> Vec<(u64, f64)> {
-        let mut rungs = RungTracker::new(&RungRule { metric: "loss".into(), steps: vec![1, 3, 9] });
+        reached_by(false, points)
+    }
+
+    fn reached_by(is_resumed: bool, points: &[(Option<i64>, &str, f64)]) -> Vec<(u64, f64)> {
+        let rule = RungRule { metric: "loss".into(), steps: vec![1, 3, 9], is_resumed };
+        let mut rungs = RungTracker::new(&rule);
         for (step, name, value) in points {
             let values = vec![((*name).to_owned(), *value)];
             rungs.take(&Line { step: *step, values, ..Line::default() });
@@ -63,5 +73,10 @@ mod tests {
         let points =
             [(None, "loss", 0.9), (None, "lr", 1.0), (None, "loss", 0.8), (None, "loss", 0.7)];
         assert_eq!(reached(&points), [(1, 0.9), (3, 0.7)]);
+    }
+
+    #[test]
+    fn resumed_attempt_reaches_rungs_only_by_steps() {
+        assert_eq!(reached_by(true, &[(None, "loss", 0.3), (Some(9), "loss", 0.2)]), [(9, 0.2)]);
     }
 }

@@ -21,7 +21,7 @@ use super::env_vars::{NodeEnvContext, variables};
 use super::framework_caches::uses_framework_cache;
 use super::gpu_numbers::gpu_numbers;
 use super::library_setup::{LibraryHost, LibrarySetup, library_setup};
-use super::operator_settings::operator_settings;
+use super::operator_settings::{operator_mlflow_uri, operator_settings};
 use super::prepare::PreparedWorker;
 use super::secrets::{self, WorkerSecrets};
 use super::{
@@ -161,6 +161,7 @@ fn shim_spec(
         master_port: u16::try_from(wanted.master_port).unwrap_or(0),
     };
     let mut env = variables(&spec, &space, prepared, &here)?;
+    let mlflow = ctx.mlflow.configure((&job.uid, &spec), operator_mlflow_uri(), &mut env);
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
     let argv = match &prepared.program {
@@ -187,7 +188,7 @@ fn shim_spec(
             WorkerSpec { argv, direct, env, ..shim }
         }
         Some(image) => {
-            let argv = with_defaults(argv, &libraries.image_defaults, gpus.as_ref());
+            let argv = with_defaults(mlflow.wrap(argv), &libraries.image_defaults, gpus.as_ref());
             let access = (user, libraries.mounts);
             container::shim_spec(ctx, job, prepared, image, (argv, env), access, limits)?
         }
@@ -199,7 +200,8 @@ fn shim_spec(
     };
     let shim = WorkerSpec {
         uid: job.uid.clone(),
-        notices: [prepared.snapshot.notices.clone(), libraries.notices].concat(),
+        notices: [prepared.snapshot.notices.clone(), libraries.notices, mlflow.notices].concat(),
+        masked: mlflow.masked,
         spool,
         limits,
         grace_ms: spec.grace_ms,

@@ -49,7 +49,7 @@ impl TextMasker {
             forms.extend(passwords.filter(|it| it.len() >= PASSWORD_MIN).map(str::to_owned));
         }
         let pairs: Vec<_> = forms.into_iter().map(|form| (String::new(), form)).collect();
-        Self(StageSecrets::from_pairs(&pairs).mask())
+        Self(StageSecrets::from_pairs(&pairs).mask(&[]))
     }
 
     pub(super) fn mask(&mut self, text: &str) -> String {

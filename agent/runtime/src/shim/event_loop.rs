@@ -238,7 +238,7 @@ impl<'a> ShimLoop<'a> {
             stream,
             pipe: File::from(pipe),
             is_wide: false,
-            mask: self.secrets.mask(),
+            mask: self.secrets.mask(&self.spec.masked),
         };
         self.outputs = vec![output(OutputStream::Stdout, out), output(OutputStream::Stderr, err)];
         Ok(signals)

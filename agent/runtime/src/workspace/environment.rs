@@ -68,8 +68,6 @@ pub struct StageEnv<'a> {
     pub inputs: Vec<(String, PathBuf)>,
     /// The UUIDs of the visible devices. An empty list hides all devices.
     pub devices: Vec<String>,
-    /// The MLflow tracking URI and run ID. Neither is set if the stage sets one of them itself.
-    pub mlflow: Option<(String, String)>,
     /// The Python environment, which is put first on `PATH`.
     pub venv: Option<&'a Path>,
     /// The worker's position in its gang, if any.
@@ -115,12 +113,6 @@ impl Workspace {
             if k != NCCL_INTERFACE || from.host.iter().all(|(name, _)| name != k) {
                 set(k, v.into());
             }
-        }
-        let own_mlflow =
-            from.own.iter().any(|(k, _)| k == "MLFLOW_TRACKING_URI" || k == "MLFLOW_RUN_ID");
-        if let Some((uri, run)) = from.mlflow.as_ref().filter(|_| !own_mlflow) {
-            set("MLFLOW_TRACKING_URI", uri.into());
-            set("MLFLOW_RUN_ID", run.into());
         }
         for (k, v) in named("parameters", "RUNYARD_PARAM_", &from.params)? {
             set(&k, v.into());
@@ -252,11 +244,10 @@ mod tests {
     fn stage_env_has_contract_variables_and_stage_additions() {
         let space = Workspace::open(Path::new("/w"));
         let host = [("PATH".into(), "/bin".into())];
-        let mut from = StageEnv {
+        let from = StageEnv {
             run: "digits-42",
             params: vec![("learning-rate".into(), "0.1".into())],
             inputs: vec![("model".into(), "/w/work/m".into())],
-            mlflow: Some(("http://m".into(), "r".into())),
             venv: Some(Path::new("/v")),
             host: &host,
             gang: Some(GangEnv {
@@ -276,11 +267,7 @@ mod tests {
         assert_eq!(get("PATH").as_deref(), Some("/v/bin:/bin"));
         assert_eq!(get("CUDA_VISIBLE_DEVICES").as_deref(), Some(""));
         assert_eq!((get("RANK").as_deref(), get("WORLD_SIZE").as_deref()), (Some("7"), Some("8")));
-        assert_eq!((get("A").as_deref(), get("MLFLOW_RUN_ID").as_deref()), (Some("b"), Some("r")));
-        from.own.push(("MLFLOW_TRACKING_URI".into(), "http://own".into()));
-        let env = space.stage_env(&from).expect("an environment");
-        assert_eq!(text(&env, "MLFLOW_TRACKING_URI").as_deref(), Some("http://own"));
-        assert_eq!(text(&env, "MLFLOW_RUN_ID"), None);
+        assert_eq!(get("A").as_deref(), Some("b"));
     }
 
     #[test]

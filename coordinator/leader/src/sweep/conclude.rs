@@ -36,7 +36,11 @@ fn describe_missing_metric(summary: &SweepSummary<'_>, least: usize) -> Option<S
     let names: BTreeSet<&String> = tasks().flat_map(|task| task.result.metrics.keys()).collect();
     let listed: Vec<_> = names.iter().take(NAMES_MAX).map(|name| format!("`{name}`")).collect();
     let remedy = match names.len() {
-        0 => "they reported no metrics; write it to $RUNYARD_METRICS".to_owned(),
+        0 => {
+            "they reported no metrics; write it to $RUNYARD_METRICS, or log it with TensorBoard or \
+              MLflow"
+                .to_owned()
+        }
         count => format!(
             "they reported {}{}; correct `tune.metric.name`",
             listed.join(", "),

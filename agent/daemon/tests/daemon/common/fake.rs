@@ -14,7 +14,7 @@ use runyard_proto::agent::{
     FromAgent, HeartbeatRequest, HeartbeatResponse, Hello, JoinRequest, JoinResponse,
     MeasureRequest, MeasureResponse, RenewRequest, Report, SealRequest, SealResponse,
     SecretsRequest, SecretsResponse, SurveyDone, SurveyReport, SurveyRequest, TailChunk, TailDone,
-    TailRequest, ToAgent, Welcome, WorkerReport, from_agent, to_agent,
+    TailRequest, ToAgent, TrackRequest, TrackResponse, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_transport::ca::{AGENT_LIFETIME, Ca};
@@ -319,6 +319,7 @@ type Answers = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>;
 impl Agent for Fake {
     type SessionStream = Answers;
     type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
+    type TrackStream = ReceiverStream<Result<TrackResponse, Status>>;
 
     async fn session(
         &self,
@@ -465,6 +466,13 @@ impl Agent for Fake {
         _: Request<Streaming<EnterOutput>>,
     ) -> Result<Response<Self::EnterStream>, Status> {
         Err(Status::cancelled("nobody asked for it"))
+    }
+
+    async fn track(
+        &self,
+        _: Request<Streaming<TrackRequest>>,
+    ) -> Result<Response<Self::TrackStream>, Status> {
+        Err(Status::unimplemented("Track"))
     }
 
     async fn secrets(

@@ -1,0 +1,185 @@
+//! Interleaves `$RUNYARD_METRICS` and the merged points into one series, at line boundaries.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use runyard_blobs::segment::SegmentRecord;
+use serde::{Deserialize, Serialize};
+
+use crate::state_dir::replace;
+use crate::worker::SERIES_BYTES_MAX;
+
+const POSITIONS_FILE: &str = "series-positions";
+/// Number of segment ends that are saved. An earlier agent process may have had a seal in flight.
+const POSITIONS_MAX: usize = 8;
+/// An incomplete line beyond this length is queued without waiting for its end.
+const PARTIAL_BYTES_MAX: usize = 1 << 20;
+
+/// An offset in a series, and the offsets in its two sources that it corresponds to.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct SeriesPosition {
+    pub(super) offset: u64,
+    pub(super) stage: u64,
+    pub(super) merged: u64,
+}
+
+impl SeriesPosition {
+    /// Returns the position of a series that is sealed up to `offset`. Blocks.
+    pub(super) fn load(folder: &Path, offset: u64) -> Self {
+        let before = saved_positions(folder).into_iter().filter(|it| it.offset <= offset);
+        let before = before.max_by_key(|it| it.offset).unwrap_or_default();
+        Self { offset, stage: before.stage + (offset - before.offset), merged: before.merged }
+    }
+
+    /// Saves the end of a segment that is about to be sealed. Blocks.
+    pub(super) fn save(self, folder: &Path) -> std::io::Result<()> {
+        let mut positions = saved_positions(folder);
+        positions.drain(..positions.len().saturating_sub(POSITIONS_MAX - 1));
+        positions.push(self);
+        replace(&folder.join(POSITIONS_FILE), &serde_json::to_vec(&positions)?)
+    }
+}
+
+fn saved_positions(folder: &Path) -> Vec<SeriesPosition> {
+    let saved = fs_err::read(folder.join(POSITIONS_FILE)).ok();
+    saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
+/// The records of a series that are not sealed yet.
+#[derive(Debug, Default)]
+pub(super) struct SeriesQueue {
+    /// The end of the queued records.
+    end: SeriesPosition,
+    records: Vec<SegmentRecord>,
+    /// The start of a line of `$RUNYARD_METRICS` that waits for its end.
+    partial: Vec<u8>,
+    /// Whether the series so far ends inside a line of `$RUNYARD_METRICS`.
+    is_mid_line: bool,
+}
+
+impl SeriesQueue {
+    /// Creates the queue of a series that is sealed up to `end`.
+    pub(super) fn new(end: SeriesPosition) -> Self {
+        Self { end, ..Self::default() }
+    }
+
+    pub(super) fn end(&self) -> SeriesPosition {
+        self.end
+    }
+
+    /// Returns the offset of the first queued record, or the end if there is none.
+    pub(super) fn start(&self) -> u64 {
+        self.records.first().map_or(self.end.offset, |record| record.offset)
+    }
+
+    pub(super) fn take(&mut self) -> Vec<SegmentRecord> {
+        std::mem::take(&mut self.records)
+    }
+
+    /// Takes the next bytes of `$RUNYARD_METRICS`, which start at offset `from` of that file.
+    pub(super) fn push_stage(&mut self, from: u64, bytes: &[u8], at_ms: u64) {
+        let sealed = usize::try_from(self.end.stage.saturating_sub(from)).unwrap_or(usize::MAX);
+        let (sealed, new) = bytes.split_at(sealed.min(bytes.len()));
+        if let Some(last) = sealed.last() {
+            self.is_mid_line = *last != b'\n';
+        }
+        self.partial.extend_from_slice(new);
+        let whole = self.partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let is_overlong = self.partial.len() - whole > PARTIAL_BYTES_MAX;
+        self.queue_stage(if is_overlong { self.partial.len() } else { whole }, at_ms);
+    }
+
+    /// Queues a last line of `$RUNYARD_METRICS` that has no newline. With `has_more`, ends it so that
+    /// merged lines can follow.
+    pub(super) fn finish_stage(&mut self, has_more: bool, at_ms: u64) {
+        self.queue_stage(self.partial.len(), at_ms);
+        if has_more && std::mem::take(&mut self.is_mid_line) {
+            self.queue(Bytes::from_static(b"\n"), at_ms);
+        }
+    }
+
+    fn queue_stage(&mut self, count: usize, at_ms: u64) {
+        if count == 0 {
+            return;
+        }
+        let rest = self.partial.split_off(count);
+        let bytes = std::mem::replace(&mut self.partial, rest);
+        self.is_mid_line = !bytes.ends_with(b"\n");
+        self.end.stage += count as u64;
+        self.queue(bytes.into(), at_ms);
+    }
+
+    /// Returns whether [`Self::push_merged`] may be called now.
+    pub(super) fn accepts_merged(&self) -> bool {
+        !self.is_mid_line && self.end.offset < SERIES_BYTES_MAX
+    }
+
+    /// Queues the next whole lines of the merged points.
+    pub(super) fn push_merged(&mut self, lines: Bytes, at_ms: u64) {
+        self.end.merged += lines.len() as u64;
+        self.queue(lines, at_ms);
+    }
+
+    fn queue(&mut self, mut data: Bytes, at_ms: u64) {
+        // Cap the series so that one worker cannot exhaust the store or its readers.
+        let room = SERIES_BYTES_MAX.saturating_sub(self.end.offset);
+        data.truncate(usize::try_from(room).unwrap_or(usize::MAX));
+        if !data.is_empty() {
+            let offset = self.end.offset;
+            self.end.offset += data.len() as u64;
+            self.records.push(SegmentRecord { offset, at_ms, stderr: false, data, cut_bytes: 0 });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(queue: &mut SeriesQueue) -> String {
+        let bytes = queue.take().into_iter().flat_map(|record| record.data).collect();
+        String::from_utf8(bytes).expect("text")
+    }
+
+    #[test]
+    fn merged_lines_never_split_a_line_of_the_stage() {
+        let mut queue = SeriesQueue::default();
+        queue.push_stage(0, b"one\ntw", 0);
+        queue.push_merged("A\n".into(), 0);
+        queue.push_stage(6, b"o\nthree", 0);
+        queue.finish_stage(true, 0);
+        queue.push_merged("B\n".into(), 0);
+        assert_eq!(text(&mut queue), "one\nA\ntwo\nthree\nB\n");
+        assert_eq!(queue.end(), SeriesPosition { offset: 18, stage: 13, merged: 4 });
+    }
+
+    #[test]
+    fn series_without_merged_lines_is_the_file_of_the_stage() {
+        let mut queue = SeriesQueue::default();
+        queue.push_stage(0, b"one\ntwo", 0);
+        queue.finish_stage(false, 0);
+        assert_eq!(text(&mut queue), "one\ntwo");
+    }
+
+    #[test]
+    fn series_continues_from_either_end_of_an_unacknowledged_segment() {
+        let folder = tempfile::tempdir().expect("a folder");
+        let load = |offset| SeriesPosition::load(folder.path(), offset);
+        let first = SeriesPosition { offset: 10, stage: 6, merged: 4 };
+        let second = SeriesPosition { offset: 30, stage: 10, merged: 20 };
+        first.save(folder.path()).expect("saved");
+        second.save(folder.path()).expect("saved");
+        assert_eq!([load(10), load(30)], [first, second]);
+        assert_eq!(load(4), SeriesPosition { offset: 4, stage: 4, merged: 0 });
+    }
+
+    #[test]
+    fn series_that_an_older_agent_sealed_inside_a_line_completes_that_line_first() {
+        let mut queue = SeriesQueue::new(SeriesPosition { offset: 6, stage: 6, merged: 0 });
+        queue.push_stage(0, b"one\ntw", 0);
+        assert!(!queue.accepts_merged());
+        queue.push_stage(6, b"o\n", 0);
+        assert!(queue.accepts_merged());
+        assert_eq!((queue.start(), text(&mut queue)), (6, "o\n".to_owned()));
+    }
+}

@@ -1,0 +1,110 @@
+//! The loopback endpoint through which stages reach the cluster's MLflow server.
+//!
+//! A stage's address ends in a secret that names its worker. The agent tunnels each request to the
+//! leader over its own authenticated connection, so the stage holds no token and trusts no CA.
+
+mod error;
+mod listener;
+mod logged_points;
+mod request_body;
+mod tunnel;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::http::header::CONTENT_TYPE;
+use axum::http::request::Parts;
+use axum::http::{Request, Uri};
+use axum::response::{IntoResponse as _, Response};
+use runyard_proto::agent::TrackRequestHead;
+use runyard_runtime::clock;
+use tokio::sync::Semaphore;
+
+pub(crate) use listener::{MlflowListener, serve};
+
+use error::EndpointError;
+use request_body::RequestBody;
+
+use crate::client::CoordinatorClient;
+use crate::state_dir::AgentPaths;
+use crate::tasks::TaskSpawner;
+use crate::worker::{MlflowAccess, MlflowRecord, WorkerHandle, WorkerRegistry};
+
+/// Maximum concurrent requests of all workers. Others wait.
+pub(crate) const REQUESTS_MAX: usize = 256;
+
+/// The parts of the agent needed to serve stages' MLflow requests.
+#[derive(Debug)]
+pub(crate) struct MlflowContext {
+    pub(crate) paths: AgentPaths,
+    pub(crate) access: Arc<MlflowAccess>,
+    pub(crate) registry: Arc<WorkerRegistry>,
+    pub(crate) client: Arc<CoordinatorClient>,
+    pub(crate) tasks: TaskSpawner,
+    /// Has [`REQUESTS_MAX`] permits.
+    pub(crate) requests: Arc<Semaphore>,
+}
+
+/// Answers one request. The client's own credentials, which are meant for another server, are
+/// ignored and not passed on.
+async fn respond(ctx: &MlflowContext, request: Request<Body>) -> Response {
+    let (parts, body) = request.into_parts();
+    let mut body = RequestBody::new(body);
+    let response = forward(ctx, &parts, &mut body).await;
+    // A client that is still sending would see a reset instead of the response.
+    body.discard_rest().await;
+    response.unwrap_or_else(EndpointError::into_response)
+}
+
+async fn forward(
+    ctx: &MlflowContext,
+    request: &Parts,
+    body: &mut RequestBody,
+) -> Result<Response, EndpointError> {
+    let at_ms = clock::utc_ms();
+    let (job, path_and_query) = authenticate(ctx, &request.uri).ok_or(EndpointError::Expired)?;
+    let content_type = request.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let head = TrackRequestHead {
+        project: job.key.attempt.task.project.to_string(),
+        worker: job.key.to_string(),
+        method: request.method.to_string(),
+        path_and_query: path_and_query.to_owned(),
+        content_type: content_type.unwrap_or_default().to_owned(),
+    };
+    // The semaphores are never closed.
+    let own = job.mlflow_requests.clone().acquire_owned().await.ok();
+    let permits = [own, ctx.requests.clone().acquire_owned().await.ok()];
+    if path_and_query.starts_with("/api/2.0/mlflow-artifacts/") {
+        return tunnel::transfer_artifact(ctx, &head, body, permits).await;
+    }
+    let call = tunnel::call(ctx, &head, body).await?;
+    if call.head.is_task_metrics {
+        let record = logged_points::of_request(&call.request, at_ms).ok_or_else(|| {
+            EndpointError::BadRequest("the agent cannot read the metrics in this request".into())
+        })?;
+        keep(job.folder(&ctx.paths), record).await?;
+    } else if request.uri.path().ends_with("/runs/create")
+        && let Some(record) = logged_points::of_created_run(&call.response, at_ms)
+    {
+        // Without it, only the run's first point could be taken for that of a later run.
+        let _ = keep(job.folder(&ctx.paths), record).await;
+    }
+    Ok(tunnel::http_response(&call.head, call.response.into()))
+}
+
+/// Returns the running worker whose secret the path starts with, and the rest of the path and query.
+fn authenticate<'a>(ctx: &MlflowContext, uri: &'a Uri) -> Option<(Arc<WorkerHandle>, &'a str)> {
+    let path = uri.path_and_query()?.as_str().strip_prefix('/')?;
+    let (secret, rest) = path.split_at(path.find('/')?);
+    let job = ctx.registry.find_by_uid(ctx.access.verifier(secret)?)?;
+    (!job.is_finished()).then_some((job, rest))
+}
+
+/// Leaves a record for the worker's series.
+async fn keep(folder: PathBuf, record: MlflowRecord) -> Result<(), EndpointError> {
+    let kept = tokio::task::spawn_blocking(move || record.append(&folder)).await;
+    kept.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {
+        EndpointError::Unavailable(format!("failed to store the metrics on the node: {error}"))
+    })
+}

@@ -1,0 +1,113 @@
+//! Finds the TensorBoard event files in a workspace, without following symlinks.
+
+use nix::dir::{Dir, Type};
+use nix::fcntl::AtFlags;
+use nix::sys::stat::{FileStat, SFlag, fstat, fstatat};
+use runyard_blobs::RelPath;
+use runyard_blobs::files::RootDir;
+
+/// The working directory, `$RUNYARD_CHECKPOINT_DIR` and `$RUNYARD_RESULTS`.
+const ROOTS: [&str; 3] = ["work", "run/checkpoint", "run/results"];
+/// Directories of tools, which can be large and hold no logs of the stage.
+const SKIPPED: [&str; 6] =
+    [".git", ".cache", ".venv", "__pycache__", "node_modules", "site-packages"];
+/// File times can lag the clock by one kernel tick.
+const FILE_CLOCK_LAG_MS: u64 = 20;
+
+/// An event file in a workspace.
+#[derive(Debug)]
+pub(super) struct FoundEventFile {
+    pub(super) path: RelPath,
+    pub(super) inode: u64,
+    /// Whether a directory above the file's own has an event file too.
+    pub(super) is_nested: bool,
+}
+
+/// The limits of a search.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct SearchLimits {
+    /// Files last modified before this time, in Unix milliseconds, are ignored.
+    pub(super) since_ms: u64,
+    pub(super) entries_max: usize,
+    pub(super) files_max: usize,
+}
+
+/// Returns the event files in `space`, by path, and whether the search ended within its limits.
+/// Only names are listed; other files are not examined.
+pub(super) fn find_event_files(
+    space: &RootDir,
+    limits: SearchLimits,
+) -> (Vec<FoundEventFile>, bool) {
+    let mut found = Vec::new();
+    let is_complete = search(space, limits, &mut found);
+    found.sort_by(|a, b| a.path.cmp(&b.path));
+    (found, is_complete)
+}
+
+fn search(space: &RootDir, limits: SearchLimits, found: &mut Vec<FoundEventFile>) -> bool {
+    let roots = ROOTS.iter().filter_map(|root| RelPath::parse(root).ok());
+    let mut queue: Vec<_> = roots.map(|root| (root, false)).collect();
+    let (mut entries, mut device) = (0, None);
+    while let Some((path, is_nested)) = queue.pop() {
+        // The stage may have removed the directory, or replaced it with a link.
+        let Ok(fd) = space.dir(&path) else { continue };
+        // Another file system may be remote, and of any size.
+        if !fstat(&fd).is_ok_and(|stat| *device.get_or_insert(stat.st_dev) == stat.st_dev) {
+            continue;
+        }
+        let Ok(mut listing) = Dir::from_fd(fd) else { continue };
+        let mut candidates = Vec::new();
+        for entry in listing.iter().map_while(Result::ok) {
+            let Ok(name) = entry.file_name().to_str() else { continue };
+            if name == "." || name == ".." {
+                continue;
+            }
+            entries += 1;
+            if entries > limits.entries_max {
+                return false;
+            }
+            let may_be_directory = matches!(entry.file_type(), Some(Type::Directory) | None);
+            if is_event_file(name) || may_be_directory && !SKIPPED.contains(&name) {
+                candidates.push(name.to_owned());
+            }
+        }
+        let (files_before, mut below) = (found.len(), Vec::new());
+        for name in candidates {
+            let Ok(path) = path.join(&name) else { continue };
+            // Opening it shows whether it is a directory.
+            if !is_event_file(&name) {
+                below.push(path);
+                continue;
+            }
+            let stat = fstatat(&listing, name.as_str(), AtFlags::AT_SYMLINK_NOFOLLOW);
+            let Some(stat) = stat.ok().filter(|it| is_recent_file(it, limits.since_ms)) else {
+                continue;
+            };
+            if found.len() == limits.files_max {
+                return false;
+            }
+            found.push(FoundEventFile { path, inode: stat.st_ino, is_nested });
+        }
+        let is_nested = is_nested || found.len() > files_before;
+        queue.extend(below.into_iter().map(|path| (path, is_nested)));
+    }
+    true
+}
+
+fn is_event_file(name: &str) -> bool {
+    const OTHER_ENDINGS: [&str; 4] = [".profile-empty", ".sagemaker-uploaded", ".gz", ".zip"];
+    (name.contains(".tfevents.") || name.ends_with(".tfevents"))
+        && !OTHER_ENDINGS.iter().any(|ending| name.ends_with(ending))
+}
+
+fn is_recent_file(stat: &FileStat, since_ms: u64) -> bool {
+    // Some file systems store whole seconds.
+    let lag_ms = FILE_CLOCK_LAG_MS + if stat.st_mtime_nsec == 0 { 1_000 } else { 0 };
+    stat.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFREG.bits()
+        && unix_ms(stat.st_mtime, stat.st_mtime_nsec).saturating_add(lag_ms) >= since_ms
+}
+
+/// Converts a file time to Unix milliseconds.
+pub(super) fn unix_ms(seconds: i64, nanos: i64) -> u64 {
+    u64::try_from(seconds.saturating_mul(1_000).saturating_add(nanos / 1_000_000)).unwrap_or(0)
+}

@@ -1,0 +1,194 @@
+//! Follows the TensorBoard event files that a stage writes.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+
+use bytes::Bytes;
+use prost::Message as _;
+use runyard_blobs::RelPath;
+use runyard_blobs::files::{FileError, RootDir};
+use runyard_runtime::clock;
+use serde::{Deserialize, Serialize};
+
+use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
+use super::event_records::{BatchEnd, read_records};
+use super::event_scalars::{Event, metric_name};
+use super::notes::{MergeFault, MergeNotes, shown};
+use super::point::{MetricPoint, PointWriter};
+use crate::fault::chain;
+
+/// Maximum number of event files per worker.
+const FILES_MAX: usize = 1_000;
+/// Smaller event times, in Unix seconds, were not read from a clock.
+const CLOCK_SECONDS_MIN: f64 = 1e9;
+
+/// An event file, and how far it has been read.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct EventFile {
+    /// Relative to the workspace.
+    path: String,
+    inode: u64,
+    /// The path at which it was first found. That names its metrics, even after a move.
+    first_path: String,
+    is_nested: bool,
+    offset: u64,
+    /// The time of its first event, in Unix milliseconds.
+    created_ms: Option<u64>,
+    /// Whether it began before the worker: it came with the code, an input or a checkpoint, or the
+    /// stage copied or downloaded it.
+    is_inherited: bool,
+}
+
+/// Adds the new event files in `space` to `files`, and updates the paths of those that moved.
+pub(super) fn discover(
+    files: &mut Vec<EventFile>,
+    space: &RootDir,
+    started_ms: u64,
+    notes: &mut MergeNotes,
+) {
+    let limits =
+        SearchLimits { since_ms: started_ms, entries_max: usize::MAX, files_max: FILES_MAX };
+    let (found, mut is_complete) = find_event_files(space, limits);
+    for FoundEventFile { path, inode, is_nested } in found {
+        let path = path.as_str().to_owned();
+        // Inode numbers are reused, so a moved file must also have kept its name.
+        let is_same = |file: &EventFile| {
+            file.path == path || file.inode == inode && split(&file.path).1 == split(&path).1
+        };
+        match files.iter().position(is_same) {
+            Some(known) => files[known].path = path,
+            None if files.len() == FILES_MAX => is_complete = false,
+            None => {
+                let first_path = path.clone();
+                files.push(EventFile { path, inode, first_path, is_nested, ..Default::default() });
+            }
+        }
+    }
+    if !is_complete {
+        notes.add(MergeFault::TooManyFiles, || {
+            format!(
+                "the stage wrote more than {FILES_MAX} TensorBoard event files, and the others were \
+                 not read; create one writer and reuse it"
+            )
+        });
+    }
+}
+
+/// The surroundings of one read of an event file.
+#[derive(Debug)]
+pub(super) struct EventFileRead<'a> {
+    pub(super) space: &'a RootDir,
+    /// When the worker started, in Unix milliseconds.
+    pub(super) started_ms: u64,
+    /// Whether the stage has ended, so that an incomplete record stays incomplete.
+    pub(super) is_final: bool,
+    pub(super) notes: &'a mut MergeNotes,
+    pub(super) points: &'a mut Vec<MetricPoint>,
+}
+
+impl EventFile {
+    /// Reads a batch of new scalars into `read.points`. Returns whether more are waiting.
+    pub(super) fn read(&mut self, read: &mut EventFileRead<'_>) -> bool {
+        self.try_read(read).unwrap_or_else(|error| {
+            // While the stage runs, the next read tries again.
+            if read.is_final {
+                let (path, error) = (self.shown(), shown(&chain(&error)));
+                read.notes.add(MergeFault::Unreadable, || {
+                    format!("failed to read TensorBoard event file `{path}`: {error}")
+                });
+            }
+            false
+        })
+    }
+
+    fn try_read(&mut self, read: &mut EventFileRead<'_>) -> io::Result<bool> {
+        let file = match read.space.read(&RelPath::parse(&self.path).map_err(io::Error::other)?) {
+            Err(FileError::Missing(..) | FileError::Link(..)) => return Ok(false),
+            other => other.map_err(io::Error::other)?,
+        };
+        let meta = file.metadata()?;
+        if meta.ino() != self.inode || meta.len() < self.offset {
+            // It was replaced. Points that it repeats are dropped as duplicates.
+            (self.inode, self.offset, self.created_ms) = (meta.ino(), 0, None);
+        }
+        if !meta.is_file() || meta.len() == self.offset {
+            return Ok(false);
+        }
+        let (mut offset, mut damaged) = (self.offset, None);
+        let end = read_records(&file, meta.len(), &mut offset, |at, payload| {
+            if payload.and_then(|payload| self.take(payload, read)).is_none() {
+                damaged.get_or_insert(at);
+            }
+        });
+        self.offset = offset;
+        let end = end?;
+        if !self.is_inherited && unix_ms(meta.mtime(), meta.mtime_nsec()) >= read.started_ms {
+            self.report(end, damaged, read);
+        }
+        Ok(end == BatchEnd::More)
+    }
+
+    /// Adds the scalars of one event. Returns `None` if it is not an event.
+    fn take(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
+        let event = Event::decode(payload).ok()?;
+        let has_time = event.wall_time >= CLOCK_SECONDS_MIN;
+        let at_ms = if has_time { (event.wall_time * 1e3) as u64 } else { clock::utc_ms() };
+        // TensorFlow rounds the time of a file's first event down to a second.
+        let rounding_ms = if event.wall_time.fract() == 0.0 { 1_000 } else { 1 };
+        let is_old = has_time && at_ms.saturating_add(rounding_ms) <= read.started_ms;
+        if self.created_ms.is_none() {
+            (self.created_ms, self.is_inherited) = (Some(at_ms), is_old);
+        }
+        if self.is_inherited && is_old {
+            return Some(());
+        }
+        let directory = split(&self.first_path).0;
+        let writer = PointWriter {
+            id: crc32c::crc32c(self.first_path.as_bytes()),
+            directory: crc32c::crc32c(directory.as_bytes()),
+            started_ms: self.created_ms.unwrap_or(at_ms),
+        };
+        let step = event.step;
+        let add = |tag: &str, value| {
+            let name = metric_name(directory, self.is_nested, tag);
+            read.points.push(MetricPoint { name, step, at_ms, value, writer });
+        };
+        event.scalars(add).ok()
+    }
+
+    fn report(&self, end: BatchEnd, damaged: Option<u64>, read: &mut EventFileRead<'_>) {
+        let (path, offset) = (self.shown(), self.offset);
+        if end == BatchEnd::Corrupt {
+            read.notes.add(MergeFault::Corrupt, || {
+                format!(
+                    "TensorBoard event file `{path}` is corrupt at byte {offset}, and its later events \
+                     were not read; check that only one process writes it"
+                )
+            });
+        } else if let Some(at) = damaged {
+            read.notes.add(MergeFault::Corrupt, || {
+                format!(
+                    "TensorBoard event file `{path}` has a corrupt event at byte {at}, which was \
+                     skipped; check that only one process writes it"
+                )
+            });
+        }
+        if end == BatchEnd::Partial && read.is_final {
+            read.notes.add(MergeFault::Truncated, || {
+                format!(
+                    "TensorBoard event file `{path}` is truncated after byte {offset}, so its last \
+                     event was not read; close the writer before the stage exits"
+                )
+            });
+        }
+    }
+
+    fn shown(&self) -> String {
+        shown(self.path.strip_prefix("work/").unwrap_or(&self.path))
+    }
+}
+
+/// Splits a path into its directory and name.
+fn split(path: &str) -> (&str, &str) {
+    path.rsplit_once('/').unwrap_or(("", path))
+}

@@ -1,0 +1,136 @@
+//! The last values and rung values of merged points, and how they combine with those of
+//! `$RUNYARD_METRICS`.
+
+use std::collections::BTreeMap;
+
+use runyard_evaluation::metrics::{GPU_PREFIX, Line, NAME_BYTES_MAX, NAMES_MAX, is_valid_name};
+use runyard_proto::agent::{RungRule, RungValues, WorkerReport};
+
+use super::notes::{MergeFault, MergeNotes, shown};
+use super::point::MetricPoint;
+use crate::worker::rungs::RungTracker;
+
+/// Maximum total length of a task's metric names, once merged ones are among them. A result that
+/// exceeds the leader's size limit would fail the task.
+const ALL_NAMES_BYTES_MAX: usize = 64 << 10;
+
+/// The latest merged point of each metric.
+#[derive(Debug)]
+pub(super) struct LatestPoints {
+    by_name: BTreeMap<String, LatestPoint>,
+    name_bytes: usize,
+    rungs: Option<RungTracker>,
+}
+
+#[derive(Debug)]
+struct LatestPoint {
+    point: MetricPoint,
+    /// Whether any point had a step other than 0.
+    has_steps: bool,
+}
+
+/// What has been merged so far.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub(crate) struct MergedSummary {
+    pub(super) values: BTreeMap<String, f64>,
+    pub(super) rungs: Option<RungValues>,
+    pub(super) notes: MergeNotes,
+    /// The length of the file of merged points.
+    pub(crate) bytes: u64,
+    /// The end of that file's last line that is not a GPU sample.
+    pub(crate) metric_bytes: u64,
+}
+
+impl LatestPoints {
+    pub(super) fn new(rule: Option<&RungRule>) -> Self {
+        Self { by_name: BTreeMap::new(), name_bytes: 0, rungs: rule.map(RungTracker::new) }
+    }
+
+    /// Returns whether points named `name` can be merged, and otherwise notes why not.
+    pub(super) fn admits(&self, name: &str, notes: &mut MergeNotes) -> bool {
+        if self.by_name.contains_key(name) {
+            return true;
+        }
+        if !is_valid_name(name) || name.starts_with(GPU_PREFIX) {
+            notes.add(MergeFault::InvalidName, || {
+                format!(
+                    "skipped the metric `{}`: a name must have 1 to {NAME_BYTES_MAX} bytes, no control \
+                     characters, and not start with `{GPU_PREFIX}`",
+                    shown(name)
+                )
+            });
+            return false;
+        }
+        has_room(self.by_name.len(), self.name_bytes, name, notes)
+    }
+
+    /// Records a point, and returns the step for its line: none as long as the metric has had only
+    /// step 0, so that such points are counted like those of `$RUNYARD_METRICS`.
+    pub(super) fn record(&mut self, point: &MetricPoint) -> Option<i64> {
+        let is_first = !self.by_name.contains_key(&point.name);
+        self.name_bytes += if is_first { point.name.len() } else { 0 };
+        let new = || LatestPoint { point: point.clone(), has_steps: false };
+        let latest = self.by_name.entry(point.name.clone()).or_insert_with(new);
+        // Sources are read with different delays, so the order of reading says little.
+        let is_further =
+            point.writer.id == latest.point.writer.id && point.step > latest.point.step;
+        if point.at_ms >= latest.point.at_ms || is_further {
+            latest.point.clone_from(point);
+        }
+        latest.has_steps |= point.step != 0;
+        let step = latest.has_steps.then_some(point.step);
+        if let Some(rungs) = &mut self.rungs {
+            // A first point at step 0 may be followed by real steps, and must not take their rung.
+            let step = if is_first { Some(point.step) } else { step };
+            let values = vec![(point.name.clone(), point.value)];
+            rungs.take(&Line { step, values, ..Line::default() });
+        }
+        step
+    }
+
+    /// Returns a summary with the last values and the rung values.
+    pub(super) fn summary(&self) -> MergedSummary {
+        let values = self.by_name.iter().map(|(name, latest)| (name.clone(), latest.point.value));
+        let rungs = self.rungs.as_ref().and_then(RungTracker::reached).cloned();
+        MergedSummary { values: values.collect(), rungs, ..MergedSummary::default() }
+    }
+}
+
+impl MergedSummary {
+    /// Adds the merged values to a report that has those of `$RUNYARD_METRICS`, which take
+    /// precedence. Returns the warnings for the task's result.
+    pub(crate) fn add_to(&self, report: &mut WorkerReport, was_killed: bool) -> Vec<String> {
+        let mut notes = self.notes.clone();
+        let mut name_bytes: usize = report.metrics.keys().map(String::len).sum();
+        for (name, value) in &self.values {
+            if !report.metrics.contains_key(name)
+                && has_room(report.metrics.len(), name_bytes, name, &mut notes)
+            {
+                name_bytes += name.len();
+                report.metrics.insert(name.clone(), *value);
+            }
+        }
+        // A stage may log its curve with a library, and write only the final value to the file.
+        let count = |rungs: &Option<RungValues>| rungs.as_ref().map_or(0, |it| it.values.len());
+        if count(&self.rungs) > count(&report.rungs) {
+            report.rungs.clone_from(&self.rungs);
+        }
+        notes.messages(was_killed).map(str::to_owned).collect()
+    }
+}
+
+/// Returns whether `name` can be added to `count` names of `bytes` bytes, and otherwise notes that.
+fn has_room(count: usize, bytes: usize, name: &str, notes: &mut MergeNotes) -> bool {
+    let has_room = count < NAMES_MAX && bytes + name.len() <= ALL_NAMES_BYTES_MAX;
+    if !has_room {
+        notes.add(MergeFault::TooManyNames, || {
+            format!(
+                "skipped the metric `{}` and all later new ones: a task can have {NAMES_MAX} metric \
+                 names of {} KiB in all; pass steps as steps, not as part of a name",
+                shown(name),
+                ALL_NAMES_BYTES_MAX >> 10
+            )
+        });
+    }
+    has_room
+}

@@ -1,0 +1,61 @@
+//! A point from TensorBoard or MLflow, and its line in a worker's series.
+
+use runyard_evaluation::metrics::{AT_MS_KEY, GPU_PREFIX};
+use serde_json::Value;
+
+/// The event file or MLflow run that a point comes from.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct PointWriter {
+    pub(super) id: u32,
+    /// Identifies the directory of an event file; 0 for any other writer.
+    pub(super) directory: u32,
+    /// When the file or run was created, in Unix milliseconds; 0 if unknown.
+    pub(super) started_ms: u64,
+}
+
+/// One value of a metric.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct MetricPoint {
+    pub(super) name: String,
+    /// Both libraries record 0 if the caller gives no step.
+    pub(super) step: i64,
+    pub(super) at_ms: u64,
+    pub(super) value: f64,
+    pub(super) writer: PointWriter,
+}
+
+impl MetricPoint {
+    /// Appends the point's line to `out`. Readers of the series ignore `_writer`.
+    pub(super) fn write_line(&self, step: Option<i64>, out: &mut Vec<u8>) {
+        let step = step.map(|step| format!(r#","step":{step}"#)).unwrap_or_default();
+        let more = format!(r#"{step},"_writer":{}"#, self.writer.id);
+        write_line(&self.name, self.value, self.at_ms, &more, out);
+    }
+
+    /// Parses a line that [`Self::write_line`] wrote. Returns `None` for a GPU sample.
+    pub(super) fn from_line(line: &[u8]) -> Option<Self> {
+        let line: Value = serde_json::from_slice(line).ok()?;
+        let id = u32::try_from(line["_writer"].as_u64()?).ok()?;
+        Some(Self {
+            name: line["name"].as_str()?.to_owned(),
+            step: line["step"].as_i64().unwrap_or(0),
+            at_ms: line[AT_MS_KEY].as_u64()?,
+            value: line["value"].as_f64().or_else(|| line["value"].as_str()?.parse().ok())?,
+            writer: PointWriter { id, ..PointWriter::default() },
+        })
+    }
+}
+
+/// Appends the line of a sample of the worker's GPU number `index` to `out`.
+pub(crate) fn write_gpu_line(index: usize, what: &str, value: f64, at_ms: u64, out: &mut Vec<u8>) {
+    write_line(&format!("{GPU_PREFIX}{index}/{what}"), value, at_ms, "", out);
+}
+
+fn write_line(name: &str, value: f64, at_ms: u64, more: &str, out: &mut Vec<u8>) {
+    let name = Value::from(name);
+    // JSON has no number for NaN and the infinities.
+    let value = if value.is_finite() { Value::from(value) } else { value.to_string().into() };
+    let line = format!(r#"{{"name":{name},"value":{value},"{AT_MS_KEY}":{at_ms}{more}}}"#);
+    out.extend_from_slice(line.as_bytes());
+    out.push(b'\n');
+}
