@@ -24,7 +24,7 @@ export DEBIAN_FRONTEND=noninteractive
 
 # Programs that are unpacked here instead of installed on the host.
 tools=/var/tmp/runyard-ci
-export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin:$tools/s3/bin"
+export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin:$tools/s3/bin:$tools/node/bin"
 # Agents look for a Docker daemon. Keep them away from the host's; the Docker tests start their own.
 export DOCKER_HOST="unix://$tools/no-docker.sock"
 
@@ -82,8 +82,18 @@ install_default_tools() {
   python3 -m venv "$tools/python"
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check uv 'ruff==0.17.*' 'mypy==2.5.*'
   conda_install lint cargo-deny
+  command -v npm >/dev/null || conda_install node nodejs
   conda_install gitea gitea git-lfs
   conda_install s3 minio-server garage rclone
+}
+
+# python_environment VARIABLE PACKAGE...: builds an environment that stages can see, and exports its interpreter as VARIABLE.
+python_environment() {
+  local variable=$1 dir=${XDG_CACHE_HOME:-$HOME/.cache}/runyard-ci/$1
+  shift
+  uv venv --quiet --allow-existing --python python3 "$dir"
+  uv pip install --quiet --python "$dir" "$@"
+  export "$variable=$dir/bin/python"
 }
 
 # Installs what the long tests need in addition.
@@ -92,6 +102,8 @@ install_long_tools() {
     apt_install mmdebstrap qemu-system-x86
     apt_install_daemons munge slurmctld slurmd slurm-client
   fi
+  python_environment RUNYARD_TEST_MLFLOW3_PYTHON 'mlflow==3.*' scikit-learn torch transformers accelerate lightning tensorboard tensorboardX
+  python_environment RUNYARD_TEST_MLFLOW2_PYTHON 'mlflow==2.*' scikit-learn
   conda_install kubernetes kubernetes-server kubernetes-client etcd
   if [ -d "$tools/kubernetes/bin" ]; then
     export KUBEBUILDER_ASSETS="$tools/kubernetes/bin"
