@@ -1,13 +1,14 @@
 //! Imports the archives of all projects into the read model.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_blobs::BlobStore;
 use runyard_blobs::segment::SegmentRef;
 use runyard_replication::ArchiveRecord;
 use runyard_state::State;
-use runyard_state::entity::Archive;
+use runyard_state::entity::{Archive, Run, Task};
 use runyard_types::ProjectName;
 
 use super::error::ReadModelError;
@@ -16,7 +17,7 @@ use super::progress::ReadModelMeta;
 use super::row::RunRow;
 use super::write::{BATCH, ReadModelBatch};
 use crate::archive::format::ArchiveError;
-use crate::archive::read::{for_each_record_in_segment, segments_in};
+use crate::archive::read::{for_each_record_in_segment, run_at, segments_in};
 
 /// Interval between retries of corrupt or lost blobs.
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_secs(60);
@@ -126,6 +127,8 @@ impl ArchiveImporter<'_> {
         let Self { db, meta, state, store, .. } = self;
         let mut batch = ReadModelBatch::new(db, meta.clone());
         let mut parts = 0;
+        // A run's row is added once its tasks, which follow it, have been read.
+        let mut open: Option<(u64, Arc<Run>, Vec<Arc<Task>>)> = None;
         for_each_record_in_segment(store, project, segment, from, |offset, part| {
             if parts == BATCH {
                 let full = std::mem::replace(
@@ -136,25 +139,54 @@ impl ArchiveImporter<'_> {
                 (batch.meta, parts) = (meta.clone(), 0);
             }
             parts += 1;
+            if !matches!(part, ArchiveRecord::Task(_))
+                && let Some((offset, run, tasks)) = open.take()
+            {
+                add_run(&mut batch, offset, &run, &tasks)?;
+            }
             match part {
                 // A deleted run stays in the archive until the archive is rewritten.
                 ArchiveRecord::Run(run) if state.is_archived(project, &run.name) => {
-                    let key = keys::run(project, run.created_at.0, run.uid);
-                    batch.remove_archived_run_events(project, &run.name);
-                    batch.run(project, &RunRow::for_archived_run(&run, offset), key)
+                    open = Some((offset, run, Vec::new()));
                 }
-                ArchiveRecord::Run(_) | ArchiveRecord::Task(_) | ArchiveRecord::Replica(_) => {
-                    Ok(())
+                ArchiveRecord::Task(task) => {
+                    if let Some((_, _, tasks)) = &mut open {
+                        tasks.push(task);
+                    }
                 }
-                ArchiveRecord::Event(event) => batch.event(state, &event),
+                ArchiveRecord::Run(_) | ArchiveRecord::Replica(_) => {}
+                ArchiveRecord::Event(event) => batch.event(state, &event)?,
             }
+            Ok::<_, ReadModelError>(())
         })?;
+        if let Some((offset, run, mut tasks)) = open {
+            // A large run continues in the next segment, whose import reports any damage.
+            if let Some(archive) = state.archives.get(project).filter(|it| it.end > segment.to) {
+                match run_at(store, project, archive, offset) {
+                    Ok((_, all)) => tasks = all,
+                    Err(error) if error.is_damage() => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            add_run(&mut batch, offset, &run, &tasks)?;
+        }
         if let Some(to) = to {
             batch.meta.archived.insert(project.clone(), to);
         }
         **meta = batch.write()?;
         Ok(())
     }
+}
+
+fn add_run(
+    batch: &mut ReadModelBatch<'_>,
+    offset: u64,
+    run: &Run,
+    tasks: &[Arc<Task>],
+) -> Result<(), ReadModelError> {
+    let key = keys::run(&run.project, run.created_at.0, run.uid);
+    batch.remove_archived_run_events(&run.project, &run.name);
+    batch.run(&run.project, &RunRow::for_archived_run(run, tasks, offset), key)
 }
 
 impl ArchiveGaps {

@@ -10,6 +10,8 @@ mod keys;
 mod progress;
 pub mod query;
 pub mod row;
+#[cfg(test)]
+mod search_tests;
 pub mod store;
 #[cfg(test)]
 mod testing;

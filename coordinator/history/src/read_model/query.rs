@@ -1,5 +1,6 @@
 //! Queries against the read model.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use runyard_state::{Event, EventNumber};
@@ -11,6 +12,7 @@ use super::keys::{self, META};
 use super::progress::ReadModelMeta;
 use super::row::RunRow;
 use crate::event_filter::is_about;
+use crate::search::SearchRow;
 
 /// Maximum number of rows or events scanned per query. At the limit, the query returns early with a
 /// cursor to resume from.
@@ -150,6 +152,20 @@ pub(super) fn archived_runs(
         }
     }
     Ok(items)
+}
+
+pub(super) fn visit_archived_runs(
+    db: &sled::Db,
+    project: &ProjectName,
+    mut visit: impl FnMut(SearchRow) -> ControlFlow<()>,
+) -> Result<(), ReadModelError> {
+    for row in db.scan_prefix(keys::runs(project)).rev() {
+        let row: RunRow = decode("a run in the read model", &row?.1)?;
+        if row.into_search_row().is_some_and(|row| visit(row).is_break()) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn place(

@@ -1,15 +1,20 @@
 //! The read model's row for a run.
 
+use std::borrow::Cow;
+use std::sync::Arc;
+
 use prost::Message as _;
 use runyard_proto::v1;
 use runyard_state::State;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Run, Task};
 use serde::{Deserialize, Serialize};
 
 use crate::run_summary;
+use crate::run_values::RunValues;
+use crate::search::SearchRow;
 
 /// The fields by which run listings are filtered.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct RunRow {
     pub name: String,
     pub uid: String,
@@ -21,12 +26,13 @@ pub struct RunRow {
 }
 
 /// The data that listings show for an archived run.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(super) struct ArchivedRunSummary {
     /// The run's offset in the archive log.
     pub(super) offset: u64,
     /// An encoded `runyard.v1.Run` without its tasks.
     summary: Vec<u8>,
+    values: RunValues,
 }
 
 impl RunRow {
@@ -41,11 +47,18 @@ impl RunRow {
         }
     }
 
-    pub(super) fn for_archived_run(run: &Run, offset: u64) -> Self {
+    pub(super) fn for_archived_run(run: &Run, tasks: &[Arc<Task>], offset: u64) -> Self {
         // An empty state is enough: a finished run's cost is recorded in its stages, so no task is
         // read.
         let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();
-        Self { archived: Some(ArchivedRunSummary { offset, summary }), ..Self::of(run) }
+        let tasks = tasks.iter().map(|task| &**task);
+        let values = RunValues::of_run(run, tasks, |task| Cow::Borrowed(&task.result.metrics));
+        Self { archived: Some(ArchivedRunSummary { offset, summary, values }), ..Self::of(run) }
+    }
+
+    /// Returns what a search sees of the run, if it is archived.
+    pub(super) fn into_search_row(self) -> Option<SearchRow> {
+        Some(SearchRow::of_run(self.summary()?, self.archived?.values))
     }
 
     /// Returns the summary that listings show, if the run is archived.

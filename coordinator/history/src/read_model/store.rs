@@ -2,6 +2,7 @@
 //! corrupt.
 
 use std::io::{self, Read as _};
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,6 +23,7 @@ use super::progress::ReadModelMeta;
 use super::query::{self, EventQueryResult, RunQuery};
 use super::row::RunRow;
 use super::write;
+use crate::search::SearchRow;
 
 /// Size of sled's in-memory cache. Other pages are cheap to read from the OS page cache.
 const CACHE_BYTES: u64 = 4 << 20;
@@ -264,6 +266,20 @@ impl ReadModel {
         limit: usize,
     ) -> Result<Vec<RunRow>, ReadModelError> {
         self.read(|db| query::archived_runs(db, project, before, limit))
+    }
+
+    /// Passes a project's archived runs to `visit`, newest first, until it breaks.
+    pub fn visit_archived_runs(
+        &self,
+        project: &ProjectName,
+        visit: impl FnMut(SearchRow) -> ControlFlow<()>,
+    ) -> Result<(), ReadModelError> {
+        self.read(|db| query::visit_archived_runs(db, project, visit))
+    }
+
+    /// Returns the offset up to which a project's archive is indexed without a gap.
+    pub fn archive_indexed_to(&self, project: &ProjectName) -> Result<u64, ReadModelError> {
+        self.read(|db| Ok(query::meta(db)?.archived.get(project).copied().unwrap_or(0)))
     }
 
     /// Returns a run's archive offset and creation time, or `None` if it is not indexed as archived

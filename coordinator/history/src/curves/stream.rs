@@ -1,0 +1,94 @@
+//! Parses the sealed metric series of one worker.
+
+use std::collections::BTreeMap;
+
+use runyard_blobs::manifest_chain::ManifestChainError;
+use runyard_blobs::segment::{Segment, SegmentError, SegmentRef};
+use runyard_blobs::{BlobStore, StoreError};
+use runyard_evaluation::metrics::{GPU_PREFIX, Line, Lines};
+use runyard_types::{Digest, WorkerKey};
+use serde::Serialize;
+
+/// An error reading a metric series.
+#[derive(Debug, thiserror::Error)]
+pub enum CurveError {
+    #[error(transparent)]
+    Manifest(#[from] ManifestChainError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Segment(#[from] SegmentError),
+}
+
+/// The part of an attempt's series that stays in the curve after a later attempt has resumed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct ResumeCut {
+    /// By metric, the step from which later attempts have reported it.
+    pub(super) steps: BTreeMap<String, i64>,
+    /// The time after which points without a step are not covered by the checkpoint.
+    pub(super) until_ms: u64,
+}
+
+impl ResumeCut {
+    fn keeps(&self, name: &str, step: Option<i64>, at_ms: u64) -> bool {
+        match step {
+            // The GPU did the work that was lost, too.
+            _ if is_gpu(name) => true,
+            Some(step) => self.steps.get(name).is_none_or(|from| step < *from),
+            None => at_ms <= self.until_ms,
+        }
+    }
+}
+
+pub(super) fn is_gpu(name: &str) -> bool {
+    name.starts_with(GPU_PREFIX)
+}
+
+/// A worker's metric series, as far as it is sealed.
+#[derive(Debug, Clone)]
+pub(super) struct MetricStream {
+    pub(super) worker: WorkerKey,
+    pub(super) manifest: Digest,
+    pub(super) bytes: u64,
+    pub(super) is_complete: bool,
+    pub(super) cut: Option<ResumeCut>,
+}
+
+impl MetricStream {
+    /// Passes the name, step, time and value of each point in `segments` to `take`, starting at
+    /// offset `from`, where a line begins. Returns the offset after the last whole line.
+    pub(super) fn scan(
+        &self,
+        store: &BlobStore,
+        segments: &[SegmentRef],
+        from: u64,
+        mut take: impl FnMut(&str, Option<i64>, u64, f64),
+    ) -> Result<u64, CurveError> {
+        // The agent has already reported any invalid line.
+        let mut take_line = |line: Line, read_ms: u64| {
+            let at_ms = line.at_ms.unwrap_or(read_ms);
+            for (name, value) in &line.values {
+                if self.cut.as_ref().is_none_or(|cut| cut.keeps(name, line.step, at_ms)) {
+                    take(name, line.step, at_ms, *value);
+                }
+            }
+        };
+        // A line may be split anywhere, including across segments.
+        let (mut lines, mut read_ms, mut end) = (Lines::default(), 0, from);
+        for reference in segments.iter().filter(|reference| reference.to > from) {
+            let bytes = store.get_blob(&self.worker.attempt.task.project, &reference.digest)?;
+            for record in Segment::open(bytes)?.records_from(from) {
+                let record = record?;
+                read_ms = record.at_ms;
+                lines.push(&record.data, |line| take_line(line, read_ms));
+                if let Some(newline) = record.data.iter().rposition(|byte| *byte == b'\n') {
+                    end = record.offset + newline as u64 + 1;
+                }
+            }
+        }
+        if self.is_complete {
+            lines.finish(|line| take_line(line, read_ms));
+        }
+        Ok(end)
+    }
+}

@@ -1,0 +1,211 @@
+//! Joins the series of a task's attempts and workers into one curve per metric.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::manifest_chain::segments_from;
+use runyard_evaluation::metrics::gpu_curve_name;
+use runyard_state::State;
+use runyard_state::entity::{Attempt, Task};
+use runyard_types::{AttemptKey, WorkerKey};
+
+use super::cache::SummaryCache;
+use super::sample::CurveSample;
+use super::stream::{CurveError, MetricStream, ResumeCut, is_gpu};
+
+/// A point's time is when the agent read it, which it does once a second. A point that was written
+/// just before a checkpoint may therefore have a time up to this much later.
+const READ_DELAY_MS: u64 = 2_000;
+
+/// The attempts and workers whose series make up a task's curves.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AttemptSelection {
+    /// The last attempt, and those whose work it continues.
+    Latest,
+    /// This attempt, and those whose work it continues.
+    EndingWith(u32),
+    Only(u32),
+    /// One rank of one attempt.
+    Worker(u32, u32),
+}
+
+/// One metric of a task.
+#[derive(Debug, Default)]
+pub struct Curve {
+    pub sample: CurveSample,
+    /// The first step of each attempt but the first.
+    pub resumed_at: Vec<i64>,
+    /// The index of each stream that the curve is made of, and what is added to its steps.
+    sources: Vec<(usize, i64)>,
+}
+
+/// The curves of a task.
+#[derive(Debug, Default)]
+pub struct TaskCurves {
+    pub metrics: BTreeMap<String, Curve>,
+    /// By names such as `gpu0/utilization`, or `rank1/gpu0/utilization` for a gang's other workers.
+    pub gpus: BTreeMap<String, Curve>,
+    /// Why the series of an attempt are missing, as words that follow "have".
+    pub expiry: Option<String>,
+    /// Oldest attempt first.
+    streams: Vec<MetricStream>,
+}
+
+/// Reads curves. Its methods block.
+#[derive(Debug, Clone, Copy)]
+pub struct CurveReader<'a> {
+    pub store: &'a BlobStore,
+    pub cache: &'a SummaryCache,
+}
+
+impl CurveReader<'_> {
+    /// Returns the curves of `task`, from cached summaries where possible.
+    pub fn read(
+        &self,
+        state: &State,
+        task: &Task,
+        selection: AttemptSelection,
+    ) -> Result<TaskCurves, CurveError> {
+        let mut curves = TaskCurves::default();
+        // Read the newest attempt first, because its steps say where the one before it ends.
+        let (mut parts, mut cut) = (Vec::new(), None::<ResumeCut>);
+        for attempt in attempts_newest_first(task, selection) {
+            let mut streams = streams(task, attempt, selection, cut.as_ref());
+            if let Some(reason) = state.log_expiry(&task.key, attempt)
+                && !streams.is_empty()
+            {
+                curves.expiry = Some(reason);
+                streams.clear();
+            }
+            let mut steps = cut.map(|cut| cut.steps).unwrap_or_default();
+            let mut reported = BTreeSet::new();
+            for stream in streams {
+                let mut series = self.cache.summary(self.store, &stream)?.series;
+                // As for the task's last values, the lowest rank that reports a metric counts.
+                series.retain(|name, _| is_gpu(name) || reported.insert(name.clone()));
+                for (name, sample) in series.iter().filter(|(name, _)| !is_gpu(name)) {
+                    if let Some(lowest) = sample.lowest_step() {
+                        let step = steps.entry(name.clone()).or_insert(lowest);
+                        *step = lowest.min(*step);
+                    }
+                }
+                parts.push((stream, series));
+            }
+            let from = attempt.progress.as_ref().and_then(|progress| progress.from.as_ref());
+            let until_ms = from.map_or(0, |from| from.saved_at.0.saturating_add(READ_DELAY_MS));
+            cut = Some(ResumeCut { steps, until_ms });
+        }
+        for (stream, series) in parts.into_iter().rev() {
+            curves.append(stream, series);
+        }
+        Ok(curves)
+    }
+
+    /// Parses the series of `curves` again, for more detail than summaries have. Returns a sample
+    /// of each metric in `names` within `steps`, from which `limit` points can be selected.
+    pub fn read_detail(
+        &self,
+        curves: &TaskCurves,
+        names: &[&str],
+        steps: &RangeInclusive<i64>,
+        limit: usize,
+    ) -> Result<BTreeMap<String, CurveSample>, CurveError> {
+        let mut samples: BTreeMap<String, CurveSample> =
+            names.iter().map(|name| ((*name).to_owned(), CurveSample::default())).collect();
+        for (index, stream) in curves.streams.iter().enumerate() {
+            // By name: the sample, and the step that its next point gets if it has none.
+            let mut open: BTreeMap<&str, (&mut CurveSample, i64)> = BTreeMap::new();
+            for (name, sample) in &mut samples {
+                let sources = curves.metrics.get(name).map_or(&[][..], |curve| &curve.sources);
+                if let Some((_, offset)) = sources.iter().find(|(own, _)| *own == index) {
+                    open.insert(name, (sample, *offset));
+                }
+            }
+            if open.is_empty() {
+                continue;
+            }
+            let project = &stream.worker.attempt.task.project;
+            let segments = segments_from(self.store, project, Some(stream.manifest), 0)?;
+            stream.scan(self.store, &segments, 0, |name, step, at_ms, value| {
+                let Some((sample, next_step)) = open.get_mut(name) else { return };
+                let step = step.unwrap_or(*next_step);
+                *next_step = next_step.saturating_add(1);
+                if steps.contains(&step) {
+                    sample.push(Some(step), at_ms, value, limit.saturating_mul(4));
+                }
+            })?;
+        }
+        Ok(samples)
+    }
+}
+
+impl TaskCurves {
+    /// Returns the size of the series, which [`CurveReader::read_detail`] has to parse.
+    pub fn bytes(&self) -> u64 {
+        self.streams.iter().map(|stream| stream.bytes).sum()
+    }
+
+    fn append(&mut self, stream: MetricStream, series: BTreeMap<String, CurveSample>) {
+        for (name, sample) in series {
+            let device = gpu_curve_name(&name);
+            let curve = match (device, stream.worker.rank) {
+                (Some(device), 0) => self.gpus.entry(device.to_owned()),
+                (Some(device), rank) => self.gpus.entry(format!("rank{rank}/{device}")),
+                (None, _) => self.metrics.entry(name),
+            }
+            .or_default();
+            let previous = curve.sample.last();
+            let offset = match (sample.lowest_step(), previous) {
+                (None, Some(previous)) => previous.step.saturating_add(1),
+                _ => 0,
+            };
+            curve.resumed_at.extend(previous.map(|_| sample.lowest_step().unwrap_or(offset)));
+            curve.sources.push((self.streams.len(), offset));
+            curve.sample.append(&sample, offset);
+        }
+        self.streams.push(stream);
+    }
+}
+
+/// Follows each attempt to the one that saved its checkpoint. An attempt that started from the
+/// beginning ends the chain, and one whose work was lost entirely is not in it.
+fn attempts_newest_first(
+    task: &Task,
+    selection: AttemptSelection,
+) -> impl Iterator<Item = &Attempt> {
+    let (newest, follows) = match selection {
+        AttemptSelection::Latest => (task.attempts.last(), true),
+        AttemptSelection::EndingWith(number) => (task.attempt(number), true),
+        AttemptSelection::Only(number) | AttemptSelection::Worker(number, _) => {
+            (task.attempt(number), false)
+        }
+    };
+    std::iter::successors(newest, move |attempt| {
+        let from = attempt.progress.as_ref()?.from.as_ref()?;
+        task.attempt(from.attempt).filter(|earlier| follows && earlier.number < attempt.number)
+    })
+}
+
+/// Returns the streams of those of the attempt's workers that have sealed a point, by rank.
+fn streams(
+    task: &Task,
+    attempt: &Attempt,
+    selection: AttemptSelection,
+    cut: Option<&ResumeCut>,
+) -> Vec<MetricStream> {
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    let workers = attempt.workers.iter().zip(0..);
+    workers
+        .filter(|(_, rank)| !matches!(selection, AttemptSelection::Worker(_, own) if own != *rank))
+        .filter_map(|(worker, rank)| {
+            Some(MetricStream {
+                worker: WorkerKey { attempt: key.clone(), rank },
+                manifest: worker.metrics.manifest?,
+                bytes: worker.metrics.to,
+                is_complete: worker.metrics.complete,
+                cut: cut.cloned(),
+            })
+        })
+        .collect()
+}

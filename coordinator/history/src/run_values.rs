@@ -1,0 +1,219 @@
+//! The parameters and last metric values by which runs are searched and compared.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use runyard_state::entity::{Run, Task, TaskState};
+use runyard_types::{AttemptKey, Parent, StageName, TaskKey};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of a stage's tasks whose values a run lists one by one. Of a larger matrix, it
+/// lists each metric's lowest and highest value, which decide any inequality and any order.
+const TASKS_LISTED_MAX: usize = 8;
+/// Maximum number of metric names of a run.
+const METRIC_NAMES_MAX: usize = 2_000;
+
+/// Parameters or metrics. A name has one value per task that reports it, with the task's name
+/// within its run, such as `train[2]`. That is empty for a value of the whole run.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ValuesByName<T>(BTreeMap<String, Vec<(String, T)>>);
+
+impl<T> ValuesByName<T> {
+    pub fn insert(&mut self, task: &str, name: &str, value: T) {
+        self.0.entry(name.to_owned()).or_default().push((task.to_owned(), value));
+    }
+
+    /// Returns the values of `loss`, `train:loss` or `train[2]:loss`.
+    pub fn get(&self, key: &str) -> Vec<&T> {
+        if let Some(values) = self.0.get(key) {
+            return values.iter().map(|(_, value)| value).collect();
+        }
+        let Some((wanted, name)) = key.split_once(':') else { return Vec::new() };
+        let is_wanted = |task: &str| task == wanted || task.split('[').next() == Some(wanted);
+        let values = self.0.get(name).into_iter().flatten();
+        values.filter(|(task, _)| is_wanted(task)).map(|(_, value)| value).collect()
+    }
+
+    /// Lists each value under its name, or under its task and name unless `is_same` holds for all
+    /// values of the name.
+    fn by_key(&self, is_same: fn(&T, &T) -> bool) -> impl Iterator<Item = (Cow<'_, str>, &T)> {
+        self.0.iter().flat_map(move |(name, values)| {
+            let is_one = values.windows(2).all(|two| is_same(&two[0].1, &two[1].1));
+            let listed = values.iter().take(if is_one { 1 } else { usize::MAX });
+            listed.map(move |(task, value)| match is_one {
+                true => (Cow::from(name), value),
+                false => (qualified_name(task, name).into(), value),
+            })
+        })
+    }
+}
+
+/// Returns the key of one task's value, such as `train:loss`.
+pub fn qualified_name(task: &str, name: &str) -> String {
+    if task.is_empty() { name.to_owned() } else { format!("{task}:{name}") }
+}
+
+/// Orders two texts as numbers, or returns `None` unless both are numbers.
+pub fn compare_numbers(a: &str, b: &str) -> Option<Ordering> {
+    // Seeds and IDs may have more digits than a float.
+    if let (Ok(a), Ok(b)) = (a.parse::<i128>(), b.parse::<i128>()) {
+        return Some(a.cmp(&b));
+    }
+    a.parse::<f64>().ok()?.partial_cmp(&b.parse().ok()?)
+}
+
+/// Returns whether two parameter values are equal, as `1e-3` and `0.001` or `True` and `true` are.
+pub fn is_same_param(a: &str, b: &str) -> bool {
+    let both_are = |word: &str| a.eq_ignore_ascii_case(word) && b.eq_ignore_ascii_case(word);
+    a == b
+        || compare_numbers(a, b) == Some(Ordering::Equal)
+        || both_are("true")
+        || both_are("false")
+}
+
+/// A task, with its name within its run.
+#[derive(Debug, Clone)]
+pub struct NamedTask<'a> {
+    /// Such as `train` or `train[2]`.
+    pub name: String,
+    pub task: &'a Task,
+}
+
+impl<'a> NamedTask<'a> {
+    pub fn new(task: &'a Task) -> Self {
+        let key = task.key.to_string();
+        Self { name: key.split_once('/').map_or("", |(_, name)| name).to_owned(), task }
+    }
+}
+
+/// Returns the tasks that stand for a run, by stage. A sweep is represented by its best trial so
+/// far, under the stage's name. A gate's evaluations of the champion say nothing about this run.
+pub fn representative_tasks<'a>(
+    run: &Run,
+    tasks: impl IntoIterator<Item = &'a Task>,
+) -> Vec<Vec<NamedTask<'a>>> {
+    let tasks: Vec<&Task> = tasks.into_iter().collect();
+    let of_stage = |tasks: &[&'a Task]| {
+        let first = tasks.first()?;
+        let Parent::Stage { stage, .. } = &first.key.parent else { return None };
+        if run.stages.get(stage)?.auxiliary {
+            return None;
+        }
+        Some(match first.sweep() {
+            None => tasks.iter().map(|task| NamedTask::new(task)).collect(),
+            Some(_) => {
+                vec![NamedTask { name: stage.to_string(), task: best_trial(run, stage, tasks)? }]
+            }
+        })
+    };
+    tasks.chunk_by(|a, b| a.key.parent == b.key.parent).filter_map(of_stage).collect()
+}
+
+fn best_trial<'a>(run: &Run, stage: &StageName, tasks: &[&'a Task]) -> Option<&'a Task> {
+    if let Some(best) = tasks.first()?.sweep()?.best {
+        return tasks.iter().copied().find(|task| task.key.index == Some(best.number));
+    }
+    let metric = &run.pipeline.stage(stage.as_str())?.tune.as_ref()?.metric;
+    let scored = tasks.iter().filter_map(|task| {
+        let is_complete = task.state == TaskState::Succeeded && task.trial()?.confirms.is_none();
+        let value = task.result.metrics.get(&metric.name).filter(|it| it.is_finite())?;
+        is_complete.then_some((metric.loss(*value), *task))
+    });
+    scored.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, task)| task)
+}
+
+/// Returns the attempt that produced a cached task's result, which only its reason records.
+pub fn producing_attempt(task: &Task) -> Option<AttemptKey> {
+    let (_, attempt) = task.cache_reason.rsplit_once(' ').filter(|_| task.cached)?;
+    AttemptKey::parse(&task.key.project, attempt).ok()
+}
+
+/// The parameters and last metric values of a run, or of a part of one.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct RunValues {
+    pub params: ValuesByName<String>,
+    pub metrics: ValuesByName<f64>,
+    /// The tasks whose MLflow parameters belong here: the name of each, and the task that ran.
+    pub sources: Vec<(String, TaskKey)>,
+}
+
+impl RunValues {
+    /// Returns the parameters of `stages`, and no metrics.
+    pub fn params_of(run: Option<&Run>, stages: &[Vec<NamedTask<'_>>]) -> Self {
+        let mut values = Self::default();
+        let single = || stages.iter().filter(|tasks| tasks.len() == 1).flatten();
+        for (name, value) in run.into_iter().flat_map(|run| &run.params) {
+            // A trial's value replaces the parameter's default.
+            if single().all(|own| own.task.values_in.get(name).is_none()) {
+                values.params.insert("", name, value.clone());
+            }
+        }
+        for own in single() {
+            for (name, value) in own.task.values_in.iter() {
+                values.params.insert(&own.name, name, value.to_owned());
+            }
+        }
+        for own in stages.iter().flat_map(|tasks| tasks.iter().take(TASKS_LISTED_MAX)) {
+            let itself = own.task.attempts.first().map(|_| own.task.key.clone());
+            let source = producing_attempt(own.task).map(|attempt| attempt.task).or(itself);
+            values.sources.extend(source.map(|source| (own.name.clone(), source)));
+        }
+        values
+    }
+
+    /// Returns the values of a whole run. `last_values` gives those of a task.
+    pub fn of_run<'a>(
+        run: &Run,
+        tasks: impl IntoIterator<Item = &'a Task>,
+        last_values: impl Fn(&'a Task) -> Cow<'a, BTreeMap<String, f64>>,
+    ) -> Self {
+        let stages = representative_tasks(run, tasks);
+        let mut values = Self::params_of(Some(run), &stages);
+        for tasks in &stages {
+            let mut of_stage = ValuesByName::default();
+            for own in tasks {
+                for (name, value) in last_values(own.task).iter() {
+                    if of_stage.0.len() < METRIC_NAMES_MAX || of_stage.0.contains_key(name) {
+                        of_stage.insert(&own.name, name, *value);
+                    }
+                }
+            }
+            for (name, mut reported) in of_stage.0 {
+                if reported.len() > TASKS_LISTED_MAX {
+                    keep_extremes(&mut reported);
+                }
+                let all = &mut values.metrics.0;
+                if all.len() < METRIC_NAMES_MAX || all.contains_key(&name) {
+                    all.entry(name).or_default().append(&mut reported);
+                }
+            }
+        }
+        values
+    }
+
+    /// Lists the parameters by the keys that users see.
+    pub fn params_by_key(&self) -> impl Iterator<Item = (Cow<'_, str>, &String)> {
+        self.params.by_key(|a, b| is_same_param(a, b))
+    }
+
+    /// Lists the last values by the keys that users see.
+    pub fn metrics_by_key(&self) -> impl Iterator<Item = (Cow<'_, str>, &f64)> {
+        self.metrics.by_key(|_, _| false)
+    }
+}
+
+/// Keeps the lowest and the highest value, and one NaN.
+fn keep_extremes(values: &mut Vec<(String, f64)>) {
+    let nan = values.iter().find(|(_, value)| value.is_nan()).cloned();
+    values.retain(|(_, value)| !value.is_nan());
+    values.sort_by(|a, b| a.1.total_cmp(&b.1));
+    if values.len() > 2 {
+        values.drain(1..values.len() - 1);
+    }
+    values.extend(nan);
+}
+
+#[cfg(test)]
+#[path = "run_values_tests.rs"]
+mod tests;

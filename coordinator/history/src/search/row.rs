@@ -1,0 +1,50 @@
+//! A run as a search sees it.
+
+use runyard_proto::v1;
+
+use crate::run_values::RunValues;
+
+/// A pipeline run, a part of one, or an MLflow run.
+#[derive(Debug, Clone, Default)]
+pub struct SearchRow {
+    /// The run's message, without parameters and metrics.
+    pub head: v1::ExperimentRun,
+    pub values: RunValues,
+}
+
+impl SearchRow {
+    /// Returns the row of a pipeline run with this summary.
+    pub fn of_run(run: v1::Run, values: RunValues) -> Self {
+        let head = v1::ExperimentRun {
+            target: run.name.clone(),
+            state: run.state.clone(),
+            created_ms: run.created_ms,
+            ended_ms: run.ended_ms,
+            run: Some(run),
+            ..v1::ExperimentRun::default()
+        };
+        Self { head, values }
+    }
+
+    /// Returns the run's message with its parameters and metrics.
+    pub fn into_message(self) -> v1::ExperimentRun {
+        let (params, metrics) = (self.values.params_by_key(), self.values.metrics_by_key());
+        v1::ExperimentRun {
+            params: params.map(|(key, value)| (key.into_owned(), value.clone())).collect(),
+            metrics: metrics.map(|(key, value)| (key.into_owned(), *value)).collect(),
+            ..self.head
+        }
+    }
+
+    /// Returns whether the run's name, branch, commit, commit message or user contains `lowercase`.
+    pub(super) fn contains(&self, lowercase: &str) -> bool {
+        let head = &self.head;
+        let git = head.run.iter().flat_map(|run| &run.git);
+        [&head.target, &head.label]
+            .into_iter()
+            .chain(git.flat_map(|git| [&git.branch, &git.commit, &git.subject]))
+            .chain(head.run.iter().map(|run| &run.principal))
+            .chain(head.mlflow.iter().flat_map(|info| [&info.user, &info.experiment]))
+            .any(|text| text.to_lowercase().contains(lowercase))
+    }
+}
