@@ -68,7 +68,7 @@ pub(super) async fn page(
     live.sort_by_key(|(order, _)| Reverse(*order));
     // The map deduplicates a run that was archived after the view was taken.
     let shown = live.into_iter().take(limit + 1);
-    found.extend(shown.map(|(order, run)| (Reverse(order), listed(&view.state, run))));
+    found.extend(shown.map(|(order, run)| (Reverse(order), listed_run(&view.state, run))));
     let last = found.keys().nth(limit - 1).filter(|_| found.len() > limit);
     let next_page_token = last.map_or_else(String::new, |Reverse((ms, uid))| format!("{ms}.{uid}"));
     let items = found.into_values().take(limit).collect();
@@ -76,7 +76,7 @@ pub(super) async fn page(
 }
 
 /// Returns a run's summary, with the progress of its sweeps until it has finished.
-fn listed(state: &State, run: &entity::Run) -> Run {
+pub(in crate::api) fn listed_run(state: &State, run: &entity::Run) -> Run {
     let mut view = run_summary::run_summary(state, run);
     for stage in run.pipeline.stages.iter().filter(|_| !run.state.is_final()) {
         if let Some(summary) = summarize_sweep(state, run, &stage.name, state.clock.wall)

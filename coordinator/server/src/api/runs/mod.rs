@@ -36,6 +36,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status};
 
+pub(super) use self::list::listed_run;
 use super::models::lineage;
 use super::names;
 use crate::auth::{authentication, authorization};
@@ -210,9 +211,11 @@ impl Runs for RunsService {
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let known = names::run(&view.state, &project, &request.run)?;
         let (run, created_at) = (known.name.clone(), known.created_at);
-        let command = DeleteRun { project, run, created_at, principal: principal.name };
+        let command =
+            DeleteRun { project: project.clone(), run, created_at, principal: principal.name };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::DeleteRun(command))
             .await?;
+        crate::tracking::purge_after_run_deletion(&self.ctx.tracking, project).await;
         Ok(Response::new(DeleteResponse {}))
     }
 
@@ -290,8 +293,6 @@ impl Runs for RunsService {
         request: Request<MetricsRequest>,
     ) -> Result<Response<MetricsResponse>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
-        let request = request.into_inner();
-        let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
-        metrics::metrics(&ctx, request).await.map(Response::new)
+        metrics::metrics(&self.ctx, request.into_inner()).await.map(Response::new)
     }
 }

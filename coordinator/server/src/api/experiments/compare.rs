@@ -1,0 +1,79 @@
+//! Compares runs, their parts and MLflow runs.
+
+use std::collections::BTreeSet;
+
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
+use runyard_tracking::TrackingSnapshot;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::curve_query::CurveQuery;
+use super::mlflow_runs;
+use super::target::CurveTarget;
+use super::task_curves::compared_tasks;
+use crate::api::names;
+use crate::context::ServerContext;
+use crate::grpc_status::{self, status};
+
+/// The number of targets that are read at once.
+const CONCURRENT_READS: usize = 4;
+
+pub(super) async fn compare(
+    ctx: &ServerContext,
+    request: CompareRunsRequest,
+) -> Result<CompareRunsResponse, Status> {
+    let (project, query) = (names::project(&request.project)?, CurveQuery::new(&request)?);
+    ctx.replicated.linearizable_view().await.map_err(status)?;
+    let tracked = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
+    let read = |target: String| compared(ctx, &project, target, &query, &tracked);
+    let mut items: Vec<ComparedRun> =
+        stream::iter(request.targets).map(read).buffered(CONCURRENT_READS).try_collect().await?;
+    shorten_keys(&mut items);
+    Ok(CompareRunsResponse { items })
+}
+
+async fn compared(
+    ctx: &ServerContext,
+    project: &ProjectName,
+    target: String,
+    query: &CurveQuery,
+    tracked: &Result<TrackingSnapshot, String>,
+) -> Result<ComparedRun, Status> {
+    if mlflow_runs::is_run_id(&target) {
+        return mlflow_runs::compared_run(&ctx.tracking.project(project), &target, query).await;
+    }
+    let target = CurveTarget::load(ctx, project, &target).await?;
+    let (query, tracked) = (query.clone(), tracked.clone());
+    let read = tokio::task::spawn_blocking(move || {
+        let mut compared = compared_tasks(&target, &query, tracked.as_ref().ok())?;
+        compared.notes.extend(tracked.err());
+        Ok(compared)
+    });
+    read.await.map_err(grpc_status::task_failed("read curves"))?
+}
+
+/// Removes the task from the key of each metric that needs none. Whole runs all keep it if one of
+/// them needs it, so that a run that failed before its second stage still lines up with the others.
+fn shorten_keys(items: &mut [ComparedRun]) {
+    let is_run = |item: &ComparedRun| item.summary.as_ref().is_some_and(|it| it.run.is_some());
+    let of_runs: BTreeSet<String> =
+        items.iter().filter(|item| is_run(item)).flat_map(repeated_names).collect();
+    for item in items {
+        let own = repeated_names(item);
+        let repeated = if is_run(item) { &of_runs } else { &own };
+        let Some(summary) = &mut item.summary else { continue };
+        let mut shortened = Vec::new();
+        for curve in item.curves.iter_mut().filter(|curve| !repeated.contains(&curve.name)) {
+            let key = std::mem::replace(&mut curve.key, curve.name.clone());
+            shortened.extend(summary.metrics.remove(&key).map(|value| (curve.name.clone(), value)));
+        }
+        summary.metrics.extend(shortened);
+    }
+}
+
+fn repeated_names(item: &ComparedRun) -> BTreeSet<String> {
+    let mut seen = BTreeSet::new();
+    let names = item.curves.iter().map(|curve| &curve.name);
+    names.filter(|name| !seen.insert(*name)).cloned().collect()
+}

@@ -1,0 +1,158 @@
+//! MLflow runs in searches and comparisons, and the parameters that tasks logged through MLflow.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use runyard_history::curves::CurveSample;
+use runyard_history::run_values::{NamedTask, RunValues, producing_attempt};
+use runyard_history::search::SearchRow;
+use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, MlflowRunInfo};
+use runyard_tracking::{
+    MetricPoint, ProjectTracking, TrackedRun, TrackedRunStatus, TrackingSnapshot,
+};
+use tonic::Status;
+
+use super::curve_query::{CurveQuery, curve_message};
+use crate::{grpc_status, tracking};
+
+/// How long an answer about pipeline runs waits for what their tasks logged.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// The number of metrics whose points are in memory at once.
+const METRICS_PER_READ: usize = 16;
+/// The number of points from which a curve is selected.
+const SAMPLE_POINTS: usize = 16_384;
+
+/// Returns whether `target` has the form of an MLflow run's ID, which no other target has.
+pub(super) fn is_run_id(target: &str) -> bool {
+    target.len() == 32 && target.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the project's tracking data, or else a note: runs are listed even without a blob store.
+pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingSnapshot, String> {
+    let reason = match tokio::time::timeout(LOAD_TIMEOUT, data.snapshot()).await {
+        Ok(Ok(snapshot)) => return Ok(snapshot),
+        Ok(Err(error)) => tracking::status(error).message().to_owned(),
+        Err(_) => "the blob store is slow; try again".to_owned(),
+    };
+    Err(format!("parameters that were logged through MLflow are left out: {reason}"))
+}
+
+/// Adds the parameters of each source's top-level MLflow runs, from its last attempt that has any.
+pub(super) fn add_logged_params(tracked: &TrackingSnapshot, values: &mut RunValues) {
+    for (name, source) in &values.sources {
+        let mut runs = tracked.active_runs_of_task(source);
+        runs.retain(|run| run.parent_id().is_none() && !run.params.is_empty());
+        let last = runs.iter().filter_map(|run| run.attempt()).max_by_key(|it| it.number);
+        let of_last = runs.iter().filter(|run| run.attempt() == last);
+        let params: BTreeMap<&String, &String> = of_last.flat_map(|run| &run.params).collect();
+        params.into_iter().for_each(|(key, value)| values.params.insert(name, key, value.clone()));
+    }
+}
+
+/// Returns up to `limit` MLflow runs that `stages`, or the producers of their results, logged.
+pub(super) fn logged_by(
+    tracked: &TrackingSnapshot,
+    stages: &[Vec<NamedTask<'_>>],
+    limit: usize,
+) -> Vec<ExperimentRun> {
+    let runs = stages.iter().flat_map(|tasks| tasks.iter().take(limit)).flat_map(|own| {
+        let producer = producing_attempt(own.task).map(|attempt| attempt.task);
+        tracked.active_runs_of_task(producer.as_ref().unwrap_or(&own.task.key))
+    });
+    runs.take(limit).map(|run| search_row(tracked, run).into_message()).collect()
+}
+
+pub(super) fn search_row(tracked: &TrackingSnapshot, run: &TrackedRun) -> SearchRow {
+    let mut values = RunValues::default();
+    run.params.iter().for_each(|(key, value)| values.params.insert("", key, value.clone()));
+    run.metrics.iter().for_each(|(key, last)| values.metrics.insert("", key, last.value));
+    let experiment = tracked.experiment(&run.experiment_id).map(|it| it.name.clone());
+    let head = ExperimentRun {
+        target: run.id.clone(),
+        label: run.name.clone(),
+        state: match run.status {
+            TrackedRunStatus::Scheduled => "queued",
+            TrackedRunStatus::Running => "running",
+            TrackedRunStatus::Finished => "succeeded",
+            TrackedRunStatus::Failed => "failed",
+            TrackedRunStatus::Killed => "cancelled",
+        }
+        .to_owned(),
+        created_ms: unsigned_ms(run.start_ms),
+        // A run that is resumed keeps its earlier end.
+        ended_ms: run
+            .end_ms
+            .filter(|_| run.status != TrackedRunStatus::Running)
+            .map_or(0, unsigned_ms),
+        mlflow: Some(MlflowRunInfo {
+            experiment: experiment.unwrap_or_default(),
+            user: run.user.clone(),
+            parent_id: run.parent_id().unwrap_or_default().to_owned(),
+            task: run.task().map(ToString::to_string).unwrap_or_default(),
+            tags: run.tags.clone(),
+        }),
+        ..ExperimentRun::default()
+    };
+    SearchRow { head, values }
+}
+
+fn unsigned_ms(ms: i64) -> u64 {
+    u64::try_from(ms).unwrap_or(0)
+}
+
+/// Returns the side of a comparison that is the MLflow run `id`.
+pub(super) async fn compared_run(
+    data: &ProjectTracking,
+    id: &str,
+    query: &CurveQuery,
+) -> Result<ComparedRun, Status> {
+    let tracked = data.snapshot().await.map_err(tracking::status)?;
+    let run = tracked.active_run(id).map_err(|_| {
+        Status::not_found(format!(
+            "MLflow run `{id}` not found; list them with `runyard ps --mlflow`"
+        ))
+    })?;
+    let names = run.metrics.keys().enumerate();
+    let names = names.filter(|(at, name)| *at < query.curves_max || query.is_named("", name));
+    let names: Vec<String> = names.map(|(_, name)| name.clone()).collect();
+    let children = tracked.active_children(id).into_iter().take(query.mlflow_runs_max);
+    let mut compared = ComparedRun {
+        summary: Some(search_row(&tracked, run).into_message()),
+        notes: Vec::from_iter(query.omitted_curves_note(id, run.metrics.len() - names.len())),
+        mlflow_runs: children.map(|run| search_row(&tracked, run).into_message()).collect(),
+        ..ComparedRun::default()
+    };
+    drop(tracked);
+
+    let wanted = names.iter().filter(|name| query.wants_points("", name)).count();
+    let limit = query.points_per_curve(query.points_max, wanted);
+    for names in names.chunks(METRICS_PER_READ) {
+        let (series, query) =
+            (data.points(id, names).await.map_err(tracking::status)?, query.clone());
+        let curves = tokio::task::spawn_blocking(move || {
+            series.iter().map(|(name, all)| curve(name, all, &query, limit)).collect::<Vec<_>>()
+        });
+        compared.curves.extend(curves.await.map_err(grpc_status::task_failed("downsample"))?);
+    }
+    Ok(compared)
+}
+
+fn curve(name: &str, points: &[MetricPoint], query: &CurveQuery, limit: usize) -> MetricCurve {
+    // A client sends step 0 for every point that was logged without a step.
+    let has_steps = points.iter().any(|point| point.step != 0);
+    let (mut whole, mut zoomed) = (CurveSample::default(), CurveSample::default());
+    for (point, index) in points.iter().zip(0..) {
+        let step = if has_steps { point.step } else { index };
+        let at_ms = unsigned_ms(point.timestamp_ms);
+        whole.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+        if query.steps.as_ref().is_some_and(|steps| steps.contains(&step)) {
+            zoomed.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+        }
+    }
+    let shown = if query.steps.is_some() { &zoomed } else { &whole };
+    let points = match query.wants_points("", name) {
+        true => shown.select(&CurveQuery::ALL_STEPS, limit),
+        false => Vec::new(),
+    };
+    curve_message(name, &whole, points)
+}

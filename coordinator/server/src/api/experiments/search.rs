@@ -1,0 +1,127 @@
+//! Searches a project's live and archived runs, or its MLflow runs.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use runyard_history::read_model::error::ReadModelError;
+use runyard_history::run_values::RunValues;
+use runyard_history::search::{RunSearch, SearchError, SearchRow};
+use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
+use runyard_state::State;
+use runyard_support::wall_ms;
+use runyard_tracking::TrackingSnapshot;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+use super::mlflow_runs;
+use super::target::last_values;
+use crate::api::names;
+use crate::api::runs::listed_run;
+use crate::context::ServerContext;
+use crate::grpc_status::{self, status};
+use crate::tracking;
+
+/// How often a search waits for the read model, which indexes a run shortly after it is archived.
+const INDEXING_WAITS_MAX: u32 = 40;
+const INDEXING_WAIT: Duration = Duration::from_millis(50);
+
+pub(super) async fn search(
+    ctx: &ServerContext,
+    request: SearchRunsRequest,
+) -> Result<SearchRunsResponse, Status> {
+    let project = names::project(&request.project)?;
+    let mut search = RunSearch::new(&request, wall_ms()).map_err(invalid)?;
+    let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+    let (data, mut notes) = (ctx.tracking.project(&project), Vec::new());
+    let tracked = match request.mlflow {
+        true => Some(data.snapshot().await.map_err(tracking::status)?),
+        false => mlflow_runs::snapshot_or_note(&data).await.map_err(|note| notes.push(note)).ok(),
+    };
+    let ctx = ctx.clone();
+    let searched = tokio::task::spawn_blocking(move || {
+        match &tracked {
+            Some(tracked) if request.mlflow => {
+                for run in tracked.runs().filter(|run| !run.is_deleted()) {
+                    search.offer(mlflow_runs::search_row(tracked, run));
+                }
+            }
+            _ => {
+                let runs =
+                    ProjectRuns { ctx: &ctx, state: &view.state, project: &project, tracked };
+                runs.offer_live(&mut search);
+                notes.extend(runs.offer_archived(&mut search).map_err(|error| {
+                    Status::unavailable(format!("failed to search archived runs: {error}"))
+                })?);
+            }
+        }
+        let page = search.finish().map_err(|error| match notes.first() {
+            // The name may be among what was left out.
+            Some(note) => Status::failed_precondition(format!("{error} (but {note})")),
+            None => invalid(error),
+        })?;
+        Ok(SearchRunsResponse { index: view.index, notes, ..page })
+    });
+    searched.await.map_err(grpc_status::task_failed("search runs"))?
+}
+
+fn invalid(error: SearchError) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// The pipeline runs of a project.
+struct ProjectRuns<'a> {
+    ctx: &'a ServerContext,
+    state: &'a State,
+    project: &'a ProjectName,
+    tracked: Option<TrackingSnapshot>,
+}
+
+impl ProjectRuns<'_> {
+    fn offer(&self, mut row: SearchRow, search: &mut RunSearch) {
+        if let Some(tracked) = &self.tracked {
+            mlflow_runs::add_logged_params(tracked, &mut row.values);
+        }
+        search.offer(row);
+    }
+
+    fn offer_live(&self, search: &mut RunSearch) {
+        for run in self.state.runs.values().filter(|run| run.project == *self.project) {
+            if !run.state.is_final() || search.needs_finished_runs() {
+                let tasks = self.state.tasks_of(run).map(|task| &**task);
+                let values =
+                    RunValues::of_run(run, tasks, |task| last_values(&self.ctx.live, task));
+                self.offer(SearchRow::of_run(listed_run(self.state, run), values), search);
+            }
+        }
+    }
+
+    /// Offers the runs that are archived in this state. Returns a note if some may be missing.
+    fn offer_archived(&self, search: &mut RunSearch) -> Result<Option<String>, ReadModelError> {
+        let archive = self.state.archives.get(self.project);
+        let Some(archive) = archive.filter(|_| search.needs_finished_runs()) else {
+            return Ok(None);
+        };
+        let model = &self.ctx.read_model;
+        let is_indexed =
+            || model.archive_indexed_to(self.project).is_ok_and(|to| to >= archive.end);
+        let is_whole = (0..INDEXING_WAITS_MAX).any(|_| {
+            is_indexed() || {
+                std::thread::sleep(INDEXING_WAIT);
+                false
+            }
+        });
+        model.visit_archived_runs(self.project, |row| {
+            // The read model may have runs that were deleted, or archived after this state.
+            if row.head.target.parse().is_ok_and(|name| archive.has(&name)) {
+                self.offer(row, search);
+            }
+            match search.needs_finished_runs() {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        })?;
+        Ok((!is_whole).then(|| {
+            "some archived runs are not indexed; try again, or run `runyard storage check`".into()
+        }))
+    }
+}

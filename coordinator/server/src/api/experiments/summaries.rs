@@ -1,0 +1,92 @@
+//! Summarizes the series of attempts that have ended, so that their first comparison is quick.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use runyard_history::curves::{AttemptSelection, CurveReader};
+use runyard_state::entity::Task;
+use runyard_state::{EventKind, EventNumber, State};
+use runyard_support::error_chain;
+use runyard_types::TaskKey;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::ServerContext;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Shorter series are parsed as quickly as a summary is written.
+const SERIES_BYTES_MIN: u64 = 64 << 10;
+/// How long to wait for the end of a series, which an agent seals after the attempt has ended.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Summarizes series, one task at a time, until `stop`.
+pub(crate) async fn run(ctx: ServerContext, stop: CancellationToken) {
+    let mut changes = ctx.replicated.watch();
+    let mut ended = EndedTasks::after(&ctx.replicated.local_view().state);
+    let work = async {
+        loop {
+            let ready = ended.take_sealed(&ctx.replicated.local_view().state);
+            for key in ready {
+                let ctx = ctx.clone();
+                drop(tokio::task::spawn_blocking(move || summarize(&ctx, &key)).await);
+            }
+            tokio::time::sleep(INTERVAL).await;
+            if ended.waiting.is_empty() && changes.changed().await.is_err() {
+                return;
+            }
+        }
+    };
+    stop.run_until_cancelled(work).await;
+}
+
+fn summarize(ctx: &ServerContext, key: &TaskKey) {
+    let view = ctx.replicated.local_view();
+    let Some(task) = view.state.tasks.get(key) else { return };
+    let reader = CurveReader { store: &ctx.store, cache: &ctx.metric_summaries };
+    if let Err(error) = reader.read(&view.state, task, AttemptSelection::Latest) {
+        tracing::debug!(task = %key, error = error_chain(&error), "failed to summarize metrics");
+    }
+}
+
+/// The tasks with an attempt that has ended, until their series are sealed.
+#[derive(Debug)]
+struct EndedTasks {
+    seen: EventNumber,
+    waiting: BTreeMap<TaskKey, Instant>,
+}
+
+impl EndedTasks {
+    fn after(state: &State) -> Self {
+        let seen = state.events.last().map_or((0, 0), |(number, _)| *number);
+        Self { seen, waiting: BTreeMap::new() }
+    }
+
+    /// Returns the tasks whose series are now worth summarizing.
+    fn take_sealed(&mut self, state: &State) -> Vec<TaskKey> {
+        for (number, event) in state.events.range((self.seen.0, self.seen.1 + 1)..) {
+            self.seen = *number;
+            if let EventKind::AttemptFinished { task, .. } = &event.kind {
+                self.waiting.insert(task.clone(), Instant::now());
+            }
+        }
+        let mut ready = Vec::new();
+        self.waiting.retain(|key, since| {
+            let Some(task) = state.tasks.get(key) else { return false };
+            let is_open = awaits_seal(task) && since.elapsed() < SEAL_TIMEOUT;
+            let workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
+            if !is_open && workers.map(|it| it.metrics.to).sum::<u64>() >= SERIES_BYTES_MIN {
+                ready.push(key.clone());
+            }
+            is_open
+        });
+        ready
+    }
+}
+
+/// Returns whether more of the last attempt's series is expected. A worker that reported nothing
+/// seals nothing.
+fn awaits_seal(task: &Task) -> bool {
+    let workers = task.attempts.last().map_or(&[][..], |attempt| &attempt.workers);
+    let sealed = || workers.iter().map(|worker| &worker.metrics);
+    sealed().any(|series| series.to > 0 && !series.complete)
+        || !task.result.metrics.is_empty() && sealed().all(|series| series.to == 0)
+}

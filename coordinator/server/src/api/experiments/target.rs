@@ -1,0 +1,156 @@
+//! Finds the tasks and the series behind a target, whether its run is live, archived or cached.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use runyard_history::curves::{AttemptSelection, CurveError, CurveReader, TaskCurves};
+use runyard_history::run_values::producing_attempt;
+use runyard_leader::soft_state::LeaderSoftState;
+use runyard_replication::StateView;
+use runyard_state::State;
+use runyard_state::entity::Task;
+use runyard_types::{AttemptKey, ProjectName, RunName, WorkerKey};
+use tonic::Status;
+
+use crate::api::names::{self, ResolvedTarget};
+use crate::context::ServerContext;
+use crate::grpc_status;
+
+/// Maximum number of runs that are loaded for the cached tasks of one target.
+const PRODUCERS_MAX: usize = 32;
+
+/// A run, stage, task, attempt or worker, with everything loaded that its curves need.
+#[derive(Debug)]
+pub(in crate::api) struct CurveTarget {
+    pub(in crate::api) ctx: ServerContext,
+    project: ProjectName,
+    text: String,
+    view: Arc<StateView>,
+    /// Views with the runs that produced the results of cached tasks.
+    producers: BTreeMap<RunName, Arc<StateView>>,
+}
+
+impl CurveTarget {
+    /// Loads the target `text` from the local state and the archive.
+    pub(in crate::api) async fn load(
+        ctx: &ServerContext,
+        project: &ProjectName,
+        text: &str,
+    ) -> Result<Self, Status> {
+        let view = ctx.with_archived(project.as_str(), text).await?.replicated.local_view();
+        let runs: BTreeSet<RunName> = names::target(&view.state, project, text)?
+            .tasks(&view.state)
+            .into_iter()
+            .filter(|task| !task.result.metrics.is_empty())
+            .filter_map(|task| producing_attempt(task)?.task.run().cloned())
+            .collect();
+        let mut producers = BTreeMap::new();
+        for run in runs.into_iter().take(PRODUCERS_MAX) {
+            // Without its producer, a task still has its last values, and gets a note.
+            if let Ok(with_run) = ctx.with_archived(project.as_str(), &run.to_string()).await {
+                producers.insert(run, with_run.replicated.local_view());
+            }
+        }
+        Ok(Self { ctx: ctx.clone(), project: project.clone(), text: text.into(), view, producers })
+    }
+
+    pub(in crate::api) fn state(&self) -> &State {
+        &self.view.state
+    }
+
+    pub(in crate::api) fn resolve(&self) -> Result<ResolvedTarget<'_>, Status> {
+        names::target(self.state(), &self.project, &self.text)
+    }
+
+    pub(in crate::api) fn reader(&self) -> CurveReader<'_> {
+        CurveReader { store: &self.ctx.store, cache: &self.ctx.metric_summaries }
+    }
+
+    /// Returns a task's curves, and a note if some are missing. Blocks.
+    pub(in crate::api) fn curves(
+        &self,
+        task: &Task,
+        selection: AttemptSelection,
+    ) -> Result<(TaskCurves, Option<String>), Status> {
+        let (state, source, selection) = match producing_attempt(task) {
+            Some(key) if selection == AttemptSelection::Latest => {
+                let Some((state, producer)) = self.producer(task, &key) else {
+                    let note = (!task.result.metrics.is_empty()).then(|| {
+                        format!(
+                            "{} has only last values: it is cached, and {key} is gone",
+                            task.key
+                        )
+                    });
+                    return Ok((TaskCurves::default(), note));
+                };
+                (state, producer, AttemptSelection::EndingWith(key.number))
+            }
+            _ => (self.state(), task, selection),
+        };
+        let curves = self.reader().read(state, source, selection).map_err(curve_status)?;
+        let note = curves.expiry.as_ref().map(|reason| match curves.metrics.is_empty() {
+            true => format!("the metric series of {} have {reason}", source.key),
+            false => format!("the series of earlier attempts of {} have {reason}", source.key),
+        });
+        Ok((curves, note))
+    }
+
+    fn producer(&self, cached: &Task, key: &AttemptKey) -> Option<(&State, &Task)> {
+        let state = &self.producers.get(key.task.run()?)?.state;
+        let (task, _) = state.attempt(key)?;
+        // After a restore from a backup, the name may belong to another run.
+        (task.content_key == cached.content_key).then_some((state, task))
+    }
+}
+
+/// Returns the attempts whose series a target means.
+pub(in crate::api) fn attempts_of(target: &ResolvedTarget<'_>) -> AttemptSelection {
+    match target {
+        ResolvedTarget::Attempt(_, number) => AttemptSelection::Only(*number),
+        ResolvedTarget::Worker(_, number, rank) => AttemptSelection::Worker(*number, *rank),
+        _ => AttemptSelection::Latest,
+    }
+}
+
+/// Returns whether the task's own last values belong to `selection`.
+pub(in crate::api) fn has_last_values(task: &Task, selection: AttemptSelection) -> bool {
+    let last = task.attempts.last().filter(|_| !task.cached);
+    match selection {
+        AttemptSelection::Latest => true,
+        AttemptSelection::Only(number) | AttemptSelection::EndingWith(number) => {
+            last.is_some_and(|last| last.number == number)
+        }
+        AttemptSelection::Worker(number, _) => {
+            last.is_some_and(|last| last.number == number && last.workers.len() == 1)
+        }
+    }
+}
+
+/// Returns a task's last value of each metric: from its agents while it runs, or else its result.
+pub(super) fn last_values<'a>(
+    live: &LeaderSoftState,
+    task: &'a Task,
+) -> Cow<'a, BTreeMap<String, f64>> {
+    let Some(attempt) = task.attempts.last().filter(|attempt| attempt.outcome.is_none()) else {
+        return Cow::Borrowed(&task.result.metrics);
+    };
+    let has_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
+    let mut values = if has_resumed { task.result.metrics.clone() } else { BTreeMap::new() };
+    let key = AttemptKey { task: task.key.clone(), number: attempt.number };
+    // The lowest rank that reports a metric counts, so it comes last.
+    for rank in (0..attempt.workers.len() as u32).rev() {
+        if let Some(report) = live.worker(&WorkerKey { attempt: key.clone(), rank }) {
+            values.extend(report.metrics);
+        }
+    }
+    Cow::Owned(values)
+}
+
+pub(in crate::api) fn curve_status(error: CurveError) -> Status {
+    match error {
+        CurveError::Manifest(error) => grpc_status::list(error),
+        CurveError::Store(error) => grpc_status::store(error),
+        CurveError::Segment(error) => Status::data_loss(error.to_string()),
+    }
+}

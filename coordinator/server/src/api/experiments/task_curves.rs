@@ -1,0 +1,212 @@
+//! Builds the side of a comparison that is a run, stage, task or attempt.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_history::curves::{AttemptSelection, CurveSample};
+use runyard_history::run_values::{NamedTask, RunValues, qualified_name, representative_tasks};
+use runyard_history::search::SearchRow;
+use runyard_pipeline::Goal;
+use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, Point};
+use runyard_state::State;
+use runyard_state::entity::{Run, Task, TaskState};
+use runyard_tracking::TrackingSnapshot;
+use tonic::Status;
+
+use super::curve_query::{CurveQuery, curve_message};
+use super::mlflow_runs;
+use super::target::{CurveTarget, attempts_of, curve_status, has_last_values, last_values};
+use crate::api::names::ResolvedTarget;
+use crate::api::runs::listed_run;
+
+/// Returns a target's parameters and curves. Every metric's key includes its task. Blocks.
+pub(super) fn compared_tasks(
+    target: &CurveTarget,
+    query: &CurveQuery,
+    tracked: Option<&TrackingSnapshot>,
+) -> Result<ComparedRun, Status> {
+    let (state, resolved) = (target.state(), target.resolve()?);
+    let tasks = resolved.tasks(state);
+    let run = tasks.first().and_then(|task| state.run(&task.key.project, task.key.run()?));
+    let run = run.map(|run| &**run);
+    let stages = match &resolved {
+        ResolvedTarget::Run(run) => representative_tasks(run, tasks),
+        _ => {
+            vec![tasks.into_iter().filter(|it| it.sweep().is_none()).map(NamedTask::new).collect()]
+        }
+    };
+    let mut values = RunValues::params_of(run, &stages);
+    let mut compared = ComparedRun::default();
+    if let Some(tracked) = tracked {
+        mlflow_runs::add_logged_params(tracked, &mut values);
+        compared.mlflow_runs = mlflow_runs::logged_by(tracked, &stages, query.mlflow_runs_max);
+    }
+    let summary = SearchRow { head: head(state, &resolved, run), values }.into_message();
+
+    let mut shown = Vec::new();
+    for mut tasks in stages {
+        tasks.retain(|own| may_have_curves(own.task));
+        if let Some(first) = tasks.get(query.tasks_max) {
+            compared.notes.push(format!(
+                "the curves of {} more tasks of {} are left out; compare fewer targets, or name tasks",
+                tasks.len() - query.tasks_max,
+                first.task.key.parent
+            ));
+        }
+        shown.extend(tasks.into_iter().take(query.tasks_max));
+    }
+    let mut builder = ComparedRunBuilder {
+        target,
+        query,
+        selection: attempts_of(&resolved),
+        tasks: shown.len(),
+        omitted: 0,
+        summary,
+        compared,
+    };
+    shown.iter().try_for_each(|own| builder.add_task(own))?;
+    let ComparedRunBuilder { omitted, summary, mut compared, .. } = builder;
+    compared.notes.extend(query.omitted_curves_note(&summary.target, omitted));
+    Ok(ComparedRun { summary: Some(summary), ..compared })
+}
+
+fn may_have_curves(task: &Task) -> bool {
+    let mut workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
+    task.state == TaskState::Active && !task.attempts.is_empty()
+        || !task.result.metrics.is_empty()
+        || workers.any(|worker| worker.metrics.manifest.is_some())
+}
+
+/// Describes a target, without its parameters and metrics.
+fn head(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>) -> ExperimentRun {
+    let created_ms = run.map_or(0, |run| run.created_at.0);
+    let named = |target: String, state: &str| ExperimentRun {
+        target,
+        state: state.to_owned(),
+        created_ms,
+        ..ExperimentRun::default()
+    };
+    let of_attempt = |task: &Task, number: u32, suffix: &str| {
+        let attempt = task.attempt(number);
+        let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
+        let state = outcome.map_or(TaskState::Active, TaskState::of);
+        ExperimentRun {
+            label: task.label.clone(),
+            created_ms: attempt.map_or(0, |attempt| attempt.placed_at.0),
+            ended_ms: attempt.and_then(|attempt| attempt.ended_at).map_or(0, |at| at.0),
+            ..named(format!("{}.{number}{suffix}", task.key), state.as_str())
+        }
+    };
+    match target {
+        ResolvedTarget::Run(run) => {
+            SearchRow::of_run(listed_run(state, run), RunValues::default()).head
+        }
+        ResolvedTarget::Stage(run, stage) => {
+            let ends = target.tasks(state).into_iter().map(|task| task.ended_at.map(|at| at.0));
+            let ends: Vec<u64> = ends.collect::<Option<_>>().unwrap_or_default();
+            let word = run.stages.get(stage).map_or("", |progress| progress.state().as_str());
+            let ended_ms = ends.into_iter().max().unwrap_or(0);
+            ExperimentRun { ended_ms, ..named(format!("{}/{stage}", run.name), word) }
+        }
+        ResolvedTarget::Task(task) => ExperimentRun {
+            label: task.label.clone(),
+            ended_ms: task.ended_at.map_or(0, |at| at.0),
+            ..named(task.key.to_string(), task.state.as_str())
+        },
+        ResolvedTarget::Attempt(task, number) => of_attempt(task, *number, ""),
+        ResolvedTarget::Worker(task, number, rank) => {
+            of_attempt(task, *number, &format!(":{rank}"))
+        }
+        ResolvedTarget::Revision(replicas) => {
+            let replica = replicas.first().map(|task| task.key.to_string()).unwrap_or_default();
+            named(replica.split('/').next().unwrap_or_default().to_owned(), "")
+        }
+    }
+}
+
+struct ComparedRunBuilder<'a> {
+    target: &'a CurveTarget,
+    query: &'a CurveQuery,
+    selection: AttemptSelection,
+    /// The number of tasks, which share the target's limits.
+    tasks: usize,
+    /// The number of curves beyond the limit.
+    omitted: usize,
+    summary: ExperimentRun,
+    compared: ComparedRun,
+}
+
+impl ComparedRunBuilder<'_> {
+    fn add_task(&mut self, own: &NamedTask<'_>) -> Result<(), Status> {
+        let (target, query, task) = (self.target, self.query, own.task);
+        let (curves, note) = target.curves(task, self.selection)?;
+        self.compared.notes.extend(note);
+        let reported = match has_last_values(task, self.selection) {
+            true => last_values(&target.ctx.live, task).into_owned(),
+            false => BTreeMap::new(),
+        };
+        let names: BTreeSet<&String> = curves.metrics.keys().chain(reported.keys()).collect();
+        let wanted =
+            || curves.metrics.iter().filter(|(name, _)| query.wants_points(&own.name, name));
+        let limit = query.points_per_curve(query.points_max / self.tasks, wanted().count());
+
+        let steps = query.steps.clone().unwrap_or(CurveQuery::ALL_STEPS);
+        let may_parse =
+            query.steps.is_some() && curves.bytes() <= query.detail_bytes_max / self.tasks as u64;
+        let coarse = wanted().filter(|(_, it)| may_parse && it.sample.is_too_coarse(&steps, limit));
+        let coarse: Vec<&str> = coarse.map(|(name, _)| name.as_str()).collect();
+        let detail = target.reader().read_detail(&curves, &coarse, &steps, limit);
+        let detail = detail.map_err(curve_status)?;
+
+        let of_task =
+            |curve| MetricCurve { task: task.key.to_string(), label: task.label.clone(), ..curve };
+        let objective = target.state().tune_of(task).map(|(_, tune)| &tune.metric);
+        for name in names {
+            if !query.is_named(&own.name, name) && !self.has_room() {
+                continue;
+            }
+            let mut curve = match curves.metrics.get(name) {
+                Some(curve) => {
+                    let points = match query.wants_points(&own.name, name) {
+                        true => detail.get(name).unwrap_or(&curve.sample).select(&steps, limit),
+                        false => Vec::new(),
+                    };
+                    let resumed_at = curve.resumed_at.clone();
+                    MetricCurve { resumed_at, ..curve_message(name, &curve.sample, points) }
+                }
+                None => {
+                    let at_ms = task.ended_at.map_or(0, |at| at.0);
+                    let last = reported.get(name).map(|&value| Point { step: 0, at_ms, value });
+                    MetricCurve { last, ..curve_message(name, &CurveSample::default(), Vec::new()) }
+                }
+            };
+            curve.key = qualified_name(&own.name, name);
+            if let Some(objective) = objective.filter(|objective| objective.name == *name) {
+                curve.lower_is_better = Some(objective.goal == Goal::Min);
+            }
+            // The reported value is newer if the series is not sealed yet, or was truncated.
+            let value = reported.get(name).copied().or(curve.last.map(|last| last.value));
+            self.summary.metrics.extend(value.map(|value| (curve.key.clone(), value)));
+            self.compared.curves.push(of_task(curve));
+        }
+
+        let limit = query.points_per_curve(query.gpu_points_max / self.tasks, curves.gpus.len());
+        for (name, curve) in &curves.gpus {
+            if self.has_room() {
+                let points = match query.is_summary_only {
+                    true => Vec::new(),
+                    false => curve.sample.select(&CurveQuery::ALL_STEPS, limit),
+                };
+                self.compared.gpu_curves.push(of_task(curve_message(name, &curve.sample, points)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether another curve fits, and counts it as omitted if not.
+    fn has_room(&mut self) -> bool {
+        let curves = self.compared.curves.len() + self.compared.gpu_curves.len();
+        let has_room = curves < self.query.curves_max;
+        self.omitted += usize::from(!has_room);
+        has_room
+    }
+}

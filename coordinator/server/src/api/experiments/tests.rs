@@ -1,0 +1,188 @@
+//! Tests searches and comparisons on a coordinator with live, cached and archived runs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::segment::{SegmentManifest, SegmentRecord, SegmentRef, SegmentWriter};
+use runyard_history::read_model_updater;
+use runyard_proto::v1::runs_server::Runs as _;
+use runyard_proto::v1::{ComparedRun, MetricsRequest};
+use runyard_replication::ArchiveRecord;
+use runyard_state::entity::{Run, TaskResult};
+use runyard_state::{Command, Resolution, ResolveTasks, SealChannel, SealSegment};
+use runyard_test_state::{StateFixture, task};
+use runyard_tracking::{LoggedMetric, MetricPoint, NewRun, RunBatch, StageOrigin};
+use runyard_types::{AttemptKey, Digest, Outcome, ProjectName, TimestampMs, WorkerKey};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+use crate::api::runs::RunsService;
+use crate::testing::TestServer;
+
+const PIPELINE: &str = "version: 1\nname: t\nstages: { train: { run: x } }\n";
+const POINTS: i64 = 10_000;
+
+fn result(loss: f64) -> TaskResult {
+    TaskResult { metrics: [("loss".to_owned(), loss)].into(), ..TaskResult::default() }
+}
+
+/// Runs `run` with a constant loss, but for a spike at step 4,321.
+fn train(env: &mut StateFixture, store: &BlobStore, run: &str, loss: f64) {
+    env.submit(PIPELINE);
+    let (key, content_key) = (format!("{run}/train"), Some(Digest::of(run.as_bytes())));
+    let (inputs, reason) = (Vec::new(), String::new());
+    let queue = Resolution::Queue { content_key, inputs, env: BTreeMap::new(), reason };
+    env.ok(Command::ResolveTasks(ResolveTasks { items: vec![(task(&key), queue)] }));
+    let attempt = env.place(&key, &["n1"]);
+
+    let line = |step| {
+        format!("{{\"step\":{step},\"loss\":{}}}\n", if step == 4_321 { 99.0 } else { loss })
+    };
+    let text = (0..POINTS).map(line).collect::<String>() + "{\"runyard/gpu0/utilization\":1}\n";
+    let mut writer = SegmentWriter::new(0).expect("a writer");
+    let record =
+        SegmentRecord { offset: 0, at_ms: 7, stderr: false, data: text.into(), cut_bytes: 0 };
+    writer.push(&record).expect("a record");
+    let (project, to, lines) = (&attempt.task.project, writer.end(), writer.lines());
+    let digest = store.put_blob(project, writer.finish().expect("a segment")).expect("stored");
+    let segments = vec![SegmentRef { from: 0, to, digest, lines, last_at_ms: 7 }];
+    let manifest = SegmentManifest { segments, last: true, before: None };
+    let manifest = Some(store.put_blob(project, manifest.encode()).expect("stored"));
+    let (worker, channel) = (WorkerKey { attempt: attempt.clone(), rank: 0 }, SealChannel::Metrics);
+    let node = "n1".parse().expect("a name");
+    let seal = SealSegment { node, worker, channel, from: 0, to, manifest, complete: true };
+    env.ok(Command::Seal(seal));
+    env.finish(attempt, Outcome::Succeeded, 0, result(loss));
+}
+
+fn restore(env: &mut StateFixture, run: &str, producer: &str) {
+    env.submit(PIPELINE);
+    let restore = Resolution::Restore {
+        content_key: Digest::of(producer.as_bytes()),
+        inputs: Vec::new(),
+        result: result(0.5),
+        reason: format!("no dependency has changed since {producer}/train.1"),
+    };
+    let items = vec![(task(&format!("{run}/train")), restore)];
+    env.ok(Command::ResolveTasks(ResolveTasks { items }));
+}
+
+/// Starts a coordinator on which t-1 is archived, t-2 is live, t-3 is cached from t-1, t-4 is cached
+/// from a run that is gone, and the series of t-5 have expired.
+async fn server(stop: &CancellationToken) -> TestServer {
+    let dir = tempfile::tempdir().expect("a folder");
+    let store = BlobStore::open(dir.path().join("blobs")).expect("a store");
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    train(&mut env, &store, "t-1", 0.5);
+    train(&mut env, &store, "t-2", 0.25);
+    restore(&mut env, "t-3", "t-1");
+    restore(&mut env, "t-4", "t-99");
+    train(&mut env, &store, "t-5", 0.75);
+    drop(store);
+    let (key, run) = env.state.runs.last().expect("a run");
+    let expired = Run { logs_expired_until: Some(TimestampMs(u64::MAX)), ..Run::clone(run) };
+    env.state.runs.insert_mut(key.clone(), Arc::new(expired));
+
+    let (_, first) = env.state.runs.first().expect("a run");
+    let (name, mut parts) = (first.name.clone(), vec![ArchiveRecord::Run(Arc::clone(first))]);
+    parts.extend(env.state.tasks_of(first).map(|task| ArchiveRecord::Task(Arc::clone(task))));
+    let server = TestServer::start_with_state(env.state, dir).await;
+    server.archive(&[name], parts, 7).await;
+    let (history, source) = (server.ctx.history_context(), server.ctx.group.id_and_generation());
+    let follow = read_model_updater::follow(history, source, stop.clone());
+    drop(runyard_transport::task::spawn("read-model", follow));
+    server
+}
+
+async fn compare(server: &TestServer, request: CompareRunsRequest) -> Vec<ComparedRun> {
+    compare::compare(&server.ctx, request).await.expect("compared").items
+}
+
+fn targets(names: &[&str]) -> CompareRunsRequest {
+    CompareRunsRequest {
+        targets: names.iter().map(|it| (*it).into()).collect(),
+        ..Default::default()
+    }
+}
+
+async fn found(server: &TestServer, filter: &str, mlflow: bool) -> Result<Vec<String>, Status> {
+    let order_by = vec!["metrics.loss".into()];
+    let request =
+        SearchRunsRequest { filter: filter.into(), order_by, mlflow, ..Default::default() };
+    let page = search::search(&server.ctx, request).await?;
+    Ok(page.items.into_iter().map(|item| item.target).collect())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn archived_and_cached_runs_have_curves_and_the_others_a_note_and_last_values() {
+    let stop = CancellationToken::new();
+    let _stop_on_drop = stop.drop_guard_ref();
+    let server = server(&stop).await;
+    let items = compare(&server, targets(&["t-1", "t-2/train.1", "t-3", "t-4", "t-5"])).await;
+    for item in &items[..3] {
+        let [loss] = &item.curves[..] else { panic!("{item:?}") };
+        assert_eq!((loss.key.as_str(), loss.count), ("loss", POINTS as u64));
+        assert!(loss.steps.len() <= 500 && loss.steps.contains(&4_321), "{loss:?}");
+        assert_eq!((loss.lower_is_better, item.notes.len()), (Some(true), 0));
+        assert_eq!(item.gpu_curves[0].name, "gpu0/utilization");
+    }
+    for (item, (note, last)) in items[3..].iter().zip([("t-99/train.1", 0.5), ("expired", 0.75)]) {
+        assert!(item.notes[0].contains(note), "{item:?}");
+        assert_eq!((item.curves[0].count, item.curves[0].steps.len()), (0, 0));
+        assert_eq!(item.summary.as_ref().expect("a summary").metrics["loss"], last);
+    }
+
+    let zoom = CompareRunsRequest { from_step: Some(100), to_step: Some(199), ..targets(&["t-3"]) };
+    assert_eq!(compare(&server, zoom).await[0].curves[0].steps, Vec::from_iter(100..200));
+    let many = compare::compare(&server.ctx, targets(&["t-1"; 101])).await.expect_err("too many");
+    assert_eq!(many.code(), tonic::Code::InvalidArgument);
+
+    let runs = RunsService::new(server.ctx.clone());
+    for (points_max, expected) in [(0, POINTS as usize..=POINTS as usize), (10, 3..=10)] {
+        let request = MetricsRequest { target: "t-3".into(), points_max, ..Default::default() };
+        let answer = runs.metrics(server.request(request)).await.expect("metrics").into_inner();
+        let [loss] = &answer.series[..] else { panic!("{:?}", answer.series.len()) };
+        assert!(expected.contains(&loss.points.len()), "{}", loss.points.len());
+        assert!(loss.points.iter().any(|point| point.value == 99.0), "the spike is kept");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn search_covers_archived_runs_and_what_was_logged_through_mlflow() {
+    let stop = CancellationToken::new();
+    let _stop_on_drop = stop.drop_guard_ref();
+    let server = server(&stop).await;
+    let view = server.ctx.replicated.linearizable_view().await.expect("it leads");
+    let run_uid = view.state.runs.first().expect("a run").1.uid;
+    let attempt = AttemptKey { task: task("t-1/train"), number: 1 };
+    let data = server.ctx.tracking.project(&ProjectName::default_project());
+    let data = data.written_by(Some(StageOrigin { attempt, run_uid }));
+    let id = data.create_run(NewRun::default()).await.expect("created").id.clone();
+    let point = |timestamp_ms, value| LoggedMetric {
+        key: "loss".into(),
+        point: MetricPoint { step: 0, timestamp_ms, value },
+        ..LoggedMetric::default()
+    };
+    let (metrics, params) =
+        (vec![point(1, 2.0), point(2, 1.0)], vec![("lr".into(), "1e-3".into())]);
+    data.log_batch(&id, RunBatch { metrics, params, tags: Vec::new() }).await.expect("logged");
+
+    // A comparison waits until the archived run is indexed.
+    let items = compare(&server, targets(&["t-3", &id])).await;
+    assert_eq!(items[0].summary.as_ref().expect("a summary").params["lr"], "1e-3");
+    assert_eq!(items[0].mlflow_runs[0].target, id);
+    let loss = &items[1].curves[0];
+    assert_eq!((&loss.steps[..], &loss.values[..]), (&[0, 1][..], &[2.0, 1.0][..]));
+
+    assert_eq!(
+        found(&server, "", false).await.expect("valid"),
+        ["t-2", "t-4", "t-3", "t-1", "t-5"]
+    );
+    assert_eq!(found(&server, "params.lr < 0.01", false).await.expect("valid"), ["t-3", "t-1"]);
+    assert_eq!(found(&server, "task = t-1/train", true).await.expect("valid"), [id]);
+    let typo = found(&server, "metrics.los < 1", false).await.expect_err("no run has it");
+    assert_eq!(typo.code(), tonic::Code::InvalidArgument);
+    assert!(typo.message().contains("did you mean `metrics.loss`"), "{typo}");
+}
