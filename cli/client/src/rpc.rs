@@ -113,6 +113,12 @@ impl Client {
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
+    /// Returns the service client for searching and comparing runs.
+    pub fn experiments(&self) -> v1::experiments_client::ExperimentsClient<AuthChannel> {
+        v1::experiments_client::ExperimentsClient::new(self.authenticated_channel())
+            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+    }
+
     /// Returns the service client for hyperparameter sweeps.
     pub fn sweeps(&self) -> v1::sweeps_client::SweepsClient<AuthChannel> {
         v1::sweeps_client::SweepsClient::new(self.authenticated_channel())

@@ -7,7 +7,7 @@ mod utilization;
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use runyard_output::{
-    Cell, Column, OutputFormat, Printable, RenderOptions, Table, json_of, number,
+    Cell, Column, OutputFormat, Printable, RenderOptions, Table, json_of, number, plain,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -18,7 +18,7 @@ use serde_json::Value;
 pub(crate) struct Args {
     #[command(subcommand)]
     verb: Option<MetricsCommand>,
-    /// Run, stage or task
+    /// Run, stage, task or attempt
     #[arg(value_name = "NAME", required = true)]
     target: Option<String>,
     /// Show only these metrics
@@ -28,7 +28,7 @@ pub(crate) struct Args {
     /// once the work has finished
     #[arg(long)]
     gpu: bool,
-    /// Maximum number of points per series; the coordinator downsamples to fit
+    /// Maximum number of points per series; downsampling keeps spikes
     #[arg(long, value_name = "N")]
     points: Option<u32>,
     /// Refresh every two seconds
@@ -79,10 +79,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
+        let answer_notes = answer.notes.clone();
         let csv = env.printer.format == Some(OutputFormat::Csv);
         match args.gpu {
             true => env.printer.show(&DeviceMetricsView { answer, csv })?,
             false => env.printer.show(&MetricsView { answer, csv })?,
+        }
+        for note in answer_notes.iter().filter(|_| !args.gpu) {
+            env.printer.note(&format!("note: {}", plain(note)));
         }
         if !args.watch {
             return Ok(ExitOutcome::OK);
@@ -130,7 +134,7 @@ impl Printable for MetricsView {
     }
 
     fn table(&self, _look: &RenderOptions) -> Table {
-        let empty = "No metrics; stages report them by writing JSON lines to $RUNYARD_METRICS.";
+        let empty = "No metrics; stages log them to MLflow or TensorBoard, or write them to $RUNYARD_METRICS.";
         if self.csv {
             let columns = [
                 Column::new("TASK"),

@@ -13,6 +13,7 @@ fn answer() -> v1::MetricsResponse {
         ..v1::DeviceSample::default()
     };
     v1::MetricsResponse {
+        notes: Vec::new(),
         series: vec![v1::Series {
             task: "digits-1/train".into(),
             name: "loss".into(),

@@ -1,13 +1,16 @@
 //! `runyard ps`: lists runs.
 
+mod search;
+
 use std::time::Duration;
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, Printable, RenderOptions, Table, sweep_words};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, plain, sweep_words};
 use runyard_proto::v1;
 use serde_json::Value;
 
+use self::search::SearchArgs;
 use crate::commands::list::IndexedList;
 
 /// Arguments of `runyard ps`.
@@ -22,6 +25,8 @@ pub(crate) struct Args {
     /// Refresh every two seconds
     #[arg(short, long)]
     watch: bool,
+    #[command(flatten)]
+    search: SearchArgs,
 }
 
 /// Runs `runyard ps`.
@@ -29,17 +34,32 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if args.watch {
         env.printer.may_repeat()?;
     }
-    // With `--watch`, wait for a leader rather than fall back to a stale read.
-    let client = if args.watch { env.client().await? } else { env.reader().await? };
-    loop {
-        let (index, items) = client.list(args.all, args.limit).await?;
+    // With `--watch`, wait for a leader rather than fall back to a stale read. Only the leader
+    // can search.
+    let needs_leader = args.watch || args.search.is_given();
+    let client = if needs_leader { env.client().await? } else { env.reader().await? };
+    let show = |runs: &dyn Printable| {
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             // Move the cursor to the top left and clear the screen.
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
-        let waits = |run: &&v1::Run| run.state == "queued" || !run.waiting_for.is_empty();
-        let waits = items.iter().find(waits).map(|run| run.name.clone());
-        env.printer.show(&RunList { list: IndexedList { index, items }, all: args.all })?;
+        env.printer.show(runs)
+    };
+    loop {
+        let waits = if args.search.is_given() {
+            let found = args.search.find(&client, args.all, args.limit).await?;
+            show(&found)?;
+            for note in &found.answer.notes {
+                env.printer.warn(&format!("note: {}", plain(note)));
+            }
+            None
+        } else {
+            let (index, items) = client.list(args.all, args.limit).await?;
+            let waits = |run: &&v1::Run| run.state == "queued" || !run.waiting_for.is_empty();
+            let waits = items.iter().find(waits).map(|run| run.name.clone());
+            show(&RunList { list: IndexedList { index, items }, all: args.all })?;
+            waits
+        };
         if !args.watch {
             if let Some(run) = waits.filter(|_| !env.printer.is_machine_readable()) {
                 env.printer.next(&format!("runyard why {run}"));
@@ -66,47 +86,55 @@ impl Printable for RunList {
     }
 
     fn table(&self, look: &RenderOptions) -> Table {
-        let columns = [
-            Column::new("NAME"),
-            Column::new("STATE"),
-            Column::new("STAGES"),
-            Column::new("AGE"),
-            Column::new("TOOK"),
-            Column::new("COMMIT"),
-            Column::new("REASON"),
-            Column::wide("BRANCH"),
-            Column::wide("BY"),
-            Column::wide("UID"),
-        ];
         let empty = match self.all {
             true => "No runs yet; start one with `runyard run`.",
             false => "No active runs; `runyard ps -a` shows finished ones.",
         };
-        let mut table = Table::new(columns, empty);
-        for run in &self.list.items {
-            let over = |stage: &&v1::Stage| {
-                matches!(
-                    stage.state.as_str(),
-                    "succeeded" | "failed" | "error" | "cancelled" | "skipped"
-                )
-            };
-            let done = run.stages.iter().filter(over).count();
-            let git = run.git.clone().unwrap_or_default();
-            table.row([
-                Cell::new(&run.name),
-                Cell::state(&run.state),
-                Cell::new(format!("{done}/{}", run.stages.len())),
-                Cell::age(look, run.created_ms),
-                Cell::duration(look, run.started_ms, run.ended_ms),
-                Cell::new(crate::commands::inspect::describe::commit(&git)),
-                Cell::new(reason(run)),
-                Cell::new(&git.branch),
-                Cell::new(&run.principal),
-                Cell::new(&run.uid),
-            ]);
-        }
-        table
+        run_table(&self.list.items, empty, look)
     }
+}
+
+fn run_table<'a>(
+    runs: impl IntoIterator<Item = &'a v1::Run>,
+    empty: &str,
+    look: &RenderOptions,
+) -> Table {
+    let columns = [
+        Column::new("NAME"),
+        Column::new("STATE"),
+        Column::new("STAGES"),
+        Column::new("AGE"),
+        Column::new("TOOK"),
+        Column::new("COMMIT"),
+        Column::new("REASON"),
+        Column::wide("BRANCH"),
+        Column::wide("BY"),
+        Column::wide("UID"),
+    ];
+    let mut table = Table::new(columns, empty);
+    for run in runs {
+        let over = |stage: &&v1::Stage| {
+            matches!(
+                stage.state.as_str(),
+                "succeeded" | "failed" | "error" | "cancelled" | "skipped"
+            )
+        };
+        let done = run.stages.iter().filter(over).count();
+        let git = run.git.clone().unwrap_or_default();
+        table.row([
+            Cell::new(&run.name),
+            Cell::state(&run.state),
+            Cell::new(format!("{done}/{}", run.stages.len())),
+            Cell::age(look, run.created_ms),
+            Cell::duration(look, run.started_ms, run.ended_ms),
+            Cell::new(crate::commands::inspect::describe::commit(&git)),
+            Cell::new(reason(run)),
+            Cell::new(&git.branch),
+            Cell::new(&run.principal),
+            Cell::new(&run.uid),
+        ]);
+    }
+    table
 }
 
 /// Returns the progress of a run's running sweeps, followed by its reason.

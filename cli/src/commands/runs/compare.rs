@@ -1,0 +1,85 @@
+//! `runyard compare`: shows runs side by side, with their parameters, metrics and curves.
+
+mod chart;
+mod comparison;
+#[cfg(test)]
+mod tests;
+mod view;
+
+use std::collections::BTreeSet;
+
+use runyard_client::CommandContext;
+use runyard_errors::{CliError, ExitOutcome, Result};
+use runyard_output::{plain, shorten};
+use runyard_proto::v1;
+
+use self::comparison::{RunComparison, is_named};
+use crate::commands::stdin;
+
+/// Arguments of `runyard compare`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Up to 100 runs, stages, tasks, attempts or MLflow run IDs; `-` reads them from stdin
+    #[arg(required = true, value_name = "RUN")]
+    targets: Vec<String>,
+    /// Show only this metric, such as `val/loss` or `train:loss`; may be repeated
+    #[arg(short, long = "metric", value_name = "NAME")]
+    metrics: Vec<String>,
+    /// Maximum number of points per curve; downsampling keeps spikes
+    #[arg(long, value_name = "N", default_value_t = 500)]
+    points: u32,
+}
+
+/// Runs `runyard compare`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let (client, printer) = (env.client().await?, &env.printer);
+    let mut targets = Vec::new();
+    for name in stdin::names(&args.targets)? {
+        let is_mlflow_id = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+        targets.push(if is_mlflow_id { name } else { client.target(&name).await?.key() });
+    }
+    let request = v1::CompareRunsRequest {
+        project: client.project.clone(),
+        targets,
+        names: args.metrics.clone(),
+        points_max: args.points,
+        summary_only: printer.is_machine_readable() && !printer.is_structured_format(),
+        ..v1::CompareRunsRequest::default()
+    };
+    let read = client.read(|client| {
+        let (mut experiments, request) = (client.experiments(), request.clone());
+        async move { experiments.compare_runs(request).await }
+    });
+    let mut answer = read.await?;
+    let notes: BTreeSet<&String> = answer.items.iter().flat_map(|item| &item.notes).collect();
+    notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", plain(note))));
+    keep_named_metrics(&mut answer, &args.metrics)?;
+    printer.show(&RunComparison { answer, has_chosen_metrics: !args.metrics.is_empty() })?;
+    Ok(ExitOutcome::OK)
+}
+
+/// Removes the curves that `names` leaves out, if there are names.
+///
+/// # Errors
+/// Fails if none of the runs has one of the names.
+fn keep_named_metrics(answer: &mut v1::CompareRunsResponse, names: &[String]) -> Result<()> {
+    let curves = || answer.items.iter().flat_map(|item| &item.curves);
+    if let Some(name) = names.iter().find(|name| !curves().any(|curve| is_named(curve, name))) {
+        let known: BTreeSet<&str> = curves().map(|curve| curve.name.as_str()).collect();
+        let mut known = Vec::from_iter(known);
+        let distance =
+            |other: &str| (!other.contains(name.as_str()), strsim::osa_distance(name, other));
+        known.sort_by_cached_key(|other| distance(other));
+        known.truncate(5);
+        let help = match known.is_empty() {
+            true => "they have reported no metrics".to_owned(),
+            false => format!("the nearest names are {}", plain(&known.join(", "))),
+        };
+        let message = format!("none of these runs has the metric `{}`", shorten(&plain(name), 200));
+        return Err(CliError::not_found(message).help(help));
+    }
+    for item in answer.items.iter_mut().filter(|_| !names.is_empty()) {
+        item.curves.retain(|curve| names.iter().any(|name| is_named(curve, name)));
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Lines up the parameters and metrics of compared runs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_proto::v1::{CompareRunsResponse, ComparedRun, MetricCurve, Point};
+
+/// The answer to `runyard compare`.
+pub(super) struct RunComparison {
+    pub(super) answer: CompareRunsResponse,
+    /// Whether the user named the metrics, so that each gets a chart.
+    pub(super) has_chosen_metrics: bool,
+}
+
+/// One run's curve of a metric.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RunCurve<'a> {
+    /// The run's position in the comparison.
+    pub(super) index: usize,
+    pub(super) curve: &'a MetricCurve,
+    pub(super) last: Option<f64>,
+}
+
+impl RunCurve<'_> {
+    /// Returns the best point, if the metric's direction is known.
+    pub(super) fn best(&self) -> Option<Point> {
+        if self.curve.lower_is_better? { self.curve.lowest } else { self.curve.highest }
+    }
+}
+
+impl RunComparison {
+    /// Returns each run's name. An MLflow run has its label, unless another run has the same.
+    pub(super) fn labels(&self) -> Vec<String> {
+        let summaries = || self.answer.items.iter().map(|item| item.summary.as_ref());
+        let labels = summaries().map(|summary| {
+            let Some(own) = summary else { return String::new() };
+            let same = summaries().flatten().filter(|other| other.label == own.label).count();
+            let has_name = own.mlflow.is_some() && !own.label.is_empty() && same == 1;
+            if has_name { own.label.clone() } else { own.target.clone() }
+        });
+        labels.collect()
+    }
+
+    /// Returns each parameter's value in each run. Without `all`, returns only the parameters that
+    /// differ, unless there is just one run.
+    pub(super) fn params(&self, all: bool) -> Vec<(&str, Vec<Option<&str>>)> {
+        let items = &self.answer.items;
+        let names = items.iter().flat_map(|item| &item.summary).flat_map(|run| run.params.keys());
+        let rows = BTreeSet::from_iter(names).into_iter().map(|name| {
+            let values = items.iter().map(|item| item.summary.as_ref()?.params.get(name));
+            (name.as_str(), values.map(|value| value.map(String::as_str)).collect::<Vec<_>>())
+        });
+        let differs = |values: &[Option<&str>]| values.windows(2).any(|it| !is_same(it[0], it[1]));
+        rows.filter(|(_, values)| all || items.len() == 1 || differs(values)).collect()
+    }
+
+    /// Groups the curves of all runs by `group`, which returns their key or their name.
+    pub(super) fn curves_by(
+        &self,
+        group: fn(&MetricCurve) -> &str,
+    ) -> BTreeMap<&str, Vec<RunCurve<'_>>> {
+        let mut groups: BTreeMap<&str, Vec<RunCurve<'_>>> = BTreeMap::new();
+        for (index, ComparedRun { summary, curves, .. }) in self.answer.items.iter().enumerate() {
+            for curve in curves {
+                let last = summary.as_ref().and_then(|run| run.metrics.get(&curve.key)).copied();
+                groups.entry(group(curve)).or_default().push(RunCurve { index, curve, last });
+            }
+        }
+        groups
+    }
+}
+
+/// Returns whether two runs have the same value, as they do with `1e-3` and `0.001`.
+fn is_same(a: Option<&str>, b: Option<&str>) -> bool {
+    let (Some(a), Some(b)) = (a, b) else { return a == b };
+    // Seeds may have more digits than a float.
+    if let (Ok(a), Ok(b)) = (a.parse::<i128>(), b.parse::<i128>()) {
+        return a == b;
+    }
+    let both_are = |word: &str| a.eq_ignore_ascii_case(word) && b.eq_ignore_ascii_case(word);
+    let is_same_number = a.parse::<f64>().is_ok_and(|a| b.parse() == Ok(a));
+    a == b || is_same_number || both_are("true") || both_are("false")
+}
+
+/// Returns whether `name`, such as `loss`, `train:loss` or `train[2]:loss`, means `curve`.
+pub(super) fn is_named(curve: &MetricCurve, name: &str) -> bool {
+    let task = curve.task.split_once('/').map_or("", |(_, task)| task);
+    let is_own = |own: &str| own == task || Some(own) == task.split('[').next();
+    name == curve.name || name.split_once(':').is_some_and(|it| is_own(it.0) && it.1 == curve.name)
+}

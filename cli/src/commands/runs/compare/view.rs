@@ -1,0 +1,194 @@
+//! Prints a comparison as tables and charts, as Markdown, or as one row per run.
+
+use runyard_errors::Result;
+use runyard_output::{
+    Cell, Column, Printable, RenderOptions, Table, count, json_of, number, plain,
+};
+use serde_json::Value;
+
+use super::chart;
+use super::comparison::{RunComparison, RunCurve};
+
+/// Maximum number of charts unless metrics are named.
+const CHARTS_MAX: usize = 4;
+/// With more runs than this, and than parameters, each run is a row of the parameters' table.
+const RUN_COLUMNS_MAX: usize = 4;
+
+impl Printable for RunComparison {
+    fn json(&self) -> Result<Value> {
+        json_of("CompareRunsResponse", &self.answer)
+    }
+
+    fn names(&self) -> Vec<String> {
+        let summaries = self.answer.items.iter().flat_map(|item| &item.summary);
+        summaries.map(|run| run.target.clone()).collect()
+    }
+
+    /// Returns one row per run, for CSV.
+    fn table(&self, _look: &RenderOptions) -> Table {
+        let (params, metrics) = (self.params(true), self.curves_by(|curve| &curve.key));
+        let titles = ["run", "label", "state"].into_iter().map(str::to_owned);
+        let titles = titles.chain(params.iter().map(|(name, _)| format!("params.{name}")));
+        let of_metric = |key| ["last", "min", "max"].map(|part| format!("metrics.{key}.{part}"));
+        let titles = titles.chain(metrics.keys().flat_map(of_metric));
+        let mut table = Table::new(Vec::from_iter(titles.map(|it| Column::named(&it, &it))), "");
+        for (index, item) in self.answer.items.iter().enumerate() {
+            let Some(run) = &item.summary else { continue };
+            let mut cells =
+                vec![Cell::new(&run.target), Cell::new(&run.label), Cell::state(&run.state)];
+            cells.extend(params.iter().map(|(_, values)| Cell::new(values[index].unwrap_or(""))));
+            for curves in metrics.values() {
+                let own = curves.iter().find(|own| own.index == index);
+                let extremes = own.map_or([None; 2], |own| [own.curve.lowest, own.curve.highest]);
+                cells.push(number_cell(own.and_then(|own| own.last)));
+                cells.extend(extremes.map(|point| number_cell(point.map(|point| point.value))));
+            }
+            table.row(cells);
+        }
+        table
+    }
+
+    fn text(&self, look: &RenderOptions) -> Option<String> {
+        let mut parts = self.tables(look, Table::render);
+        parts.extend(self.charts(look));
+        Some(parts.join("\n"))
+    }
+
+    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+        Some(self.tables(look, Table::markdown).join("\n"))
+    }
+}
+
+impl RunComparison {
+    fn tables(
+        &self,
+        look: &RenderOptions,
+        render: fn(&Table, &RenderOptions) -> String,
+    ) -> Vec<String> {
+        let mut parts = vec![render(&self.params_table(look), look)];
+        if self.answer.items.len() > 1 && self.params(false).is_empty() {
+            parts.push("No parameter differs.\n".into());
+        }
+        let metrics = self.metrics_table();
+        parts.push(if metrics.is_empty() {
+            "No metrics.\n".into()
+        } else {
+            render(&metrics, look)
+        });
+        parts
+    }
+
+    /// Returns the runs' states and the parameters that differ, or with `-o wide` all of them.
+    fn params_table(&self, look: &RenderOptions) -> Table {
+        let (labels, params) = (self.labels(), self.params(look.wide));
+        let state = |index: usize| {
+            let summary = self.answer.items[index].summary.as_ref();
+            Cell::state(summary.map_or("", |run| &run.state))
+        };
+        let value = |value: Option<&str>| Cell::new(value.unwrap_or("–"));
+        let named = |title: &str| Column::named(title, title);
+        if labels.len() > RUN_COLUMNS_MAX.max(params.len()) {
+            let columns = [Column::whole("RUN"), Column::new("STATE")].into_iter();
+            let columns = columns.chain(params.iter().map(|(name, _)| named(name)));
+            let mut table = Table::new(Vec::from_iter(columns), "");
+            for (index, label) in labels.iter().enumerate() {
+                let values = params.iter().map(|(_, values)| value(values[index]));
+                table.row(Vec::from_iter(
+                    [Cell::new(label), state(index)].into_iter().chain(values),
+                ));
+            }
+            return table;
+        }
+        let columns = [Column::whole("RUN")].into_iter().chain(labels.iter().map(|it| named(it)));
+        let mut table = Table::new(Vec::from_iter(columns), "");
+        let states = (0..labels.len()).map(state);
+        table.row(Vec::from_iter([Cell::new("state")].into_iter().chain(states)));
+        for (name, values) in params {
+            table.row(Vec::from_iter(
+                [Cell::new(name)].into_iter().chain(values.into_iter().map(value)),
+            ));
+        }
+        table
+    }
+
+    fn metrics_table(&self) -> Table {
+        let (labels, metrics) = (self.labels(), self.curves_by(|curve| &curve.key));
+        let has_direction =
+            metrics.values().flatten().all(|own| own.curve.lower_is_better.is_some());
+        let columns = [
+            Column::new("METRIC"),
+            Column::whole("RUN"),
+            Column::whole("LAST"),
+            Column::whole("BEST"),
+            Column::new("AT STEP"),
+            Column::wide_if("MIN", has_direction),
+            Column::wide_if("MAX", has_direction),
+            Column::new("POINTS"),
+        ];
+        let mut table = Table::new(columns, "");
+        for (key, own) in
+            metrics.iter().flat_map(|(key, all)| all.iter().map(move |own| (key, own)))
+        {
+            table.row([
+                Cell::new(key),
+                Cell::new(&labels[own.index]),
+                number_cell(own.last),
+                number_cell(own.best().map(|best| best.value)),
+                Cell::new(own.best().map(|best| best.step.to_string()).unwrap_or_default()),
+                number_cell(own.curve.lowest.map(|point| point.value)),
+                number_cell(own.curve.highest.map(|point| point.value)),
+                Cell::new(own.curve.count),
+            ]);
+        }
+        table
+    }
+
+    /// Returns a chart per metric that has a curve, first those with a known direction.
+    fn charts(&self, look: &RenderOptions) -> Vec<String> {
+        let labels = self.labels();
+        let mut metrics = Vec::from_iter(self.curves_by(|curve| &curve.name));
+        metrics.retain(|(_, curves)| curves.iter().any(|own| own.curve.steps.len() > 1));
+        metrics.sort_by_key(|(_, curves)| curves[0].curve.lower_is_better.is_none());
+        let shown = if self.has_chosen_metrics { metrics.len() } else { CHARTS_MAX };
+        let mut parts: Vec<String> = metrics
+            .iter()
+            .take(shown)
+            .filter_map(|(name, curves)| titled_chart(name, curves, &labels, look))
+            .collect();
+        if metrics.len() > shown {
+            let more = count((metrics.len() - shown) as u64, "more metric");
+            parts.push(format!("Choose from {more} with --metric NAME.\n"));
+        }
+        parts
+    }
+}
+
+fn titled_chart(
+    name: &str,
+    curves: &[RunCurve<'_>],
+    labels: &[String],
+    look: &RenderOptions,
+) -> Option<String> {
+    let label = |own: &RunCurve<'_>| {
+        let task = own.curve.key.strip_suffix(&own.curve.name).unwrap_or("").trim_end_matches(':');
+        let mut words = vec![labels[own.index].clone(), task.to_owned(), own.curve.label.clone()];
+        words.retain(|word| !word.is_empty());
+        let steps: Vec<String> = own.curve.resumed_at.iter().map(ToString::to_string).collect();
+        words.extend((!steps.is_empty()).then(|| format!("(resumed at {})", steps.join(", "))));
+        let mut points = own.curve.steps.iter().zip(&own.curve.values);
+        let broken = points.find(|(_, value)| !value.is_finite());
+        words.extend(broken.map(|(step, value)| format!("({value} at step {step})")));
+        plain(&words.join(" "))
+    };
+    let drawn = curves.iter().filter(|own| !own.curve.steps.is_empty());
+    let drawn: Vec<_> = drawn.map(|own| (label(own), own.curve)).collect();
+    let part = match drawn.len() > chart::CURVES_MAX {
+        true => format!(" (the first {} of {} curves)", chart::CURVES_MAX, drawn.len()),
+        false => String::new(),
+    };
+    Some(format!("{}{part}\n{}", plain(name), chart::draw(&drawn, look)?))
+}
+
+fn number_cell(value: Option<f64>) -> Cell {
+    value.map(|value| Cell::with_raw(number(value), value)).unwrap_or_default()
+}

@@ -1,0 +1,234 @@
+//! The form of `runyard ps` that filters and sorts by parameters and metrics.
+
+use runyard_client::Client;
+use runyard_errors::Result;
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, duration, json_of, number};
+use runyard_proto::v1;
+use serde_json::{Value, json};
+
+use super::run_table;
+
+const PAGE: u32 = 1_000;
+
+/// The flags of `runyard ps` that search.
+#[derive(Debug, clap::Args)]
+pub(super) struct SearchArgs {
+    /// Show the runs that match, such as 'params.lr < 0.01 and metrics.val/acc >= 0.9 and branch =
+    /// main'; implies --all
+    #[arg(long = "where", value_name = "FILTER")]
+    filters: Vec<String>,
+    /// Show the runs whose name, branch, commit, commit message or user contains TEXT; implies --all
+    #[arg(long, value_name = "TEXT")]
+    search: Option<String>,
+    /// Sort by these fields, such as `metrics.loss`, or `-metrics.acc` for the highest first;
+    /// implies --all
+    #[arg(long, value_name = "FIELD,…", allow_hyphen_values = true)]
+    sort: Vec<String>,
+    /// Show these fields, such as `state,branch,params.lr,metrics.loss`
+    #[arg(long, value_name = "FIELD,…")]
+    columns: Vec<String>,
+    /// List the runs that were logged through MLflow instead of pipeline runs; implies --all
+    #[arg(long)]
+    mlflow: bool,
+    /// Leave out finished runs, even if another flag implies --all
+    #[arg(long, conflicts_with = "all")]
+    active: bool,
+}
+
+impl SearchArgs {
+    pub(super) fn is_given(&self) -> bool {
+        self.implies_all() || !self.columns.is_empty()
+    }
+
+    fn implies_all(&self) -> bool {
+        self.mlflow || self.search.is_some() || !self.filters.is_empty() || !self.sort.is_empty()
+    }
+
+    /// Returns up to `limit` runs, or all of them if `limit` is 0.
+    pub(super) async fn find(&self, client: &Client, all: bool, limit: u32) -> Result<FoundRuns> {
+        let mut request = v1::SearchRunsRequest {
+            project: client.project.clone(),
+            filter: self.filters.join(" and "),
+            order_by: fields(&self.sort),
+            columns: fields(&self.columns),
+            text: self.search.clone().unwrap_or_default(),
+            active_only: self.active || !all && !self.implies_all(),
+            mlflow: self.mlflow,
+            ..v1::SearchRunsRequest::default()
+        };
+        let mut items = Vec::new();
+        loop {
+            let left = limit.saturating_sub(items.len() as u32);
+            request.limit = if limit == 0 { PAGE } else { left.min(PAGE) };
+            let read = client.read(|client| {
+                let (mut experiments, request) = (client.experiments(), request.clone());
+                async move { experiments.search_runs(request).await }
+            });
+            let mut page = read.await?;
+            items.append(&mut page.items);
+            if page.next_page_token.is_empty() || limit > 0 && items.len() >= limit as usize {
+                let empty =
+                    match (self.filters.is_empty() && self.search.is_none(), request.active_only) {
+                        (true, true) => "No active runs; `runyard ps -a` shows finished ones.",
+                        (true, false) => "No runs yet.",
+                        (false, _) => "No run matches.",
+                    };
+                let (is_mlflow, has_chosen_columns) = (self.mlflow, !self.columns.is_empty());
+                let answer = v1::SearchRunsResponse { items, ..page };
+                return Ok(FoundRuns { answer, is_mlflow, has_chosen_columns, empty });
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+}
+
+/// Splits lists of fields at their commas, except within quotes, as in `metrics."acc,none"`.
+fn fields(lists: &[String]) -> Vec<String> {
+    let split = |list: &String| {
+        let mut quote = None;
+        let is_separator = move |next: char| {
+            match quote {
+                Some(open) if open == next => quote = None,
+                None if matches!(next, '"' | '\'' | '`') => quote = Some(next),
+                _ => {}
+            }
+            next == ',' && quote.is_none()
+        };
+        list.split(is_separator).map(str::to_owned).collect::<Vec<_>>()
+    };
+    lists.iter().flat_map(split).collect()
+}
+
+/// The printable result of a search.
+pub(super) struct FoundRuns {
+    pub(super) answer: v1::SearchRunsResponse,
+    is_mlflow: bool,
+    /// Whether the answer's columns replace the usual ones.
+    has_chosen_columns: bool,
+    empty: &'static str,
+}
+
+impl Printable for FoundRuns {
+    fn json(&self) -> Result<Value> {
+        let item = |item: &v1::ExperimentRun| {
+            let mut found = json_of("ExperimentRun", item)?;
+            // A pipeline run keeps the fields that it has in any other list.
+            let Some(mut run) = found.get_mut("run").map(Value::take) else { return Ok(found) };
+            for field in ["params", "metrics", "columns"] {
+                run[field] = found[field].take();
+            }
+            Ok(run)
+        };
+        let items: Vec<Value> = self.answer.items.iter().map(item).collect::<Result<_>>()?;
+        Ok(json!({ "index": self.answer.index, "items": items, "total": self.answer.total }))
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.answer.items.iter().map(|item| item.target.clone()).collect()
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        let (items, fields) = (&self.answer.items, &self.answer.columns);
+        if fields.is_empty() && !self.is_mlflow {
+            return run_table(items.iter().flat_map(|item| &item.run), self.empty, look);
+        }
+        let mut columns = vec![Column::whole(if self.is_mlflow { "ID" } else { "NAME" })];
+        let usual: &[&'static str] = match (self.has_chosen_columns, self.is_mlflow) {
+            (true, _) => &[],
+            (false, true) => &["NAME", "EXPERIMENT", "STATE", "AGE", "TOOK", "BY"],
+            (false, false) => &["STATE", "AGE", "TOOK", "BRANCH"],
+        };
+        columns.extend(usual.iter().map(|title| Column::new(title)));
+        columns.extend(fields.iter().map(|field| match field.contains('.') {
+            true => Column::named(field, field),
+            false => Column::named(&field.to_uppercase(), field),
+        }));
+        let mut table = Table::new(columns, self.empty);
+        for item in items {
+            let mut cells = vec![Cell::new(&item.target)];
+            cells.extend(usual.iter().map(|title| usual_cell(title, item, look)));
+            cells.extend(fields.iter().map(|field| {
+                field_cell(field, item.columns.get(field).map_or("", String::as_str), look)
+            }));
+            table.row(cells);
+        }
+        table
+    }
+}
+
+fn usual_cell(title: &str, item: &v1::ExperimentRun, look: &RenderOptions) -> Cell {
+    let (run, mlflow) = (item.run.as_ref(), item.mlflow.as_ref());
+    match title {
+        "NAME" => Cell::new(&item.label),
+        "EXPERIMENT" => Cell::new(mlflow.map_or("", |info| &info.experiment)),
+        "STATE" => Cell::state(&item.state),
+        "AGE" => Cell::age(look, item.created_ms),
+        "TOOK" => {
+            Cell::duration(look, run.map_or(item.created_ms, |run| run.started_ms), item.ended_ms)
+        }
+        "BY" => Cell::new(mlflow.map_or("", |info| &info.user)),
+        _ => Cell::new(run.and_then(|run| run.git.as_ref()).map_or("", |git| &git.branch)),
+    }
+}
+
+/// Formats the coordinator's text for a field.
+fn field_cell(field: &str, text: &str, look: &RenderOptions) -> Cell {
+    match (field, text.parse::<u64>()) {
+        ("state", _) => Cell::state(text),
+        ("commit", _) => Cell::with_raw(text.get(..8).unwrap_or(text), text),
+        ("created", Ok(ms)) => Cell::time(look, ms),
+        ("age" | "duration", Ok(ms)) => Cell::with_raw(duration(0, 1, ms.saturating_add(1)), ms),
+        _ if field.starts_with("metrics.") => {
+            let numbers: Vec<String> = text.split(", ").flat_map(str::parse).map(number).collect();
+            Cell::with_raw(numbers.join(", "), text)
+        }
+        _ => Cell::new(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn found(has_chosen_columns: bool) -> FoundRuns {
+        let columns = [
+            ("duration", "90000"),
+            ("params.note", "a\u{1b}[31m"),
+            ("metrics.loss", "0.123456, 2"),
+        ];
+        let item = v1::ExperimentRun {
+            target: "t-1".into(),
+            state: "failed".into(),
+            run: Some(v1::Run { name: "t-1".into(), ..Default::default() }),
+            metrics: [("loss".into(), 0.5)].into(),
+            columns: columns.map(|(field, text)| (field.into(), text.into())).into(),
+            ..Default::default()
+        };
+        let columns = columns.map(|(field, _)| field.into()).into();
+        let answer = v1::SearchRunsResponse { items: vec![item], columns, ..Default::default() };
+        FoundRuns { answer, is_mlflow: false, has_chosen_columns, empty: "" }
+    }
+
+    #[test]
+    fn columns_are_rounded_in_tables_and_exact_in_csv() {
+        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = found(false).table(&look).render(&look);
+        assert!(text.contains("✗ failed") && text.contains("0.1235, 2"), "{text}");
+        assert!(!text.contains('\u{1b}'), "{text}");
+        let csv = found(true).table(&look).csv();
+        assert!(csv.starts_with("name,duration,params.note,metrics.loss\nt-1,90000,"), "{csv}");
+        assert!(csv.ends_with("\"0.123456, 2\"\n"), "{csv}");
+    }
+
+    #[test]
+    fn json_item_is_a_run_with_its_metrics() {
+        let item = &found(false).json().expect("JSON")["items"][0];
+        assert_eq!((&item["name"], &item["metrics"]["loss"]), (&json!("t-1"), &json!(0.5)));
+    }
+
+    #[test]
+    fn lists_of_fields_are_split_outside_quotes() {
+        let lists = ["state,metrics.\"acc,none\"".to_owned(), "-age".to_owned()];
+        assert_eq!(fields(&lists), ["state", "metrics.\"acc,none\"", "-age"]);
+    }
+}
