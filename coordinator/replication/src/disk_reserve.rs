@@ -90,6 +90,7 @@ pub(crate) fn may_use_wal_reserve(command: &Command) -> bool {
         | Command::SetVersion(_)
         | Command::ArchiveRuns(_)
         | Command::RewriteArchive(_)
+        | Command::SetTrackingRoot(_)
         | Command::DeleteRun(_)
         | Command::SetSecret(_)
         | Command::SetQuota(_)

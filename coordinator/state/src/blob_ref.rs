@@ -90,6 +90,8 @@ pub enum BlobOwner<'a> {
     /// The data trigger of a submitted pipeline.
     Trigger(&'a PipelineName),
     Archive,
+    /// What MLflow clients have logged to the project.
+    Tracking,
 }
 
 impl fmt::Display for BlobOwner<'_> {
@@ -104,6 +106,7 @@ impl fmt::Display for BlobOwner<'_> {
             }
             Self::Trigger(pipeline) => write!(f, "the data trigger of {pipeline}"),
             Self::Archive => f.write_str("the archive"),
+            Self::Tracking => f.write_str("the MLflow tracking data"),
         }
     }
 }
@@ -142,6 +145,8 @@ pub enum StorageKind {
     Outputs,
     Checkpoints,
     Logs,
+    /// What MLflow clients have logged.
+    Tracking,
     /// The archive and gate decisions.
     History,
     /// Agent binaries.
@@ -162,6 +167,7 @@ impl StorageKind {
             Self::Outputs => "outputs",
             Self::Checkpoints => "checkpoints",
             Self::Logs => "logs",
+            Self::Tracking => "tracking",
             Self::History => "history",
             Self::Binaries => "binaries",
             Self::Cache => "cache",

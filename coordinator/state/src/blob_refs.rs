@@ -31,6 +31,7 @@ impl State {
     /// Returns the projects that may reference blobs.
     pub fn projects_with_blobs(&self) -> BTreeSet<&ProjectName> {
         let mut all: BTreeSet<&ProjectName> = self.archives.keys().collect();
+        all.extend(self.tracking_roots.keys());
         all.extend(self.runs.keys().map(|key| &key.0));
         all.extend(self.models.keys().map(|key| &key.0));
         all.extend(self.datasets.keys().map(|key| &key.0));
@@ -54,6 +55,9 @@ impl State {
         let is_replica = |task: &Task| task.key.run().is_none() && task.key.project == *project;
         for task in self.tasks.values().filter(|task| is_replica(task)) {
             rules.visit_replica(task, visit);
+        }
+        if let Some(root) = self.tracking_roots.get(project) {
+            visit(BlobRef::new(project, BlobOwner::Tracking, StorageKind::Tracking, *root));
         }
         if let Some(manifest) = self.archives.get(project).and_then(|archive| archive.manifest) {
             let held = BlobRef::new(project, BlobOwner::Archive, StorageKind::History, manifest);

@@ -154,6 +154,9 @@ pub struct State {
     /// The physical names of packs that collection has given up, and that may still exist.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub condemned_packs: RedBlackTreeMapSync<ProjectName, Arc<BTreeSet<String>>>,
+    /// The root of the tree that holds what MLflow clients have logged to each project.
+    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    pub tracking_roots: RedBlackTreeMapSync<ProjectName, Digest>,
     pub events: RedBlackTreeMapSync<EventNumber, Arc<Event>>,
     /// Events up to and including this number are no longer in the state.
     pub events_floor: EventNumber,
@@ -239,6 +242,7 @@ impl Default for State {
             usage: UsageLedger::default(),
             retention: ClusterRetention::default(),
             condemned_packs: RedBlackTreeMapSync::new_sync(),
+            tracking_roots: RedBlackTreeMapSync::new_sync(),
             events: RedBlackTreeMapSync::new_sync(),
             events_floor: (0, 0),
             events_lost: (0, 0),

@@ -51,6 +51,7 @@ mod sweep;
 mod sweep_control;
 mod taint;
 mod token;
+mod tracking;
 mod transition;
 mod trigger;
 mod upgrade;

@@ -13,6 +13,7 @@ mod repository;
 mod retention;
 mod run;
 mod sweep;
+mod tracking;
 mod upgrade;
 
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,7 @@ pub use repository::*;
 pub use retention::*;
 pub use run::*;
 pub use sweep::*;
+pub use tracking::*;
 pub use upgrade::*;
 
 /// A log entry: a batch of commands that are applied together, each with its own reply.
@@ -177,4 +179,5 @@ commands! {
     RecordBlobMove(RecordBlobMove) since V4 => state.record_blob_move(command);
     SetRetention(SetRetention) since V4 => state.set_retention(ctx, command);
     ExpireData(ExpireData) since V4 => Ok(state.expire_data(&command));
+    SetTrackingRoot(SetTrackingRoot) since V4 => state.set_tracking_root(command);
 }

@@ -4,6 +4,7 @@
 //! Every part of a tree is a chunk: directory nodes, the chunk lists of large files, and the file
 //! data.
 
+mod browse;
 mod build;
 mod completeness;
 mod content;
@@ -15,6 +16,7 @@ mod read;
 mod retain;
 mod walk;
 
+pub use browse::{ContentReader, TreeBrowser, TreeItem};
 pub use build::{BuiltTree, TreeBuilder};
 pub use completeness::is_tree_complete;
 pub use content::{ContentRef, FAN_OUT};

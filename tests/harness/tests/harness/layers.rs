@@ -79,6 +79,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-history",
             &[
+                "runyard-evaluation",
                 "runyard-support",
                 "runyard-replication",
                 "runyard-types",
@@ -87,6 +88,10 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "runyard-pipeline",
                 "runyard-blobs",
             ],
+        ),
+        (
+            "runyard-tracking",
+            &["runyard-support", "runyard-types", "runyard-blobs", "runyard-transport"],
         ),
         (
             "runyard-leader",
@@ -109,6 +114,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
         (
             "runyard-server",
             &[
+                "runyard-tables",
                 "runyard-remote",
                 "runyard-text",
                 "runyard-support",
@@ -118,6 +124,7 @@ fn allowed() -> BTreeMap<&'static str, &'static [&'static str]> {
                 "runyard-pki",
                 "runyard-backup",
                 "runyard-history",
+                "runyard-tracking",
                 "runyard-leader",
                 "runyard-git",
                 "runyard-forge",

@@ -1,0 +1,21 @@
+//! Records the root of a project's tracking data.
+
+use crate::command::SetTrackingRoot;
+use crate::error::CommandError;
+use crate::state::{CommandReply, State};
+
+impl State {
+    /// Applies `SetTrackingRoot`. It emits no event, because a run that logs commits every few
+    /// seconds.
+    pub(crate) fn set_tracking_root(
+        &mut self,
+        SetTrackingRoot { project, from, to }: SetTrackingRoot,
+    ) -> Result<CommandReply, CommandError> {
+        if self.tracking_roots.get(&project) != from.as_ref() {
+            let what = format!("the tracking data of project {project} has changed; try again");
+            return Err(CommandError::conflict(what));
+        }
+        self.tracking_roots.insert_mut(project, to);
+        Ok(CommandReply::Done)
+    }
+}

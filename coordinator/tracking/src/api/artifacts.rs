@@ -1,0 +1,196 @@
+//! Lists, reads and deletes artifacts.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::Stream;
+use runyard_blobs::RelPath;
+use runyard_blobs::tree::{ContentReader, TreeBrowser, TreeItem};
+use runyard_types::Digest;
+
+use super::ProjectTracking;
+use crate::error::{TrackingError, shown};
+use crate::limits;
+use crate::snapshot::TrackingSnapshot;
+use crate::storage::{ProjectBlobs, TreePath};
+
+/// The number of chunks that a download requests at once.
+const READ_AHEAD_CHUNKS: usize = 64;
+
+/// Whose artifacts a path refers to. A path is relative and `/`-separated, and cannot leave its
+/// owner. The empty path is the top directory.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ArtifactOwner {
+    /// A run, by ID.
+    Run(String),
+    /// A logged model, by ID.
+    Model(String),
+    /// Any tree of the project, such as a model version's. It can only be read.
+    Tree(Digest),
+}
+
+impl ArtifactOwner {
+    /// Returns the place of `path` in the project's tree, if the owner may be changed.
+    pub(super) fn writable(
+        &self,
+        data: &TrackingSnapshot,
+        path: &RelPath,
+    ) -> Result<TreePath, TrackingError> {
+        match self {
+            Self::Run(id) => _ = data.active_run(id)?,
+            Self::Model(id) => _ = data.active_model(id)?,
+            Self::Tree(_) => {
+                let why = "a version's files cannot be changed; register a new version";
+                return Err(TrackingError::Invalid(why.to_owned()));
+            }
+        }
+        Ok(self.locate(data, path)?.1)
+    }
+
+    fn locate(
+        &self,
+        data: &TrackingSnapshot,
+        path: &RelPath,
+    ) -> Result<(Option<Digest>, TreePath), TrackingError> {
+        let (root, mut place) = match self {
+            Self::Run(id) => (data.root(), data.run_dir(id)?.join("artifacts")),
+            Self::Model(id) => (data.root(), data.model_dir(id)?.join("artifacts")),
+            Self::Tree(root) => (Some(*root), TreePath::default()),
+        };
+        place.0.extend(path.names().map(str::to_owned));
+        Ok((root, place))
+    }
+}
+
+/// A file or directory in a listing.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ArtifactEntry {
+    /// The last component of its path.
+    pub name: String,
+    /// The size of a file, or `None` for a directory.
+    pub bytes: Option<u64>,
+}
+
+/// An artifact that is being read.
+#[derive(Debug)]
+pub struct ArtifactDownload {
+    /// The size of the file.
+    pub bytes: u64,
+    blobs: ProjectBlobs,
+    chunks: Vec<Digest>,
+}
+
+impl ArtifactDownload {
+    /// Returns the file's verified content, a few MiB at a time.
+    pub fn into_stream(self) -> impl Stream<Item = Result<Bytes, TrackingError>> + Send + 'static {
+        let file = Arc::new(self);
+        futures::stream::try_unfold(0, move |next: usize| Arc::clone(&file).read_from(next))
+    }
+
+    /// Reads some chunks, starting with chunk `next`. Also returns the chunk that follows them.
+    async fn read_from(
+        self: Arc<Self>,
+        next: usize,
+    ) -> Result<Option<(Bytes, usize)>, TrackingError> {
+        let end = self.chunks.len().min(next + READ_AHEAD_CHUNKS);
+        if next == end {
+            return Ok(None);
+        }
+        let read =
+            tokio::task::spawn_blocking(move || self.blobs.read_run(&self.chunks[next..end]));
+        let parts = read.await??;
+        Ok(Some((parts.concat().into(), next + parts.len())))
+    }
+}
+
+impl ProjectTracking {
+    /// Lists a directory, sorted by name. As in MLflow, a missing directory or a file lists nothing.
+    pub async fn list_artifacts(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<Vec<ArtifactEntry>, TrackingError> {
+        self.read_entry(owner, path, |blobs, root, found| {
+            let (Some(root), Some(TreeItem::Dir(node))) = (root, found) else {
+                return Ok(Vec::new());
+            };
+            let (mut browser, mut listed) = (TreeBrowser::new(blobs, root), Vec::new());
+            for entry in browser.entries(node)?.iter() {
+                let bytes = match browser.resolve(entry)? {
+                    Some(TreeItem::File(content)) => Some(content.size),
+                    Some(TreeItem::Dir(_)) | None => None,
+                };
+                listed.push(ArtifactEntry { name: entry.name.clone(), bytes });
+            }
+            Ok(listed)
+        })
+        .await
+    }
+
+    /// Opens a file for reading.
+    pub async fn open_artifact(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<ArtifactDownload, TrackingError> {
+        let name = shown(path);
+        self.read_entry(owner, path, move |blobs, _, found| match found {
+            Some(TreeItem::File(content)) => {
+                let chunks = ContentReader::new(content).into_chunk_ids(blobs)?;
+                Ok(ArtifactDownload { bytes: content.size, blobs: blobs.clone(), chunks })
+            }
+            Some(_) => Err(TrackingError::Invalid(format!(
+                "artifact '{name}' is a directory; list it, and download its files"
+            ))),
+            None => Err(TrackingError::NotFound(format!("artifact '{name}' does not exist"))),
+        })
+        .await
+    }
+
+    /// Returns the tree of an artifact directory, or `None` if `path` is missing or a file.
+    ///
+    /// To make it a root, take a guard first and check it with `has_tree`, as for any upload.
+    pub async fn artifact_root(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<Option<Digest>, TrackingError> {
+        self.read_entry(owner, path, |_, _, found| match found {
+            Some(TreeItem::Dir(node)) => Ok(Some(node)),
+            _ => Ok(None),
+        })
+        .await
+    }
+
+    /// Deletes a file or directory, if it exists.
+    pub async fn delete_artifact(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<(), TrackingError> {
+        let (owner, path) = (owner.clone(), limits::parse_artifact_path(path)?);
+        self.amend(move |draft| draft.tree.remove(&[owner.writable(&draft.data, &path)?])).await
+    }
+
+    /// Looks up `path`, and passes the root of its tree and its entry to `read` on a blocking thread.
+    async fn read_entry<T: Send + 'static>(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+        read: impl Fn(&ProjectBlobs, Option<Digest>, Option<TreeItem>) -> Result<T, TrackingError>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<T, TrackingError> {
+        let (owner, path) = (owner.clone(), limits::parse_artifact_path(path)?);
+        self.cell
+            .read(
+                |_| (),
+                move |blobs, data, _| {
+                    let (root, place) = owner.locate(data, &path)?;
+                    read(blobs, root, blobs.find(root, &place)?)
+                },
+            )
+            .await
+    }
+}

@@ -1,0 +1,45 @@
+//! Named JSON documents, for details that have no place in the replicated state.
+
+use serde_json::Value;
+
+use super::ProjectTracking;
+use crate::error::{TrackingError, shown};
+use crate::limits;
+
+impl ProjectTracking {
+    /// Atomically replaces the document `name` with the result of `change`, and returns that. `None`
+    /// stands for no document. Read documents with [`crate::TrackingSnapshot::document`].
+    pub async fn update_document(
+        &self,
+        name: &str,
+        change: impl FnOnce(Option<Value>) -> Result<Option<Value>, TrackingError> + Send + 'static,
+    ) -> Result<Option<Value>, TrackingError> {
+        limits::check_length("document name", name, limits::LOCATION_CHARS_MAX)?;
+        let (name, may_grow) = (name.to_owned(), self.admit_growth());
+        self.amend(move |draft| {
+            let old = draft.data.document(&name);
+            let old_bytes = old.as_ref().map_or(0, |old| old.to_string().len());
+            let new = change(old)?;
+            let text = new.as_ref().map(Value::to_string);
+            if let Some(text) = &text {
+                // The parser limits nesting, and must be able to read the document back.
+                if text.len() > limits::DOCUMENT_BYTES_MAX
+                    || serde_json::from_str::<Value>(text).is_err()
+                {
+                    return Err(TrackingError::Invalid(format!(
+                        "the details of {} would exceed {} bytes; use fewer or shorter tags",
+                        shown(&name),
+                        limits::DOCUMENT_BYTES_MAX
+                    )));
+                }
+                if text.len() > old_bytes {
+                    may_grow?;
+                    draft.data.check_has_room()?;
+                }
+            }
+            draft.data.put_document(name, text);
+            Ok(new)
+        })
+        .await
+    }
+}

@@ -1,0 +1,239 @@
+//! Creates runs, and changes all but their parameters and metrics.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::ProjectTracking;
+use crate::commit::CommitDraft;
+use crate::entity::{
+    DatasetInput, ModelOutput, RUN_NAME_TAG, TrackedRun, TrackedRunStatus, now_ms,
+};
+use crate::error::{TrackingError, shown};
+use crate::limits;
+
+/// The tag in which MLflow 2 lists a run's models.
+const MODEL_HISTORY_TAG: &str = "mlflow.log-model.history";
+
+/// The arguments of [`ProjectTracking::create_run`].
+#[derive(Debug, Clone, Default)]
+pub struct NewRun {
+    pub experiment_id: String,
+    /// If empty, the tag `mlflow.runName`, or else a generated name.
+    pub name: String,
+    pub user: String,
+    /// Now by default.
+    pub start_ms: Option<i64>,
+    pub tags: Vec<(String, String)>,
+}
+
+/// The arguments of [`ProjectTracking::update_run`]. `None` changes nothing.
+#[derive(Debug, Clone, Default)]
+pub struct RunUpdate {
+    pub status: Option<TrackedRunStatus>,
+    pub end_ms: Option<i64>,
+    pub name: Option<String>,
+}
+
+impl ProjectTracking {
+    pub async fn create_run(&self, new: NewRun) -> Result<Arc<TrackedRun>, TrackingError> {
+        new.tags.iter().try_for_each(|(key, value)| limits::check_tag(key, value))?;
+        limits::check_length("user ID", &new.user, limits::USER_CHARS_MAX)?;
+        let (id, origin) = (format!("{:032x}", rand::random::<u128>()), self.origin.clone());
+        let mut tags: BTreeMap<String, String> = new.tags.into_iter().collect();
+        let name = match (new.name, tags.remove(RUN_NAME_TAG).filter(|tag| !tag.is_empty())) {
+            (name, Some(tag)) if name.is_empty() || name == tag => tag,
+            (name, Some(tag)) => {
+                return Err(TrackingError::Invalid(format!(
+                    "Both 'run_name' argument and 'mlflow.runName' tag are specified, but with \
+                     different values (run_name='{}', mlflow.runName='{}').",
+                    shown(&name),
+                    shown(&tag)
+                )));
+            }
+            (name, None) if !name.is_empty() => name,
+            (_, None) => format!("run-{}", &id[..8]),
+        };
+        limits::check_tag(RUN_NAME_TAG, &name)?;
+        tags.insert(RUN_NAME_TAG.to_owned(), name.clone());
+        let (experiment_id, user, start_ms) = (new.experiment_id, new.user, new.start_ms);
+        self.add(move |draft| {
+            let experiment = draft.data.active_experiment(&experiment_id)?;
+            let run = TrackedRun {
+                experiment_id: experiment.id.clone(),
+                artifact_uri: experiment.artifact_uri(&id),
+                id,
+                name,
+                user,
+                running_in: origin.as_ref().map(|origin| origin.attempt.clone()),
+                origin,
+                status: TrackedRunStatus::Running,
+                start_ms: start_ms.unwrap_or_else(now_ms),
+                end_ms: None,
+                deleted_ms: None,
+                params: BTreeMap::new(),
+                tags,
+                metrics: BTreeMap::new(),
+                dataset_inputs: Vec::new(),
+                model_inputs: Vec::new(),
+                model_outputs: Vec::new(),
+            };
+            limits::check_run(&run)?;
+            Ok(draft.data.put_run(run))
+        })
+        .await
+    }
+
+    /// Changes a run's status, end time or name. All points logged before are committed with it.
+    pub async fn update_run(
+        &self,
+        id: &str,
+        update: RunUpdate,
+    ) -> Result<Arc<TrackedRun>, TrackingError> {
+        limits::check_tag(RUN_NAME_TAG, update.name.as_deref().unwrap_or_default())?;
+        let (id, attempt) = (id.to_owned(), self.origin.clone().map(|origin| origin.attempt));
+        self.amend(move |draft| {
+            let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
+            if let Some(status) = update.status {
+                if status != TrackedRunStatus::Running {
+                    run.running_in = None;
+                } else if attempt.is_some() {
+                    // Not for a user, whose client sends the status even if it only renames the run.
+                    run.running_in = attempt;
+                }
+                run.status = status;
+            }
+            run.end_ms = update.end_ms.or(run.end_ms);
+            run.set_tag(RUN_NAME_TAG.to_owned(), update.name.unwrap_or_default());
+            Ok(draft.data.put_run(run))
+        })
+        .await
+    }
+
+    /// Marks a run as deleted. [`Self::purge`] frees its data later.
+    pub async fn delete_run(&self, id: &str) -> Result<(), TrackingError> {
+        let id = id.to_owned();
+        self.amend(move |draft| {
+            let run = TrackedRun::clone(draft.data.run(&id)?);
+            let deleted_ms = run.deleted_ms.or_else(|| Some(now_ms()));
+            draft.data.put_run(TrackedRun { deleted_ms, ..run });
+            Ok(())
+        })
+        .await
+    }
+
+    /// Restores a deleted run. Its experiment must be active.
+    pub async fn restore_run(&self, id: &str) -> Result<(), TrackingError> {
+        let id = id.to_owned();
+        self.amend(move |draft| {
+            let run = TrackedRun::clone(draft.data.run(&id)?);
+            draft.data.active_experiment(&run.experiment_id)?;
+            draft.data.put_run(TrackedRun { deleted_ms: None, ..run });
+            Ok(())
+        })
+        .await
+    }
+
+    pub async fn delete_run_tag(&self, id: &str, key: &str) -> Result<(), TrackingError> {
+        let (id, key) = (id.to_owned(), key.to_owned());
+        self.amend(move |draft| {
+            let mut run = TrackedRun::clone(draft.data.active_run(&id)?);
+            run.tags.remove(&key).ok_or_else(|| {
+                let key = shown(&key);
+                TrackingError::NotFound(format!("No tag with name: {key} in run with id {id}"))
+            })?;
+            draft.data.put_run(run);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Records the datasets and logged models that a run used. Repeated ones are kept once.
+    pub async fn log_inputs(
+        &self,
+        id: &str,
+        datasets: Vec<DatasetInput>,
+        model_ids: Vec<String>,
+    ) -> Result<(), TrackingError> {
+        limits::check_count("inputs", datasets.len() + model_ids.len(), limits::BATCH_ITEMS_MAX)?;
+        datasets.iter().try_for_each(limits::check_dataset)?;
+        model_ids.iter().try_for_each(|id| limits::check_id("model ID", id))?;
+        let id = id.to_owned();
+        self.add(move |draft| {
+            extend_run(draft, &id, |run| {
+                for new in datasets {
+                    let mut known = run.dataset_inputs.iter();
+                    if !known.any(|old| old.name == new.name && old.digest == new.digest) {
+                        run.dataset_inputs.push(new);
+                    }
+                }
+                push_new(&mut run.model_inputs, model_ids);
+                Ok(())
+            })
+        })
+        .await
+    }
+
+    /// Records the logged models that a run produced. Repeated ones are kept once.
+    pub async fn log_outputs(
+        &self,
+        id: &str,
+        models: Vec<ModelOutput>,
+    ) -> Result<(), TrackingError> {
+        limits::check_count("outputs", models.len(), limits::BATCH_ITEMS_MAX)?;
+        models.iter().try_for_each(|model| limits::check_id("model ID", &model.model_id))?;
+        let id = id.to_owned();
+        self.add(move |draft| {
+            extend_run(draft, &id, |run| {
+                push_new(&mut run.model_outputs, models);
+                Ok(())
+            })
+        })
+        .await
+    }
+
+    /// Appends `model` to the list in the tag `mlflow.log-model.history`, for MLflow 2's
+    /// `runs/log-model`. The tag may outgrow the limit on tag values.
+    pub async fn append_model_history(
+        &self,
+        id: &str,
+        model: serde_json::Value,
+    ) -> Result<(), TrackingError> {
+        let id = id.to_owned();
+        self.add(move |draft| {
+            extend_run(draft, &id, |run| {
+                let known = run.tags.get(MODEL_HISTORY_TAG).map_or("[]", String::as_str);
+                let mut all: Vec<serde_json::Value> =
+                    serde_json::from_str(known).map_err(|_| {
+                        let why =
+                            format!("the tag {MODEL_HISTORY_TAG} is not a JSON list; delete it");
+                        TrackingError::Invalid(why)
+                    })?;
+                push_new(&mut all, vec![model]);
+                run.set_tag(MODEL_HISTORY_TAG.to_owned(), serde_json::Value::from(all).to_string());
+                Ok(())
+            })
+        })
+        .await
+    }
+}
+
+/// Changes an active run, unless it would then exceed a limit.
+pub(super) fn extend_run(
+    draft: &mut CommitDraft,
+    id: &str,
+    change: impl FnOnce(&mut TrackedRun) -> Result<(), TrackingError>,
+) -> Result<(), TrackingError> {
+    let mut run = TrackedRun::clone(draft.data.active_run(id)?);
+    change(&mut run)?;
+    limits::check_run(&run)?;
+    draft.data.put_run(run);
+    Ok(())
+}
+
+fn push_new<T: PartialEq>(known: &mut Vec<T>, items: Vec<T>) {
+    for item in items {
+        if !known.contains(&item) {
+            known.push(item);
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! Stores an artifact as it arrives.
+
+use bytes::Bytes;
+use runyard_blobs::chunk::{WHOLE_BYTES_MAX, cut_bytes};
+use runyard_blobs::store::CollectionGuard;
+use runyard_blobs::{Chunk, ChunkRef, RelPath};
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::{ArtifactOwner, ProjectTracking};
+use crate::error::TrackingError;
+use crate::limits;
+
+/// How much of an upload is held in memory before it is stored.
+const BLOCK_BYTES: usize = 4 << 20;
+
+/// An artifact that is being written. Dropping it, or an error, abandons the upload.
+#[derive(Debug)]
+pub struct ArtifactUpload {
+    tracking: ProjectTracking,
+    owner: ArtifactOwner,
+    path: RelPath,
+    stored: Vec<ChunkRef>,
+    unstored: Vec<u8>,
+    received_bytes: u64,
+    /// Keeps collection from deleting the stored chunks before the file is committed.
+    guard: CollectionGuard,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl ProjectTracking {
+    /// Starts to create or replace a file. It appears when [`ArtifactUpload::finish`] succeeds.
+    pub async fn upload_artifact(
+        &self,
+        owner: &ArtifactOwner,
+        path: &str,
+    ) -> Result<ArtifactUpload, TrackingError> {
+        let path = limits::parse_artifact_path(path)?;
+        if path.is_empty() {
+            return Err(TrackingError::Invalid("the artifact's path has no file name".to_owned()));
+        }
+        self.admit_growth()?;
+        owner.writable(&self.snapshot().await?, &path)?;
+        Ok(ArtifactUpload {
+            _permit: self.cell.upload_permit()?,
+            guard: self.cell.blobs.guard(),
+            tracking: self.clone(),
+            owner: owner.clone(),
+            path,
+            stored: Vec::new(),
+            unstored: Vec::new(),
+            received_bytes: 0,
+        })
+    }
+}
+
+impl ArtifactUpload {
+    /// Appends `data` to the file.
+    pub async fn write(&mut self, data: &[u8]) -> Result<(), TrackingError> {
+        self.received_bytes += data.len() as u64;
+        if self.received_bytes > limits::ARTIFACT_BYTES_MAX {
+            return Err(TrackingError::Invalid(format!(
+                "an artifact can have at most {} GiB; split the file, or declare it as an output",
+                limits::ARTIFACT_BYTES_MAX >> 30
+            )));
+        }
+        self.unstored.extend_from_slice(data);
+        if self.unstored.len() < BLOCK_BYTES {
+            return Ok(());
+        }
+        self.tracking.admit_growth()?;
+        let block = Bytes::from(std::mem::take(&mut self.unstored));
+        let blobs = self.tracking.cell.blobs.clone();
+        let stored = tokio::task::spawn_blocking(move || {
+            let (chunks, rest) = cut_leading_chunks(&block);
+            let parts: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
+            blobs.put(chunks).map(|()| (parts, rest))
+        });
+        let (parts, rest) = stored.await??;
+        self.stored.extend(parts);
+        self.unstored = rest;
+        Ok(())
+    }
+
+    /// Commits the file.
+    pub async fn finish(self) -> Result<(), TrackingError> {
+        let Self { tracking, owner, path, mut stored, unstored, received_bytes, guard, _permit } =
+            self;
+        let rest = tokio::task::spawn_blocking(move || cut_bytes(unstored.into())).await?;
+        stored.extend(rest.iter().map(Chunk::reference));
+        if stored.iter().map(|part| u64::from(part.len)).sum::<u64>() != received_bytes {
+            let why = "part of the artifact was not stored; upload it again";
+            return Err(TrackingError::Unavailable(why.to_owned()));
+        }
+        tracking
+            .amend(move |draft| {
+                draft.keep_until_committed(guard);
+                draft.tree.put_file(&owner.writable(&draft.data, &path)?, &stored, rest)
+            })
+            .await
+    }
+}
+
+/// Cuts `block` where cutting the whole file would, so that equal files have equal digests. Also
+/// returns the rest, which is too large to be mistaken for a small file of one chunk.
+fn cut_leading_chunks(block: &Bytes) -> (Vec<Chunk>, Vec<u8>) {
+    let (mut chunks, mut rest) = (cut_bytes(block.clone()), 0);
+    while rest <= WHOLE_BYTES_MAX
+        && let Some(last) = chunks.pop()
+    {
+        rest += last.data.len();
+    }
+    (chunks, block[block.len() - rest..].to_vec())
+}

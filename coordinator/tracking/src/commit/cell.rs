@@ -1,0 +1,217 @@
+//! One project's data in memory, as requests use it.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use runyard_transport::task;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::{BufferingSwitch, CommitDraft, PointBuffer};
+use crate::entity::LoggedMetric;
+use crate::error::TrackingError;
+use crate::host::TrackingHost;
+use crate::limits;
+use crate::snapshot::TrackingSnapshot;
+use crate::storage::ProjectBlobs;
+
+/// How often a read starts over because the root has changed under it.
+const READ_TRIES: usize = 3;
+
+/// A project's snapshots, buffered points and waiting writes.
+#[derive(Debug)]
+pub(crate) struct ProjectCell {
+    pub(crate) blobs: ProjectBlobs,
+    pub(crate) host: Arc<dyn TrackingHost>,
+    pub(super) switch: Arc<BufferingSwitch>,
+    uploads: Arc<Semaphore>,
+    /// Exactly what the committed root holds. The lock serializes loads and commits.
+    pub(super) committed: tokio::sync::Mutex<Option<TrackingSnapshot>>,
+    state: Mutex<CellState>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CellState {
+    /// The committed data, with the buffered points and the ends of abandoned runs.
+    pub(super) visible: Option<TrackingSnapshot>,
+    /// The host's state index when `visible` was last checked for abandoned runs.
+    pub(super) checked_index: Option<u64>,
+    pub(super) has_uncommitted_ends: bool,
+    pub(super) pending: PointBuffer,
+    /// The points of the commit in progress.
+    pub(super) flushing: Arc<PointBuffer>,
+    pub(super) queue: Vec<QueuedWrite>,
+    /// Whether the host's root may be ahead of `visible`, by a commit that is not acknowledged yet.
+    pub(super) is_proposing: bool,
+    pub(super) has_committer: bool,
+    pub(super) has_timer: bool,
+}
+
+/// A write that waits for the next commit.
+pub(super) struct QueuedWrite {
+    pub(super) apply: Box<dyn FnOnce(&mut CommitDraft) + Send>,
+    pub(super) committed: oneshot::Sender<Result<(), TrackingError>>,
+}
+
+impl std::fmt::Debug for QueuedWrite {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("QueuedWrite").finish_non_exhaustive()
+    }
+}
+
+impl ProjectCell {
+    pub(crate) fn new(
+        blobs: ProjectBlobs,
+        host: Arc<dyn TrackingHost>,
+        switch: Arc<BufferingSwitch>,
+    ) -> Self {
+        let uploads = Arc::new(Semaphore::new(limits::UPLOADS_MAX));
+        Self { blobs, host, switch, uploads, committed: None.into(), state: Mutex::default() }
+    }
+
+    pub(super) fn state(&self) -> MutexGuard<'_, CellState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn admit(&self, within_quota: bool) -> Result<(), TrackingError> {
+        self.host.admit(&self.blobs.project, within_quota)
+    }
+
+    pub(crate) fn upload_permit(&self) -> Result<OwnedSemaphorePermit, TrackingError> {
+        Arc::clone(&self.uploads).try_acquire_owned().map_err(|_| {
+            let most = limits::UPLOADS_MAX;
+            TrackingError::Busy(format!("{most} artifacts are being uploaded already; try again"))
+        })
+    }
+
+    pub(crate) async fn snapshot(self: &Arc<Self>) -> Result<TrackingSnapshot, TrackingError> {
+        self.with_current(|visible, _| Ok(visible.clone())).await
+    }
+
+    /// Acknowledges points from memory. Returns `false` if they must wait for a commit instead.
+    pub(crate) async fn buffer(
+        self: &Arc<Self>,
+        run_id: &str,
+        metrics: &[LoggedMetric],
+    ) -> Result<bool, TrackingError> {
+        self.with_current(|visible, state| {
+            let points = PointBuffer::checked(visible, run_id, metrics)?;
+            let buffered = state.pending.count + state.flushing.count + points.count;
+            if buffered > limits::BUFFERED_POINTS_MAX || !self.switch.is_on() {
+                return Ok(false);
+            }
+            points.apply_to(visible);
+            state.pending.merge(points);
+            self.start_timer(state);
+            Ok(true)
+        })
+        .await
+    }
+
+    /// Runs `read` on a blocking thread, with a snapshot and with what `collect` took from the
+    /// buffers at the same moment.
+    pub(crate) async fn read<B: Send + 'static, T: Send + 'static>(
+        self: &Arc<Self>,
+        collect: impl Fn(&PointBuffer) -> B + Send + Sync,
+        read: impl Fn(&ProjectBlobs, &TrackingSnapshot, [B; 2]) -> Result<T, TrackingError>
+        + Send
+        + Sync
+        + 'static,
+    ) -> Result<T, TrackingError> {
+        let read = Arc::new(read);
+        for _ in 0..READ_TRIES {
+            let (data, buffered) = self
+                .with_current(|visible, state| {
+                    Ok((visible.clone(), [collect(&state.flushing), collect(&state.pending)]))
+                })
+                .await?;
+            let (root, blobs, read) = (data.root(), self.blobs.clone(), Arc::clone(&read));
+            match tokio::task::spawn_blocking(move || read(&blobs, &data, buffered)).await? {
+                // Collection may have deleted chunks that only the earlier root had.
+                Err(TrackingError::Internal(why))
+                    if root != self.host.root(&self.blobs.project) =>
+                {
+                    tracing::debug!(%why, "failed to read a replaced tracking root; will retry");
+                }
+                result => return result,
+            }
+        }
+        Err(keeps_changing())
+    }
+
+    /// Applies `change` in the next commit, and returns its result once that has succeeded.
+    pub(crate) async fn write<T: Send + 'static>(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut CommitDraft) -> Result<T, TrackingError> + Send + 'static,
+    ) -> Result<T, TrackingError> {
+        let ((send_result, result), (committed, commit)) = (oneshot::channel(), oneshot::channel());
+        let apply = Box::new(move |draft: &mut CommitDraft| {
+            let before = draft.data.clone();
+            let result = change(draft);
+            if result.is_err() {
+                draft.data = before;
+            }
+            drop(send_result.send(result));
+        });
+        self.enqueue(QueuedWrite { apply, committed })?;
+        let stopped = |_| TrackingError::Unavailable("the coordinator is stopping".to_owned());
+        // Even an error waits for the commit, because another write of the group may have caused it.
+        commit.await.map_err(stopped)??;
+        result.await.map_err(stopped)?
+    }
+
+    fn enqueue(self: &Arc<Self>, write: QueuedWrite) -> Result<(), TrackingError> {
+        let mut state = self.state();
+        if state.queue.len() >= limits::QUEUED_WRITES_MAX {
+            return Err(TrackingError::Busy(format!(
+                "{} writes are waiting for the blob store already; try again",
+                limits::QUEUED_WRITES_MAX
+            )));
+        }
+        state.queue.push(write);
+        if !std::mem::replace(&mut state.has_committer, true) {
+            drop(task::spawn("tracking-commit", Arc::clone(self).commit_queued()));
+        }
+        Ok(())
+    }
+
+    /// Runs `use_it` under the lock, once `visible` is up to date.
+    async fn with_current<T>(
+        self: &Arc<Self>,
+        use_it: impl Fn(&mut TrackingSnapshot, &mut CellState) -> Result<T, TrackingError>,
+    ) -> Result<T, TrackingError> {
+        for _ in 0..READ_TRIES {
+            if let Some(result) = self.if_current(&use_it) {
+                return result;
+            }
+            // A load continues if this request is cancelled, so that its retry finds it done.
+            let cell = Arc::clone(self);
+            let load = async move {
+                let mut committed = cell.committed.lock().await;
+                cell.load_if_outdated(&mut committed).await.map(drop)
+            };
+            task::spawn("tracking-load", load).await??;
+        }
+        Err(keeps_changing())
+    }
+
+    pub(super) fn if_current<T>(
+        self: &Arc<Self>,
+        use_it: impl FnOnce(&mut TrackingSnapshot, &mut CellState) -> T,
+    ) -> Option<T> {
+        let mut state = self.state();
+        let root = state.visible.as_ref()?.root();
+        if !state.is_proposing && root != self.host.root(&self.blobs.project) {
+            return None;
+        }
+        let (mut visible, index) = (state.visible.take()?, Some(self.host.state_index()));
+        if std::mem::replace(&mut state.checked_index, index) != index {
+            state.has_uncommitted_ends |= visible.end_abandoned_runs(&*self.host);
+        }
+        let result = use_it(&mut visible, &mut state);
+        state.visible = Some(visible);
+        Some(result)
+    }
+}
+
+fn keeps_changing() -> TrackingError {
+    TrackingError::Unavailable("the tracking data changed while it was read; try again".to_owned())
+}

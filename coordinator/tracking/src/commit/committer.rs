@@ -1,0 +1,159 @@
+//! The tasks that load a project, commit its writes and flush its points. They run only while they
+//! have work.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use runyard_transport::task;
+
+use super::cell::{CellState, ProjectCell};
+use super::{CommitDraft, PointBuffer};
+use crate::error::TrackingError;
+use crate::snapshot::TrackingSnapshot;
+
+/// How long points stay in memory if nothing else is written. A crash loses them.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
+
+type DraftChange = Box<dyn FnOnce(&mut CommitDraft) + Send>;
+
+impl ProjectCell {
+    /// Commits the buffered points, if there are any.
+    pub(crate) async fn flush(self: &Arc<Self>) {
+        let (points, has_ends) = {
+            let state = self.state();
+            (state.pending.count + state.flushing.count, state.has_uncommitted_ends)
+        };
+        if (points > 0 || has_ends)
+            && let Err(error) = self.write(|_| Ok(())).await
+            && points > 0
+        {
+            let project = &self.blobs.project;
+            tracing::warn!(%project, points, %error, "failed to commit buffered metric points");
+        }
+    }
+
+    pub(super) fn start_timer(self: &Arc<Self>, state: &mut CellState) {
+        if !std::mem::replace(&mut state.has_timer, true) {
+            drop(task::spawn("tracking-flush", flush_regularly(Arc::downgrade(self))));
+        }
+    }
+
+    /// Commits groups of writes until none waits.
+    pub(super) async fn commit_queued(self: Arc<Self>) {
+        loop {
+            let mut committed = self.committed.lock().await;
+            let writes = {
+                let mut state = self.state();
+                state.has_committer = !state.queue.is_empty();
+                std::mem::take(&mut state.queue)
+            };
+            if writes.is_empty() {
+                return;
+            }
+            // The client of a cancelled write may have sent newer ones since.
+            let writes = writes.into_iter().filter(|write| !write.committed.is_closed());
+            let (changes, waiting): (Vec<_>, Vec<_>) =
+                writes.map(|write| (write.apply, write.committed)).unzip();
+            let result = self.commit(&mut committed, changes).await;
+            waiting.into_iter().for_each(|writer| drop(writer.send(result.clone())));
+        }
+    }
+
+    async fn commit(
+        self: &Arc<Self>,
+        committed: &mut Option<TrackingSnapshot>,
+        changes: Vec<DraftChange>,
+    ) -> Result<(), TrackingError> {
+        let base = self.load_if_outdated(committed).await?;
+        let points = {
+            let mut state = self.state();
+            state.flushing = Arc::new(std::mem::take(&mut state.pending));
+            Arc::clone(&state.flushing)
+        };
+        let result = self.store_and_propose(base, points, changes).await;
+        let mut state = self.state();
+        state.is_proposing = false;
+        let points = std::mem::take(&mut state.flushing);
+        match result {
+            Ok(data) => {
+                self.show(&mut state, data.clone());
+                *committed = Some(data);
+                Ok(())
+            }
+            // The proposal may still commit. The root then differs from memory, which is loaded
+            // again, and the points that were stored twice are read once.
+            Err(error) => {
+                let newer = std::mem::replace(&mut state.pending, Arc::unwrap_or_clone(points));
+                state.pending.merge(newer);
+                Err(error)
+            }
+        }
+    }
+
+    async fn store_and_propose(
+        &self,
+        base: TrackingSnapshot,
+        points: Arc<PointBuffer>,
+        changes: Vec<DraftChange>,
+    ) -> Result<TrackingSnapshot, TrackingError> {
+        let (from, host) = (base.root(), Arc::clone(&self.host));
+        let mut draft = CommitDraft::new(&self.blobs, base);
+        let stored = tokio::task::spawn_blocking(move || {
+            draft.add_points(PointBuffer::clone(&points));
+            draft.data.end_abandoned_runs(&*host);
+            changes.into_iter().for_each(|change| change(&mut draft));
+            draft.store()
+        });
+        let (data, _guards) = stored.await??;
+        if let Some(to) = data.root().filter(|to| Some(*to) != from) {
+            self.state().is_proposing = true;
+            self.host.commit(&self.blobs.project, from, to).await?;
+        }
+        Ok(data)
+    }
+
+    /// Returns what the host's root holds, loading it unless `committed` is that already.
+    pub(super) async fn load_if_outdated(
+        self: &Arc<Self>,
+        committed: &mut Option<TrackingSnapshot>,
+    ) -> Result<TrackingSnapshot, TrackingError> {
+        let root = self.host.root(&self.blobs.project);
+        if let Some(data) = committed.as_ref().filter(|data| data.root() == root)
+            && self.state().visible.is_some()
+        {
+            return Ok(data.clone());
+        }
+        let (blobs, most) = (self.blobs.clone(), self.host.memory_bytes_max());
+        let data = tokio::task::spawn_blocking(move || TrackingSnapshot::load(&blobs, root, most))
+            .await??;
+        self.show(&mut self.state(), data.clone());
+        Ok(committed.insert(data).clone())
+    }
+
+    /// Makes committed data visible.
+    fn show(self: &Arc<Self>, state: &mut CellState, mut data: TrackingSnapshot) {
+        state.pending.apply_to(&mut data);
+        (state.checked_index, state.has_uncommitted_ends) = (None, false);
+        if data.has_runs_in_attempts() {
+            self.start_timer(state);
+        }
+        state.visible = Some(data);
+    }
+}
+
+/// Flushes while points are buffered. It also watches the runs of stages, so that their attempts'
+/// outcomes are recorded before those leave the state.
+async fn flush_regularly(cell: Weak<ProjectCell>) {
+    loop {
+        tokio::time::sleep(FLUSH_INTERVAL).await;
+        let Some(cell) = cell.upgrade().filter(|cell| !cell.switch.is_closed()) else { return };
+        cell.if_current(|_, _| ());
+        cell.flush().await;
+        let mut state = cell.state();
+        state.has_timer = state.pending.count + state.flushing.count > 0
+            || state.visible.as_ref().is_some_and(TrackingSnapshot::has_runs_in_attempts);
+        if !state.has_timer {
+            return;
+        }
+    }
+}

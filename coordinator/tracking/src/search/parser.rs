@@ -1,0 +1,206 @@
+//! Parses filters and order clauses, in one pass and without recursion.
+
+use super::term::{FieldKind, FilterOperand, FilterOperator, FilterTerm, OrderTerm, SearchField};
+use crate::error::{TrackingError, shown};
+use crate::limits;
+
+/// The operators that are symbols. Longer ones come first, so that `<=` is not read as `<`.
+const SYMBOLS: [(&str, FilterOperator); 6] = [
+    ("!=", FilterOperator::NotEqual),
+    ("<=", FilterOperator::LessOrEqual),
+    (">=", FilterOperator::GreaterOrEqual),
+    ("=", FilterOperator::Equal),
+    ("<", FilterOperator::Less),
+    (">", FilterOperator::Greater),
+];
+
+pub(super) fn parse_filter(text: &str) -> Result<Vec<FilterTerm>, TrackingError> {
+    let (mut scanner, mut terms) = (QueryScanner::new("filter", text)?, Vec::new());
+    while !scanner.is_at_end() {
+        if !terms.is_empty() && !scanner.keyword("AND") {
+            return Err(scanner.expected("AND (OR and parentheses are not supported)"));
+        }
+        terms.push(scanner.term()?);
+        limits::check_count("comparisons", terms.len(), limits::FILTER_TERMS_MAX)?;
+    }
+    Ok(terms)
+}
+
+pub(super) fn parse_order(text: &str) -> Result<OrderTerm, TrackingError> {
+    let mut scanner = QueryScanner::new("order_by clause", text)?;
+    let field = scanner.field()?;
+    let is_ascending = scanner.keyword("ASC") || !scanner.keyword("DESC");
+    match scanner.is_at_end() {
+        true => Ok(OrderTerm { field, is_ascending }),
+        false => Err(scanner.expected("ASC, DESC or the end")),
+    }
+}
+
+/// Parses a field whose key is not quoted, and may contain any character.
+pub(super) fn parse_field(text: &str) -> Result<SearchField, TrackingError> {
+    let (kind, key) = match text.split_once('.') {
+        Some((prefix, key)) => (kind_of(prefix)?, key),
+        None => (FieldKind::Attribute, text),
+    };
+    Ok(SearchField { kind, key: key.to_owned() })
+}
+
+fn kind_of(prefix: &str) -> Result<FieldKind, TrackingError> {
+    Ok(match prefix {
+        "attribute" | "attributes" | "attr" | "run" => FieldKind::Attribute,
+        "metric" | "metrics" => FieldKind::Metric,
+        "parameter" | "parameters" | "param" | "params" => FieldKind::Param,
+        "tag" | "tags" => FieldKind::Tag,
+        "dataset" | "datasets" => FieldKind::Dataset,
+        _ => {
+            return Err(TrackingError::Invalid(format!(
+                "Invalid entity type '{}'. Valid values are metrics, params, tags, attributes and \
+                 datasets",
+                shown(prefix)
+            )));
+        }
+    })
+}
+
+struct QueryScanner<'a> {
+    what: &'static str,
+    rest: &'a str,
+}
+
+impl<'a> QueryScanner<'a> {
+    fn new(what: &'static str, rest: &'a str) -> Result<Self, TrackingError> {
+        limits::check_length(what, rest, limits::FILTER_CHARS_MAX).map(|()| Self { what, rest })
+    }
+
+    fn term(&mut self) -> Result<FilterTerm, TrackingError> {
+        let (field, operator) = (self.field()?, self.operator()?);
+        let operand = match operator {
+            FilterOperator::IsNull | FilterOperator::IsNotNull => FilterOperand::None,
+            FilterOperator::In | FilterOperator::NotIn => FilterOperand::List(self.list()?),
+            _ => self.value()?,
+        };
+        Ok(FilterTerm { field, operator, operand })
+    }
+
+    fn field(&mut self) -> Result<SearchField, TrackingError> {
+        let first = self.name(|c| c == '.')?;
+        let Some(rest) = self.rest.strip_prefix('.') else {
+            return Ok(SearchField { kind: FieldKind::Attribute, key: first.to_owned() });
+        };
+        self.rest = rest;
+        Ok(SearchField { kind: kind_of(first)?, key: self.name(|_| false)?.to_owned() })
+    }
+
+    fn name(&mut self, ends: impl Fn(char) -> bool) -> Result<&'a str, TrackingError> {
+        match self.quoted(&['`', '"', '\''])? {
+            Some(name) => Ok(name),
+            None => self.word(ends).ok_or_else(|| self.expected("a field, such as metrics.loss")),
+        }
+    }
+
+    fn operator(&mut self) -> Result<FilterOperator, TrackingError> {
+        if let Some((_, operator)) = SYMBOLS.iter().find(|(symbol, _)| self.symbol(symbol)) {
+            return Ok(*operator);
+        }
+        let spelled: [(&[&str], FilterOperator); 6] = [
+            (&["LIKE"], FilterOperator::Like),
+            (&["ILIKE"], FilterOperator::LikeIgnoringCase),
+            (&["IN"], FilterOperator::In),
+            (&["NOT", "IN"], FilterOperator::NotIn),
+            (&["IS", "NULL"], FilterOperator::IsNull),
+            (&["IS", "NOT", "NULL"], FilterOperator::IsNotNull),
+        ];
+        let start = self.rest;
+        for (words, operator) in spelled {
+            if words.iter().all(|word| self.keyword(word)) {
+                return Ok(operator);
+            }
+            self.rest = start;
+        }
+        Err(self.expected("one of = != < <= > >= LIKE ILIKE IN, NOT IN, IS NULL and IS NOT NULL"))
+    }
+
+    fn value(&mut self) -> Result<FilterOperand, TrackingError> {
+        if let Some(text) = self.quoted(&['"', '\''])? {
+            return Ok(FilterOperand::Text(text.to_owned()));
+        }
+        let start = self.rest;
+        let number = self.word(|_| false).and_then(|word| word.parse::<f64>().ok());
+        number.filter(|number| number.is_finite()).map(FilterOperand::Number).ok_or_else(|| {
+            self.rest = start;
+            self.expected("a number or a quoted string")
+        })
+    }
+
+    fn list(&mut self) -> Result<Vec<String>, TrackingError> {
+        let (mut items, mut separator) = (Vec::new(), "(");
+        // Python writes a tuple of one item with a trailing comma.
+        while self.symbol(separator)
+            && let Some(item) = self.quoted(&['"', '\''])?
+        {
+            items.push(item.to_owned());
+            separator = ",";
+        }
+        if items.is_empty() || !self.symbol(")") {
+            return Err(self.expected("a list of quoted strings, such as ('a', 'b')"));
+        }
+        items.sort();
+        Ok(items)
+    }
+
+    /// Consumes a quoted text, if one is next. As in MLflow, a quote that is doubled or follows a
+    /// backslash does not end the text, and nothing is unescaped.
+    fn quoted(&mut self, quotes: &[char]) -> Result<Option<&'a str>, TrackingError> {
+        self.rest = self.rest.trim_start();
+        let Some(quote) = self.rest.chars().next().filter(|c| quotes.contains(c)) else {
+            return Ok(None);
+        };
+        let body = &self.rest[1..];
+        let mut chars = body.char_indices().peekable();
+        while let Some((at, c)) = chars.next() {
+            let is_escape =
+                (c == quote || c == '\\') && chars.next_if(|it| it.1 == quote).is_some();
+            if c == quote && !is_escape {
+                self.rest = &body[at + 1..];
+                return Ok(Some(&body[..at]));
+            }
+        }
+        Err(self.expected("a closing quote"))
+    }
+
+    /// Consumes the characters up to a space, an operator, a quote, or one for which `ends` holds.
+    fn word(&mut self, ends: impl Fn(char) -> bool) -> Option<&'a str> {
+        let rest = self.rest.trim_start();
+        let end = rest.find(|c: char| c.is_whitespace() || "=!<>(),;'\"`".contains(c) || ends(c));
+        let (word, rest) = rest.split_at(end.unwrap_or(rest.len()));
+        self.rest = rest;
+        Some(word).filter(|word| !word.is_empty())
+    }
+
+    fn keyword(&mut self, keyword: &str) -> bool {
+        let start = self.rest;
+        let is_next = self.word(|_| false).is_some_and(|word| word.eq_ignore_ascii_case(keyword));
+        if !is_next {
+            self.rest = start;
+        }
+        is_next
+    }
+
+    fn symbol(&mut self, symbol: &str) -> bool {
+        let after = self.rest.trim_start().strip_prefix(symbol);
+        self.rest = after.unwrap_or(self.rest);
+        after.is_some()
+    }
+
+    fn is_at_end(&self) -> bool {
+        self.rest.trim_start().is_empty()
+    }
+
+    fn expected(&self, wanted: &str) -> TrackingError {
+        let found = match self.rest.trim_start() {
+            "" => "the end".to_owned(),
+            rest => format!("`{}`", runyard_types::escape_invisible(rest, 40)),
+        };
+        TrackingError::Invalid(format!("Invalid {}: expected {wanted} at {found}", self.what))
+    }
+}

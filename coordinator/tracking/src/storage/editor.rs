@@ -1,0 +1,180 @@
+//! Changes a stored tree, reading and rewriting only the directories on the changed paths.
+
+use std::collections::BTreeMap;
+
+use runyard_blobs::chunk::cut_bytes;
+use runyard_blobs::tree::{ContentRef, DirEntry, DirEntryKind, encode_dir};
+use runyard_blobs::{Chunk, ChunkRef};
+use runyard_types::Digest;
+
+use super::{ProjectBlobs, TreePath};
+use crate::error::{TrackingError, shown};
+use crate::limits;
+
+type OpenDirectory = BTreeMap<String, EditedEntry>;
+
+#[derive(Debug)]
+enum EditedEntry {
+    Stored(DirEntryKind),
+    Open(OpenDirectory),
+}
+
+/// A tree with changes that are not stored yet. A method that fails changes nothing, because empty
+/// directories are not stored.
+#[derive(Debug)]
+pub(crate) struct TreeEditor {
+    pub(super) blobs: ProjectBlobs,
+    root: EditedEntry,
+    chunks: Vec<Chunk>,
+}
+
+impl TreeEditor {
+    pub(crate) fn new(blobs: ProjectBlobs, root: Option<Digest>) -> Self {
+        let root = match root {
+            Some(root) => EditedEntry::Stored(DirEntryKind::Dir(root)),
+            None => EditedEntry::Open(OpenDirectory::new()),
+        };
+        Self { blobs, root, chunks: Vec::new() }
+    }
+
+    /// Creates or replaces the file that consists of `parts`. `unstored` holds those that the store
+    /// may lack.
+    pub(crate) fn put_file(
+        &mut self,
+        path: &TreePath,
+        parts: &[ChunkRef],
+        mut unstored: Vec<Chunk>,
+    ) -> Result<(), TrackingError> {
+        let content = ContentRef::of(parts, &mut unstored)?;
+        let (name, dir) = path.0.split_last().ok_or_else(|| clash(""))?;
+        let dir = self.open(dir)?.ok_or_else(|| clash(name))?;
+        match dir.get(name) {
+            Some(entry) if entry.is_directory_with_files() => return Err(clash(name)),
+            None => check_has_room(dir)?,
+            Some(_) => {}
+        }
+        let file = DirEntryKind::File { executable: false, content };
+        dir.insert(name.clone(), EditedEntry::Stored(file));
+        self.chunks.extend(unstored);
+        Ok(())
+    }
+
+    pub(crate) fn put_bytes(
+        &mut self,
+        path: &TreePath,
+        data: Vec<u8>,
+    ) -> Result<(), TrackingError> {
+        let chunks = cut_bytes(data.into());
+        let parts: Vec<ChunkRef> = chunks.iter().map(Chunk::reference).collect();
+        self.put_file(path, &parts, chunks)
+    }
+
+    /// Removes files and directories, if they exist.
+    pub(crate) fn remove(&mut self, paths: &[TreePath]) -> Result<(), TrackingError> {
+        let places = || paths.iter().filter_map(|path| path.0.split_last());
+        // Only opening can fail, so open all parents first.
+        places().try_for_each(|(_, dir)| self.open(dir).map(drop))?;
+        for (name, dir) in places() {
+            if let Some(dir) = self.open(dir)? {
+                dir.remove(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the files in a directory, sorted by name.
+    pub(super) fn files(
+        &mut self,
+        dir: &TreePath,
+    ) -> Result<Vec<(String, ContentRef)>, TrackingError> {
+        let entries = self.open(&dir.0)?.into_iter().flatten();
+        let files = entries.filter_map(|(name, entry)| match entry {
+            EditedEntry::Stored(DirEntryKind::File { content, .. }) => {
+                Some((name.clone(), *content))
+            }
+            _ => None,
+        });
+        Ok(files.collect())
+    }
+
+    /// Opens or creates a directory. Returns `None` if a file is in the way.
+    fn open(&mut self, names: &[String]) -> Result<Option<&mut OpenDirectory>, TrackingError> {
+        let mut entry = &mut self.root;
+        for name in names {
+            let Some(dir) = entry.open(&self.blobs)? else { return Ok(None) };
+            if !dir.contains_key(name) {
+                check_has_room(dir)?;
+            }
+            let empty = || EditedEntry::Open(OpenDirectory::new());
+            entry = dir.entry(name.clone()).or_insert_with(empty);
+        }
+        entry.open(&self.blobs)
+    }
+
+    /// Stores the changes durably, and returns the root, or `None` if the tree is empty.
+    pub(crate) fn store(self) -> Result<Option<Digest>, TrackingError> {
+        let Self { blobs, root, mut chunks } = self;
+        let Some(DirEntryKind::Dir(root)) = root.encode(&mut chunks)? else { return Ok(None) };
+        if !chunks.is_empty() {
+            blobs.put(chunks)?;
+        }
+        Ok(Some(root))
+    }
+}
+
+impl EditedEntry {
+    fn open(&mut self, blobs: &ProjectBlobs) -> Result<Option<&mut OpenDirectory>, TrackingError> {
+        if let Self::Stored(DirEntryKind::Dir(node)) = self {
+            let entries = blobs.entries(*node)?;
+            let entries = entries.iter().cloned().map(|it| (it.name, Self::Stored(it.kind)));
+            *self = Self::Open(entries.collect());
+        }
+        Ok(match self {
+            Self::Open(dir) => Some(dir),
+            Self::Stored(_) => None,
+        })
+    }
+
+    fn is_directory_with_files(&self) -> bool {
+        match self {
+            Self::Stored(kind) => matches!(kind, DirEntryKind::Dir(_)),
+            Self::Open(dir) => {
+                dir.values().any(|it| matches!(it, Self::Stored(_)) || it.is_directory_with_files())
+            }
+        }
+    }
+
+    /// Encodes the open directories. The limit on a path's depth bounds the recursion.
+    fn encode(self, chunks: &mut Vec<Chunk>) -> Result<Option<DirEntryKind>, TrackingError> {
+        let dir = match self {
+            Self::Stored(kind) => return Ok(Some(kind)),
+            Self::Open(dir) => dir,
+        };
+        let mut entries = Vec::with_capacity(dir.len());
+        for (name, entry) in dir {
+            entries.extend(entry.encode(chunks)?.map(|kind| DirEntry { name, kind }));
+        }
+        if entries.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(DirEntryKind::Dir(encode_dir(&entries, chunks)?)))
+    }
+}
+
+fn check_has_room(dir: &OpenDirectory) -> Result<(), TrackingError> {
+    if dir.len() < limits::DIRECTORY_ENTRIES_MAX {
+        return Ok(());
+    }
+    Err(TrackingError::Invalid(format!(
+        "an artifact directory can have at most {} entries; use subdirectories, or an archive",
+        limits::DIRECTORY_ENTRIES_MAX
+    )))
+}
+
+fn clash(name: &str) -> TrackingError {
+    TrackingError::Invalid(format!(
+        "cannot store artifact '{}': part of its path would be both a file and a directory; choose \
+         another path",
+        shown(name)
+    ))
+}
