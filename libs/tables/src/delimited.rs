@@ -81,7 +81,7 @@ pub(crate) fn read(
 }
 
 /// Returns the most frequent delimiter outside quotes in the first row. A comma wins a tie.
-fn detect_delimiter(start: &[u8]) -> u8 {
+pub(crate) fn detect_delimiter(start: &[u8]) -> u8 {
     let mut is_quoted = false;
     let unquoted = start.trim_ascii_start().iter().filter(|byte| {
         is_quoted ^= **byte == b'"';

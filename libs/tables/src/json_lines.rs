@@ -10,9 +10,11 @@ use crate::error::TableError;
 use crate::profile::{ColumnChoice, ColumnProfile, TableProfile};
 use crate::text::{ROW_BYTES_MAX, is_timestamp};
 
-/// The words that Python's `json` module writes for special floats, and their replacements. The
-/// largest finite numbers stand for the infinities, since they too are outside any range.
-const SPECIAL_FLOATS: [(&[u8], &[u8]); 2] = [(b"NaN", b"null"), (b"Infinity", b"1.7e308")];
+/// The words that Python's `json` module writes for special floats, and their replacements.
+pub(crate) type SpecialFloats = [(&'static [u8], &'static [u8])];
+
+/// The largest finite numbers stand for the infinities, since they too are outside any range.
+const SPECIAL_FLOATS: &SpecialFloats = &[(b"NaN", b"null"), (b"Infinity", b"1.7e308")];
 
 pub(crate) fn read(
     mut text: impl BufRead,
@@ -29,7 +31,7 @@ pub(crate) fn read(
             _ if bytes.trim_ascii().is_empty() => continue,
             _ => table.rows += 1,
         }
-        for (name, value) in parse_row(bytes.trim_ascii(), line)? {
+        for (name, value) in parse_row(bytes.trim_ascii(), line, SPECIAL_FLOATS)? {
             let index = match indexes.get(&name) {
                 Some(index) => *index,
                 None => *indexes.entry(name.clone()).or_insert(table.add_column(&name)?),
@@ -41,9 +43,13 @@ pub(crate) fn read(
     }
 }
 
-fn parse_row(bytes: &[u8], line: u64) -> Result<Map<String, Value>, TableError> {
+pub(crate) fn parse_row(
+    bytes: &[u8],
+    line: u64,
+    specials: &SpecialFloats,
+) -> Result<Map<String, Value>, TableError> {
     let value = serde_json::from_slice(bytes)
-        .or_else(|_| serde_json::from_slice(&replace_special_floats(bytes)));
+        .or_else(|_| serde_json::from_slice(&replace_special_floats(bytes, specials)));
     let problem = match value {
         Ok(Value::Object(row)) => return Ok(row),
         Ok(_) => "the row is not a JSON object".to_owned(),
@@ -56,10 +62,10 @@ fn parse_row(bytes: &[u8], line: u64) -> Result<Map<String, Value>, TableError> 
 }
 
 /// Replaces `NaN` and `Infinity` outside strings.
-fn replace_special_floats(mut rest: &[u8]) -> Vec<u8> {
+fn replace_special_floats(mut rest: &[u8], specials: &SpecialFloats) -> Vec<u8> {
     let (mut out, mut in_string) = (Vec::with_capacity(rest.len()), false);
     while let Some(first) = rest.first() {
-        let special = SPECIAL_FLOATS.iter().find(|(word, _)| !in_string && rest.starts_with(word));
+        let special = specials.iter().find(|(word, _)| !in_string && rest.starts_with(word));
         let (length, replacement) = match special {
             Some((word, replacement)) => (word.len(), *replacement),
             None if *first == b'\\' && rest.len() > 1 => (2, &rest[..2]),

@@ -1,4 +1,4 @@
-//! Summarizes and checks CSV, JSON Lines and Parquet tables.
+//! Summarizes, previews and checks CSV, JSON Lines and Parquet tables.
 //!
 //! Invariant: files are streamed, so memory does not grow with the number of rows; a file that
 //! cannot be read completely never passes a check.
@@ -9,7 +9,11 @@ mod error;
 mod format;
 mod json_lines;
 mod parquet_file;
+mod parquet_preview;
+mod preview;
 mod profile;
+mod table_bytes;
+mod table_preview;
 mod text;
 
 use std::path::Path;
@@ -17,7 +21,10 @@ use std::path::Path;
 pub use checks::{CheckReport, run_checks};
 pub use error::TableError;
 pub use format::TableFormat;
+pub use preview::preview;
 pub use runyard_pipeline::ColumnType;
+pub use table_bytes::TableBytes;
+pub use table_preview::TablePreview;
 
 use crate::profile::ColumnChoice;
 

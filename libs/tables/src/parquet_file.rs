@@ -26,7 +26,7 @@ pub(crate) fn read(path: &Path, choice: ColumnChoice<'_>) -> Result<TableProfile
         .unwrap_or_else(|_| Err(damaged(ParquetError::General("invalid page".into()))))
 }
 
-fn damaged(error: ParquetError) -> TableError {
+pub(crate) fn damaged(error: ParquetError) -> TableError {
     TableError::Malformed(format!(
         "the Parquet file is damaged or unsupported ({}); write it again with snappy, zstd, gzip or lz4",
         quoted(error.to_string().trim_start_matches("Parquet error: "))

@@ -1,7 +1,7 @@
 //! What the text formats share: opening a file, and recognizing dates.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 
 use flate2::bufread::MultiGzDecoder;
@@ -12,9 +12,13 @@ use crate::error::TableError;
 pub(crate) const ROW_BYTES_MAX: u64 = 64 << 20;
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Opens a text file, which may be compressed with gzip, and skips its byte order mark.
 pub(crate) fn open(path: &Path) -> Result<Box<dyn BufRead>, TableError> {
-    let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
+    decode(File::open(path)?)
+}
+
+/// Reads a text file, which may be compressed with gzip, and skips its byte order mark.
+pub(crate) fn decode(file: impl Read + 'static) -> Result<Box<dyn BufRead>, TableError> {
+    let mut file = BufReader::with_capacity(BUFFER_BYTES, file);
     let mut reader: Box<dyn BufRead> = match file.fill_buf()?.starts_with(&[0x1f, 0x8b]) {
         true => Box::new(BufReader::with_capacity(BUFFER_BYTES, MultiGzDecoder::new(file))),
         false => Box::new(file),

@@ -1,5 +1,7 @@
 //! Reads a segment's records, starting at any offset.
 
+use std::ops::Range;
+
 use bytes::{Buf as _, Bytes};
 
 use super::{
@@ -70,6 +72,12 @@ impl Segment {
     /// Returns the number of newlines in the segment.
     pub fn lines(&self) -> u64 {
         self.blocks.iter().map(|block| u64::from(block.lines)).sum()
+    }
+
+    /// Iterates over the index: each block's offsets and its number of newlines.
+    pub fn block_extents(&self) -> impl Iterator<Item = (Range<u64>, u64)> {
+        let ends = self.blocks.iter().skip(1).map(|block| block.first).chain([self.end]);
+        self.blocks.iter().zip(ends).map(|(block, end)| (block.first..end, block.lines.into()))
     }
 
     /// Iterates over the records from `offset` onward. A record that spans `offset` is trimmed to

@@ -10,6 +10,7 @@ mod conditions;
 mod decide;
 mod default_method;
 mod diff;
+mod diff_report;
 mod diff_slices;
 mod drop_limit;
 mod estimator;
@@ -34,6 +35,7 @@ pub use amount::{AmountError, parse_amount};
 pub use changes::{ChangeSummary, ScoreChanges, WorseExample};
 pub use decide::{RecomputeError, decide};
 pub use diff::{ChangeCounts, Diff, DiffError, ExampleChange};
+pub use diff_report::DiffReport;
 pub use diff_slices::{SliceChange, find_column};
 pub use input::{Against, GateInput, Side};
 pub use record::{

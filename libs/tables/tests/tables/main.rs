@@ -1,5 +1,7 @@
 //! Tests summaries and checks on files in each format.
 
+mod previews;
+
 use std::io::Write;
 use std::path::{Path, PathBuf};
 

@@ -49,7 +49,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     let ours = read(client, env, &record.candidate, &sources.candidate, &sources.options).await?;
     let theirs = read(client, env, baseline, baseline_sources, &sources.options).await?;
 
-    let (check, diff) = first_diff(&ours, &theirs, &checks).map_err(|problem| {
+    let (check, diff) = Diff::first_of(&ours, &theirs, &checks).map_err(|problem| {
         CliError::failed(format!(
             "cannot compare {} with the {role}: {problem}",
             record.candidate.label
@@ -95,11 +95,8 @@ fn record(gate: &v1::GateView) -> Result<DecisionRecord> {
 
 /// Returns the named check, or else all checks with the most important first.
 fn checks<'a>(record: &'a DecisionRecord, name: Option<&str>) -> Result<Vec<&'a CheckSpec>> {
-    let spec = |name: &str| record.spec.checks.iter().find(|check| check.name == name);
-    let Some(name) = name else {
-        return Ok(record.checks_by_importance().iter().filter_map(|c| spec(&c.name)).collect());
-    };
-    spec(name).map(|check| vec![check]).ok_or_else(|| {
+    record.checks_to_diff(name).ok_or_else(|| {
+        let name = name.unwrap_or_default();
         let known: Vec<&str> = record.spec.checks.iter().map(|check| check.name.as_str()).collect();
         CliError::not_found(format!("the gate has no check `{name}`"))
             .help(format!("available checks: {}", known.join(", ")))
@@ -177,22 +174,6 @@ async fn expiry(client: &Client, source: &ResultsSource) -> Option<CliError> {
     let reason = outputs.find(|output| output.root == source.root)?.expired.as_ref()?;
     let error = CliError::not_found(format!("the results of {} have {reason}", source.task));
     Some(error.help("`runyard gate show` still has the decision"))
-}
-
-/// Returns the first check that has a score per example, or else the first check's problem.
-fn first_diff<'a>(
-    ours: &'a Table,
-    theirs: &'a Table,
-    checks: &[&'a CheckSpec],
-) -> Result<(&'a CheckSpec, Diff<'a>), String> {
-    let mut first_problem = None;
-    for &check in checks {
-        match Diff::new(ours, theirs, check) {
-            Ok(diff) => return Ok((check, diff)),
-            Err(problem) => first_problem = first_problem.or(Some(problem.to_string())),
-        }
-    }
-    Err(first_problem.unwrap_or_else(|| "the gate has no checks".to_owned()))
 }
 
 /// Returns the `wanted` columns as the results spell them, or all if none is wanted.

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use runyard_errors::Result;
-use runyard_evaluation::gate::{CheckSpec, Diff, ExampleChange, SliceChange};
+use runyard_evaluation::gate::{CheckSpec, Diff, DiffReport, ExampleChange, SliceChange};
 use runyard_evaluation::results::Table as Rows;
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, escape_markdown, fitted, plain, shorten,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// Maximum length of a column's value in a table that is not wide.
 const VALUE_CHARS_MAX: usize = 60;
@@ -134,32 +134,9 @@ impl DiffView<'_> {
 
 impl Printable for DiffView<'_> {
     fn json(&self) -> Result<Value> {
-        let mut items = Vec::new();
-        for (change, list) in self.lists() {
-            items.extend(list.iter().map(|example| {
-                let [before, after] = self.cells(example, &self.columns);
-                json!({
-                    "id": self.id(example),
-                    "change": change,
-                    "baseline": { "score": example.baseline, "columns": before },
-                    "candidate": { "score": example.candidate, "columns": after },
-                })
-            }));
-        }
-        Ok(json!({
-            "api_version": "runyard.v1",
-            "task": self.task,
-            "against": self.role,
-            "baseline": self.labels[0],
-            "candidate": self.labels[1],
-            "check": self.check.name,
-            "metric": self.check.metric,
-            "score": self.diff.score(),
-            "goal": self.diff.goal(),
-            "counts": self.diff.counts(),
-            "items": items,
-            "slices": self.slices.iter().take(self.limit).collect::<Vec<_>>(),
-        }))
+        let Self { task, role, labels, check, diff, limit, .. } = *self;
+        let (columns, slices) = (self.columns.as_slice(), self.slices.as_slice());
+        Ok(DiffReport { task, role, labels, check, diff, columns, slices, limit }.to_json())
     }
 
     fn names(&self) -> Vec<String> {
