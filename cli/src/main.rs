@@ -20,6 +20,11 @@ fn main() -> ExitCode {
         let code = runyard_server::gate_child_main();
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
+    if std::env::args_os().nth(1).as_deref() == Some(OsStr::new("__preview")) {
+        // The subprocess that parses a table or a gate's results for the web UI.
+        let code = runyard_server::preview_child_main();
+        return ExitCode::from(u8::try_from(code).unwrap_or(1));
+    }
     // Use `ring` for every TLS connection in this process.
     runyard_transport::install_crypto();
     if std::env::args_os().nth(1).as_deref()

@@ -1,11 +1,14 @@
-//! Embeds the git commit in the binary, for `runyard version`.
+//! Embeds the web UI's built files in the binary, and the git commit, for `runyard version`.
 //!
-//! Uses `RUNYARD_COMMIT` if the packager sets it. Otherwise release builds ask git. Development
-//! builds embed no commit, because that would recompile this crate after every commit.
+//! The commit is `RUNYARD_COMMIT` if the packager sets it. Otherwise release builds ask git.
+//! Development builds embed no commit, because that would recompile this crate after every commit.
 
+use std::path::Path;
 use std::process::Command;
 
-fn main() {
+const UI_DIR: &str = "ui/dist";
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-env-changed=RUNYARD_COMMIT");
     println!("cargo:rerun-if-changed=build.rs");
     let release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
@@ -15,6 +18,24 @@ fn main() {
         Err(_) => String::new(),
     };
     println!("cargo:rustc-env=RUNYARD_COMMIT={}", commit.trim());
+    println!("cargo:rerun-if-changed={UI_DIR}");
+    let table = ui_files().map_err(|error| format!("failed to list {UI_DIR}: {error}"))?;
+    Ok(std::fs::write(Path::new(&std::env::var("OUT_DIR")?).join("ui_files.rs"), table)?)
+}
+
+/// Returns the source of a slice with the name and the contents of each of the web UI's files.
+fn ui_files() -> std::io::Result<String> {
+    let mut rows = Vec::new();
+    for entry in std::fs::read_dir(UI_DIR)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if !name.starts_with('.') {
+            let path = format!("/{UI_DIR}/{name}");
+            let path = format!("concat!(env!(\"CARGO_MANIFEST_DIR\"), {path:?})");
+            rows.push(format!("({name:?}, include_bytes!({path})),\n"));
+        }
+    }
+    rows.sort();
+    Ok(format!("&[\n{}]\n", rows.concat()))
 }
 
 /// Returns the checked-out commit, with a `-dirty` suffix if tracked files are modified.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use runyard_blobs::BlobStore;
 use runyard_history::context::HistoryContext;
+use runyard_history::curves::SummaryCache;
 use runyard_history::lookup;
 use runyard_history::read_model::store::ReadModel;
 use runyard_leader::soft_state::LeaderSoftState;
@@ -14,6 +15,7 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::{CacheReport, CheckReport};
 use runyard_proto::v1::LogPart;
 use runyard_replication::ReplicatedState;
+use runyard_tracking::TrackingStore;
 use tonic::Status;
 
 use crate::admission::AdmissionControl;
@@ -26,6 +28,7 @@ use crate::agents::input_lookup::FingerprintLookups;
 use crate::audit::AuditLog;
 use crate::auth::context::AuthContext;
 use crate::auth::failure_limiter::AuthFailureLimiter;
+use crate::auth::login_codes::LoginCodes;
 use crate::cluster::blob_migration::BlobMigration;
 use crate::cluster::context::ClusterContext;
 use crate::cluster::raft_transport::PeerTransport;
@@ -40,6 +43,8 @@ pub(crate) struct ServerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
+    /// What MLflow clients have logged.
+    pub(crate) tracking: TrackingStore,
     /// Readers waiting for a log tail from an agent.
     pub(crate) tails: Arc<PendingCallbacks<LogPart>>,
     /// Requests waiting for an agent's check report.
@@ -53,6 +58,7 @@ pub(crate) struct ServerContext {
     /// Results of connectivity probes between nodes.
     pub(crate) connectivity: Arc<ConnectivityMonitor>,
     pub(crate) read_model: Arc<ReadModel>,
+    pub(crate) metric_summaries: Arc<SummaryCache>,
     pub(crate) group: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,
@@ -64,6 +70,8 @@ pub(crate) struct ServerContext {
     pub(crate) disks: Arc<DiskMonitor>,
     /// Rate limiter for invalid tokens.
     pub(crate) auth_failures: Arc<AuthFailureLimiter>,
+    /// The unused one-time codes for logging in to the web UI.
+    pub(crate) login_codes: Arc<LoginCodes>,
     /// Event counts since startup.
     pub(crate) counters: Arc<EventCounters>,
     /// The migration of blobs to a shared directory.
@@ -136,6 +144,7 @@ impl ServerContext {
     /// Returns the subset of handles that makes up a [`ClusterContext`].
     pub(crate) fn cluster_context(&self) -> ClusterContext {
         ClusterContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             live: Arc::clone(&self.live),
             store: Arc::clone(&self.store),
@@ -152,6 +161,7 @@ impl ServerContext {
     /// Returns the subset of handles that makes up a [`ControllerContext`].
     pub(crate) fn controller_context(&self) -> ControllerContext {
         ControllerContext {
+            tracking: self.tracking.clone(),
             replicated: self.replicated.clone(),
             live: Arc::clone(&self.live),
             store: Arc::clone(&self.store),

@@ -9,7 +9,8 @@
 //! |---|---|
 //! | `startup` | Starts and stops a coordinator, builds its context and its routes |
 //! | `ci` | Polls repositories, starts their runs, and delivers statuses and notifications |
-//! | `api`, `web` | The gRPC services for users; the status page and its JSON API |
+//! | `api`, `web` | The gRPC services for users; the web UI and the JSON API |
+//! | `mlflow` | MLflow's REST protocol |
 //! | `context` | The full set of handles, from which each part below gets its own subset |
 //! | `cluster`, `controllers` | Coordinators among themselves; the leader's control loops |
 //! | `agents` | Enrolment, sessions, reports and logs of agents |
@@ -31,6 +32,9 @@ mod controllers;
 mod grpc_status;
 mod http_error;
 mod metrics;
+mod mlflow;
+mod mlflow_error;
+mod mlflow_policy;
 mod proposals;
 mod repositories;
 mod rpc_policy;
@@ -39,6 +43,7 @@ mod startup;
 mod storage_roots;
 #[cfg(test)]
 mod testing;
+mod tracking;
 mod web;
 
 pub use build_info::COMMIT;
@@ -59,3 +64,4 @@ pub use runyard_leader::node_timeouts::{NodeTimeoutError, NodeTimeouts};
 pub use runyard_pki::error::CaSetError;
 pub use runyard_support::VERSION;
 pub use startup::{RunningServer, ServerError, ShutdownReason, start};
+pub use web::preview_child_main;

@@ -11,7 +11,10 @@ use runyard_state::entity::Role;
 /// Returns whether a request stops work, frees resources or reports status, and so is admitted
 /// under memory pressure.
 pub(crate) fn gives_back(call: &str) -> bool {
-    let rule = find(CALLS, call).or_else(|| find(ROUTES, call));
+    let rule = match call.strip_prefix("/api/v1/rpc/") {
+        Some(name) => CALLS.iter().find(|rule| rule.name() == name),
+        None => find(CALLS, call).or_else(|| find(ROUTES, call)),
+    };
     rule.is_some_and(|rule| rule.gives_back)
 }
 
@@ -179,7 +182,7 @@ impl RpcPolicy {
     }
 }
 
-const fn users(call: &'static str, role: Role, scope: RoleScope) -> RpcPolicy {
+pub(crate) const fn users(call: &'static str, role: Role, scope: RoleScope) -> RpcPolicy {
     RpcPolicy::new(call, CallerKind::Users(RequiredRole { role: Some(role), scope }))
 }
 
@@ -218,6 +221,9 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .subject_field(2)
         .with(10, "for agent logs (`system`)", Operator, RoleScope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
+    // Only the leader has what MLflow clients have logged.
+    users("/runyard.v1.Experiments/SearchRuns", Viewer, RoleScope::Project),
+    users("/runyard.v1.Experiments/CompareRuns", Viewer, RoleScope::Project),
     users("/runyard.v1.Sweeps/GetSweep", Viewer, RoleScope::Project).stale_read(),
     // To reopen a sweep, the service requires the role that a retry of its run does.
     users("/runyard.v1.Sweeps/ExtendSweep", Submitter, RoleScope::Project)
@@ -371,6 +377,9 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .stale_read()
         .for_recovery()
         .exempt_from_memory_limit(),
+    RpcPolicy::new("/runyard.v1.Fleet/CreateLoginCode", ANY_USER)
+        .exempt_from_memory_limit()
+        .audited(),
     users("/runyard.v1.Fleet/ListNodes", Viewer, RoleScope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/GetNode", Viewer, RoleScope::Somewhere).stale_read(),
     users("/runyard.v1.Fleet/CheckNode", Operator, RoleScope::All).subject_field(1),
@@ -526,6 +535,8 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     RpcPolicy::new("/runyard.agent.v1.Agent/Cached", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Surveyed", CallerKind::Agents),
     RpcPolicy::new("/runyard.agent.v1.Agent/Enter", CallerKind::Agents).traffic(Stream),
+    // The request that it carries is checked against `mlflow_policy`.
+    RpcPolicy::new("/runyard.agent.v1.Agent/Track", CallerKind::Agents).traffic(Stream),
     RpcPolicy::new("/runyard.agent.v1.Agent/Renew", CallerKind::Agents),
     // Audited by the service, which knows which worker the secrets are for.
     RpcPolicy::new("/runyard.agent.v1.Agent/Secrets", CallerKind::Agents),
@@ -547,15 +558,17 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     RpcPolicy::new("/healthz", CallerKind::Everybody),
     RpcPolicy::new("/readyz", CallerKind::Everybody),
     RpcPolicy::new("/", CallerKind::Everybody),
-    RpcPolicy::new("/page.js", CallerKind::Everybody),
-    RpcPolicy::new("/page.css", CallerKind::Everybody),
-    RpcPolicy::new("/icon.svg", CallerKind::Everybody),
+    // The web UI's static files.
+    RpcPolicy::new("/{file}", CallerKind::Everybody),
     RpcPolicy::new("/login", CallerKind::Everybody).audited(),
     RpcPolicy::new("/logout", CallerKind::Everybody),
     // The handler verifies the webhook's signature.
     RpcPolicy::new("/hooks/{project}/{repository}", CallerKind::Everybody),
     users("/metrics", Viewer, RoleScope::All).exempt_from_memory_limit(),
     RpcPolicy::new("/api/v1/status", ANY_USER),
+    RpcPolicy::new("/api/v1/me", ANY_USER).exempt_from_memory_limit(),
+    // The method's own rule applies as well.
+    RpcPolicy::new("/api/v1/rpc/{*method}", ANY_USER).exempt_from_memory_limit().traffic(Stream),
     users("/api/v1/runs", Viewer, RoleScope::Project),
     users("/api/v1/runs/{run}", Viewer, RoleScope::Project),
     users("/api/v1/nodes", Viewer, RoleScope::Somewhere),
@@ -569,6 +582,13 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
     users("/api/v1/events", Viewer, RoleScope::Project),
     users("/api/v1/events/stream", Viewer, RoleScope::Project).traffic(Stream),
     users("/api/v1/logs/{*target}", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/log-lines/{*target}", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/log-search/{*target}", Viewer, RoleScope::Project),
+    users("/api/v1/log-file/{*target}", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/files", Viewer, RoleScope::Project),
+    users("/api/v1/file", Viewer, RoleScope::Project).traffic(Download),
+    users("/api/v1/table", Viewer, RoleScope::Project).traffic(Stream),
+    users("/api/v1/gate-diff/{*gate}", Viewer, RoleScope::Project).traffic(Stream),
 ];
 
 /// Returns the policy of an RPC or route, by exact path.

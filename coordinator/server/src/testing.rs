@@ -12,6 +12,7 @@ use runyard_blobs::BlobStore;
 use runyard_consensus::{BootstrapConfig, ClusterId, OsDisk, PeerId, RaftConfig};
 use runyard_encryption::EncryptionKey;
 use runyard_history::archive::write::append;
+use runyard_history::curves::SummaryCache;
 use runyard_history::read_model::store::ReadModel;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::authority::CaSet;
@@ -166,7 +167,10 @@ impl TestServer {
     }
 
     pub(crate) async fn send(&self, request: Request<Body>) -> Response<Body> {
-        web::router(self.ctx.clone()).oneshot(request).await.expect("it answers")
+        web::router(self.ctx.clone(), axum::Router::new())
+            .oneshot(request)
+            .await
+            .expect("it answers")
     }
 
     /// Sends a GET request with the test token, as `curl` would.
@@ -224,17 +228,21 @@ async fn coordinator_in(
         started_ms: 1,
         certificates: Default::default(),
     });
+    let store = Arc::new(BlobStore::open(dir.path().join("blobs")).expect("a store"));
     let ctx = ServerContext {
+        tracking: crate::tracking::open(&replicated, &store),
         replicated,
         live: Arc::new(LeaderSoftState::new()),
-        store: Arc::new(BlobStore::open(dir.path().join("blobs")).expect("a store")),
+        store,
         tails: Arc::default(),
         checkups: Arc::default(),
         caches: Arc::default(),
         exec_tunnels: Arc::default(),
         surveys: Arc::default(),
+        login_codes: Arc::default(),
         connectivity: Arc::default(),
         read_model: Arc::new(ReadModel::open(&dir.path().join("read-model"))),
+        metric_summaries: Arc::new(SummaryCache::new(dir.path().join("metric-summaries"))),
         repositories: Arc::default(),
         repository_access: Arc::new(RepositoryAccess::new(
             dir.path().join("repositories"),

@@ -3,7 +3,10 @@
 use std::sync::OnceLock;
 
 use prost::Message;
-use prost_reflect::{DescriptorPool, DeserializeOptions, DynamicMessage, SerializeOptions};
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+    SerializeOptions,
+};
 
 static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
@@ -41,34 +44,74 @@ fn pool() -> &'static DescriptorPool {
     })
 }
 
-fn descriptor(name: &str) -> Result<prost_reflect::MessageDescriptor, JsonError> {
+fn descriptor(name: &str) -> Result<MessageDescriptor, JsonError> {
     pool().get_message_by_name(name).ok_or_else(|| JsonError::UnknownType(name.into()))
 }
 
 /// Converts `message` to JSON. `name` is its full type name, such as `runyard.v1.Run`.
 pub fn to_json(name: &str, message: &impl Message) -> Result<serde_json::Value, JsonError> {
-    let dynamic = DynamicMessage::decode(descriptor(name)?, message.encode_to_vec().as_slice())
-        .map_err(|source| JsonError::Message { name: name.into(), source })?;
+    serialize(descriptor(name)?, &message.encode_to_vec(), serde_json::value::Serializer)
+}
+
+/// Parses a message of type `name` from JSON, rejecting unknown fields.
+pub fn from_json<M: Message + Default>(name: &str, json: &str) -> Result<M, JsonError> {
+    M::decode(encode(descriptor(name)?, json.as_bytes())?.as_slice())
+        .map_err(|source| JsonError::Message { name: name.into(), source })
+}
+
+/// Converts the messages of a gRPC method that is chosen at run time.
+#[derive(Debug, Clone)]
+pub struct JsonMethod(MethodDescriptor);
+
+impl JsonMethod {
+    /// Finds a method by its path, such as `/runyard.v1.Runs/Get`.
+    pub fn find(path: &str) -> Option<Self> {
+        let (service, name) = path.strip_prefix('/')?.split_once('/')?;
+        let service = pool().get_service_by_name(service)?;
+        let method = service.methods().find(|method| method.name() == name);
+        method.map(Self)
+    }
+
+    /// Returns whether the response is a stream of messages.
+    pub fn is_streaming(&self) -> bool {
+        self.0.is_server_streaming()
+    }
+
+    /// Converts a request from JSON to protobuf, rejecting unknown fields.
+    pub fn encode_request(&self, json: &[u8]) -> Result<Vec<u8>, JsonError> {
+        encode(self.0.input(), json)
+    }
+
+    /// Converts a response from protobuf to JSON, and appends it to `json`.
+    pub fn write_response(&self, message: &[u8], json: &mut Vec<u8>) -> Result<(), JsonError> {
+        serialize(self.0.output(), message, &mut serde_json::Serializer::new(json))
+    }
+}
+
+fn serialize<S: serde::Serializer<Error = serde_json::Error>>(
+    kind: MessageDescriptor,
+    message: &[u8],
+    serializer: S,
+) -> Result<S::Ok, JsonError> {
+    let name = || kind.full_name().to_owned();
+    let dynamic = DynamicMessage::decode(kind.clone(), message)
+        .map_err(|source| JsonError::Message { name: name(), source })?;
     let options = SerializeOptions::new()
         .use_proto_field_name(true)
         .stringify_64_bit_integers(false)
         .skip_default_fields(false);
     dynamic
-        .serialize_with_options(serde_json::value::Serializer, &options)
-        .map_err(|source| JsonError::Json { name: name.into(), source })
+        .serialize_with_options(serializer, &options)
+        .map_err(|source| JsonError::Json { name: name(), source })
 }
 
-/// Parses a message of type `name` from JSON, rejecting unknown fields.
-pub fn from_json<M: Message + Default>(name: &str, json: &str) -> Result<M, JsonError> {
-    let mut deserializer = serde_json::Deserializer::from_str(json);
-    let dynamic = DynamicMessage::deserialize_with_options(
-        descriptor(name)?,
-        &mut deserializer,
-        &DeserializeOptions::new().deny_unknown_fields(true),
-    )
-    .map_err(|source| JsonError::Json { name: name.into(), source })?;
-    M::decode(dynamic.encode_to_vec().as_slice())
-        .map_err(|source| JsonError::Message { name: name.into(), source })
+fn encode(kind: MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, JsonError> {
+    let name = kind.full_name().to_owned();
+    let mut deserializer = serde_json::Deserializer::from_slice(json);
+    let options = DeserializeOptions::new().deny_unknown_fields(true);
+    DynamicMessage::deserialize_with_options(kind, &mut deserializer, &options)
+        .map(|dynamic| dynamic.encode_to_vec())
+        .map_err(|source| JsonError::Json { name, source })
 }
 
 #[cfg(test)]

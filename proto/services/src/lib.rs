@@ -9,7 +9,7 @@ mod codec;
 mod hidden;
 mod json;
 
-pub use json::{JsonError, descriptor_set, from_json, to_json};
+pub use json::{JsonError, JsonMethod, descriptor_set, from_json, to_json};
 
 /// The generated code, with modules nested like the proto packages.
 #[allow(

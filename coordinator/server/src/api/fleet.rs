@@ -6,13 +6,13 @@ use runyard_proto::v1::fleet_server::Fleet;
 use runyard_proto::v1::{
     AddPeerRequest, AddPeerResponse, AuditEntry, AuditRequest, BackupChunk, BackupRequest,
     BackupSchedule, CancelMaintenanceRequest, CancelMaintenanceResponse, CheckNodeRequest,
-    CheckNodeResponse, CreateTokenRequest, CreateTokenResponse, FinalizeRequest, GetNodeRequest,
-    GetUpgradeRequest, LabelNodeRequest, ListBackupsRequest, ListBackupsResponse,
-    ListCertificatesRequest, ListCertificatesResponse, ListMaintenanceRequest,
-    ListMaintenanceResponse, ListNodesRequest, ListNodesResponse, ListQuotasRequest,
-    ListQuotasResponse, ListSecretsRequest, ListSecretsResponse, ListTokensRequest,
-    ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance, MoveBlobsRequest,
-    MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
+    CheckNodeResponse, CreateLoginCodeRequest, CreateLoginCodeResponse, CreateTokenRequest,
+    CreateTokenResponse, FinalizeRequest, GetNodeRequest, GetUpgradeRequest, LabelNodeRequest,
+    ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse,
+    ListMaintenanceRequest, ListMaintenanceResponse, ListNodesRequest, ListNodesResponse,
+    ListQuotasRequest, ListQuotasResponse, ListSecretsRequest, ListSecretsResponse,
+    ListTokensRequest, ListTokensResponse, ListUsersRequest, ListUsersResponse, Maintenance,
+    MoveBlobsRequest, MoveBlobsResponse, Node, NodeCacheRequest, NodeCacheResponse, NodesUpgrade,
     PlanMaintenanceRequest, QueueRequest, QueueResponse, Quota, RemoveNodeRequest,
     RemoveNodeResponse, RemovePeerRequest, RemoveSecretRequest, RemoveSecretResponse,
     RemoveUserRequest, RemoveUserResponse, ReplacePeerRequest, RevokeTokenRequest,
@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 use super::admin::backups::{self, BACKUPS_MAX};
 use super::admin::{audit, certificates, cluster, invitations, key_rotation};
 use super::nodes::{self, maintenance, upgrades};
-use super::{queue, quotas, secrets, usage, users};
+use super::{login_codes, queue, quotas, secrets, usage, users};
 use crate::auth::authentication;
 use crate::cluster::blob_migration;
 use crate::context::ServerContext;
@@ -327,6 +327,13 @@ impl Fleet for FleetService {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         cluster::cluster_status(&self.ctx, request).await.map(Response::new)
+    }
+
+    async fn create_login_code(
+        &self,
+        request: Request<CreateLoginCodeRequest>,
+    ) -> Result<Response<CreateLoginCodeResponse>, Status> {
+        login_codes::create(&self.ctx, &request).map(Response::new)
     }
 
     async fn move_blobs(

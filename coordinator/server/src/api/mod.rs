@@ -2,7 +2,9 @@
 
 mod admin;
 pub(crate) mod datasets;
+pub(crate) mod experiments;
 pub(crate) mod fleet;
+mod login_codes;
 pub(crate) mod models;
 mod names;
 mod nodes;
@@ -12,9 +14,10 @@ mod quotas;
 pub(crate) mod repositories;
 pub(crate) mod runs;
 mod secrets;
+pub(crate) mod sources;
 pub(crate) mod storage;
 pub(crate) mod sweeps;
 mod usage;
 mod users;
-mod versions;
+pub(crate) mod versions;
 pub(crate) mod workers;

@@ -1,7 +1,7 @@
 //! The `Models` service: RPCs for models, gates and deployments.
 
 pub(super) mod lineage;
-mod versions;
+pub(super) mod versions;
 pub(crate) mod view;
 
 use runyard_leader::promotion;

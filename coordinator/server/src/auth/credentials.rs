@@ -24,7 +24,7 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
     match found {
         Some((_, token)) => Ok(format!("Bearer {token}")),
         None => Err(Status::unauthenticated(
-            "log in on the status page, or send `Authorization: Bearer` with a token",
+            "log in to the web UI, or send `Authorization: Bearer` with a token",
         )),
     }
 }

@@ -28,6 +28,10 @@ use crate::audit::pending_record::{AuditOutcome, PendingAuditRecord};
 use crate::rpc_policy::{CALLS, CallerKind, ROUTES, RequiredRole, RoleScope, RpcPolicy, find};
 use crate::{admission, http_error};
 
+/// Marks the response of an HTTP route that made a gRPC request, which has its own audit record.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct AuditedAsRpc;
+
 /// Wraps the gRPC services so that each request is checked against its policy, and open requests
 /// end when the caller loses access.
 pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
@@ -133,7 +137,7 @@ async fn visit(
     let pass = match pass {
         Ok(pass) => pass,
         Err(status) => {
-            // Do not audit requests without credentials. The status page sends them before login
+            // Do not audit requests without credentials. The web UI sends them before login
             // and after its cookie expires.
             if credentials::credentials(request.headers()).is_ok() {
                 note.end(&ctx.audit, &AuditOutcome::of(&status));
@@ -146,6 +150,9 @@ async fn visit(
         request.extensions_mut().insert(pass);
     }
     let response = next.run(request).await;
+    if response.extensions().get::<AuditedAsRpc>().is_some() {
+        return response;
+    }
     if let Some(principal) = login_cookie_user(&ctx, response.headers()) {
         (note.user, note.token) = (principal.name, principal.token);
     }

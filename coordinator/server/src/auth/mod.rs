@@ -10,6 +10,7 @@ pub(crate) mod context;
 pub(crate) mod credentials;
 pub(crate) mod failure_limiter;
 pub(crate) mod join_token;
+pub(crate) mod login_codes;
 pub(crate) mod middleware;
 mod request_peek;
 pub(crate) mod revocation;

@@ -2,7 +2,7 @@
 //! node is removed, or a certificate expires.
 //!
 //! Callers are authorized when a request starts, but a stream may stay open for days. Each gRPC
-//! request is therefore rechecked until it ends, which also catches role changes. The status page's
+//! request is therefore rechecked until it ends, which also catches role changes. The web UI's
 //! streams do their own rechecking.
 
 use std::future::Future as _;

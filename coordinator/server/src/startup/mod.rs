@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::{
     ClusterId, FatalError, FatalHook, OsDisk, PeerId, RaftConfig, RaftRole, StartError,
@@ -19,6 +19,7 @@ use runyard_datadir::blob_dir::forget;
 use runyard_datadir::directory::{self, ServerIdentity};
 use runyard_datadir::error::InitError;
 use runyard_datadir::shared_blob_dir::SharedBlobDirError;
+use runyard_history::curves::SummaryCache;
 use runyard_history::read_model::store::ReadModel;
 use runyard_history::read_model_updater;
 use runyard_leader::node_timeouts::NodeTimeouts;
@@ -34,6 +35,7 @@ use runyard_replication::{
 use runyard_state::entity::TokenKind;
 use runyard_state::{Command, CreateToken};
 use runyard_support::{error_chain, wall_ms};
+use runyard_tracking::TrackingStore;
 use runyard_transport::limits::{ListenerLimits, server};
 use runyard_transport::server_tls::ListenError;
 use runyard_transport::{Audience, listen_with_limits, raise_descriptor_limit, task};
@@ -172,10 +174,13 @@ pub enum ShutdownReason {
 pub(crate) struct BaseContext {
     replicated: ReplicatedState,
     read_model: Arc<ReadModel>,
+    metric_summaries: Arc<SummaryCache>,
     group: Arc<ClusterIdentity>,
     /// Open on every peer, so that a new leader's index is nearly up to date. Only the leader
     /// writes.
     store: Arc<BlobStore>,
+    /// The tracking store of the term in which this coordinator leads.
+    leader_tracking: Arc<ArcSwapOption<TrackingStore>>,
     identity: Arc<ServerIdentity>,
     audit: Arc<AuditLog>,
     admission: Arc<AdmissionControl>,
@@ -235,13 +240,16 @@ impl BaseContext {
             replicated: self.replicated.clone(),
             live: Arc::new(LeaderSoftState::new().with_timeouts(self.node_timeouts)),
             store: Arc::clone(&self.store),
+            tracking: crate::tracking::open(&self.replicated, &self.store),
             tails: Arc::default(),
             checkups: Arc::default(),
             caches: Arc::default(),
             exec_tunnels: Arc::default(),
             surveys: Arc::default(),
+            login_codes: Arc::default(),
             connectivity: Arc::default(),
             read_model: Arc::clone(&self.read_model),
+            metric_summaries: Arc::clone(&self.metric_summaries),
             group: Arc::clone(&self.group),
             audit: Arc::clone(&self.audit),
             admission: Arc::clone(&self.admission),
@@ -422,11 +430,13 @@ async fn try_start(
         replicated: ReplicatedState::new(consensus, published),
         group: Arc::clone(&group),
         store: Arc::new(store),
+        leader_tracking: Arc::default(),
         identity,
         audit: Arc::new(self::audit(&config.dir)?),
         admission: Arc::new(AdmissionControl::within(memory_max)),
         disks: Arc::new(DiskMonitor::with(&read_model)),
         read_model,
+        metric_summaries: Arc::new(SummaryCache::new(config.dir.join("metric-summaries"))),
         auth_failures: Arc::default(),
         counters,
         blob_migration: Arc::new(
@@ -538,7 +548,27 @@ pub(crate) async fn begin(
     }
     controllers::start(&ctx.controller_context(), tracker, term);
     crate::ci::start(ctx, tracker, term);
+    let summaries = crate::api::experiments::summaries::run(ctx.clone(), term.clone());
+    drop(task::spawn("metric summaries", tracker.track_future(summaries)));
+    let closed =
+        close_tracking(ctx.tracking.clone(), Arc::clone(&base.leader_tracking), term.clone());
+    drop(task::spawn("tracking", tracker.track_future(closed)));
     routes(ctx, base)
+}
+
+/// Keeps a leader's tracking store in `slot` until its term ends, then closes it. A standalone
+/// coordinator can still commit at that point.
+async fn close_tracking(
+    tracking: TrackingStore,
+    slot: Arc<ArcSwapOption<TrackingStore>>,
+    term: CancellationToken,
+) {
+    let own = Some(Arc::new(tracking.clone()));
+    slot.store(own.clone());
+    term.cancelled().await;
+    // A later term may have taken the slot already.
+    drop(slot.compare_and_swap(&own, None));
+    tracking.close().await;
 }
 
 impl RunningServer {
@@ -547,7 +577,7 @@ impl RunningServer {
         self.base.ctx()
     }
 
-    /// Returns the URL of the status page.
+    /// Returns the URL of the web UI.
     pub fn page(&self) -> &str {
         &self.base.group.page
     }

@@ -8,6 +8,7 @@ use runyard_proto::agent::enrol_server::EnrolServer;
 use runyard_proto::peer::group_server::GroupServer;
 use runyard_proto::v1::blobs_server::BlobsServer;
 use runyard_proto::v1::datasets_server::DatasetsServer;
+use runyard_proto::v1::experiments_server::ExperimentsServer;
 use runyard_proto::v1::fleet_server::FleetServer;
 use runyard_proto::v1::models_server::ModelsServer;
 use runyard_proto::v1::provenance_server::ProvenanceServer;
@@ -23,6 +24,7 @@ use super::BaseContext;
 use crate::agents::enrol::EnrolService;
 use crate::agents::service::AgentService;
 use crate::api::datasets::DatasetsService;
+use crate::api::experiments::ExperimentsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
 use crate::api::provenance::ProvenanceService;
@@ -35,6 +37,7 @@ use crate::auth::{blob_access, middleware};
 use crate::cluster::follower_reads::FollowerReads;
 use crate::cluster::join::PeerJoinService;
 use crate::context::ServerContext;
+use crate::mlflow;
 use crate::web::{self, metrics_only_router};
 
 /// Builds the services with which a follower answers reads from its local state.
@@ -67,8 +70,8 @@ pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
 
 /// Merges `services` with the HTTP routes, all behind the auth middleware.
 pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -> axum::Router {
-    web::router(ctx.clone())
-        .merge(middleware::calls(&ctx.auth_context(), services.into_axum_router()))
+    let services = middleware::calls(&ctx.auth_context(), services.into_axum_router());
+    web::router(ctx.clone(), services.clone()).merge(mlflow::router(ctx)).merge(services)
 }
 
 /// Builds the blob service, with per-project access checks.
@@ -117,6 +120,7 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 .max_decoding_message_size(flow_control::MESSAGE_BYTES_MAX),
         )
         .add_service(ProvenanceServer::new(ProvenanceService::new(ctx.clone())))
+        .add_service(ExperimentsServer::new(ExperimentsService::new(ctx.clone())))
         .add_service(StorageServer::new(StorageService::new(ctx.clone())))
         .add_service(blobs(ctx))
         .add_service(
@@ -124,7 +128,7 @@ pub(crate) fn services(ctx: &ServerContext) -> tonic::service::Routes {
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
         .add_service(
-            AgentServer::new(AgentService::new(ctx.session_context()))
+            AgentServer::new(AgentService::new(ctx.session_context(), mlflow::calls(ctx)))
                 .max_decoding_message_size(MESSAGE_BYTES_MAX),
         )
 }

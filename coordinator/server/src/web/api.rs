@@ -1,5 +1,7 @@
 //! The `/api/v1` JSON API. Each handler calls a gRPC service with the caller's own token.
 
+use std::sync::Arc;
+
 use axum::extract::{Path, Query, State};
 use axum::http::HeaderMap;
 use runyard_history::read_model::error::ReadModelError;
@@ -14,6 +16,7 @@ use runyard_proto::v1::{
     ListDatasetsRequest, ListDeploymentsRequest, ListModelsRequest, ListNodesRequest,
     ListRunsRequest, ListRunsResponse, StatusRequest,
 };
+use runyard_replication::StateView;
 use runyard_types::ProjectName;
 use serde::Deserialize;
 use tonic::Status;
@@ -69,6 +72,10 @@ pub(super) fn project(text: &str) -> Result<ProjectName, Status> {
     ProjectName::new(text).map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
+pub(super) async fn latest_view(ctx: &ServerContext) -> Result<Arc<StateView>, Status> {
+    ctx.replicated.linearizable_view().await.map_err(grpc_status::status)
+}
+
 pub(super) async fn status(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
     let answer = FleetService::new(ctx).status(request(&headers, StatusRequest {})?).await?;
     message("runyard.v1.StatusResponse", answer.get_ref())
@@ -92,7 +99,7 @@ pub(super) async fn runs(
 /// state unless they are archived.
 async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
     let own = project(&filter.project)?;
-    let view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
+    let view = latest_view(ctx).await?;
     let limit = if filter.limit == 0 { PAGE } else { filter.limit.min(PAGE) };
     let query = RunQuery {
         pipeline: filter.pipeline,
@@ -100,7 +107,7 @@ async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
         before: filter.page_token,
         limit: limit as usize,
     };
-    let (model, asked) = (std::sync::Arc::clone(&ctx.read_model), own.clone());
+    let (model, asked) = (Arc::clone(&ctx.read_model), own.clone());
     let (rows, more) = tokio::task::spawn_blocking(move || model.runs(&asked, &query))
         .await
         .map_err(grpc_status::task_failed("search runs"))?

@@ -1,4 +1,4 @@
-//! Browser security for the status page: host and origin checks against DNS rebinding and CSRF, and
+//! Browser security for the web UI: host and origin checks against DNS rebinding and CSRF, and
 //! headers against framing and MIME sniffing.
 
 use axum::extract::{Request, State};
@@ -58,7 +58,7 @@ pub(super) async fn check(
     next.run(request).await
 }
 
-/// Checks that a request comes from the status page. DNS rebinding shows in the host, and a forged
+/// Checks that a request comes from the web UI. DNS rebinding shows in the host, and a forged
 /// request in the origin.
 fn judge(
     addresses: &[String],

@@ -51,6 +51,6 @@ pub(super) async fn unknown(request: Request) -> Response {
     error(
         StatusCode::NOT_FOUND,
         "not_found",
-        "not found; the status page is at /, and the JSON API is under /api/v1/",
+        "not found; the web UI is at /, and the JSON API is under /api/v1/",
     )
 }

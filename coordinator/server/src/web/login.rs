@@ -3,6 +3,8 @@
 //! The cookie is the token itself, so every coordinator accepts it, sessions survive restarts, and
 //! revoking the token ends the session. The server stores no session data.
 
+use std::time::Instant;
+
 use axum::Json;
 use axum::extract::State;
 use axum::http::header::SET_COOKIE;
@@ -12,6 +14,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tonic::{Request, Status};
 
+use crate::admission;
 use crate::auth::authentication;
 use crate::auth::credentials::{COOKIE_NAME, credentials};
 use crate::context::ServerContext;
@@ -20,11 +23,13 @@ use crate::http_error::{API_VERSION, ApiError};
 /// Lifetime of the cookie.
 const COOKIE_SECONDS: u32 = 12 * 3_600;
 
-/// The body of a login request.
+/// The body of a login request, which has one of the two fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct LoginForm {
-    token: String,
+    token: Option<String>,
+    /// The code of a one-time link.
+    code: Option<String>,
 }
 
 /// Builds a gRPC request that carries the HTTP caller's credentials.
@@ -38,16 +43,34 @@ pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, 
     Ok(request)
 }
 
-/// Validates a token and sets it as the session cookie.
+/// Validates a token, or the token behind a one-time code, and sets it as the session cookie.
 pub(super) async fn login(
     State(ctx): State<ServerContext>,
     extensions: Extensions,
     Json(login): Json<LoginForm>,
 ) -> Result<Response, ApiError> {
-    let token = login.token.trim();
+    let token = match (login.token, login.code) {
+        (Some(token), None) => token,
+        (None, Some(code)) => redeem(&ctx, &extensions, &code)?,
+        _ => return Err(Status::invalid_argument("send either `token` or `code`").into()),
+    };
+    let token = token.trim();
     let user = authentication::admit(&ctx.auth_context(), &extensions, &format!("Bearer {token}"))?;
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
     Ok(([(SET_COOKIE, cookie(token, COOKIE_SECONDS)?)], body).into_response())
+}
+
+/// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
+fn redeem(ctx: &ServerContext, extensions: &Extensions, code: &str) -> Result<String, Status> {
+    let from = admission::address(extensions);
+    ctx.auth_failures.check(from, "")?;
+    let token = ctx.login_codes.redeem(code, Instant::now()).ok_or_else(|| {
+        ctx.auth_failures.record_failure(from, "");
+        Status::unauthenticated(
+            "this login link has expired or was already used; get a new one with `runyard open`",
+        )
+    })?;
+    Ok(token.expose())
 }
 
 /// Clears the session cookie. The token itself stays valid.

@@ -1,51 +1,60 @@
-//! The HTTP endpoints that share the gRPC port: the status page, its JSON API, health probes,
-//! metrics and the forges' webhooks.
+//! The HTTP endpoints that share the gRPC port: the web UI, the JSON API, health probes, metrics and
+//! the forges' webhooks.
 //!
-//! Invariant: nothing here changes the state. The JSON API returns the gRPC responses, requested
-//! with the caller's own token.
+//! Invariant: the state changes only through the gRPC services, which are called with the caller's
+//! own token. No user's file is served with a type that a browser would execute.
 
 mod api;
+mod download;
 mod events;
+mod files;
 mod guard;
 mod health;
 mod hooks;
 mod json;
+mod log_lines;
 mod login;
 mod logs;
+mod me;
 mod metrics;
 mod page;
+mod previews;
+mod rpc;
 mod sse;
 #[cfg(test)]
 mod tests;
 mod utf8;
 
+use std::sync::Arc;
+
 use axum::extract::DefaultBodyLimit;
 use axum::routing::{MethodRouter, get, post};
-use axum::{Router, middleware};
+use axum::{Extension, Router, middleware};
 
+pub use self::previews::preview_child_main;
 use crate::auth;
 use crate::context::ServerContext;
 use crate::metrics::METRICS;
 
-/// Maximum request body size in bytes. Except for webhooks, which have their own limit, the only body
-/// is a token in JSON.
+/// Maximum request body size in bytes. Except for webhooks and RPCs, which have their own limits, the
+/// only body is a login.
 const BODY_BYTES_MAX: usize = 4 << 10;
 
 /// Returns all non-gRPC routes. `rpc_policy` defines the role that each requires, and a route
 /// without a rule is denied.
-fn routes() -> [(&'static str, MethodRouter<ServerContext>); 24] {
-    [
+fn routes() -> Vec<(&'static str, MethodRouter<ServerContext>)> {
+    vec![
         ("/healthz", get(health::alive)),
         ("/readyz", get(health::ready)),
-        ("/", get(page::html)),
-        ("/page.js", get(page::script)),
-        ("/page.css", get(page::style)),
-        ("/icon.svg", get(page::icon)),
+        ("/", get(page::file)),
+        ("/{file}", get(page::file).fallback(json::unknown)),
         ("/login", post(login::login)),
         ("/logout", post(login::logout)),
         (hooks::PATH, hooks::route()),
         (METRICS, get(metrics::metrics)),
         ("/api/v1/status", get(api::status)),
+        ("/api/v1/me", get(me::me)),
+        ("/api/v1/rpc/{*method}", post(rpc::call)),
         ("/api/v1/runs", get(api::runs)),
         ("/api/v1/runs/{run}", get(api::run)),
         ("/api/v1/nodes", get(api::nodes)),
@@ -59,6 +68,13 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 24] {
         ("/api/v1/events", get(events::list)),
         ("/api/v1/events/stream", get(events::stream)),
         ("/api/v1/logs/{*target}", get(logs::stream)),
+        ("/api/v1/log-lines/{*target}", get(log_lines::window)),
+        ("/api/v1/log-search/{*target}", get(log_lines::search)),
+        ("/api/v1/log-file/{*target}", get(log_lines::file)),
+        ("/api/v1/files", get(files::list)),
+        ("/api/v1/file", get(files::file)),
+        ("/api/v1/table", get(previews::table)),
+        ("/api/v1/gate-diff/{*gate}", get(previews::gate_diff)),
     ]
 }
 
@@ -66,8 +82,12 @@ fn routes() -> [(&'static str, MethodRouter<ServerContext>); 24] {
 /// and these paths ignore the login cookie.
 const UNGUARDED: [&str; 3] = ["/healthz", "/readyz", hooks::PATH];
 
-pub(crate) fn router(ctx: ServerContext) -> Router {
+/// Returns the router of all HTTP routes. `services` are the gRPC services behind their auth
+/// middleware.
+pub(crate) fn router(ctx: ServerContext, services: Router) -> Router {
     build_filtered_router(ctx, |_| true)
+        .layer(Extension(rpc::RpcServices(services)))
+        .layer(Extension(Arc::new(log_lines::LiveTails::default())))
 }
 
 /// Returns the router for `/metrics` alone, which a non-leader serves itself, behind the same auth

@@ -1,37 +1,111 @@
-//! Serves the status page's static files, which are embedded in the binary.
+//! Serves the web UI's static files, which are embedded in the binary.
 
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
-use axum::http::{HeaderMap, StatusCode};
+use std::collections::BTreeMap;
+use std::io::Write as _;
+use std::sync::{LazyLock, OnceLock};
+
+use axum::extract::Request;
+use axum::http::header::{
+    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, ETAG, IF_NONE_MATCH, VARY,
+};
+use axum::http::{HeaderMap, HeaderName, StatusCode};
 use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
-pub(super) const HTML: &str = include_str!("page/index.html");
-pub(super) const SCRIPT: &str = include_str!("page/page.js");
-pub(super) const STYLE: &str = include_str!("page/page.css");
-const ICON: &str = include_str!("page/icon.svg");
+use super::json;
 
-pub(super) async fn html(headers: HeaderMap) -> Response {
-    file(&headers, "text/html; charset=utf-8", HTML)
+/// The name and the contents of each file in `ui/dist`.
+pub(super) const EMBEDDED: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/ui_files.rs"));
+
+static FILES: LazyLock<BTreeMap<&str, StaticFile>> = LazyLock::new(|| {
+    EMBEDDED.iter().map(|&(name, bytes)| (name, StaticFile::new(name, bytes.into()))).collect()
+});
+
+#[derive(Debug)]
+struct StaticFile {
+    content_type: &'static str,
+    bytes: Bytes,
+    /// The quoted hash of `bytes`.
+    tag: String,
+    gzipped: OnceLock<Option<Bytes>>,
 }
 
-pub(super) async fn script(headers: HeaderMap) -> Response {
-    file(&headers, "text/javascript; charset=utf-8", SCRIPT)
-}
-
-pub(super) async fn style(headers: HeaderMap) -> Response {
-    file(&headers, "text/css; charset=utf-8", STYLE)
-}
-
-pub(super) async fn icon(headers: HeaderMap) -> Response {
-    file(&headers, "image/svg+xml", ICON)
-}
-
-/// Serves a file with an ETag. Browsers revalidate it on every request, so an upgrade needs no
-/// manual reload.
-fn file(headers: &HeaderMap, kind: &'static str, text: &'static str) -> Response {
-    let tag = format!("\"{}\"", &blake3::hash(text.as_bytes()).to_hex()[..16]);
-    let caching = [(CACHE_CONTROL, "no-cache".to_owned()), (ETAG, tag.clone())];
-    if headers.get(IF_NONE_MATCH).is_some_and(|known| known.as_bytes() == tag.as_bytes()) {
-        return (StatusCode::NOT_MODIFIED, caching).into_response();
+/// Serves the file that the path names, or `index.html` for `/`.
+pub(super) async fn file(request: Request) -> Response {
+    let name = match request.uri().path().trim_start_matches('/') {
+        "" => "index.html",
+        name => name,
+    };
+    let development = from_development_dir(name);
+    match development.as_ref().or_else(|| FILES.get(name)) {
+        Some(file) => file.respond(request.headers()),
+        None => json::unknown(request).await,
     }
-    (caching, [(CONTENT_TYPE, kind)], text).into_response()
+}
+
+/// In a debug build, reads a file from `RUNYARD_UI_DIR`, so that work on the UI needs no rebuild.
+fn from_development_dir(name: &str) -> Option<StaticFile> {
+    if !cfg!(debug_assertions) || name.starts_with('.') || name.contains('/') {
+        return None;
+    }
+    let path = std::path::Path::new(&std::env::var_os("RUNYARD_UI_DIR")?).join(name);
+    Some(StaticFile::new(name, fs_err::read(path).ok()?.into()))
+}
+
+impl StaticFile {
+    fn new(name: &str, bytes: Bytes) -> Self {
+        let content_type = match name.rsplit('.').next() {
+            Some("html") => "text/html; charset=utf-8",
+            Some("js") => "text/javascript; charset=utf-8",
+            Some("css") => "text/css; charset=utf-8",
+            Some("svg") => "image/svg+xml",
+            _ => "text/plain; charset=utf-8",
+        };
+        let tag = format!("\"{}\"", &blake3::hash(&bytes).to_hex()[..16]);
+        Self { content_type, bytes, tag, gzipped: OnceLock::new() }
+    }
+
+    /// Browsers revalidate the file on every request, so an upgrade needs no manual reload. The ETag
+    /// is weak because both encodings share it.
+    fn respond(&self, headers: &HeaderMap) -> Response {
+        let caching = [
+            (CACHE_CONTROL, "no-cache".to_owned()),
+            (ETAG, format!("W/{}", self.tag)),
+            (VARY, ACCEPT_ENCODING.to_string()),
+        ];
+        if list(headers, &IF_NONE_MATCH).any(|tag| tag.trim_start_matches("W/") == self.tag) {
+            return (StatusCode::NOT_MODIFIED, caching).into_response();
+        }
+        let content_type = [(CONTENT_TYPE, self.content_type)];
+        match accepts_gzip(headers).then(|| self.gzipped()).flatten() {
+            Some(bytes) => {
+                (caching, content_type, [(CONTENT_ENCODING, "gzip")], bytes).into_response()
+            }
+            None => (caching, content_type, self.bytes.clone()).into_response(),
+        }
+    }
+
+    fn gzipped(&self) -> Option<Bytes> {
+        let compress = || {
+            let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+            encoder.write_all(&self.bytes).and_then(|()| encoder.finish()).ok().map(Bytes::from)
+        };
+        self.gzipped.get_or_init(compress).clone()
+    }
+}
+
+/// Iterates over the items of a header that is a comma-separated list.
+fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+    let values = headers.get_all(name.clone()).into_iter();
+    values.filter_map(|value| value.to_str().ok()).flat_map(|line| line.split(',')).map(str::trim)
+}
+
+fn accepts_gzip(headers: &HeaderMap) -> bool {
+    list(headers, &ACCEPT_ENCODING).any(|item| {
+        let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
+        let weight = weight.trim().trim_start_matches("q=").parse::<f32>();
+        coding.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)
+    })
 }

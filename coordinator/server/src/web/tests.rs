@@ -1,5 +1,10 @@
 //! Tests the HTTP routes as browsers and scripts use them.
 
+mod actions;
+mod browser;
+mod static_files;
+mod user_files;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -12,7 +17,6 @@ use runyard_types::NodeName;
 use tokio_util::sync::CancellationToken;
 
 use super::metrics::{self, MetricsQuery};
-use super::page::{HTML, SCRIPT, STYLE};
 use crate::testing::{HOST, TestResponse, TestServer, coordinator};
 
 const EVIL: &str = "<script>alert(1)</script><img src=x onerror=alert(2)>";
@@ -31,50 +35,6 @@ fn browser(
         request = request.header("origin", origin);
     }
     request.body(Body::empty()).expect("a request")
-}
-
-#[test]
-fn a33_web_page_uses_no_html_injection_sinks() {
-    // The script must not use any API that turns text into markup or code, or load anything
-    // external.
-    for sink in [
-        "innerHTML",
-        "outerHTML",
-        "insertAdjacentHTML",
-        "document.write",
-        "DOMParser",
-        "createContextualFragment",
-        "srcdoc",
-        "eval(",
-        "Function(",
-        "javascript:",
-        "setAttribute(",
-        "setHTML",
-        "http://",
-        "https://",
-        "import(",
-    ] {
-        assert!(!SCRIPT.contains(sink), "page.js uses {sink}");
-    }
-    let lower = HTML.to_lowercase();
-    assert_eq!(lower.matches("<script").count(), 1);
-    assert!(
-        lower.contains("<script src=\"page.js\" defer></script>"),
-        "the only script is our file"
-    );
-    for sink in ["<style", " style=", "javascript:", "//", "<iframe", "<base", "<object"] {
-        assert!(!lower.replace("<!doctype html>", "").contains(sink), "index.html has {sink}");
-    }
-    for handler in lower.split(" on").skip(1) {
-        assert!(
-            !handler.trim_start_matches(|c: char| c.is_ascii_alphabetic()).starts_with('='),
-            "on{handler}"
-        );
-    }
-    assert!(!STYLE.contains("url(") && !STYLE.contains("@import"), "styles load nothing");
-    assert!(SCRIPT.contains("document.createTextNode(clean(String(child)))"));
-    let sum = HTML.len() + SCRIPT.len() + STYLE.len();
-    assert!(sum < 64 << 10, "the page has {sum} bytes");
 }
 
 #[tokio::test]

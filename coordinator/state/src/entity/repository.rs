@@ -64,7 +64,7 @@ pub struct RepositorySettings {
     pub release: Vec<String>,
     /// The secrets that runs outside the release refs may get. A fork's run gets none.
     pub branch_secrets: BTreeSet<SecretName>,
-    /// The base URL of the status page, for links to runs. May be empty.
+    /// The base URL of the web UI, for links to runs. May be empty.
     pub link: String,
 }
 

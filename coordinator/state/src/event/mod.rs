@@ -1,4 +1,4 @@
-//! Events: numbered records of state changes, which feed watchers, the status page and the read
+//! Events: numbered records of state changes, which feed watchers, the web UI and the read
 //! model.
 
 mod kind;

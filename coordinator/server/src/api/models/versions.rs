@@ -15,7 +15,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-pub(super) fn find<'a>(
+pub(crate) fn find<'a>(
     state: &'a State,
     project: &ProjectName,
     name: &ModelName,
@@ -26,7 +26,7 @@ pub(super) fn find<'a>(
 }
 
 /// Returns the version that a number or an alias selects.
-pub(super) fn select<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelVersion, Status> {
+pub(crate) fn select<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelVersion, Status> {
     let name = &model.name;
     let reference = format!("{name}@{selector}").parse::<ModelRef>();
     let reference = reference.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -78,6 +78,7 @@ pub(super) async fn add(
             notes,
             alias,
             principal: principal.name.clone(),
+            task: None,
         }))
     };
     let Some((number, existed)) = new.add(ctx, command).await? else {

@@ -1,5 +1,7 @@
 //! Converts models, gates and deployments to response messages.
 
+use std::collections::BTreeMap;
+
 use prost::Message as _;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_pipeline::git_requirements::without_credentials;
@@ -181,8 +183,15 @@ fn revision(
         RevisionState::Serving => 1000 - canary.map_or(0, |canary| canary.spec.canary_permille),
         _ => 0,
     };
+    let mut latency_ms = BTreeMap::<u32, u64>::new();
+    for (bound, count) in reports.iter().flat_map(|report| &report.latency_ms) {
+        let sum = latency_ms.entry(*bound).or_default();
+        *sum = sum.saturating_add(*count);
+    }
     v1::Revision {
         number: revision.number,
+        model: revision.spec.model.to_string(),
+        latency_ms,
         model_version: revision.spec.model_version,
         model_root: revision.spec.model_root.to_string(),
         code_root: revision.spec.code_root.map(|root| root.to_string()).unwrap_or_default(),

@@ -1,10 +1,10 @@
-//! Builds links to the status page.
+//! Builds links to the web UI.
 
 use std::fmt::Write as _;
 
 use runyard_types::{ProjectName, RunName};
 
-/// The status page of one project.
+/// The web UI of one project.
 #[derive(Debug)]
 pub(super) struct PageLinks {
     page: String,

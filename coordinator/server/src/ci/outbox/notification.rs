@@ -47,7 +47,7 @@ pub(super) async fn send(
     Ok(())
 }
 
-/// Returns the status page's address as set for the run's repository, or else for any repository of
+/// Returns the web UI's address as set for the run's repository, or else for any repository of
 /// the project. Empty if there is none.
 fn configured_page(state: &State, project: &ProjectName, run: Option<&RunName>) -> String {
     let trigger = run.and_then(|run| state.run(project, run)?.policy.trigger.as_ref());

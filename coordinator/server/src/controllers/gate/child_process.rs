@@ -114,17 +114,22 @@ fn failure_reason(ended: &Output) -> String {
 
 /// Entry point of the gate's child process. Returns the exit code.
 pub fn gate_child_main() -> i32 {
-    lower_limit(Resource::RLIMIT_AS, MEMORY_BYTES_MAX, 0);
-    lower_limit(Resource::RLIMIT_CPU, CPU_SECONDS_MAX, CPU_SECONDS_GRACE);
-    lower_limit(Resource::RLIMIT_CORE, 0, 0);
-    // If the host runs out of memory, the kernel should kill this process, not the coordinator.
-    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
+    limit_own_resources(MEMORY_BYTES_MAX, CPU_SECONDS_MAX);
     let answer = encode(&judge(std::io::stdin().lock()));
     let mut stdout = std::io::stdout();
     match stdout.write_all(&answer).and_then(|()| stdout.flush()) {
         Ok(()) => 0,
         Err(_) => 74,
     }
+}
+
+/// Limits the address space and CPU time of this process, a child that parses users' data.
+pub(crate) fn limit_own_resources(memory_bytes: u64, cpu_seconds: u64) {
+    lower_limit(Resource::RLIMIT_AS, memory_bytes, 0);
+    lower_limit(Resource::RLIMIT_CPU, cpu_seconds, CPU_SECONDS_GRACE);
+    lower_limit(Resource::RLIMIT_CORE, 0, 0);
+    // If the host runs out of memory, the kernel should kill this process, not the coordinator.
+    let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
 }
 
 /// Sets a soft limit, and the hard limit `grace` above it, within the inherited hard limit.

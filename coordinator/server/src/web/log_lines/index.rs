@@ -1,0 +1,200 @@
+//! Finds the lines of a log by number.
+//!
+//! Line N starts after the Nth newline, so its number never changes. Manifests count the newlines
+//! of each segment and segments those of each block, so only the blocks of the wanted lines are read.
+
+use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use runyard_blobs::segment::{Segment, SegmentError, SegmentRecord, SegmentRef};
+use runyard_text::Sanitiser;
+use runyard_types::Digest;
+use tonic::Status;
+
+use super::assembler::{LineAssembler, LogLine};
+
+/// How much of a line is shown.
+pub(super) const LINE_BYTES_MAX: usize = 8 << 10;
+/// How much of a line is searched.
+const SEARCHED_LINE_BYTES_MAX: usize = 256 << 10;
+/// How long one search call reads before it returns a place to continue.
+const SEARCH_TIME: Duration = Duration::from_millis(500);
+
+/// A log's segments at one moment, sealed and live.
+pub(super) struct LogIndex<'a> {
+    segments: Vec<(LogExtent, SegmentData)>,
+    load: &'a dyn Fn(Digest) -> Result<Bytes, Status>,
+}
+
+enum SegmentData {
+    Sealed(Digest),
+    Live(Segment),
+}
+
+/// The size of a segment or a block.
+#[derive(Debug, Clone, Copy)]
+struct LogExtent {
+    bytes: u64,
+    newlines: u64,
+}
+
+impl<'a> LogIndex<'a> {
+    /// `live` continues `sealed`, and `load` reads a sealed segment.
+    pub(super) fn new(
+        sealed: &[SegmentRef],
+        live: Vec<Segment>,
+        load: &'a dyn Fn(Digest) -> Result<Bytes, Status>,
+    ) -> Self {
+        let sealed = sealed.iter().map(|it| {
+            let extent = LogExtent { bytes: it.to.saturating_sub(it.from), newlines: it.lines };
+            (extent, SegmentData::Sealed(it.digest))
+        });
+        let live = live.into_iter().map(|it| {
+            (LogExtent { bytes: it.end() - it.from(), newlines: it.lines() }, SegmentData::Live(it))
+        });
+        Self { segments: sealed.chain(live).collect(), load }
+    }
+
+    /// Returns the number of lines, including an unfinished last one.
+    pub(super) fn total(&self) -> Result<u64, Status> {
+        let Some((_, last)) = self.segments.last() else { return Ok(0) };
+        let last = self.open(last)?;
+        let end = last.records_from(last.end().saturating_sub(1)).next().transpose();
+        let is_open = end.map_err(damaged)?.is_some_and(|it| it.cut_bytes > 0 || it.data != "\n");
+        let newlines = self.segments.iter().map(|(extent, _)| extent.newlines);
+        Ok(newlines.fold(u64::from(is_open), u64::saturating_add))
+    }
+
+    /// Returns `count` lines from line `from`, or fewer at the end of the log.
+    pub(super) fn window(&self, from: u64, count: usize) -> Result<Vec<LogLine>, Status> {
+        let mut lines = Vec::new();
+        if count > 0 {
+            self.scan(from, LINE_BYTES_MAX, |_, line| {
+                lines.push(line);
+                if lines.len() < count { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            })?;
+        }
+        Ok(lines)
+    }
+
+    /// Returns the lines from `from` whose visible text contains `text` in any case. If it stops
+    /// before the end of the log, it also returns the line at which to continue.
+    pub(super) fn search(
+        &self,
+        text: &str,
+        from: u64,
+        limit: usize,
+    ) -> Result<(Vec<u64>, Option<u64>), Status> {
+        let (wanted, deadline) = (text.to_lowercase(), Instant::now() + SEARCH_TIME);
+        let (mut matches, mut next) = (Vec::new(), None);
+        self.scan(from, SEARCHED_LINE_BYTES_MAX, |number, line| {
+            if matches.len() >= limit || number > from && Instant::now() >= deadline {
+                next = Some(number);
+                return ControlFlow::Break(());
+            }
+            let visible = match line.text.contains('\u{1b}') {
+                true => Sanitiser::default().push(line.text.as_bytes()),
+                false => line.text,
+            };
+            matches.extend(visible.to_lowercase().contains(&wanted).then_some(number));
+            ControlFlow::Continue(())
+        })?;
+        Ok((matches, next))
+    }
+
+    /// Passes each line from `from` and its number to `visit`, until that breaks.
+    fn scan(
+        &self,
+        from: u64,
+        line_bytes_max: usize,
+        mut visit: impl FnMut(u64, LogLine) -> ControlFlow<()>,
+    ) -> Result<(), Status> {
+        let mut scan = LineScan { from, number: 0, line: LineAssembler::new(line_bytes_max) };
+        for (at, (extent, data)) in self.segments.iter().enumerate() {
+            if scan.skips(*extent, self.segments.get(at + 1).map(|next| next.0.newlines)) {
+                continue;
+            }
+            let segment = self.open(data)?;
+            let blocks: Vec<_> = segment.block_extents().collect();
+            for (at, (offsets, newlines)) in blocks.iter().enumerate() {
+                let extent = LogExtent { bytes: offsets.end - offsets.start, newlines: *newlines };
+                if scan.skips(extent, blocks.get(at + 1).map(|next| next.1)) {
+                    continue;
+                }
+                for record in segment.records_from(offsets.start) {
+                    let record = record.map_err(damaged)?;
+                    if scan.read(&record, &mut visit).is_break() {
+                        return Ok(());
+                    }
+                    if record.end() >= offsets.end {
+                        break;
+                    }
+                }
+            }
+        }
+        if !scan.line.is_empty() {
+            let _ = visit(scan.number, scan.line.take());
+        }
+        Ok(())
+    }
+
+    fn open(&self, data: &SegmentData) -> Result<Segment, Status> {
+        match data {
+            SegmentData::Sealed(digest) => Segment::open((self.load)(*digest)?).map_err(damaged),
+            SegmentData::Live(segment) => Ok(segment.clone()),
+        }
+    }
+}
+
+/// A reader's position in a log.
+struct LineScan {
+    /// The first line that is wanted.
+    from: u64,
+    /// The number of the current line.
+    number: u64,
+    line: LineAssembler,
+}
+
+impl LineScan {
+    /// Passes over `extent` if it need not be read: if it lies before the wanted lines, or in the
+    /// middle of an overlong line. Such a line's end is read, for the last state of a progress bar.
+    fn skips(&mut self, extent: LogExtent, next_newlines: Option<u64>) -> bool {
+        let reached = self.number.saturating_add(extent.newlines);
+        if reached < self.from {
+            self.number = reached;
+            return true;
+        }
+        let is_middle = self.line.is_overlong() && extent.newlines == 0 && next_newlines == Some(0);
+        if is_middle {
+            self.line.omit(extent.bytes);
+        }
+        is_middle
+    }
+
+    fn read(
+        &mut self,
+        record: &SegmentRecord,
+        visit: &mut impl FnMut(u64, LogLine) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
+        for piece in record.data.split_inclusive(|byte| *byte == b'\n') {
+            let ended = piece.strip_suffix(b"\n");
+            if self.number >= self.from {
+                self.line.push(ended.unwrap_or(piece), record);
+                if ended.is_some() {
+                    visit(self.number, self.line.take())?;
+                }
+            }
+            self.number += u64::from(ended.is_some());
+        }
+        if record.cut_bytes > 0 && self.number >= self.from {
+            self.line.push(&[], record);
+            self.line.note_dropped(record.cut_bytes);
+        }
+        ControlFlow::Continue(())
+    }
+}
+
+pub(super) fn damaged(error: SegmentError) -> Status {
+    Status::data_loss(error.to_string())
+}

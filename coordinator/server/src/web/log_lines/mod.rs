@@ -1,0 +1,178 @@
+//! Serves one worker's log by line number: windows, searches and the whole file.
+
+mod assembler;
+mod index;
+mod live_tail;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::response::Response;
+use axum::{Extension, Json};
+use bytes::Bytes;
+use futures::StreamExt as _;
+use runyard_blobs::manifest_chain::segments_from;
+use runyard_proto::v1::LogRecord;
+use runyard_transport::task;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use self::assembler::dropped_mark;
+use self::index::LogIndex;
+pub(super) use self::live_tail::LiveTails;
+use super::json::JsonResult;
+use super::{api, download};
+use crate::agents::logs::reader::{LogPlan, follow};
+use crate::api::sources::{self, LogSource};
+use crate::auth::authorization::AuthzContext;
+use crate::context::ServerContext;
+use crate::grpc_status;
+use crate::http_error::{API_VERSION, ApiError};
+
+/// The default and the maximum for both the lines of a window and the matches of a search.
+const COUNT_DEFAULT: usize = 500;
+const COUNT_MAX: usize = 2_000;
+const SEARCH_TEXT_BYTES_MAX: usize = 1_000;
+
+/// The query parameters of the three routes.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct LogQuery {
+    project: String,
+    worker: Option<u32>,
+    /// A line number, counted from 0, or from the end if it is negative.
+    from: i64,
+    /// The number of lines in a window.
+    count: Option<usize>,
+    /// The text to search for, and the number of matches after which the search stops.
+    text: String,
+    limit: Option<usize>,
+}
+
+pub(super) async fn window(
+    State(ctx): State<ServerContext>,
+    Extension(tails): Extension<Arc<LiveTails>>,
+    Path(target): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> JsonResult {
+    let (count, from) = (checked_count("count", query.count)?, query.from);
+    read(&ctx, &tails, &target, &query, move |log| {
+        let total = log.total()?;
+        let from = line_number(from, total);
+        Ok(json!({ "total": total, "from": from, "lines": log.window(from, count)? }))
+    })
+    .await
+}
+
+pub(super) async fn search(
+    State(ctx): State<ServerContext>,
+    Extension(tails): Extension<Arc<LiveTails>>,
+    Path(target): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> JsonResult {
+    let (limit, from) = (checked_count("limit", query.limit)?.max(1), query.from);
+    if !(1..=SEARCH_TEXT_BYTES_MAX).contains(&query.text.len()) {
+        let problem = format!("`text` must have 1 to {SEARCH_TEXT_BYTES_MAX} bytes");
+        return Err(Status::invalid_argument(problem).into());
+    }
+    let text = query.text.clone();
+    read(&ctx, &tails, &target, &query, move |log| {
+        let (matches, next) = log.search(&text, line_number(from, log.total()?), limit)?;
+        Ok(json!({ "matches": matches, "next_from": next }))
+    })
+    .await
+}
+
+pub(super) async fn file(
+    State(ctx): State<ServerContext>,
+    Extension(pass): Extension<AuthzContext>,
+    Path(target): Path<String>,
+    Query(query): Query<LogQuery>,
+) -> Result<Response, ApiError> {
+    let (ctx, source) = resolve(&ctx, &target, &query).await?;
+    let worker = match source {
+        LogSource::Worker(worker) => worker,
+        LogSource::Missing { reason, .. } => return Err(Status::not_found(reason).into()),
+    };
+    let name = format!("{worker}.log").replace(['/', ':'], "-");
+    let (send, receive) = mpsc::channel(16);
+    let content = ReceiverStream::new(receive).map(|record: Result<LogRecord, Status>| {
+        record.map(|record| match record.cut_bytes {
+            0 => record.data,
+            cut => Bytes::from([&record.data[..], dropped_mark(cut).as_bytes()].concat()),
+        })
+    });
+    let response = download::respond(&ctx, pass, &name, None, content)?;
+    let reader = ctx.log_reader_context();
+    drop(task::spawn("log-download", async move {
+        let plan = LogPlan { worker, from: 0, since_ms: 0, follow: false };
+        if let Err(status) = follow(&reader, &plan, &send).await {
+            let _ = send.send(Err(status)).await;
+        }
+    }));
+    Ok(response)
+}
+
+/// Returns the log that a request names, and a context whose views hold its run even if archived.
+async fn resolve(
+    ctx: &ServerContext,
+    target: &str,
+    query: &LogQuery,
+) -> Result<(ServerContext, LogSource), Status> {
+    let project = api::project(&query.project)?;
+    let ctx = ctx.with_archived(&query.project, target).await?;
+    let view = api::latest_view(&ctx).await?;
+    let source = sources::log(&view.state, &project, target, query.worker)?;
+    Ok((ctx, source))
+}
+
+/// Runs `answer` on the log as it is now, and adds the log's status to the object that it returns.
+async fn read(
+    ctx: &ServerContext,
+    tails: &LiveTails,
+    target: &str,
+    query: &LogQuery,
+    answer: impl FnOnce(&LogIndex<'_>) -> Result<Value, Status> + Send + 'static,
+) -> JsonResult {
+    let (ctx, source) = resolve(ctx, target, query).await?;
+    let (manifest, live, note, is_complete) = match source {
+        LogSource::Missing { reason, is_final } => (None, Vec::new(), reason, is_final),
+        LogSource::Worker(key) => {
+            let worker = ctx.replicated.local_view().state.worker(&key).map(|it| it.1.clone());
+            let worker = worker.ok_or_else(|| Status::not_found(format!("{key} not found")))?;
+            let (live, note) = match worker.log.complete {
+                true => Default::default(),
+                false => tails.read(&ctx.log_reader_context(), &key, &worker).await?,
+            };
+            (worker.log.manifest, live, note, worker.log.complete)
+        }
+    };
+    let (store, project) = (Arc::clone(&ctx.store), api::project(&query.project)?);
+    let turn = ctx.admission.turn().await?;
+    let value = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        let sealed = segments_from(&store, &project, manifest, 0).map_err(grpc_status::list)?;
+        let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store);
+        answer(&LogIndex::new(&sealed, live, &load))
+    });
+    let mut value = value.await.map_err(grpc_status::task_failed("read the log"))??;
+    value["api_version"] = API_VERSION.into();
+    (value["is_complete"], value["note"]) = (is_complete.into(), note.into());
+    Ok(Json(value))
+}
+
+fn line_number(from: i64, total: u64) -> u64 {
+    u64::try_from(from).unwrap_or_else(|_| total.saturating_add_signed(from))
+}
+
+fn checked_count(name: &str, count: Option<usize>) -> Result<usize, Status> {
+    match count.unwrap_or(COUNT_DEFAULT) {
+        count @ ..=COUNT_MAX => Ok(count),
+        _ => Err(Status::invalid_argument(format!("`{name}` must be at most {COUNT_MAX}"))),
+    }
+}

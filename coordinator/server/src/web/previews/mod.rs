@@ -1,0 +1,67 @@
+//! Serves the first rows of a table, and the examples in which a gate's models differ.
+//!
+//! Both parse users' files, so a child process with limits on memory and time does the work. It asks
+//! the coordinator for the chunks that it needs.
+
+mod child;
+mod gate_diff;
+mod job;
+mod supervisor;
+#[cfg(test)]
+mod tests;
+
+use axum::extract::{Path, Query, State};
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse as _, Response};
+use runyard_proto::v1::GetGateRequest;
+use runyard_proto::v1::models_server::Models as _;
+use runyard_tables::TableFormat;
+use runyard_types::ProjectName;
+use tonic::Status;
+
+pub use self::child::preview_child_main;
+use self::gate_diff::{DiffQuery, GateDiffJob};
+use self::job::{PreviewJob, TableJob};
+use super::api;
+use super::files::{self, FileQuery};
+use super::login::request;
+use crate::api::models::ModelsService;
+use crate::context::ServerContext;
+use crate::http_error::ApiError;
+
+pub(super) async fn table(
+    State(ctx): State<ServerContext>,
+    Query(query): Query<FileQuery>,
+) -> Result<Response, ApiError> {
+    if TableFormat::of_path(&query.path).is_none() {
+        let problem = "only .csv, .tsv, .jsonl, .ndjson, .parquet and .pq files are read as tables";
+        return Err(Status::invalid_argument(problem).into());
+    }
+    let (project, content) = files::find_file(&ctx, &query).await?;
+    let job =
+        TableJob { path: query.path, size: content.size, depth: content.depth, id: content.id };
+    answer(&ctx, &project, &PreviewJob::Table(job)).await
+}
+
+pub(super) async fn gate_diff(
+    State(ctx): State<ServerContext>,
+    headers: HeaderMap,
+    Path(target): Path<String>,
+    Query(query): Query<DiffQuery>,
+) -> Result<Response, ApiError> {
+    let project = api::project(&query.project)?;
+    let ask = request(&headers, GetGateRequest { project: project.to_string(), target })?;
+    let gate = ModelsService::new(ctx.clone()).get_gate(ask).await?.into_inner();
+    let job = PreviewJob::GateDiff(Box::new(GateDiffJob::new(&gate, &query)?));
+    answer(&ctx, &project, &job).await
+}
+
+async fn answer(
+    ctx: &ServerContext,
+    project: &ProjectName,
+    job: &PreviewJob,
+) -> Result<Response, ApiError> {
+    let json = supervisor::run(&ctx.group.program, &ctx.store, project, job).await?;
+    Ok(([(CONTENT_TYPE, "application/json")], json).into_response())
+}

@@ -1,0 +1,61 @@
+//! Tests the exchange with a preview's child, which runs on a thread here.
+
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::chunk::{Chunk, cut_bytes};
+use runyard_blobs::tree::ContentRef;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::*;
+
+/// Returns a job for a table with this content, and the table's chunks.
+fn table_job(path: &str, text: String) -> (PreviewJob, Vec<Chunk>) {
+    let mut chunks = cut_bytes(text.into());
+    let parts: Vec<_> = chunks.iter().map(Chunk::reference).collect();
+    let ContentRef { size, depth, id } = ContentRef::of(&parts, &mut chunks).expect("it fits");
+    (PreviewJob::Table(TableJob { path: path.to_owned(), size, depth, id }), chunks)
+}
+
+async fn run(job: &PreviewJob, chunks: Vec<Chunk>) -> Result<Value, Status> {
+    let (dir, project) = (tempfile::tempdir().expect("a folder"), ProjectName::default_project());
+    let store = Arc::new(BlobStore::open(dir.path()).expect("a store"));
+    store.put_chunks(&project, chunks).expect("written");
+    let (ours, theirs) = UnixStream::pair().expect("sockets");
+    let input = theirs.try_clone().expect("a socket");
+    std::thread::spawn(move || child::serve(input, theirs, |_| ()));
+    ours.set_nonblocking(true).expect("a socket");
+    let pipes = tokio::net::UnixStream::from_std(ours).expect("a socket").into_split();
+    let json = supervisor::exchange(pipes, &store, &project, job).await?;
+    Ok(serde_json::from_str(&json).expect("JSON"))
+}
+
+#[tokio::test]
+async fn child_reads_only_the_start_of_a_large_table() {
+    let rows: String = (0..300_000).map(|n| format!("{n},<b>{n}\n")).collect();
+    let (job, mut chunks) = table_job("t.csv", format!("id,text\n{rows}"));
+    // The chunk list is last, and the file's end precedes it.
+    chunks.remove(chunks.len() - 2);
+    let table = run(&job, chunks).await.expect("a table");
+    assert_eq!(table["columns"], json!(["id", "text"]));
+    assert_eq!(
+        (&table["rows"][199], &table["is_truncated"]),
+        (&json!(["199", "<b>199"]), &json!(true))
+    );
+}
+
+#[tokio::test]
+async fn damaged_table_lost_chunk_and_dead_child_each_get_their_error() {
+    let (job, chunks) = table_job("t.parquet", "PAR1 not a table PAR1".to_owned());
+    let damaged = run(&job, chunks).await.expect_err("it is damaged");
+    assert!(damaged.message().starts_with("cannot show \"t.parquet\": "), "{damaged}");
+    let other = table_job("t.csv", "other".to_owned()).1;
+    assert_eq!(run(&job, other).await.expect_err("it is lost").code(), Code::NotFound);
+    let (dir, project) = (tempfile::tempdir().expect("a folder"), ProjectName::default_project());
+    let store = Arc::new(BlobStore::open(dir.path()).expect("a store"));
+    let dead = supervisor::run("/bin/false".as_ref(), &store, &project, &job).await;
+    let dead = dead.expect_err("it gives no answer");
+    assert!(dead.message().contains("limit of 1 GiB; download the file"), "{dead}");
+}
