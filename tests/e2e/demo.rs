@@ -117,7 +117,7 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
         "moved from version 3 to 2 by rollback",
         "restored from the cache",
         "(simulated)",
-        "status page",
+        "web UI",
     ] {
         assert!(said.contains(part), "`{part}` is missing in\n{told}");
     }

@@ -30,6 +30,7 @@ mod gate_diff;
 mod gates;
 mod git_requirements;
 mod gpus;
+mod http_api;
 mod install;
 mod lineage;
 mod linearizable;
@@ -47,12 +48,13 @@ mod secrets;
 mod smoke;
 mod stage_start;
 mod startup;
-mod status_page;
 mod storage;
 mod store_faults;
 mod sweeps;
+mod tracking;
 mod tuning_example;
 mod upgrade;
+mod web_ui;
 
 /// Returns cargo's directory for test data that is kept between runs.
 ///

@@ -54,6 +54,7 @@ mod inspect {
     pub(super) mod describe;
     pub(super) mod doctor;
     pub(super) mod events;
+    pub(super) mod open;
     pub(super) mod queue;
     pub(super) mod top;
     pub(super) mod usage;
@@ -100,6 +101,7 @@ mod runs {
     pub(super) mod artifacts;
     mod batch;
     pub(super) mod cancel;
+    pub(super) mod compare;
     pub(super) mod logs;
     pub(super) mod metrics;
     pub(super) mod plan;
@@ -199,6 +201,11 @@ verbs! {
         Why => inspect::why,
         /// Watch a run until it finishes
         Watch => runs::watch,
+        /// Open the web UI in a browser, already logged in
+        ///
+        /// The link works once, for ten minutes, and gives the browser your token's rights. It is
+        /// printed if there is no browser. $BROWSER names the program that opens it.
+        Open => inspect::open,
         /// Cancel runs
         #[command(visible_alias = "stop")]
         Cancel => runs::cancel,
@@ -215,6 +222,8 @@ verbs! {
         Artifacts => runs::artifacts,
         /// Show the metrics of a run
         Metrics => runs::metrics,
+        /// Compare the parameters, metrics and curves of runs
+        Compare => runs::compare,
         /// Show, extend or stop a hyperparameter sweep
         Sweep => runs::sweep,
     }

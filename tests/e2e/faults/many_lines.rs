@@ -47,7 +47,6 @@ fn lines_of_concurrent_workers_are_read_in_order() {
 fn f36_logs_of_eight_concurrent_writers_are_ordered_and_tail_skips_the_rest() {
     let _host = exclusive_host();
     let (cluster, run) = write_and_follow(LINES);
-    // Make the same request as the status page.
     let Some(told) = page(&cluster, &format!("api/v1/logs/{run}/work%5B7%5D?tail=5000")) else {
         return skip("no curl: what the page is sent is not looked at");
     };

@@ -109,7 +109,7 @@ impl DevProcess {
         &self.said
     }
 
-    /// Returns the value printed after `label`, such as `status page`.
+    /// Returns the value printed after `label`, such as `gateway`.
     ///
     /// # Panics
     /// Panics if the label was not printed.

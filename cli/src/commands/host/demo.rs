@@ -24,7 +24,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::dev::agents;
 use super::dev::handle::{DevClusterHandle, cluster_error, wait_for_ready_nodes};
+use super::dev::local_config::write_folder_config;
 use super::signals;
+use crate::commands::inspect::open::LoginLink;
 use context::{DemoContext, MODEL};
 use narrator::Narrator;
 use repository::DemoRepository;
@@ -190,7 +192,11 @@ async fn story(
         Box::pin(steps::worse(&scene)).await?,
         Box::pin(steps::broken(&scene)).await?,
     ];
-    finish(&scene, &seen, &status.page, args.stay).await?;
+    let web_ui = match args.stay {
+        true => login_hint(&scene, dir).await?,
+        false => format!("{}  (use `runyard demo --stay` to keep it up)", status.page),
+    };
+    finish(&scene, &seen, &web_ui).await?;
     if args.stay {
         narrator.say("The cluster is still running. Press Ctrl-C to stop it.")?;
         stop.cancelled().await;
@@ -209,7 +215,7 @@ async fn introduce(
     narrator.event(
         "ready",
         &format!(
-            "coordinator listening on {address} (pid {}), status page at {}",
+            "coordinator listening on {address} (pid {}), web UI at {}",
             pid.unwrap_or_default(),
             status.page
         ),
@@ -235,12 +241,21 @@ async fn introduce(
     Ok(())
 }
 
-async fn finish(
-    scene: &DemoContext<'_>,
-    seen: &[StepSummary],
-    page: &str,
-    stay: bool,
-) -> Result<()> {
+/// Returns a one-time link to the web UI, and how to get another.
+async fn login_hint(scene: &DemoContext<'_>, dir: &Path) -> Result<String> {
+    let credentials = scene.handle.with(|cluster| cluster.layout().credentials()).await?;
+    write_folder_config(dir, &credentials, scene.env)?;
+    let link = LoginLink::create(&scene.client, None).await?;
+    Ok(format!(
+        "{}\n{indent:21}{}; for a new one, use `runyard open` in\n{indent:21}{}",
+        link.url,
+        link.terms(),
+        dir.display(),
+        indent = ""
+    ))
+}
+
+async fn finish(scene: &DemoContext<'_>, seen: &[StepSummary], web_ui: &str) -> Result<()> {
     let narrator = &scene.narrator;
     narrator.heading("Summary")?;
     let mut table =
@@ -257,9 +272,8 @@ async fn finish(
     let why = scene.handle.try_with(|cluster| cluster.verb(&["why", "digits@champion"])).await?;
     narrator.raw(&why)?;
     narrator.heading("Next")?;
-    let while_up = if stay { "" } else { "  (use `runyard demo --stay` to keep it up)" };
     narrator.raw(&format!(
-        "  status page        {page}{while_up}\n  \
+        "  web UI             {web_ui}\n  \
          runyard dev        start a local cluster for your own pipelines\n  \
          runyard init       generate a runyard.yaml for your repository\n  \
          runyard run        run that pipeline\n  \

@@ -1,7 +1,7 @@
 //! `runyard dev`: runs a coordinator and agents on this host until Ctrl-C.
 
 pub(crate) mod handle;
-mod local_config;
+pub(super) mod local_config;
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -15,6 +15,7 @@ use runyard_proto::v1;
 use tokio_util::sync::CancellationToken;
 
 use super::signals;
+use crate::commands::inspect::open::LoginLink;
 use handle::{DevClusterHandle, wait_for_ready_nodes};
 
 /// How often the processes are checked.
@@ -161,7 +162,10 @@ async fn tell(
     let (address, gateway, root) = handle
         .with(|cluster| (cluster.address(), cluster.gateway(), cluster.layout().root.clone()))
         .await?;
-    let mut text = format!("coordinator  {address}\nstatus page  {}\n", status.page);
+    // A coordinator that was adopted from an earlier release has no login links.
+    let link = LoginLink::create(client, None).await.ok();
+    let url = link.as_ref().map_or(&status.page, |link| &link.url);
+    let mut text = format!("coordinator  {address}\nweb UI       {url}\n");
     if let Some(gateway) = gateway {
         text.push_str(&format!("gateway      http://{gateway}/DEPLOYMENT/\n"));
     }
@@ -181,6 +185,7 @@ async fn tell(
         env.printer.answer(&serde_json::json!({
             "address": address,
             "page": status.page,
+            "login_url": url,
             "gateway": gateway.map(|gateway| gateway.to_string()),
             "nodes": names,
             "directory": root.display().to_string(),
@@ -192,6 +197,9 @@ async fn tell(
     if !adopted.is_empty() {
         env.printer
             .note(&format!("adopted processes that were still running: {}", adopted.join(", ")));
+    }
+    if let Some(link) = &link {
+        env.printer.note(&format!("{}; `runyard open` makes a new one", link.terms()));
     }
     env.printer.note("Press Ctrl-C to stop the cluster. In another terminal, from this directory:");
     env.printer.next("runyard run");

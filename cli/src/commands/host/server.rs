@@ -234,7 +234,7 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     let started = runyard_server::start(config, stop).await.map_err(explain)?;
     announce(&dir, &started)?;
     manager.ready(&format!("serving on {}", started.address));
-    env.printer.note(&format!("serving on {}; status page {}", started.address, started.page()));
+    env.printer.note(&format!("serving on {}; web UI at {}", started.address, started.page()));
     let ended = started.wait().await.map_err(explain);
     // Remove the address file so that it does not point to a stopped server.
     let _ = fs_err::remove_file(address_file(&dir));

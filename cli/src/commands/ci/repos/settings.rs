@@ -39,7 +39,7 @@ pub(super) struct SettingsArgs {
     /// Secret that runs outside the release refs may get, except those of forks; repeatable
     #[arg(long = "branch-secret", value_name = "SECRET")]
     pub(super) branch_secrets: Vec<String>,
-    /// Address of the status page, for links to runs [default: the address that this client uses]
+    /// Address of the web UI, for links to runs [default: the address that this client uses]
     #[arg(long, value_name = "URL")]
     pub(super) link: Option<String>,
 }

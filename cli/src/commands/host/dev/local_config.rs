@@ -17,7 +17,25 @@ const OURS: &str = "# Written by `runyard dev`.";
 /// cluster.
 pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
-    let folder = Path::new(".runyard");
+    write_folder_config(Path::new(""), &credentials, env)?;
+    let name =
+        Name::new("dev").context(CliErrorKind::Internal, || "invalid context name".into())?;
+    let context =
+        ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
+    if let Err(error) = context {
+        // Not fatal: with a read-only home directory, the local config file still works.
+        env.printer.warn(&format!("warning: failed to save context `dev`: {error}"));
+    }
+    Ok(())
+}
+
+/// Makes commands in and below `dir` use the cluster of the file `credentials`.
+pub(crate) fn write_folder_config(
+    dir: &Path,
+    credentials: &Path,
+    env: &CommandContext,
+) -> Result<()> {
+    let folder = &dir.join(".runyard");
     let failed = || "failed to write `.runyard/config.toml`".to_owned();
     fs_err::create_dir_all(folder).context(CliErrorKind::Failed, failed)?;
     // Nothing under `.runyard` should be committed.
@@ -40,14 +58,6 @@ pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Re
         }
         _ => fs_err::write(&config, format!("{OURS}\n{text}"))
             .context(CliErrorKind::Failed, failed)?,
-    }
-    let name =
-        Name::new("dev").context(CliErrorKind::Internal, || "invalid context name".into())?;
-    let context =
-        ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
-    if let Err(error) = context {
-        // Not fatal: with a read-only home directory, the local config file still works.
-        env.printer.warn(&format!("warning: failed to save context `dev`: {error}"));
     }
     Ok(())
 }
