@@ -11,6 +11,7 @@ mod preemption;
 mod root_squash;
 mod rootless;
 mod serving;
+mod tracking;
 
 use std::time::Duration;
 

@@ -1,0 +1,9 @@
+//! Tests experiment tracking: MLflow clients, TensorBoard event files and the comparison of runs.
+
+mod compare;
+mod conformance;
+mod frameworks;
+mod mlflow;
+mod tensorboard;
+
+pub(crate) use tensorboard::run_logging_script;
