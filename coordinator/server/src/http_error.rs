@@ -32,6 +32,7 @@ impl IntoResponse for ApiError {
             let seconds = after.as_millis().div_ceil(1_000) as u64;
             response.headers_mut().insert(RETRY_AFTER, seconds.into());
         }
+        response.extensions_mut().insert(self.0);
         response
     }
 }

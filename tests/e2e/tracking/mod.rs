@@ -2,6 +2,7 @@
 
 mod compare;
 mod conformance;
+mod durability;
 mod frameworks;
 mod mlflow;
 mod tensorboard;

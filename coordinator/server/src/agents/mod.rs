@@ -17,3 +17,4 @@ mod push;
 mod secrets;
 pub(crate) mod service;
 mod takeover;
+pub(crate) mod tracking_tunnel;

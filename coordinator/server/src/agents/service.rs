@@ -17,7 +17,7 @@ use runyard_proto::agent::{
     CacheDone, CacheReport, CheckDone, CheckReport, EnterOutput, FromAgent, HeartbeatRequest,
     HeartbeatResponse, JoinResponse, MeasureRequest, MeasureResponse, RenewRequest, Report,
     SealRequest, SealResponse, SecretsRequest, SecretsResponse, SurveyDone, SurveyReport,
-    TailChunk, TailDone, ToAgent, Welcome, WorkerReport, from_agent, to_agent,
+    TailChunk, TailDone, ToAgent, TrackRequest, Welcome, WorkerReport, from_agent, to_agent,
 };
 use runyard_proto::v1::WorkerInput;
 use runyard_replication::ReplicatedState;
@@ -33,6 +33,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::clone_detection::{self, AgentProcess, CloneDetector};
 use super::context::SessionContext;
 use super::exec_tunnel::AgentStream;
+use super::tracking_tunnel::{self, TrackResponses};
 use super::{enrol, ingest, log_sealing, lost_logs, push, secrets, takeover};
 use crate::auth::authentication;
 use crate::auth::revocation::StreamOwner;
@@ -59,14 +60,16 @@ const MEASURE_BYTES_MAX: u32 = 1 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct AgentService {
     ctx: SessionContext,
+    /// The routes that serve the MLflow calls of stages.
+    mlflow_calls: axum::Router,
     clones: Arc<Mutex<CloneDetector>>,
     /// Origin of the monotonic clock used for clone detection.
     begun: Instant,
 }
 
 impl AgentService {
-    pub(crate) fn new(ctx: SessionContext) -> Self {
-        Self { ctx, clones: Arc::default(), begun: Instant::now() }
+    pub(crate) fn new(ctx: SessionContext, mlflow_calls: axum::Router) -> Self {
+        Self { ctx, mlflow_calls, clones: Arc::default(), begun: Instant::now() }
     }
 
     /// Authenticates the calling node. It must be enrolled and present an unexpired certificate for
@@ -111,6 +114,7 @@ type ToAgentStream = Pin<Box<dyn Stream<Item = Result<ToAgent, Status>> + Send>>
 #[tonic::async_trait]
 impl Agent for AgentService {
     type SessionStream = ToAgentStream;
+    type TrackStream = TrackResponses;
     type EnterStream = ReceiverStream<Result<WorkerInput, Status>>;
 
     async fn session(
@@ -301,6 +305,16 @@ impl Agent for AgentService {
                 Err(Status::cancelled("the client that requested the tunnel has disconnected"))
             }
         }
+    }
+
+    async fn track(
+        &self,
+        request: Request<Streaming<TrackRequest>>,
+    ) -> Result<Response<TrackResponses>, Status> {
+        let (node, connection) = (self.node(&request)?, ConnectInfo::of(&request).cloned());
+        tracking_tunnel::serve(self.mlflow_calls.clone(), node, connection, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn renew(

@@ -337,12 +337,9 @@ async fn a21_rpc_without_access_rule_is_rejected_as_unimplemented() {
         let code = Status::from_header_map(answer.headers()).map(|status| status.code());
         assert_eq!(code, Some(Code::Unimplemented), "{path}: {}", answer.status());
     }
-    // Paths that MLflow clients and debuggers probe for. None of them exists.
+    // Paths that scanners and debuggers probe for. None of them exists.
     for path in [
-        "/api/2.0/mlflow/experiments/search",
-        "/api/2.0/mlflow/runs/create",
-        "/api/2.0/mlflow-artifacts/artifacts/model",
-        "/api/3.0/mlflow/server-info",
+        "/api/2.0/mlflow/users/create",
         "/ajax-api/2.0/mlflow/runs/search",
         "/debug/pprof/profile",
         "/debug/vars",
@@ -396,6 +393,14 @@ fn printed() -> String {
                     &format!("| `{}` {} | {role} | {place} | {noted} |\n", rule.name(), also.words);
             }
         }
+    }
+    text += "\n| MLflow call | Requires, in the project | A stage may call it | Audited |\n";
+    text += "|---|---|---|---|\n";
+    for policy in crate::mlflow_policy::MLFLOW_CALLS {
+        let [stages, noted] =
+            [policy.allows_stages, policy.rule.is_audited].map(|is| if is { "yes" } else { "" });
+        let (call, role) = (policy.rule.call, policy.role.as_str());
+        text += &format!("| `{call}` | {role} | {stages} | {noted} |\n");
     }
     text + "\n"
 }

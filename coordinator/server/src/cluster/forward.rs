@@ -14,6 +14,7 @@ use tower::ServiceExt as _;
 use super::forwarded_caller;
 use super::raft_transport::PeerTransport;
 use super::scoped_response::{is_grpc, unavailable, unavailable_not_executed, until};
+use crate::mlflow_policy;
 use crate::rpc_policy::{self, TrafficClass};
 
 /// The class of connection that a forwarded request uses. Classes are kept apart because unread
@@ -46,8 +47,12 @@ impl Lane {
         let info = request.extensions().get::<ConnectInfo>();
         let is_agents =
             matches!(info.map(|info| &info.identity), Some(ClientIdentity::Agent { .. }));
-        let rule = rpc_policy::for_path(request.uri().path());
-        match rule.map_or(TrafficClass::Default, |rule| rule.traffic) {
+        let path = request.uri().path();
+        let traffic = rpc_policy::for_path(path).map(|rule| rule.traffic);
+        match traffic
+            .or_else(|| mlflow_policy::traffic_class(path))
+            .unwrap_or(TrafficClass::Default)
+        {
             TrafficClass::Default => Self::Rest,
             TrafficClass::Control => Self::Pulse,
             TrafficClass::Bulk => Self::Bulk,

@@ -31,6 +31,8 @@ use crate::admission::AdmissionControl;
 use crate::admission::disks::DiskMonitor;
 use crate::admission::readiness::readiness;
 use crate::http_error::refuse;
+use crate::mlflow_error::from_router_error;
+use crate::mlflow_policy;
 use crate::rpc_policy::gives_back;
 
 /// The current leader, as last reported by Raft.
@@ -125,7 +127,11 @@ impl LeaderRouter {
         let switch = Arc::new(self.clone());
         Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
             let switch = Arc::clone(&switch);
-            async move { Ok::<_, Infallible>(switch.answer(request).await) }
+            let is_mlflow = mlflow_policy::split_project(request.uri().path()).is_some();
+            async move {
+                let response = switch.answer(request).await;
+                Ok::<_, Infallible>(if is_mlflow { from_router_error(response) } else { response })
+            }
         }))
     }
 
@@ -398,6 +404,16 @@ mod tests {
             assert!(String::from_utf8_lossy(&told).contains("runyard_raft_applied_index"));
             assert_eq!(ask("runyard_0_0").await.status(), 401);
         }
+    }
+
+    #[tokio::test]
+    async fn mlflow_client_without_leader_gets_its_own_error_form_and_may_retry() {
+        let (switch, _dir) = switch().await;
+        let call = Request::post("/mlflow/vision/api/2.0/mlflow/runs/create").body(Body::empty());
+        let answer = switch.router().oneshot(call.expect("a request")).await.expect("it answers");
+        let answer = crate::testing::TestResponse::of(answer).await;
+        assert_eq!(answer.status, 429);
+        assert_eq!(answer.json()["error_code"], "TEMPORARILY_UNAVAILABLE");
     }
 
     #[tokio::test]

@@ -32,6 +32,7 @@ fn temporary_error_response(is_grpc: bool, status: Status) -> Response<Body> {
     }
     let mut response = Response::new(Body::from(format!("{}\n", status.message())));
     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response.extensions_mut().insert(status);
     response
 }
 
@@ -42,6 +43,7 @@ pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
     }
     let mut response = Response::new(Body::from(format!("{}\n", status.message())));
     *response.status_mut() = StatusCode::FORBIDDEN;
+    response.extensions_mut().insert(status.clone());
     response
 }
 
