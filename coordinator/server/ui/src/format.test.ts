@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
-import { cleanText, entryOf, formatAge, formatBytes, formatDuration, formatNumber, shellQuote } from "./format";
+import { cleanText, columnFormat, entryOf, formatAge, formatBytes, formatDuration, formatNumber, shellQuote } from "./format";
 
 test("terminal escapes and direction overrides are removed", () => {
   assert.equal(cleanText("\x1b]0;title\x07\x1b[31mred\x1b[0m\u202e\tkept\n"), "red\tkept\n");
@@ -16,6 +16,12 @@ test("durations, ages and sizes use the CLI's units", () => {
 test("numbers keep their magnitude", () => {
   const values = [0.123456, 123456.7, 3e-5, -1.5e20, NaN, -Infinity, undefined];
   assert.deepEqual(values.map((value) => formatNumber(value)), ["0.1235", "123457", "3e-5", "-1.5e20", "NaN", "-Infinity", ""]);
+});
+
+test("a column's numbers align, but a small one does not become 0", () => {
+  const column = [0.5, 0.25, 12, 3e-7, NaN, undefined];
+  assert.deepEqual(column.map(columnFormat(column)), ["0.5000", "0.2500", "12.0000", "3e-7", "NaN", ""]);
+  assert.deepEqual([2, 300].map(columnFormat([2, 300])), ["2", "300"]);
 });
 
 test("a shell reads each quoted argument back unchanged", () => {

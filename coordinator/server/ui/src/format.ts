@@ -49,6 +49,15 @@ export function formatNumber(value: number | undefined, digits = 4): string {
   return String(size >= 10 ** digits ? Math.round(value) : Number(value.toPrecision(digits)));
 }
 
+/** Returns a format that gives a column's numbers the same decimals, so that they align. Numbers that would lose their meaning are exempt. */
+export function columnFormat(column: readonly (number | undefined)[], digits = 4): (value: number | undefined) => string {
+  const sizes = column.flatMap((value) => (value && Number.isFinite(value) ? [Math.abs(value)] : [])).sort((a, b) => a - b);
+  const typical = sizes[sizes.length >> 1] ?? 1;
+  const decimals = sizes.every(Number.isInteger) ? 0 : Math.max(0, digits - 1 - Math.floor(Math.log10(typical)));
+  const fits = (size: number) => decimals <= 7 && size < 1e9 && (size === 0 || size >= 100 / 10 ** decimals);
+  return (value) => (value !== undefined && fits(Math.abs(value)) ? value.toFixed(decimals) : formatNumber(value, digits));
+}
+
 export function formatCount(count: number): string {
   return count.toLocaleString("en-US");
 }

@@ -14,8 +14,9 @@ export function useRoute(): Route {
 
 /** Goes to an address from `links` or `href`. With `replace`, the browser's history does not grow. */
 export function navigate(to: string, { replace = false } = {}): void {
-  history[replace ? "replaceState" : "pushState"](null, "", to);
+  // The screen is updated first, because Safari throws if the history changes too often.
   routeStore.set(parseRoute(to));
+  history[replace ? "replaceState" : "pushState"](null, "", to);
 }
 
 /** Returns the current address with some parameters changed or, if `undefined`, removed. */

@@ -1,7 +1,7 @@
 // Requests to the coordinator's HTTP API. The login cookie authenticates them.
 
 import { currentProject, sessionStore } from "../session";
-import { restoreFloats } from "./floats";
+import { restoreFloats, sortKeys } from "./decode";
 import { METHODS } from "./schema";
 import type { RpcMethods } from "./types";
 
@@ -69,6 +69,6 @@ export async function getJson<T>(path: string, params: QueryParams = {}, signal?
 export async function rpc<M extends RpcName>(method: M, request: RpcRequest<M>, signal?: AbortSignal): Promise<RpcResponse<M>> {
   const [type, hasProject, isStream] = METHODS[method];
   const response = await postJson(`api/v1/rpc/${method}`, hasProject ? { project: currentProject(), ...request } : request, signal);
-  const body = (await response.json()) as { items: unknown };
+  const body = sortKeys(await response.json()) as { items: unknown };
   return (isStream ? { items: restoreFloats(type, body.items) } : restoreFloats(type, body)) as RpcResponse<M>;
 }

@@ -6,6 +6,7 @@ import { createStore } from "../store";
 import { ApiError, rpc, type RpcName, type RpcRequest, type RpcResponse } from "./client";
 
 const DEFAULT_INTERVAL_MS = 5000;
+const SETTLED_INTERVAL_MS = 60_000;
 const CACHED_QUERIES_MAX = 20;
 
 export interface Query<T> {
@@ -20,11 +21,13 @@ export interface Query<T> {
   refresh: () => void;
 }
 
-export interface QueryOptions {
+export interface QueryOptions<T> {
   /** The pause between requests; 5 s by default. Cluster events shorten it. With 0, the data is loaded once. */
   intervalMs?: number;
   /** Keeps the previous key's data until the new key's has arrived, as for a changed filter. */
   keepPrevious?: boolean;
+  /** Returns whether the data is unlikely to change. It is then loaded once a minute, regardless of events. */
+  isSettled?: (data: T) => boolean;
 }
 
 interface QueryResult<T> {
@@ -59,12 +62,12 @@ function isTransient(error: unknown): boolean {
  * Calls `load` now and periodically while the page is visible, one request at a time.
  * `keyParts` identifies the data among all queries, as JSON. With `null`, nothing is loaded.
  */
-export function useQuery<T>(keyParts: unknown[] | null, load: (signal: AbortSignal) => Promise<T>, options: QueryOptions = {}): Query<T> {
+export function useQuery<T>(keyParts: unknown[] | null, load: (signal: AbortSignal) => Promise<T>, options: QueryOptions<T> = {}): Query<T> {
   const { intervalMs = DEFAULT_INTERVAL_MS, keepPrevious = false } = options;
   const key = keyParts && JSON.stringify(keyParts);
   const [result, setResult] = useState<QueryResult<T>>({ key: null, updatedMs: 0 });
-  const latestLoad = useRef(load);
-  latestLoad.current = load;
+  const latest = useRef({ load, isSettled: options.isSettled });
+  latest.current = { load, isSettled: options.isSettled };
   const refresh = useRef(() => {});
 
   useEffect(() => {
@@ -73,7 +76,14 @@ export function useQuery<T>(keyParts: unknown[] | null, load: (signal: AbortSign
     let timer: ReturnType<typeof setTimeout> | undefined;
     let isRunning = false;
     let isOutdated = false;
-    const refreshIfVisible = () => document.hidden || void run();
+    let last: QueryResult<T> | undefined;
+    const poll = () => {
+      if (document.hidden && intervalMs > 0) return;
+      const isResting = last?.data !== undefined && latest.current.isSettled?.(last.data) && Date.now() - last.updatedMs < SETTLED_INTERVAL_MS;
+      if (!isResting) return void run();
+      clearTimeout(timer);
+      timer = setTimeout(poll, intervalMs);
+    };
     const run = async () => {
       isOutdated = isRunning;
       if (isRunning) return;
@@ -81,23 +91,23 @@ export function useQuery<T>(keyParts: unknown[] | null, load: (signal: AbortSign
       clearTimeout(timer);
       let pauseMs = intervalMs;
       try {
-        const loaded = { key, data: await latestLoad.current(controller.signal), updatedMs: Date.now() };
+        const loaded = { key, data: await latest.current.load(controller.signal), updatedMs: Date.now() };
         if (controller.signal.aborted) return;
         remember(key, loaded);
-        setResult(loaded);
+        setResult((last = loaded));
       } catch (thrown) {
         if (controller.signal.aborted) return;
         const error = thrown instanceof Error ? thrown : new Error(String(thrown));
         if (isTransient(error)) pauseMs ||= DEFAULT_INTERVAL_MS;
-        setResult((last) => ({ updatedMs: 0, ...(last.key === key ? last : (cache.get(key) as QueryResult<T> | undefined)), key, error }));
+        setResult({ updatedMs: 0, ...(last ?? (cache.get(key) as QueryResult<T> | undefined)), key, error });
       }
       isRunning = false;
       if (isOutdated) void run();
-      else if (pauseMs > 0) timer = setTimeout(refreshIfVisible, pauseMs);
+      else if (pauseMs > 0) timer = setTimeout(poll, pauseMs);
     };
     refresh.current = () => void run();
     void run();
-    const unsubscribe = intervalMs > 0 ? changeCount.subscribe(refreshIfVisible) : undefined;
+    const unsubscribe = intervalMs > 0 ? changeCount.subscribe(poll) : undefined;
     return () => {
       controller.abort();
       clearTimeout(timer);
@@ -119,6 +129,6 @@ export function useQuery<T>(keyParts: unknown[] | null, load: (signal: AbortSign
 }
 
 /** Polls a gRPC method. With a `null` request, nothing is loaded. */
-export function useRpc<M extends RpcName>(method: M, request: RpcRequest<M> | null, options?: QueryOptions): Query<RpcResponse<M>> {
+export function useRpc<M extends RpcName>(method: M, request: RpcRequest<M> | null, options?: QueryOptions<RpcResponse<M>>): Query<RpcResponse<M>> {
   return useQuery(request && [method, request], (signal) => rpc(method, request ?? {}, signal), options);
 }

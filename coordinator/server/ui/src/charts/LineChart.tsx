@@ -88,11 +88,12 @@ export function LineChart(props: LineChartProps) {
   return (
     <div class="chart">
       <div ref={box} class="chart-plot" style={{ height }}>
-        <div ref={canvas} class={highlight === undefined ? "chart-canvas" : "chart-canvas dimmed"} />
+        <div ref={canvas} class="chart-canvas" />
         {spec.series.length === 0 && <div class="chart-empty muted">No data</div>}
         {isDrawn && (
           <>
             <svg class="chart-marks" aria-hidden="true" width={frame.width} height={frame.height} style={{ left: frame.left, top: frame.top }}>
+              {highlight !== undefined && <rect width="100%" height="100%" />}
               {markers.map((marker, index) => (
                 <g key={index} transform={`translate(${xPixel(frame, marker.x)})`}>
                   <line y2={frame.height} />

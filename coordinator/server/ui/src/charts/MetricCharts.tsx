@@ -14,6 +14,8 @@ import { gpuPanels, metricPanels, parseRange, type Panel } from "./panels";
 const PANELS_PER_PAGE = 24;
 const SMOOTHING_MAX = 0.99;
 const NOTES_MAX = 5;
+/** How long after the end of a task its last points may still arrive. */
+const SEALING_MS = 30_000;
 
 function chartSettings(params: URLSearchParams, highlight?: string): ChartSettings {
   const axis = params.get("x");
@@ -37,7 +39,7 @@ function selectPanels(panels: Panel[], params: URLSearchParams) {
 }
 
 /** Loads the targets' curves, with points for the charts that the URL selects. */
-export function useCurves(targets: string[], live: boolean): Query<CompareRunsResponse> {
+export function useCurves(targets: string[], live = false): Query<CompareRunsResponse> {
   const { params } = useRoute();
   const { axis, zoom } = chartSettings(params);
   // The first response lists all metrics. If they do not fit on a page, later requests name those shown, which then get more points.
@@ -45,7 +47,8 @@ export function useCurves(targets: string[], live: boolean): Query<CompareRunsRe
   const names = selectPanels(known, params).shown.map(({ name }) => name);
   const [from_step, to_step] = axis === "step" && zoom ? zoom : [];
   const request = targets.length > 0 ? { targets, names, from_step, to_step } : null;
-  const query = useRpc("Experiments/CompareRuns", request, { intervalMs: live ? 3000 : 0, keepPrevious: true });
+  const isSettled = ({ items }: CompareRunsResponse) => !live && items.every(({ summary }) => summary?.ended_ms && Date.now() - summary.ended_ms > SEALING_MS);
+  const query = useRpc("Experiments/CompareRuns", request, { intervalMs: 3000, keepPrevious: true, isSettled });
   useEffect(() => {
     const panels = metricPanels(query.data?.items ?? []);
     setKnown((last) => (panels.length > PANELS_PER_PAGE ? panels : last.length > 0 ? [] : last));
@@ -62,7 +65,7 @@ function Toolbar({ settings }: { settings: ChartSettings }) {
       {settings.zoom && <button type="button" onClick={() => setParams({ zoom: undefined })}>Reset zoom</button>}
       <label class="muted">
         Smoothing
-        <input type="range" min={0} max={SMOOTHING_MAX} step={0.01} value={settings.smoothing} onInput={(event) => setParams({ smooth: Number(event.currentTarget.value) || undefined })} />
+        <input type="range" min={0} max={SMOOTHING_MAX} step={0.03} value={settings.smoothing} onInput={(event) => setParams({ smooth: Number(event.currentTarget.value) || undefined })} />
         <span class="number">{settings.smoothing.toFixed(2)}</span>
       </label>
       <Segmented label="Y axis" options={[["", "Linear"], ["log", "Log"]]} value={settings.logY ? "log" : ""} onChange={(y) => setParams({ y })} />
@@ -117,11 +120,11 @@ export function CurveGrid({ curves: { items }, hidden = [], highlight }: CurveGr
         <div class="panels">
           {charts.map((panel) => panel.isScalar
             ? <BarPanel key={panel.name} panel={panel} highlight={highlight} />
-            : <MetricPanel key={panel.name} panel={panel} settings={settings} legend={legend} />)}
+            : <MetricPanel key={panel.name} panel={panel} settings={settings} legend={legend} height={charts.length > 2 ? 200 : 280} />)}
         </div>
       )}
       {gpus.length > 0 && <div class="panels">{gpus.map((panel) => <GpuPanel key={panel.name} panel={panel} settings={settings} legend={legend} />)}</div>}
-      {values.length > 0 && <Stats items={values.map(({ name, curves: [one] }) => [name, formatNumber(one?.curve.last?.value), one?.label])} />}
+      {values.length > 0 && <Stats items={values.map(({ name, curves: [one] }) => [name, formatNumber(one?.curve.last?.value), one?.curve.task && one.label])} />}
       {lastPage > 0 && (
         <div class="row">
           <span class="grow muted">Metrics {formatCount(page * PANELS_PER_PAGE + 1)} to {formatCount(page * PANELS_PER_PAGE + shown.length)} of {formatCount(matching.length)}</span>
@@ -133,7 +136,12 @@ export function CurveGrid({ curves: { items }, hidden = [], highlight }: CurveGr
   );
 }
 
-/** `targets` are runs, stages, tasks, attempts or MLflow run IDs. With `live`, the charts follow new points. */
-export function MetricCharts({ targets, live = true }: { targets: string[]; live?: boolean }) {
+function LoadedCurves({ targets, live }: { targets: string[]; live?: boolean }) {
   return <Loaded query={useCurves(targets, live)}>{(curves) => <CurveGrid curves={curves} />}</Loaded>;
+}
+
+/** `targets` are runs, stages, tasks, attempts or MLflow run IDs. `live` says that they are running, as after a retry. */
+export function MetricCharts({ targets, live }: { targets: string[]; live?: boolean }) {
+  // The key discards the curves of the previous targets.
+  return <LoadedCurves key={targets.join()} targets={targets} live={live} />;
 }

@@ -10,6 +10,8 @@ import { LineChart } from "./LineChart";
 import { curvePoints, type Panel, type XAxis } from "./panels";
 
 const BARS_MAX = 100;
+/** With more curves, a legend would be larger than its chart. The tooltip names them. */
+const LEGEND_SERIES_MAX = 8;
 const X_KINDS = { step: "integer", elapsed: "duration", time: "time" } as const;
 
 /** How the user wants the curves drawn. */
@@ -35,7 +37,7 @@ function zoomTo(range: Range | undefined): void {
   setParams({ zoom: range?.join("..") });
 }
 
-export function MetricPanel({ panel, settings, legend }: { panel: Panel; settings: ChartSettings; legend: boolean }) {
+export function MetricPanel({ panel, settings, legend, height }: { panel: Panel; settings: ChartSettings; legend: boolean; height: number }) {
   const { axis, logY } = settings;
   const series = useSeries(panel, axis, settings.smoothing);
   const only = panel.curves.length === 1 ? panel.curves[0]?.curve : undefined;
@@ -61,10 +63,10 @@ export function MetricPanel({ panel, settings, legend }: { panel: Panel; setting
         xLabel="step"
         xRange={settings.zoom}
         logY={logY}
-        height={isExpanded ? 440 : 200}
+        height={isExpanded ? 440 : height}
         syncKey={axis}
         markers={axis === "step" ? only?.resumed_at.map((x) => ({ x, label: "resumed" })) : undefined}
-        legend={legend && series.length > 1}
+        legend={legend && series.length > 1 && series.length <= LEGEND_SERIES_MAX}
         highlight={settings.highlight}
         onZoom={zoomTo}
       />
@@ -120,7 +122,7 @@ export function GpuPanel({ panel, settings, legend }: { panel: Panel; settings: 
         yRange={[0, isRatio ? 1 : null]}
         height={130}
         syncKey={axis}
-        legend={legend && series.length > 1}
+        legend={legend && series.length > 1 && series.length <= LEGEND_SERIES_MAX}
         highlight={settings.highlight}
         onZoom={axis === settings.axis ? zoomTo : undefined}
       />

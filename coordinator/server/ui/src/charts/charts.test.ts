@@ -45,6 +45,11 @@ test("smoothing keeps a constant and recovers from NaN", () => {
   assert.deepEqual(smooth([2, 2, NaN, 2], 0.5), [2, 2, NaN, 2]);
 });
 
+test("smoothing does not make a sparse curve lag", () => {
+  const [panel] = metricPanels([testRun("a-1", [testCurve("loss", [9, 5, 1])])]);
+  assert.equal(curvePoints(panel!.curves[0]!, "step", 0.9).y.at(-1)?.toFixed(3), "1.000");
+});
+
 test("a run has one colour in all panels, and losses come first", () => {
   const panels = metricPanels([testRun("a-1", [testCurve("acc", [1, 2]), testCurve("size", [1])]), testRun("b-1", [testCurve("acc", [1]), testCurve("val/loss", [2, 1])])]);
   assert.deepEqual(

@@ -4,6 +4,9 @@ import type { ComparedRun, MetricCurve } from "../api/types";
 import type { Range } from "./axes";
 import type { ChartSeries } from "./geometry";
 
+/** A curve with fewer points gets less smoothing. */
+const DENSE_CURVE_POINTS = 400;
+
 export type XAxis = "step" | "elapsed" | "time";
 
 /** A curve and where it comes from. */
@@ -67,9 +70,14 @@ function groupByName(curves: PanelCurve[], nameOf: (curve: MetricCurve) => strin
   return [...panels.values()];
 }
 
-/** Returns the metrics' panels: losses first, single values last, and otherwise by name. */
+/** Returns whether a metric's name suggests a result, unlike a learning rate or a gradient norm. */
+export function isResultMetric(name: string): boolean {
+  return /loss|acc|score|error|reward|perplexity|auc|f1|(^|[^a-z])(val|valid|validation|eval|test)[^a-z]/i.test(name);
+}
+
+/** Returns the metrics' panels: losses, other results, the remaining curves and then single values, each by name. */
 export function metricPanels(items: ComparedRun[]): Panel[] {
-  const rank = ({ name, isScalar }: Panel) => (isScalar ? 2 : /loss/i.test(name) ? 0 : 1);
+  const rank = ({ name, isScalar }: Panel) => (isScalar ? 3 : /loss/i.test(name) ? 0 : isResultMetric(name) ? 1 : 2);
   return groupByName(labelledCurves(items, "curves"), (curve) => curve.name)
     .sort((a, b) => rank(a) - rank(b) || a.name.localeCompare(b.name, "en", { numeric: true }));
 }
@@ -108,7 +116,9 @@ export function curvePoints({ curve, originMs }: PanelCurve, axis: XAxis, smooth
     x = order.map(({ ms }) => (axis === "elapsed" ? ms - originMs : ms));
     y = order.map(({ value }) => value);
   }
-  return smoothing > 0 ? { x, y: smooth(y, smoothing), rawY: y } : { x, y };
+  // With the same weight per point, a sparse curve would lag far behind its values.
+  const weight = smoothing ** Math.max(1, DENSE_CURVE_POINTS / y.length);
+  return smoothing > 0 ? { x, y: smooth(y, weight), rawY: y } : { x, y };
 }
 
 /** Parses `FROM..TO`, two ascending integers. */

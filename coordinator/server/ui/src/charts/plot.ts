@@ -40,11 +40,12 @@ interface Stroke {
 }
 
 /** Returns what to draw, from back to front. */
-function strokesOf(all: PlotSpec["series"]): Stroke[] {
+function strokesOf(all: PlotSpec["series"], plotWidth: number): Stroke[] {
   const hasFew = all.length <= FEW_SERIES;
   const raw = all.flatMap((series) => (series.rawY && hasFew ? [{ series: { ...series, y: series.rawY }, color: series.color, width: 1, alpha: 0.2 }] : []));
   return raw.concat(all.flatMap((series) => {
-    const line = { series, color: series.color, width: hasFew ? 1.5 : 1, alpha: hasFew ? 1 : 0.8 };
+    const isThin = !hasFew || (series.x.length > plotWidth / 2 && !series.rawY);
+    const line = { series, color: series.color, width: isThin ? 1 : 1.6, alpha: isThin && all.length > 1 ? 0.75 : 1 };
     const dots = { ...line, series: { ...series, shape: "points" as const, dashed: false }, width: 6.5 };
     return series.shape === "points" || series.x.length === 1 ? [dots] : series.shape === "line-points" ? [line, dots] : [line];
   }));
@@ -82,7 +83,7 @@ export function createPlot(container: HTMLElement, spec: PlotSpec, frame: PlotFr
   const xSplits = xTicks(spec.xKind, spec.xRange, Math.max(2, frame.width / 64));
   const xStep = (xSplits[1] ?? spec.xRange[1]) - (xSplits[0] ?? spec.xRange[0]);
   const yTicks = yAxisTicks(spec);
-  const strokes = strokesOf(spec.series);
+  const strokes = strokesOf(spec.series, frame.width);
   const options: uPlot.Options = {
     mode: 2,
     width: spec.width,

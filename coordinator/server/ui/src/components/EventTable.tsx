@@ -8,7 +8,7 @@ const COLUMNS: Column<Event>[] = [
   { key: "time", title: "Time", class: "muted", render: (event) => <Age ms={event.at_ms} /> },
   { key: "subject", title: "Subject", render: ({ subject, attributes: { run } }) => (run ? <a href={links.run(run)}>{subject}</a> : subject) },
   { key: "kind", title: "Kind", class: "mono muted", render: (event) => event.kind },
-  { key: "message", title: "Message", wide: true, render: (event) => event.message },
+  { key: "message", title: "Message", wide: true, class: "event-message", render: (event) => event.message },
 ];
 
 /** Shows events, which are given oldest first, with the newest at the top. */

@@ -7,7 +7,7 @@ import type { ComparedRun, CompareRunsResponse, ExperimentRun } from "../../api"
 import { CurveGrid, useCurves } from "../../charts/MetricCharts";
 import { targetLabel } from "../../charts/panels";
 import { Card, DataTable, EmptyState, Icon, Loaded, numberOrText, Page, Segmented, StateIcon, type Column } from "../../components";
-import { entryOf, formatNumber, plural } from "../../format";
+import { columnFormat, entryOf, plural } from "../../format";
 import { links, runOf, useListParam, useParam } from "../../router";
 import { seriesColor } from "../../theme";
 import { differingParams } from "../runs/fields";
@@ -38,6 +38,7 @@ function paramColumn(name: string): Column<Row> {
 }
 
 function metricColumn({ key, values, winner, lowerIsBetter }: ComparedMetric, statistic: string): Column<Row> {
+  const format = columnFormat(values);
   return {
     key: `metrics.${key}`,
     title: heading(statistic === "best" && lowerIsBetter !== undefined ? (lowerIsBetter ? "lowest" : "highest") : "last", key),
@@ -46,7 +47,7 @@ function metricColumn({ key, values, winner, lowerIsBetter }: ComparedMetric, st
     render: ({ index }) => {
       const value = values[index];
       if (value === undefined) return <span class="muted">–</span>;
-      return value === winner ? <b class="winner" title={`${value}, the best of these runs`}>{formatNumber(value)}</b> : <span title={String(value)}>{formatNumber(value)}</span>;
+      return value === winner ? <b class="winner" title={`${value}, the best of these runs`}>{format(value)}</b> : <span title={String(value)}>{format(value)}</span>;
     },
   };
 }
@@ -111,7 +112,7 @@ function Comparison({ curves, onRemove }: { curves: CompareRunsResponse; onRemov
 
 export function CompareScreen() {
   const [targets, setTargets] = useListParam("runs");
-  const query = useCurves(targets, true);
+  const query = useCurves(targets);
   // The rows on screen may still be those of the previous list.
   const remove = (index: number) => query.isLoading || setTargets(targets.toSpliced(index, 1));
   return (

@@ -1,6 +1,7 @@
 // The parameters and metrics by which compared runs differ.
 
 import type { ComparedRun, MetricCurve } from "../../api/types";
+import { isResultMetric } from "../../charts/panels";
 import { sortRows } from "../../components/sorting";
 
 export interface ComparedMetric {
@@ -24,7 +25,7 @@ function valueOf(curve: MetricCurve, lowerIsBetter: boolean | undefined, statist
 
 export function comparedMetrics(items: ComparedRun[], statistic: "last" | "best"): ComparedMetric[] {
   const curvesByKey = items.map(({ curves }) => new Map(curves.map((curve) => [curve.key, curve])));
-  const keys = sortRows([...new Set(curvesByKey.flatMap((curves) => [...curves.keys()]))], (key) => key);
+  const keys = sortRows([...new Set(curvesByKey.flatMap((curves) => [...curves.keys()]))], (key) => `${Number(!isResultMetric(key))} ${key}`);
   return keys.map((key) => {
     const curves = curvesByKey.map((byKey) => byKey.get(key));
     const directions = new Set(curves.flatMap((curve) => curve?.lower_is_better ?? []));

@@ -46,7 +46,7 @@ function Origin({ run: { mlflow, created_ms, ended_ms } }: { run: ExperimentRun 
 
 export function MlflowRun({ id }: { id: string }) {
   const [tab] = useParam("tab", "metrics");
-  const query = useCurves([id], true);
+  const query = useCurves([id]);
   const { summary: run, mlflow_runs: nested = [] } = query.data?.items[0] ?? {};
   const tabs = [
     { id: "metrics", label: "Metrics" },

@@ -3,14 +3,14 @@
 import "./runs.css";
 
 import type { ComponentChildren } from "preact";
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 import { useRpc, type ExperimentRun } from "../../api";
 import { Card, DataTable, EmptyState, Icon, Loaded, Notice, Page, SearchInput, Segmented, type Column } from "../../components";
-import { entryOf, formatCount, formatNumber, plural } from "../../format";
+import { columnFormat, entryOf, formatCount, plural } from "../../format";
 import { hrefWith, setParams, useParam, useRoute } from "../../router";
 import { joinList, splitList } from "../../routes";
 import { ColumnPicker } from "./ColumnPicker";
-import { defaultFields, fieldName, parseField, withComparison } from "./fields";
+import { defaultFields, parseField, withComparison } from "./fields";
 import { CompareButton, useSelection } from "./Selection";
 
 /** The value of `cols` for a table without parameters and metrics. */
@@ -22,7 +22,7 @@ export function FilterLink({ field, value, children }: { field: string; value: s
   return <a class="filter-link" href={hrefWith({ filter: withComparison(filter, field, value) })} title={`Show only runs with ${field} = ${value}`}>{children ?? value}</a>;
 }
 
-function fieldColumns(field: string): Column<ExperimentRun>[] {
+function fieldColumns(field: string, runs: ExperimentRun[]): Column<ExperimentRun>[] {
   const { kind, name } = parseField(field) ?? {};
   if (name === undefined) return [];
   const title = (
@@ -31,10 +31,11 @@ function fieldColumns(field: string): Column<ExperimentRun>[] {
       <span class="truncate">{name}</span>
     </span>
   );
+  const format = columnFormat(runs.map((run) => entryOf(run.metrics, name)));
   const render = (run: ExperimentRun) => {
     const [param, metric] = [entryOf(run.params, name), entryOf(run.metrics, name)];
     if (kind === "params") return param !== undefined && <FilterLink field={field} value={param} />;
-    return metric !== undefined && <span title={String(metric)}>{formatNumber(metric)}</span>;
+    return metric !== undefined && <span title={String(metric)}>{format(metric)}</span>;
   };
   return [{ key: field, title, render, numeric: kind === "metrics", sort: "server" }];
 }
@@ -43,7 +44,7 @@ function fieldColumns(field: string): Column<ExperimentRun>[] {
 function FilterInput({ example }: { example: string }) {
   const [filter, setFilter] = useParam("filter");
   const [draft, setDraft] = useState(filter);
-  useEffect(() => setDraft(filter), [filter]);
+  useLayoutEffect(() => setDraft(filter), [filter]);
   const apply = (event: Event) => {
     event.preventDefault();
     setFilter(draft.trim());
@@ -86,10 +87,10 @@ export function RunSearch({ title, mlflow, leading, trailing, empty }: RunSearch
   const fields = chosen ? splitList(chosen).filter(parseField) : response ? defaultFields(response) : [];
   const sortedField = order.replace(/^-/, "");
   const shownFields = parseField(sortedField) && !fields.includes(sortedField) ? [...fields, sortedField] : fields;
-  const columns = [selection.column, ...leading, ...shownFields.flatMap(fieldColumns), ...trailing];
+  const columns = [selection.column, ...leading, ...shownFields.flatMap((field) => fieldColumns(field, response?.items ?? [])), ...trailing];
 
-  const [metric] = response?.metric_names ?? [];
-  const example = `Filter, such as: ${metric ? `${fieldName("metrics", metric)} < 0.5 and ` : ""}${mlflow ? "age < 7d" : "branch = main"}`;
+  const metric = fields.find((field) => field.startsWith("metrics."));
+  const example = `Filter, such as: ${metric ? `${metric} < 0.5 and ` : ""}${mlflow ? "age < 7d" : "branch = main"}`;
   const clear = () => setParams({ q: undefined, filter: undefined, show: undefined });
   const noMatch = <EmptyState title="No runs match"><button type="button" onClick={clear}>Show all runs</button></EmptyState>;
   const flag = (name: string, value: string) => (value.startsWith("-") ? [`${name}=${value}`] : value ? [name, value] : []);

@@ -1,9 +1,10 @@
 // The fields by which runs are filtered, sorted and shown, such as `params.lr` and `metrics.val/acc`.
 
 import type { ExperimentRun, SearchRunsResponse } from "../../api/types";
+import { isResultMetric } from "../../charts/panels";
 import { entryOf } from "../../format";
 
-const DEFAULT_PARAMS = 2;
+const DEFAULT_PARAMS = 3;
 const DEFAULT_METRICS = 3;
 
 /** Quotes a name or a value for a filter if it is not a plain word. */
@@ -28,12 +29,16 @@ export function differingParams(runs: ExperimentRun[], names: string[]): string[
   return names.filter((name) => new Set(runs.map((run) => entryOf(run.params, name))).size > 1);
 }
 
-/** Chooses columns from the most frequent fields: parameters with several values on the page, and metrics. */
+/** Chooses the columns: the parameters with the most values on the page, and the most frequent metrics, results first. */
 export function defaultFields({ items, param_names, metric_names }: SearchRunsResponse): string[] {
-  const varies = (name: string) => new Set(items.flatMap((run) => entryOf(run.params, name) ?? [])).size > 1;
+  const params = param_names
+    .map((name) => ({ name, values: new Set(items.flatMap((run) => entryOf(run.params, name) ?? [])).size }))
+    .filter(({ values }) => values > 1)
+    .sort((a, b) => b.values - a.values);
+  const metrics = metric_names.toSorted((a, b) => Number(isResultMetric(b)) - Number(isResultMetric(a)));
   return [
-    ...param_names.filter(varies).slice(0, DEFAULT_PARAMS).map((name) => fieldName("params", name)),
-    ...metric_names.slice(0, DEFAULT_METRICS).map((name) => fieldName("metrics", name)),
+    ...params.slice(0, DEFAULT_PARAMS).map(({ name }) => fieldName("params", name)),
+    ...metrics.slice(0, DEFAULT_METRICS).map((name) => fieldName("metrics", name)),
   ];
 }
 

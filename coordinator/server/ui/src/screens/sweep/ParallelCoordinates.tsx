@@ -5,8 +5,8 @@ import type { Trial } from "../../api";
 import { useWidth } from "../../charts/useWidth";
 import { isWithinBrushes, type Brushes, type Dimension } from "./dimensions";
 
-const HEIGHT = 290;
-const MARGIN = { top: 34, bottom: 14, left: 90, right: 80 };
+const HEIGHT = 300;
+const MARGIN = { top: 42, bottom: 20, left: 90, right: 80 };
 const AXIS_HEIGHT = HEIGHT - MARGIN.top - MARGIN.bottom;
 const AXIS_GAP_MIN = 110;
 /** A brush may pass the ends of its axis by this part, so that it can include the extreme values. */
@@ -91,7 +91,7 @@ export function ParallelCoordinates({ dimensions, trials, bestTask, highlight, o
           const ends = drag?.dimension === dimension.key ? [drag.from, drag.to] : brushes.get(dimension.key)?.map((end) => clamp(dimension.position(end)));
           return (
             <g key={dimension.key} class="parallel-axis" transform={`translate(${xOf(index)})`}>
-              <text class="axis-title" y={16} text-anchor="middle">{shorten(dimension.label, Math.min(22, Math.floor(gap / 7)))}<title>{dimension.label}</title></text>
+              <text class="axis-title" y={24} text-anchor="middle">{shorten(dimension.label, Math.min(22, Math.floor(gap / 7)))}<title>{dimension.label}</title></text>
               <line y1={yOf(0)} y2={yOf(1)} />
               {dimension.ticks.map(({ value, label }) => (
                 <g key={value} transform={`translate(0 ${yOf(dimension.position(value))})`}>

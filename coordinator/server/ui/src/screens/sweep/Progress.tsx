@@ -6,6 +6,7 @@ import { Card, Facts, LineChart, Segmented, Stats, type ChartSeries } from "../.
 import { formatDuration, formatNumber, formatPercent, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { seriesColor } from "../../theme";
+import { suitsLogAxis } from "./dimensions";
 
 export function Headlines({ sweep: { progress, best, gpu_ms, gpu_ms_saved, run_ms, run_ms_saved } }: { sweep: Sweep }) {
   if (!progress) return null;
@@ -17,9 +18,9 @@ export function Headlines({ sweep: { progress, best, gpu_ms, gpu_ms_saved, run_m
   return (
     <Stats
       items={[
-        [`Best ${progress.metric}`, best ? formatNumber(best.trial_value, 5) : "–", `${progress.goal === "min" ? "lower" : "higher"} is better`],
+        [`Best ${progress.metric}`, best ? formatNumber(best.trial_value) : "–", `${progress.goal === "min" ? "lower" : "higher"} is better`],
         confirmed
-          ? ["Confirmed with new seeds", formatNumber(confirmed.value, 5), plural(confirmed.runs, "run") + interval]
+          ? ["Confirmed with new seeds", formatNumber(confirmed.value), plural(confirmed.runs, "run") + interval]
           : ["Confirmation runs", progress.confirming && `${progress.confirmations_finished} of ${progress.confirmations_planned}`],
         ["Trials finished", `${progress.finished} of ${progress.planned}`, counts.filter(([, count]) => count > 0).map(([word, count]) => `${count} ${word}`).join(", ")],
         [gpu_ms > 0 ? "GPU time" : "Time in trials", used > 0 && formatDuration(used) + budget, saved > 0 && `early stopping saved about ${formatDuration(saved)}`],
@@ -36,8 +37,10 @@ function historySeries({ trials, history }: Sweep): ChartSeries[] {
     const own = finished.filter((trial) => trial.status === status && trial.value !== undefined);
     return own.length === 0 ? [] : [{ label, color, shape: "points", x: own.map(({ task }) => numbers.get(task) ?? 0), y: own.map(({ value }) => value ?? NaN) }];
   };
-  const records = history.map(({ task, trials, value }) => ({ x: numbers.get(task) ?? trials, y: value })).sort((a, b) => a.x - b.x);
-  const line = [...records, ...records.slice(-1).map(({ x, y }) => ({ x: Math.max(x, finished.length), y }))];
+  const line = finished.flatMap((_, index) => {
+    const record = history.findLast(({ task, trials }) => (numbers.get(task) ?? trials) <= index + 1);
+    return record ? [{ x: index + 1, y: record.value }] : [];
+  });
   return [
     { label: "best so far", color: seriesColor(1), shape: "steps", x: line.map(({ x }) => x), y: line.map(({ y }) => y) },
     ...points("stopped", "stopped early", "--faint"),
@@ -47,9 +50,9 @@ function historySeries({ trials, history }: Sweep): ChartSeries[] {
 
 export function BestSoFar({ sweep }: { sweep: Sweep }) {
   const series = useMemo(() => historySeries(sweep), [sweep]);
-  const [axis, setAxis] = useParam("y");
+  const [axis, setAxis] = useParam("scores", suitsLogAxis(series.flatMap(({ y }) => y)) ? "log" : "linear");
   return (
-    <Card title="Best so far" actions={<Segmented label="Y axis" options={[["", "Linear"], ["log", "Log"]]} value={axis} onChange={setAxis} />}>
+    <Card title="Best so far" actions={<Segmented label="Y axis" options={[["linear", "Linear"], ["log", "Log"]]} value={axis} onChange={setAxis} />}>
       <LineChart label="Scores in the order in which the trials finished" series={series} xLabel="trials finished:" logY={axis === "log"} height={210} />
     </Card>
   );

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import type { Sweep, Trial } from "../../api";
 import { Chip, DataTable, Elapsed, EmptyState, numberOrText, sortRows, StateBadge, type Column } from "../../components";
-import { entryOf, formatCount, formatNumber, plural } from "../../format";
+import { columnFormat, entryOf, formatCount, formatNumber, plural } from "../../format";
 import { links, useParam } from "../../router";
 import { useSelection } from "../runs/Selection";
 
@@ -30,6 +30,7 @@ interface TrialTableProps {
 export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const [limit, setLimit] = useState(ROWS_PER_PAGE);
   const [order] = useParam("sort");
+  const formatScore = columnFormat(sweep.trials.map(({ value }) => value));
   const name = (trial: Trial) => (
     <>
       <a class="run-name" href={links.logs(trial.task)} title="Show its log">#{trial.number}</a>
@@ -39,7 +40,7 @@ export function TrialTable({ label, sweep, trials, onHover }: TrialTableProps) {
   const columns: Column<Trial>[] = [
     { key: "number", title: "Trial", sort: (trial) => trial.number, render: name },
     { key: "status", title: "Status", sort: (trial) => trial.status, render: (trial) => <StateBadge state={trial.status} /> },
-    { key: "value", title: sweep.progress?.metric, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatNumber(trial.value, 5)}</b> },
+    { key: "value", title: sweep.progress?.metric, numeric: true, sort: (trial) => trial.value, render: (trial) => <b>{formatScore(trial.value)}</b> },
     ...sweep.parameters.map(paramColumn),
     { key: "note", title: "Note", wide: true, class: "muted", render: note },
     {

@@ -7,7 +7,7 @@ import { entryOf } from "../../format";
 import { joinList, splitList } from "../../routes";
 
 /** Positive values that span this ratio get a logarithmic axis. */
-const LOG_RATIO_MIN = 50;
+const LOG_RATIO_MIN = 20;
 const TICKS_MAX = 7;
 
 export interface Dimension {
@@ -22,6 +22,11 @@ export interface Dimension {
   ticks: { value: number; label: string }[];
 }
 
+export function suitsLogAxis(values: number[]): boolean {
+  const [low, high] = extent(values) ?? [0, 0];
+  return low > 0 && high / low >= LOG_RATIO_MIN;
+}
+
 function scale([low, high]: Range, isLog: boolean): Pick<Dimension, "position" | "valueAt"> {
   const [from, to] = isLog ? [Math.log10(low), Math.log10(high)] : [low, high];
   const [start, length] = to > from ? [from, to - from] : [from - 0.5, 1];
@@ -34,7 +39,7 @@ function scale([low, high]: Range, isLog: boolean): Pick<Dimension, "position" |
 function numericDimension(key: string, label: string, trials: Trial[], valueOf: Dimension["valueOf"]): Dimension {
   const values = [...new Set(trials.flatMap((trial) => valueOf(trial) ?? []))];
   const range = extent(values) ?? [0, 1];
-  const isLog = range[0] > 0 && range[1] / range[0] >= LOG_RATIO_MIN;
+  const isLog = suitsLogAxis(values);
   const ticks = values.length <= 2 || (key !== "value" && values.length <= 4 && values.length < trials.length) ? values
     : isLog ? logTicks([Math.log10(range[0]), Math.log10(range[1])], TICKS_MAX).map((exponent) => 10 ** exponent)
     : linearTicks(range, TICKS_MAX, values.every(Number.isInteger) ? 1 : 0);
