@@ -1,5 +1,6 @@
 //! Drives a real browser through the DevTools protocol over a pair of pipes.
 
+mod input;
 mod pipe;
 
 use std::path::PathBuf;
@@ -154,10 +155,16 @@ impl Browser {
         let asked = format!(
             "(() => {{ try {{ return Boolean({condition}) }} catch {{ return false }} }})()"
         );
-        while self.value(&asked) != true {
+        let params = json!({ "expression": asked, "returnByValue": true });
+        loop {
+            // An evaluation fails if the page navigates while it is under way.
+            let answer = self.call("Runtime.evaluate", params.clone());
+            if answer.as_ref().is_ok_and(|answer| answer["result"]["value"] == true) {
+                return;
+            }
             if Instant::now() >= give_up {
                 let text = self.text();
-                panic!("waited in vain for {condition}; the page: {text}");
+                panic!("timed out waiting for {condition}: {answer:?}; the page: {text}");
             }
             std::thread::sleep(POLL_INTERVAL);
         }
