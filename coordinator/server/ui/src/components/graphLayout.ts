@@ -1,8 +1,8 @@
 // Lays out a directed graph in columns from left to right.
 
-export const NODE_WIDTH = 176;
+export const NODE_WIDTH = 168;
 export const NODE_HEIGHT = 54;
-const COLUMN_GAP = 44;
+const COLUMN_GAP = 36;
 const ROW_GAP = 14;
 /** The height of the lane that an edge gets in a column that it crosses. */
 const LANE_HEIGHT = 2;
