@@ -216,6 +216,13 @@ mod tests {
     }
 
     #[test]
+    fn texts_of_the_spec_are_masked_without_any_secret() {
+        let more = ["http://host/~key".to_owned(), "~key".to_owned()];
+        let mut mask = StageSecrets::default().mask(&more).expect("patterns");
+        assert_eq!(mask.push(b"at http://host/~key/x, ~key\n"), b"at ***/x, ***\n");
+    }
+
+    #[test]
     fn a26_multiline_secret_is_masked_per_line_and_buffered_bytes_are_flushed() {
         let mut m = mask(&[("PEM", "-----BEGIN-----\nabcdefgh\nxyz\n")]);
         let mut out = m.push(b"1 abcdefgh\n2 xyz\n3 abcd");

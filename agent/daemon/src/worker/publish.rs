@@ -134,13 +134,15 @@ async fn take(
     let ended = ended(ctx, job, &spec, stopped, report)?;
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
     let told = read_stage_files(&ctx.paths, job, report).await;
-    let merged = add_merged_metrics(&ctx.paths, job, stopped, report).await;
+    if let Err(fault) = add_merged_metrics(&ctx.paths, job, stopped, report).await {
+        warn(report, format!("failed to read TensorBoard and MLflow metrics: {}", fault.reason));
+    }
     if let Outcome::Ended { cause, reason } = ended {
         let described =
             outcome::built_in_failure(&spec, report).filter(|_| cause == Cause::Failure);
         return Err(described.unwrap_or(WorkerFailure { cause, reason }));
     }
-    told.and(merged)?;
+    told?;
     let root = job.folder(&ctx.paths).join(directory::SPACE);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         warn(report, warning);

@@ -27,6 +27,8 @@ use crate::worker::metrics::read_metrics_chunk;
 /// The file of merged points, in a worker's directory.
 pub(crate) const MERGED_POINTS_FILE: &str = "merged-points";
 const PROGRESS_FILE: &str = "merged-progress";
+/// Lines are collected up to this size, because each append saves the offsets of all files.
+const APPEND_BYTES: usize = 4 << 20;
 /// The pause after a search for event files, as a multiple of its duration. It limits the search of
 /// a huge directory to 1% of a core.
 const SEARCH_PAUSE_FACTOR: u32 = 100;
@@ -114,9 +116,7 @@ impl MetricMerger {
 
     /// Merges `gpu_lines` and what a running stage has logged since the last call.
     pub(super) fn poll(&mut self, gpu_lines: &[u8]) -> MergedSummary {
-        if !gpu_lines.is_empty() {
-            self.append(gpu_lines, false);
-        }
+        self.append(gpu_lines, false);
         self.read_sources(false)
     }
 
@@ -150,7 +150,7 @@ impl MetricMerger {
     /// remembered. Returns whether more are waiting.
     fn read_round(&mut self, space: Option<&RootDir>, is_final: bool) -> bool {
         let mut has_more = self.read_stage_file();
-        let mut points = Vec::new();
+        let (mut points, mut lines) = (Vec::new(), Vec::new());
         let MergeProgress { inbox_offset, notes, .. } = &mut self.progress;
         match self.inbox.read(&self.folder, inbox_offset, &mut points) {
             Ok(more) => has_more |= more,
@@ -159,16 +159,20 @@ impl MetricMerger {
             }),
             Err(_) => {}
         }
-        self.merge(&mut points);
-        let Some(space) = space else { return has_more };
+        self.merge(&mut points, &mut lines);
         for index in 0..self.progress.event_files.len() {
+            let Some(space) = space else { break };
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
             let started_ms = self.started_ms;
             let mut read =
                 EventFileRead { space, started_ms, is_final, notes, points: &mut points };
             has_more |= event_files[index].read(&mut read);
-            self.merge(&mut points);
+            self.merge(&mut points, &mut lines);
+            if lines.len() >= APPEND_BYTES {
+                self.append(&std::mem::take(&mut lines), true);
+            }
         }
+        self.append(&lines, true);
         has_more
     }
 
@@ -183,14 +187,14 @@ impl MetricMerger {
         !bytes.is_empty()
     }
 
-    fn merge(&mut self, points: &mut Vec<MetricPoint>) {
-        let (notes, mut lines) = (&mut self.progress.notes, Vec::new());
+    fn merge(&mut self, points: &mut Vec<MetricPoint>, lines: &mut Vec<u8>) {
+        let notes = &mut self.progress.notes;
         for point in points.drain(..) {
             if !self.latest.admits(&point.name, notes) {
                 continue;
             }
             match self.duplicates.check(&point) {
-                PointVerdict::Keep => point.write_line(self.latest.record(&point), &mut lines),
+                PointVerdict::Keep => point.write_line(self.latest.record(&point), lines),
                 PointVerdict::Duplicate => {}
                 PointVerdict::SharedTag => notes.add(MergeFault::SharedTag, || {
                     format!(
@@ -201,13 +205,10 @@ impl MetricMerger {
                 }),
             }
         }
-        if !lines.is_empty() {
-            self.append(&lines, true);
-        }
     }
 
     fn append(&mut self, lines: &[u8], has_metrics: bool) {
-        if self.is_unwritable {
+        if self.is_unwritable || lines.is_empty() {
             return;
         }
         let before = (self.progress.bytes, self.progress.metric_bytes);

@@ -185,6 +185,18 @@ fn flood_of_names_warns_once_and_leaves_known_metrics_intact() {
 }
 
 #[test]
+fn flood_of_event_files_warns_once() {
+    let worker = TestWorker::new();
+    for step in 1..=1_001 {
+        worker.append(&format!("work/{step}.tfevents"), &worker.event(step, "loss", 0.5));
+    }
+    let summary = worker.merger().finish();
+    let said = warnings(&summary);
+    assert!(said.len() == 1 && said[0].contains("more than 1000 TensorBoard"), "{said:?}");
+    assert_eq!(worker.series(&summary).len(), 1_000);
+}
+
+#[test]
 fn stage_file_wins_over_other_sources_of_its_metrics() {
     let worker = TestWorker::new();
     worker.append("run/metrics.jsonl", b"{\"loss\": 0.25, \"step\": 3}\n");
