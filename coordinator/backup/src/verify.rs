@@ -5,6 +5,7 @@ use std::path::Path;
 
 use runyard_blobs::segment::SegmentManifest;
 use runyard_blobs::store::StoreFiles;
+use runyard_blobs::tree::{TreeLimits, is_tree_complete};
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_consensus::StateMachine as _;
 use runyard_datadir::blob_dir::parse_location;
@@ -174,6 +175,22 @@ fn find_blobs(state: &State, dir: &Path) -> Result<BlobCheckReport, BackupError>
     Ok(found)
 }
 
+/// Like [`BlobStore::has_tree`], without the limits on uploads, which a project's tracking data can
+/// outgrow.
+fn has_tree_of_any_size(
+    store: &BlobStore,
+    project: &ProjectName,
+    root: Digest,
+) -> Result<bool, StoreError> {
+    let most = u64::MAX;
+    let limits = TreeLimits { entries: most, bytes: most, path_bytes: most, ..Default::default() };
+    let has = |chunk: &Digest| store.find_missing(project, &[*chunk]).is_empty();
+    match is_tree_complete(&store.source(project), root, limits, has) {
+        Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
+        answer => answer,
+    }
+}
+
 fn has(
     store: &BlobStore,
     project: &ProjectName,
@@ -181,7 +198,7 @@ fn has(
     shape: BlobKind,
 ) -> Result<bool, StoreError> {
     match shape {
-        BlobKind::Tree => store.has_tree(project, digest),
+        BlobKind::Tree => has_tree_of_any_size(store, project, digest),
         BlobKind::Blob => Ok(store.find_missing(project, &[digest]).is_empty()),
         BlobKind::Manifest => {
             let mut next = Some(digest);

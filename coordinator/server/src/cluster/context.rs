@@ -6,6 +6,7 @@ use runyard_blobs::BlobStore;
 use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
+use runyard_tracking::TrackingStore;
 
 use super::blob_migration::BlobMigration;
 use super::raft_transport::PeerTransport;
@@ -20,6 +21,8 @@ pub(crate) struct ClusterContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
+    /// What MLflow clients have logged.
+    pub(crate) tracking: TrackingStore,
     pub(crate) group: Arc<ClusterIdentity>,
     /// This coordinator's audit log.
     pub(crate) audit: Arc<AuditLog>,

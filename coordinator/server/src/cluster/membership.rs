@@ -37,6 +37,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
         replicated.consensus().allow_two(allows_two);
         let due = next(&replicated);
         if due == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
+            crate::tracking::prepare_hand_over(&ctx.tracking).await;
             // The next leader will remove this peer.
             replicated.consensus().hand_over();
         } else if let Some(change) = due {

@@ -9,6 +9,7 @@ use runyard_leader::soft_state::LeaderSoftState;
 use runyard_pki::identity::ClusterIdentity;
 use runyard_proto::agent::CheckReport;
 use runyard_replication::ReplicatedState;
+use runyard_tracking::TrackingStore;
 
 use crate::agents::callbacks::PendingCallbacks;
 use crate::agents::connectivity::ConnectivityMonitor;
@@ -23,6 +24,8 @@ pub(crate) struct ControllerContext {
     pub(crate) replicated: ReplicatedState,
     pub(crate) live: Arc<LeaderSoftState>,
     pub(crate) store: Arc<BlobStore>,
+    /// What MLflow clients have logged.
+    pub(crate) tracking: TrackingStore,
     /// Requests waiting for an agent's check report.
     pub(crate) checkups: Arc<PendingCallbacks<CheckReport>>,
     /// Lookups of mount fingerprints and image digests.

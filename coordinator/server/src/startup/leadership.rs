@@ -81,7 +81,9 @@ async fn lead(
         ctx = lead_without_store(base, number), if has_bucket(base) => (ctx, true),
         never = reach.step_down_when_ineligible(able) => match never {},
     };
-    let ctx = ServerContext { replicated: ctx.replicated.in_term(number), ..ctx };
+    let replicated = ctx.replicated.in_term(number);
+    let tracking = crate::tracking::open(&replicated, &ctx.store);
+    let ctx = ServerContext { replicated, tracking, ..ctx };
     let tracker = TaskTracker::new();
     let router = begin(&ctx, base, &tracker, term).await;
     drop(runyard_transport::task::spawn(

@@ -127,12 +127,15 @@ impl PeerListener {
         links.attach(&base.replicated, &base.disks);
         let (close, replicated, mut seen) =
             (closing.clone(), base.replicated.clone(), leaders.clone());
-        let store = Arc::clone(&base.store);
+        let (store, tracking) = (Arc::clone(&base.store), Arc::clone(&base.leader_tracking));
         drop(task::spawn("hand-over", async move {
             stop.cancelled().await;
             // A failure only costs cache misses.
             let flushed = tokio::task::spawn_blocking(move || store.flush_actions());
             let _ = tokio::time::timeout(FLUSH_MAX, flushed).await;
+            if let Some(tracking) = tracking.load_full() {
+                crate::tracking::prepare_hand_over(&tracking).await;
+            }
             hand_over(&replicated, &mut seen).await;
             close.cancel();
         }));

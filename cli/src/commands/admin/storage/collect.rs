@@ -18,7 +18,8 @@ pub(super) struct Args {
     #[arg(long)]
     dry_run: bool,
     /// Spare unreferenced data that was uploaded or used within this time. With a short one, uploads
-    /// in progress may have to be repeated [default: 24h]
+    /// in progress may have to be repeated. With 0s, deleted MLflow runs can no longer be restored
+    /// [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = parse_grace)]
     grace: Option<Duration>,
 }

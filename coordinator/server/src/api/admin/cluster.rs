@@ -98,6 +98,7 @@ pub(crate) async fn transfer_leader(
 ) -> Result<StatusResponse, Status> {
     authentication::user(&ctx.replicated, &request)?;
     let TransferLeaderRequest { from, to } = request.get_ref();
+    crate::tracking::prepare_hand_over(&ctx.tracking).await;
     admin::transfer(&ctx.cluster_context(), from, to)?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }

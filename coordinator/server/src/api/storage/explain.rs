@@ -174,6 +174,9 @@ fn keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
             Some(BlobOwner::Run(_) | BlobOwner::Task(_)) => {
                 (u64::MAX, "`runyard rm`".to_owned(), None)
             }
+            Some(BlobOwner::Tracking) => {
+                (u64::MAX, "its MLflow run or model is deleted, or `runyard rm`".to_owned(), None)
+            }
             Some(BlobOwner::Trigger(_)) => {
                 (u64::MAX, "the trigger is replaced or removed".to_owned(), None)
             }

@@ -116,6 +116,8 @@ impl MoveAttempt {
         if let Err(why) = blocking("upload the stage cache", flush).await {
             tracing::warn!(%why, "the newest entries of the stage cache are not moved");
         }
+        // The coordinator restarts after this, so points must not wait in memory meanwhile.
+        self.ctx.tracking.close().await;
         // An unacknowledged upload may still land in the old store and be missed by the copy, so
         // nothing may be reported as present from now on. Resigning does not lift this for a later
         // term.

@@ -18,6 +18,7 @@ use super::{condemned, pause_point};
 use crate::controllers::context::ControllerContext;
 use crate::grpc_status::{self, status};
 use crate::storage_roots::{self, StorageRoot};
+use crate::tracking;
 
 pub(super) async fn run(
     ctx: &ControllerContext,
@@ -32,6 +33,8 @@ pub(super) async fn run(
         if let Err(error) = storage_roots::expire(&ctx.replicated, project).await {
             tracing::warn!(%project, error = error.message(), "failed to expire old data");
         }
+        let keep_deleted = if grace.is_zero() { grace } else { tracking::KEEP_DELETED };
+        tracking::purge(&ctx.tracking, project, keep_deleted).await;
     }
     // Blocking steps end soon after this future is dropped.
     let stop = CancellationToken::new();
