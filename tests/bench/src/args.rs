@@ -42,9 +42,24 @@ pub(crate) struct Args {
     /// Number of files, for `many-files`
     #[arg(long, value_name = "N", default_value_t = 1_000_000)]
     pub(crate) many_files: u64,
+    /// Number of runs, for `compare`
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub(crate) compared_runs: usize,
+    /// Points of each run's curve, for `compare`
+    #[arg(long, value_name = "N", default_value_t = 100_000)]
+    pub(crate) curve_points: usize,
+    /// Number of pipeline runs, for `search`
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    pub(crate) searched_runs: usize,
     /// The DVC program, for `datasets`: a name on the PATH, or an absolute path
     #[arg(long, value_name = "PATH", default_value = "dvc")]
     pub(crate) dvc: PathBuf,
+    /// A Python interpreter with `mlflow` installed, for `tracking` and `compare`
+    #[arg(long, value_name = "PATH", default_value = "python3")]
+    pub(crate) mlflow: PathBuf,
+    /// Number of MLflow runs to search, for `tracking`
+    #[arg(long, value_name = "N", default_value_t = 10_000)]
+    pub(crate) tracked_runs: usize,
     /// Seconds to stay idle for `idle`, and to work for `overhead`
     #[arg(long, value_name = "SECONDS", default_value_t = 60)]
     pub(crate) idle: u64,
@@ -106,6 +121,12 @@ pub(crate) enum Benchmark {
     ManyFiles,
     /// `runyard lineage` over 10,000 versions
     Lineage,
+    /// Drawing the curves of 100 long runs, compared with reading them from `mlflow server`
+    Compare,
+    /// `runyard ps --where` over 10,000 runs
+    Search,
+    /// MLflow's `log_metric` and run search, compared with `mlflow server`
+    Tracking,
     /// Memory and CPU usage when idle
     Idle,
     /// Memory of a coordinator after few and after many finished tasks

@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::BenchError;
 use crate::args::Args;
 use crate::client::BenchClient;
+use crate::mlflow_client::MlflowClient;
 use crate::processes;
 
 /// Timeout for a process to become ready.
@@ -73,6 +74,12 @@ impl BenchCluster {
         let token: UserToken =
             self.token.parse().map_err(|_| "the admin's token cannot be read")?;
         BenchClient::connect(std::slice::from_ref(&self.address), TrustAnchor::Ca(ca), &token).await
+    }
+
+    /// Returns a client of the MLflow protocol, as the admin.
+    pub(crate) fn mlflow_client(&self) -> Result<MlflowClient, BenchError> {
+        let ca_pem = std::fs::read(self.root.join("ca.pem"))?;
+        MlflowClient::of_coordinator(&self.address, &ca_pem, &self.token)
     }
 
     /// Returns a CLI command that runs in `dir` as the admin, with a cache of this cluster's own.

@@ -12,6 +12,7 @@ mod benchmarks;
 mod client;
 mod cluster;
 mod load;
+mod mlflow_client;
 mod payload;
 mod processes;
 mod stats;

@@ -2,6 +2,7 @@
 
 mod blobs;
 mod commit;
+mod compare;
 mod container;
 mod datasets;
 mod failover;
@@ -21,9 +22,11 @@ mod profile;
 mod replace;
 mod repositories;
 mod restart;
+mod search;
 mod stall;
 mod start;
 mod tasks;
+mod tracking;
 mod watch;
 
 use std::process::ExitCode;
@@ -45,6 +48,9 @@ pub(crate) async fn run(args: &Args) -> ExitCode {
         Benchmark::Datasets,
         Benchmark::ManyFiles,
         Benchmark::Lineage,
+        Benchmark::Compare,
+        Benchmark::Search,
+        Benchmark::Tracking,
         Benchmark::Idle,
         Benchmark::Memory,
         Benchmark::Start,
@@ -91,6 +97,9 @@ async fn one(row: Benchmark, args: &Args) -> Result<(), BenchError> {
         Benchmark::S3 => object_store::measure(args).await,
         Benchmark::Datasets => datasets::measure_speed(args).await,
         Benchmark::ManyFiles => datasets::measure_memory(args).await,
+        Benchmark::Tracking => tracking::measure(args).await,
+        Benchmark::Compare => compare::measure(args).await,
+        Benchmark::Search => search::measure(args).await,
         Benchmark::Idle => idle::measure(args).await,
         Benchmark::Memory => memory::measure(args).await,
         Benchmark::Start => start::measure(args).await,
