@@ -10,15 +10,15 @@ use serde_json::Value;
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 pub(super) const TOKEN: &str = "first-token-5d41402abc4b";
-pub(super) const FILE: &str = "runyard.yaml";
+pub(crate) const FILE: &str = "runyard.yaml";
 pub(super) const MAIN: &str = "refs/heads/main";
 
-pub(super) fn start_cluster() -> Cluster {
+pub(crate) fn start_cluster() -> Cluster {
     Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).start()
 }
 
 /// Returns the pipeline `name`, with `on_pull` as its pull request trigger.
-pub(super) fn pipeline(name: &str, on_pull: &str, stages: &str) -> String {
+pub(crate) fn pipeline(name: &str, on_pull: &str, stages: &str) -> String {
     format!(
         "version: 1\nname: {name}\ntriggers: {{ pull_request: {{ {on_pull} }} }}\n\
          defaults: {{ resources: {{ cpu: 0.1 }} }}\nstages:\n{stages}"
@@ -47,7 +47,7 @@ fn git(dir: &Path, args: &[&str]) -> String {
 }
 
 /// A repository whose pipeline has the same name, and whose credential is the secret `FORGE`.
-pub(super) struct Repository<'a> {
+pub(crate) struct Repository<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) forge: MockForge,
     kind: MockKind,
@@ -71,7 +71,7 @@ impl<'a> Repository<'a> {
     }
 
     /// Creates and connects the repository.
-    pub(super) fn connect(
+    pub(crate) fn connect(
         cluster: &'a Cluster,
         kind: MockKind,
         name: &'a str,
@@ -119,7 +119,7 @@ impl<'a> Repository<'a> {
 
     /// Opens a pull request that changes `files`, polls, and returns the pull request's number.
     #[track_caller]
-    pub(super) fn open(&self, fields: MockPullRequest, files: &[(&str, &str)]) -> u64 {
+    pub(crate) fn open(&self, fields: MockPullRequest, files: &[(&str, &str)]) -> u64 {
         self.push(&fields.source_ref(), files);
         let number = self.forge.open_pull_request(fields);
         self.poll();
@@ -136,7 +136,7 @@ impl<'a> Repository<'a> {
 
     /// Returns the only run of a pull request's head.
     #[track_caller]
-    pub(super) fn run_of(&self, number: u64) -> String {
+    pub(crate) fn run_of(&self, number: u64) -> String {
         let mut runs = self.runs_of(&self.forge.head(number));
         assert_eq!(runs.len(), 1, "{}", self.cli(&["repos", "get", self.name]));
         runs.remove(0)
@@ -153,7 +153,7 @@ impl<'a> Repository<'a> {
     /// Waits until a pull request's head has a status in `state`, as GitHub spells it, whose
     /// description contains `part`.
     #[track_caller]
-    pub(super) fn wait_status(&self, number: u64, state: &str, part: &str) -> MockStatus {
+    pub(crate) fn wait_status(&self, number: u64, state: &str, part: &str) -> MockStatus {
         let (commit, context) = (self.forge.head(number), format!("runyard/{}", self.name));
         let state =
             if (self.kind, state) == (MockKind::GitLab, "failure") { "failed" } else { state };

@@ -6,7 +6,7 @@ mod git_repo;
 mod gitea;
 mod gitea_project;
 mod gitea_server;
-mod mock_forge;
+pub(crate) mod mock_forge;
 mod pull_requests;
 mod pushes;
 mod schedules;

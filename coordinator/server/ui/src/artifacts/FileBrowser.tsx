@@ -54,6 +54,12 @@ function DirectoryView({ source, directory }: { source: string; directory: strin
   // Only an MLflow run's files can change.
   const options = { intervalMs: source.startsWith("mlflow:") ? 15_000 : 0, keepPrevious: true };
   const query = useQuery(["files", source, directory, pages], (signal) => listFiles(source, directory, pages, selected, signal), options);
+  const files = query.data?.items.filter((item) => !item.is_dir).map(({ name, bytes }) => ({ source, directory, name, bytes })) ?? [];
+  const images = files.filter(({ name }) => fileKind(name) === "image");
+  const first = defaultFile(files.map(({ name }) => name)) ?? "";
+  const isGallery = !selected && fileKind(first) === "image" && images.length > 1;
+  const current = isGallery ? "" : selected || first;
+  const file = files.find(({ name }) => name === current);
   const segments = directory.split("/").filter(Boolean);
   return (
     <div class="file-browser">
@@ -66,7 +72,7 @@ function DirectoryView({ source, directory }: { source: string; directory: strin
         </nav>
         <nav class="item-list" aria-label="Files">
           {query.data?.items.toSorted((a, b) => Number(b.is_dir) - Number(a.is_dir)).map(({ name, is_dir, bytes }) => (
-            <a key={name} href={is_dir ? hrefOf(joinPath(directory, name)) : hrefOf(directory, name)} aria-current={name === selected ? "true" : undefined}>
+            <a key={name} href={is_dir ? hrefOf(joinPath(directory, name)) : hrefOf(directory, name)} aria-current={name === current ? "true" : undefined}>
               <Icon name={is_dir ? "folder" : "file"} />
               <span class="truncate grow" title={name}>{name}</span>
               {!is_dir && <span class="muted small nowrap">{formatBytes(bytes)}</span>}
@@ -77,29 +83,14 @@ function DirectoryView({ source, directory }: { source: string; directory: strin
       </div>
       <div class="file-pane">
         <Loaded query={query}>
-          {({ items }) => (
-            <DirectoryContent
-              files={items.filter((item) => !item.is_dir).map(({ name, bytes }) => ({ source, directory, name, bytes }))}
-              hasFolders={items.some((item) => item.is_dir)}
-              selected={selected}
-            />
-          )}
+          {({ items }) => isGallery ? <Gallery images={images} />
+            : file ? <FilePreview key={file.name} file={file} />
+            : selected ? <EmptyState title="File not found">The list of this directory has no file named {selected}.</EmptyState>
+            : <EmptyState title={items.length > 0 ? "Choose a folder" : "No files"} />}
         </Loaded>
       </div>
     </div>
   );
-}
-
-function DirectoryContent({ files, hasFolders, selected }: { files: StoredFile[]; hasFolders: boolean; selected: string }) {
-  const name = selected || defaultFile(files.map((file) => file.name));
-  const file = files.find((candidate) => candidate.name === name);
-  if (!file) {
-    if (selected) return <EmptyState title="File not found">The list of this directory has no file named {selected}.</EmptyState>;
-    return hasFolders ? <EmptyState title="Choose a folder">This directory has only folders.</EmptyState> : <EmptyState title="No files" />;
-  }
-  const images = files.filter((candidate) => fileKind(candidate.name) === "image");
-  if (!selected && fileKind(file.name) === "image" && images.length > 1) return <Gallery images={images} />;
-  return <FilePreview key={file.name} file={file} />;
 }
 
 function Gallery({ images }: { images: StoredFile[] }) {

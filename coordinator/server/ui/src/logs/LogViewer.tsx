@@ -7,12 +7,16 @@ import { ErrorBox, Icon, Notice, SearchInput } from "../components";
 import { formatCount, plural } from "../format";
 import { hrefWith, setParams, useParam } from "../router";
 import { useLogBuffer, useLogSearch } from "./hooks";
+import { markMatches, visibleText } from "./ansi";
+import { AnsiText } from "./AnsiText";
 import type { LineRange } from "./buffer";
 import { formatLineRange, parseLineRange, ROW_HEIGHT, ScrollGeometry } from "./geometry";
 import { FOLLOW, LogRows } from "./LogRows";
 
 /** Rows shown above a linked line. */
 const CONTEXT_ROWS = 6;
+/** Rows do not wrap, so a selected line of this length is also shown whole below them. */
+const WRAPPED_CHARS_MIN = 120;
 
 /** Give it `worker` as its key. `children` start the toolbar. */
 export function LogViewer({ worker, children }: { worker: string; children?: ComponentChildren }) {
@@ -24,6 +28,7 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
   const [viewportHeight, setViewportHeight] = useState(600);
   const { buffer, error, retry } = useLogBuffer(worker, (total) => new ScrollGeometry(total, viewportHeight).rows(offset));
   const geometry = new ScrollGeometry(buffer.total, viewportHeight);
+  const selectedSpans = selection && selection.end - selection.start === 1 ? buffer.line(selection.start)?.spans : undefined;
 
   const reveal = ({ start, end }: LineRange) => {
     const firstVisible = Math.ceil(geometry.clamp(offset) / ROW_HEIGHT);
@@ -32,6 +37,14 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
   useLayoutEffect(() => {
     if (selection && buffer.isLoaded) reveal(selection);
   }, [line]);
+  // The wrapped copy of a long line takes space from the rows, and must not cover that line.
+  const lastGeometry = useRef(geometry);
+  useLayoutEffect(() => {
+    const last = lastGeometry.current;
+    const wasVisible = selection && last.reveal(selection.start, offset) === last.clamp(offset);
+    if (wasVisible && buffer.isLoaded && offset !== FOLLOW && viewportHeight < last.viewportHeight) reveal(selection);
+    lastGeometry.current = geometry;
+  });
   // A link names the worker, so that it still leads to the same line after a retry.
   const linkTo = (range: LineRange) => ({ task: worker, line: formatLineRange(range) });
   const select = (range: LineRange) => {
@@ -48,7 +61,7 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
       <div class="log-toolbar">
         {children}
         <span class="grow" />
-        <LogFinder worker={worker} text={find} total={buffer.total} line={selection?.start} onFind={(start) => select({ start, end: start + 1 })} />
+        <LogFinder worker={worker} text={find} total={buffer.isLoaded ? buffer.total : undefined} line={selection?.start} onFind={(start) => select({ start, end: start + 1 })} />
         <button type="button" aria-pressed={times !== ""} onClick={() => setTimes(times ? "" : "1")}>Timestamps</button>
         {buffer.isLoaded && !buffer.isComplete && <button type="button" aria-pressed={offset === FOLLOW} onClick={toggleFollow}>Follow</button>}
         <a class="button" href={apiUrl(`log-file/${worker}`)} download title="Download the log" aria-label="Download the log"><Icon name="download" /></a>
@@ -70,9 +83,12 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
         highlight={find}
         showTimes={times !== ""}
       />
+      {selectedSpans && visibleText(selectedSpans).length >= WRAPPED_CHARS_MIN && (
+        <div class="terminal log-wrapped" role="region" aria-label="The selected line" tabIndex={0}><AnsiText spans={markMatches(selectedSpans, find)} /></div>
+      )}
       <div class="log-status">
         <span class="number">{buffer.isLoaded ? `${plural(buffer.total, "line")} · ${buffer.isComplete ? "complete" : "live"}` : error ? "" : "Loading…"}</span>
-        <span class="grow truncate log-hint">Click a line number to link to it, and shift-click for a range</span>
+        <span class="grow truncate log-hint">Click a line number for its link and its whole text; shift-click for a range</span>
         <button type="button" class="quiet" onClick={() => setOffset(0)}><Icon name="up" size={12} /> Start</button>
         <button type="button" class="quiet" onClick={() => setOffset(FOLLOW)}><Icon name="down" size={12} /> End</button>
       </div>
@@ -83,7 +99,8 @@ export function LogViewer({ worker, children }: { worker: string; children?: Com
 interface LogFinderProps {
   worker: string;
   text: string;
-  total: number;
+  /** Unknown until the log has loaded. */
+  total: number | undefined;
   /** The index of the selected line. */
   line: number | undefined;
   onFind: (line: number) => void;
@@ -91,7 +108,7 @@ interface LogFinderProps {
 
 /** The search field. Enter goes to the next match, and Shift+Enter to the previous one. */
 function LogFinder({ worker, text, total, line, onFind }: LogFinderProps) {
-  const { search, isSearching, error } = useLogSearch(worker, text, total);
+  const { search, isSearching, error } = useLogSearch(worker, text, total ?? 0);
   const { matches } = search;
   /** The text whose first match is shown when it arrives. A link to a line keeps that line. */
   const pendingText = useRef(line === undefined ? text : undefined);
@@ -117,7 +134,7 @@ function LogFinder({ worker, text, total, line, onFind }: LogFinderProps) {
   return (
     <div class="log-finder" role="search" onKeyDown={handleKey}>
       <span class={`log-matches number ${error ? "bad" : "muted"}`} role="status">
-        {text && (error ? `The search failed: ${error.message}` : matches.length > 0 ? found : isSearching ? "Searching…" : "No matches")}
+        {text && total !== undefined && (error ? `The search failed: ${error.message}` : matches.length > 0 ? found : isSearching ? "Searching…" : "No matches")}
       </span>
       {matches.length > 0 && (
         <>

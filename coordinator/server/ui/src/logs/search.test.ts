@@ -15,10 +15,9 @@ async function finish(search: LogSearch, total: number): Promise<void> {
 }
 
 test("a growing log is searched on, without duplicates", async () => {
-  const matches = [2, 9];
-  const search = searchIn(matches);
+  const search = searchIn([2, 9, 15]);
   await finish(search, 10);
-  matches.push(15);
+  assert.deepEqual(search.matches, [2, 9]);
   await finish(search, 20);
   assert.deepEqual(search.matches, [2, 9, 15]);
   assert.deepEqual([search.neighbor(undefined, 1), search.neighbor(2, 1), search.neighbor(15, 1)], [2, 9, 2]);

@@ -32,8 +32,9 @@ export class LogSearch {
   async advance(total: number): Promise<void> {
     const { matches, next_from } = await this.read(this.nextFrom, MATCHES_PER_REQUEST);
     const known = this.matches.at(-1) ?? -1;
-    this.matches = [...this.matches, ...matches.filter((line) => line > known)].slice(0, MATCHES_MAX);
-    if (typeof next_from === "number" && next_from > this.nextFrom) {
+    // The log may have grown beyond what the viewer can show. Those matches are found again later.
+    this.matches = [...this.matches, ...matches.filter((line) => line > known && line < total)].slice(0, MATCHES_MAX);
+    if (typeof next_from === "number" && next_from > this.nextFrom && next_from < total) {
       this.nextFrom = next_from;
     } else {
       // The last line may still grow, so the next search includes it.

@@ -2,7 +2,7 @@
 
 import { useRpc, type ResourceHolder, type Run, type WhyResponse } from "../../api";
 import { Facts, StateIcon, toneOf } from "../../components";
-import { formatBytes, formatCount, plural } from "../../format";
+import { formatBytes, formatCount, formatTime, plural } from "../../format";
 import { LogTail } from "../../logs/LogTail";
 import { links } from "../../router";
 import { currentProject } from "../../session";
@@ -19,9 +19,10 @@ const VERBS: Record<string, string> = {
   unknown: "is on a node that is not responding",
 };
 
-/** Shows a message of the coordinator, with its `quoted` parts as code. */
+/** Shows a message of the coordinator, with its `quoted` parts as code and its times in the local time zone. */
 export function Message({ text }: { text: string }) {
-  return <span class="run-message">{text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 === 1 ? <code>{part}</code> : part))}</span>;
+  const localize = (part: string) => part.replace(/\d{4}-\d\d-\d\dT\d\d:\d\d:[\d.]+Z/g, (time) => (Date.parse(time) ? formatTime(Date.parse(time)) : time));
+  return <span class="run-message">{text.split(/`([^`\n]+)`/).map((part, index) => (index % 2 === 1 ? <code>{part}</code> : localize(part)))}</span>;
 }
 
 export function Explanation({ run, finding: { target, stage, task, alike } }: { run: Run; finding: Finding }) {
@@ -34,7 +35,8 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
   const worker = hasFailed(subject) ? why?.log : state === "running" ? defaultWorker(attempt)?.key : undefined;
   const step = state === "starting" && attempt?.workers.find(({ detail }) => detail)?.detail;
   const earlier = !isFinal(subject) && task?.attempts.findLast(({ outcome }) => outcome && outcome !== "succeeded");
-  const sentence = why?.sentence.replace(/^it (failed|ended in an infrastructure error): /, "") ?? subject.reason;
+  // The heading has the outcome, and the line about the attempt has the exit code.
+  const sentence = why?.sentence.replace(/^it (failed|ended in an infrastructure error): (exit status (\d+)\n(?=.*exit code \3\b))?/, "") ?? subject.reason;
   return (
     <section class={`card run-finding tone-${state === "queued" ? "warn" : toneOf(state)}`}>
       <div class="row">
@@ -44,6 +46,7 @@ export function Explanation({ run, finding: { target, stage, task, alike } }: { 
           {alike > 0 && <a class="run-alike" href={links.run(run.name, { stage: stage.name, state: task?.trial || state })}>and {formatCount(alike)} more like it</a>}
         </h2>
         {stage.sweep && <a class="button" href={links.sweep(`${run.name}/${stage.name}`)}>Open the sweep</a>}
+        {stage.kind === "deploy" && <a class="button" href={links.deployment()}>Deployments</a>}
         {worker && <a class={hasFailed(subject) ? "button primary" : "button"} href={links.logs(worker)}>Open the log</a>}
         {hasFailed(subject) && canRetry(run) && !stage.name.includes(".") && <RetryButton run={run} stage={stage.name} />}
       </div>

@@ -3,6 +3,7 @@ import type { Run } from "../../api";
 import { Age, Elapsed, Icon } from "../../components";
 import { formatDuration } from "../../format";
 import { describeTrigger, forgeLinks } from "./origin";
+import { sortedEntries } from "./tasks";
 import { formatMoney } from "./usage";
 
 function ForgeLink({ url, children }: { url: string | undefined; children: ComponentChildren }) {
@@ -14,6 +15,7 @@ export function Headline({ run }: { run: Run }) {
   const { git, trigger } = run;
   const forge = forgeLinks(git, trigger?.pull_request ?? 0);
   const cost = formatMoney(run.cost_micros);
+  const params = sortedEntries(run.params).map(([name, value]) => `${name}=${value}`).join(" ");
   return (
     <>
       {git?.subject && <p class="run-subject">{git.subject}</p>}
@@ -30,6 +32,7 @@ export function Headline({ run }: { run: Run }) {
         {run.started_ms > 0 && run.ended_ms !== run.started_ms && <li><Icon name="clock" /> <Elapsed startedMs={run.started_ms} endedMs={run.ended_ms} /></li>}
         {run.device_ms > 0 && <li>{formatDuration(run.device_ms)} of GPU time</li>}
         {cost && <li>{cost}</li>}
+        {params && <li class="truncate grow run-params" title={params}><code>{params}</code></li>}
       </ul>
     </>
   );

@@ -4,10 +4,10 @@ import { useRef } from "preact/hooks";
 import type { Run } from "../../api";
 import { Card, Elapsed, EmptyState, StateIcon } from "../../components";
 import { LogViewer } from "../../logs/LogViewer";
-import { hrefWith, navigate, useParam } from "../../router";
+import { hrefWith, links, navigate, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { SideList, type SideListItem } from "./SideList";
-import { allTasks, attemptNumber, attemptState, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
+import { allTasks, attemptNumber, attemptState, cachedAttempt, defaultLogTask, defaultWorker, findByKey, isFinal, shortKey, taskName, taskState, type TaskSelection } from "./tasks";
 
 function hrefOf(key: string): string {
   return hrefWith({ task: key, line: undefined });
@@ -77,7 +77,14 @@ function TaskLog({ selection }: { selection: TaskSelection }) {
 
 function NoLog({ selection: { stage, task } }: { selection: TaskSelection }) {
   const name = taskName(task);
-  if (task.cached) return <EmptyState title={`${name} was restored from the cache`}>It did not run, so it has no log. <Message text={task.cache_reason} /></EmptyState>;
+  if (task.cached) {
+    const origin = cachedAttempt(task);
+    return (
+      <EmptyState title={`${name} was restored from the cache`}>
+        {origin ? <>Its result comes from {origin}. <a href={links.logs(origin)}>Open that log</a></> : <Message text={task.cache_reason} />}
+      </EmptyState>
+    );
+  }
   if (stage.kind === "gate" || stage.kind === "deploy") {
     return <EmptyState title={`A ${stage.kind} stage has no log`}><Message text={task.reason} /> <a href={hrefWith({ tab: undefined })}>See its details</a></EmptyState>;
   }

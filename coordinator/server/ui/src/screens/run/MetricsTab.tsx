@@ -3,7 +3,7 @@
 import type { Run } from "../../api";
 import { MetricCharts } from "../../components";
 import { links, useParam } from "../../router";
-import { attemptNumber, isFinal, shortKey, taskName } from "./tasks";
+import { attemptNumber, isSettled, shortKey, taskName } from "./tasks";
 
 /** The tasks of a larger stage are reached from their own details. */
 const LISTED_TASKS_MAX = 50;
@@ -29,7 +29,7 @@ export function MetricsTab({ run }: { run: Run }) {
         <span class="grow" />
         <a class="button" href={links.runs({ select: run.name })}>Compare with other runs</a>
       </div>
-      <MetricCharts targets={[target]} live={!isFinal(run)} />
+      <MetricCharts targets={[target]} live={!isSettled(run)} />
     </div>
   );
 }

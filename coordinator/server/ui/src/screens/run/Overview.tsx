@@ -9,10 +9,11 @@ import { GateSummary } from "../gate";
 import { ApprovalRequest, RetryWarnings } from "./Actions";
 import { Explanation, Message } from "./Explanation";
 import { findActivity, findFailures, findWarnings, type Finding } from "./findings";
+import { KeyCurves } from "./KeyCurves";
 import { PipelineGraph } from "./PipelineGraph";
 import { RunFacts } from "./RunFacts";
 import { TaskDetails } from "./TaskDetails";
-import { findByKey, hasFailed, taskName } from "./tasks";
+import { findByKey, hasFailed, isFinal, taskName } from "./tasks";
 import { TaskTable } from "./TaskTable";
 
 const FINDINGS_SHOWN = 3;
@@ -27,20 +28,24 @@ export function Overview({ run }: { run: Run }) {
   // A stage with one task is that task.
   const task = selection?.task ?? (stage?.tasks.length === 1 && !stage.sweep ? stage.tasks[0] : undefined);
   const taskStage = selection?.stage ?? stage;
+  const failures = findFailures(run);
+  const needsExplanation = task && (!isFinal(task) || (hasFailed(task) && !failures.slice(0, FINDINGS_SHOWN).some((finding) => finding.task === task)));
   const gates = run.stages.flatMap(({ kind, tasks }) => (kind === "gate" ? tasks.filter(({ state }) => state === "succeeded" || state === "running") : []));
   return (
     <div class="stack">
       <ApprovalRequest run={run} />
       <RunNotices run={run} />
-      <Explanations run={run} findings={findFailures(run)} />
+      <Explanations run={run} findings={failures} />
       {gates.map(({ key, state }) => <GateSummary key={key} task={key} state={state} />)}
       <PipelineGraph run={run} selected={taskStage?.name} />
       <div class="run-columns">
         <div class="stack">
           {task && taskStage && <TaskDetails key={task.key} run={run} stage={taskStage} task={task} />}
+          {needsExplanation && taskStage && <Explanations run={run} findings={[{ target: task.key, stage: taskStage, task, alike: 0 }]} />}
           {!task && !stage && <Explanations run={run} findings={findActivity(run)} />}
-          {(!task || !stage || stage.tasks.length > 1) && <TaskTable run={run} stage={stage} selected={task} />}
           {shownStages.map((shown) => <SweepCard key={shown.name} run={run} stage={shown} />)}
+          {!task && !stage && <KeyCurves run={run} />}
+          {(!task || !stage || stage.tasks.length > 1 || stage.sweep) && <TaskTable run={run} stage={stage} selected={task} />}
           {!task && <Summaries run={run} stages={shownStages} />}
         </div>
         <RunFacts run={run} />

@@ -2,13 +2,13 @@ import type { Run, Stage } from "../../api";
 import { Card, Chip, DirectedGraph, Elapsed, Icon, toneOf, type GraphNode } from "../../components";
 import { formatCount, formatNumber, plural } from "../../format";
 import { links } from "../../router";
-import { allTasks, countStates, isFinal, parentStages, stageState, stageTimes } from "./tasks";
+import { allTasks, countStates, directParents, isFinal, stageState, stageTimes } from "./tasks";
 
 /** One node per stage, whatever its number of tasks. A node selects its stage, or clears the selection. */
 export function PipelineGraph({ run, selected }: { run: Run; selected: string | undefined }) {
-  const nodes = run.stages.map((stage): GraphNode => ({
+  const nodes = [...directParents(run)].map(([stage, parents]): GraphNode => ({
     id: stage.name,
-    parents: parentStages(run, stage).map(({ name }) => name),
+    parents: parents.map(({ name }) => name),
     title: stage.name,
     state: stageState(stage),
     badge: <CacheBadge stage={stage} />,

@@ -7,11 +7,8 @@ import { formatDuration, formatTime } from "../../format";
 import { links } from "../../router";
 import { Message } from "./Explanation";
 import { describeTrigger } from "./origin";
+import { sortedEntries } from "./tasks";
 import { formatEnergy, formatMoney } from "./usage";
-
-export function sortedEntries<T>(map: Record<string, T>): [string, T][] {
-  return Object.entries(map).sort(([a], [b]) => a.localeCompare(b));
-}
 
 /** Links the first `model://NAME@N` or `dataset://NAME@N` in a text. */
 function RegistryText({ text, version }: { text: string; version?: number }) {

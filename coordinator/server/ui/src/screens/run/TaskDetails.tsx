@@ -7,14 +7,13 @@ import { Age, Card, Elapsed, Facts, Icon, StateBadge } from "../../components";
 import { formatBytes, formatDuration, formatNumber, plural } from "../../format";
 import { hrefWith, links } from "../../router";
 import { outputSource } from "./ArtifactsTab";
-import { Explanation, Message } from "./Explanation";
-import { sortedEntries } from "./RunFacts";
-import { attemptNumber, attemptState, isFinal, shortKey, taskName, taskState } from "./tasks";
+import { Message } from "./Explanation";
+import { attemptNumber, attemptState, shortKey, sortedEntries, taskName, taskState } from "./tasks";
 import { formatMoney } from "./usage";
 
 export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task: Task }) {
   const element = useRef<HTMLDivElement>(null);
-  useLayoutEffect(() => element.current?.scrollIntoView({ block: "nearest" }), []);
+  useLayoutEffect(() => void element.current?.scrollIntoView({ block: "nearest" }), []);
   const isOnlyTask = stage.tasks.length === 1 && !stage.sweep;
   const metrics = sortedEntries(task.metrics);
   const values = sortedEntries(task.values);
@@ -34,7 +33,7 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
     </>
   );
   return (
-    <div ref={element} class="stack">
+    <div ref={element}>
       <Card class="run-task" title={<>{taskName(task)} <StateBadge state={taskState(task)} /></>} actions={actions}>
         <div class="stack">
           <Facts
@@ -54,7 +53,6 @@ export function TaskDetails({ run, stage, task }: { run: Run; stage: Stage; task
           {task.summary && <div class="run-attempt"><Markdown text={task.summary} /></div>}
         </div>
       </Card>
-      {!isFinal(task) && <Explanation key={task.state} run={run} finding={{ target: task.key, stage, task, alike: 0 }} />}
     </div>
   );
 }

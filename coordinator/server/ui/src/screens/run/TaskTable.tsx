@@ -1,5 +1,6 @@
 // The tasks of a run, or all tasks of one stage. The URL parameters are `state`, `filter`, `sort` and `page`.
 
+import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Run, Stage, Task } from "../../api";
 import { Card, Chip, DataTable, Elapsed, EmptyState, SearchInput, sortRows, StateBadge, type Column } from "../../components";
 import { entryOf, formatCount, formatNumber, plural } from "../../format";
@@ -7,8 +8,7 @@ import { hrefWith, links, setParams, useParam } from "../../router";
 import { Message } from "./Explanation";
 import { usePagedRows } from "./Pager";
 import { describeSweep } from "./PipelineGraph";
-import { sortedEntries } from "./RunFacts";
-import { countStates, hasFailed, isFinal, matchingTasks, nodesOf, shortKey, stageState, stageTimes, taskName, taskState } from "./tasks";
+import { cachedAttempt, countStates, hasFailed, matchingTasks, nodesOf, shortKey, sortedEntries, stageState, stageTimes, taskName, taskState } from "./tasks";
 
 /** A larger stage is one row, followed by its notable tasks. */
 const STAGE_TASKS_MAX = 8;
@@ -23,7 +23,7 @@ interface TaskRow {
 }
 
 export function TaskTable({ run, stage, selected }: { run: Run; stage: Stage | undefined; selected: Task | undefined }) {
-  return stage ? <StageTasks run={run} stage={stage} selected={selected} /> : <RunTasks run={run} selected={selected} />;
+  return stage ? <StageTasks key={stage.name} run={run} stage={stage} selected={selected} /> : <RunTasks run={run} selected={selected} />;
 }
 
 function stageRows(stage: Stage): TaskRow[] {
@@ -54,6 +54,10 @@ function StageTasks({ run, stage, selected }: { run: Run; stage: Stage; selected
   const [state] = useParam("state");
   const [filter] = useParam("filter");
   const [order] = useParam("sort");
+  const element = useRef<HTMLDivElement>(null);
+  useLayoutEffect(() => {
+    if (!selected) element.current?.scrollIntoView({ block: "nearest" });
+  }, []);
   const names = [...new Set(stage.tasks.flatMap((task) => Object.keys(task.metrics)))].sort().slice(0, METRIC_COLUMNS_MAX);
   const columns: Column<TaskRow>[] = [
     ...commonColumns(run),
@@ -80,10 +84,12 @@ function StageTasks({ run, stage, selected }: { run: Run; stage: Stage; selected
     </>
   );
   return (
-    <Card title={`Tasks of ${stage.name}`} actions={filters} flush>
-      <Rows columns={columns} rows={rows} selected={selected} emptyTitle={stage.tasks.length > 0 ? "No task matches" : "This stage has no tasks"} />
-      {pager}
-    </Card>
+    <div ref={element}>
+      <Card title={`Tasks of ${stage.name}`} actions={filters} flush>
+        <Rows columns={columns} rows={rows} selected={selected} emptyTitle={stage.tasks.length > 0 ? "No task matches" : "This stage has no tasks"} />
+        {pager}
+      </Card>
+    </div>
   );
 }
 
@@ -91,7 +97,7 @@ function Rows({ columns, rows, selected, emptyTitle = "No tasks" }: { columns: C
   return (
     <DataTable
       label="Tasks"
-      columns={[...columns, LOG_COLUMN]}
+      columns={[...columns, LINK_COLUMN]}
       rows={rows}
       rowKey={({ stage, task }) => task?.key ?? stage.name}
       rowClass={({ task }) => (task && task === selected ? "selected" : undefined)}
@@ -100,10 +106,15 @@ function Rows({ columns, rows, selected, emptyTitle = "No tasks" }: { columns: C
   );
 }
 
-const LOG_COLUMN: Column<TaskRow> = {
-  key: "log",
-  title: <span class="visually-hidden">Log</span>,
-  render: ({ task }) => task && task.attempts.length > 0 && <a href={links.logs(task.key)} aria-label={`Log of ${taskName(task)}`}>Log</a>,
+const LINK_COLUMN: Column<TaskRow> = {
+  key: "link",
+  title: <span class="visually-hidden">Link</span>,
+  render: ({ stage, task }) => {
+    if (!task) return null;
+    if (stage.kind === "gate") return <a href={links.gate(task.key)}>Gate</a>;
+    const log = task.cached ? cachedAttempt(task) : task.attempts.length > 0 && task.key;
+    return log && <a href={links.logs(log)} aria-label={`Log of ${taskName(task)}`}>Log</a>;
+  },
 };
 
 function commonColumns(run: Run): Column<TaskRow>[] {
@@ -135,13 +146,11 @@ function StageNotes({ stage }: { stage: Stage }) {
 function TaskNotes({ stage, task }: { stage: Stage; task: Task }) {
   const last = task.attempts.at(-1);
   const reason = task.reason || (task.state === "succeeded" ? "" : last?.reason) || "";
-  const hasVerdict = stage.kind === "gate" && (taskState(task) === "waiting_approval" || (isFinal(task) && !["skipped", "cancelled"].includes(task.state)));
   return (
     <>
       {task.key === stage.sweep?.best_task && <><Chip tone="good">best</Chip> </>}
       {task.cached && <><Chip tone="good" title={task.cache_reason}>cached</Chip> </>}
       {task.attempts.length > 1 && <><Chip tone="warn">{plural(task.attempts.length, "attempt")}</Chip> </>}
-      {hasVerdict && <><a href={links.gate(task.key)}>Open the gate</a> </>}
       {reason && <span class="run-reason" title={reason}><Message text={reason} /></span>}
     </>
   );
@@ -151,7 +160,7 @@ function MetricChips({ task }: { task: Task }) {
   const metrics = sortedEntries(task.metrics);
   return (
     <>
-      {metrics.slice(0, METRIC_CHIPS_MAX).map(([name, value]) => <span key={name} class="run-metric"><span class="muted">{name}</span> {formatNumber(value)}</span>)}
+      {metrics.slice(0, METRIC_CHIPS_MAX).map(([name, value]) => <span key={name} class="run-metric"><span class="muted">{name}</span> {formatNumber(value)} </span>)}
       {metrics.length > METRIC_CHIPS_MAX && <a class="nowrap" href={hrefWith({ task: task.key })}>{formatCount(metrics.length - METRIC_CHIPS_MAX)} more</a>}
     </>
   );

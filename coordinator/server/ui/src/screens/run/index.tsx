@@ -12,7 +12,7 @@ import { LogsTab } from "./LogsTab";
 import { MetricsTab } from "./MetricsTab";
 import { Overview } from "./Overview";
 import "./run.css";
-import { allTasks, isFinal } from "./tasks";
+import { allTasks, isSettled } from "./tasks";
 import { TimelineTab } from "./TimelineTab";
 
 const EVENTS_SHOWN = 200;
@@ -59,15 +59,15 @@ function RunPage({ name }: { name: string }) {
 
 /** Polls a run. Every cluster event asks for a reload, so a large run gets a pause of 1 ms per task between two. */
 function useRun(name: string): Query<Run> {
-  const last = useRef({ isFinal: false, notBeforeMs: 0 });
+  const last = useRef({ isSettled: false, notBeforeMs: 0 });
   const load = async (signal: AbortSignal) => {
     const pauseMs = last.current.notBeforeMs - performance.now();
     if (pauseMs > 0) await new Promise((resolve) => setTimeout(resolve, pauseMs));
     const run = await rpc("Runs/Get", { run: name }, signal);
-    last.current = { isFinal: isFinal(run), notBeforeMs: performance.now() + Math.min(allTasks(run).length, PAUSE_MS_MAX) };
+    last.current = { isSettled: isSettled(run), notBeforeMs: performance.now() + Math.min(allTasks(run).length, PAUSE_MS_MAX) };
     return run;
   };
-  return useQuery(["run", name], load, { intervalMs: last.current.isFinal ? 30_000 : 3000 });
+  return useQuery(["run", name], load, { intervalMs: last.current.isSettled ? 30_000 : 3000 });
 }
 
 function EventsTab({ run }: { run: Run }) {

@@ -4,7 +4,7 @@ import { test } from "node:test";
 import type { Attempt, Git, Run, Stage, Task, Worker } from "../../api";
 import { findActivity, findFailures } from "./findings";
 import { forgeLinks } from "./origin";
-import { defaultLogTask, findByKey, parentStages, taskState } from "./tasks";
+import { cachedAttempt, defaultLogTask, directParents, findByKey, taskState } from "./tasks";
 import { axisTicks, buildTimeline } from "./timeline";
 
 function attempt(key: string, [placed_ms, started_ms, ended_ms]: number[], outcome = ""): Attempt {
@@ -54,10 +54,17 @@ test("activity leaves out tasks that only wait for their needs or an approver", 
   assert.deepEqual(findActivity(shown).map(({ target }) => target), ["r-1/a[1]", "r-1/a[0]", "r-1/image"]);
 });
 
-test("a gate follows the evaluation that it added", () => {
+test("the graph puts an added evaluation before its gate, and omits implied edges", () => {
   const [evaluation, gate] = [{ kind: "evaluation" }, stage("gate", "running", [], { kind: "gate", needs: ["eval"] })];
   const shown = run("running", [stage("eval", "succeeded", [], evaluation), gate, stage("eval.champion", "running", [], evaluation)]);
-  assert.deepEqual(parentStages(shown, gate).map(({ name }) => name), ["eval", "eval.champion"]);
+  const edges = [...directParents(shown)].flatMap(([child, parents]) => parents.map((parent) => `${parent.name} > ${child.name}`));
+  assert.deepEqual(edges, ["eval.champion > gate", "eval > eval.champion"]);
+});
+
+test("a cached task leads to the attempt that ran", () => {
+  const cache_reason = "no dependency has changed since r-0/eval.champion[2].11";
+  assert.equal(cachedAttempt(task("a", "succeeded", { cached: true, cache_reason })), "r-0/eval.champion[2].11");
+  assert.equal(cachedAttempt(task("a", "succeeded", { cached: false, cache_reason })), undefined);
 });
 
 test("the timeline shows each attempt's wait from when its task was ready", () => {

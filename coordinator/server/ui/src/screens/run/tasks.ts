@@ -16,6 +16,15 @@ export function allTasks(run: Run): Task[] {
   return run.stages.flatMap((stage) => stage.tasks);
 }
 
+/** Returns whether a run has ended and its agents have uploaded the last of its logs and metrics. */
+export function isSettled(run: Run): boolean {
+  return isFinal(run) && allTasks(run).every(({ logs }) => logs !== "live" && logs !== "sealing");
+}
+
+export function sortedEntries<T>(map: Record<string, T>): [string, T][] {
+  return Object.entries(map).sort(([a], [b]) => a.localeCompare(b));
+}
+
 /** Removes the run's name from a key. */
 export function shortKey(key: string): string {
   return key.slice(key.indexOf("/") + 1);
@@ -63,10 +72,27 @@ export function stageTimes(stage: Stage): { startedMs: number; endedMs: number }
   return { startedMs: started === Infinity ? 0 : started, endedMs: isFinal(stage) ? ended : 0 };
 }
 
-/** Returns the stages that a stage waits for. A gate also waits for the stages that it added, such as `eval.champion`. */
+/** Returns the stages that a stage waits for. A stage that a gate added, such as `eval.champion`, lies between `eval` and the gate. */
 export function parentStages(run: Run, stage: Stage): Stage[] {
-  const isAddedFor = (name: string) => stage.kind === "gate" && stage.needs.some((need) => name.startsWith(`${need}.`));
-  return run.stages.filter(({ name, kind }) => stage.needs.includes(name) || (kind === "evaluation" && isAddedFor(name)));
+  const repeats = (added: Stage, name: string) => added.kind === "evaluation" && added.needs.length === 0 && added.name.startsWith(`${name}.`);
+  const wasAdded = (other: Stage) => stage.kind === "gate" && stage.needs.some((need) => repeats(other, need));
+  return run.stages.filter((other) => stage.needs.includes(other.name) || wasAdded(other) || (other.kind === "evaluation" && repeats(stage, other.name)));
+}
+
+/** Returns each stage's parents, without those that it also waits for through another parent. */
+export function directParents(run: Run): Map<Stage, Stage[]> {
+  const parents = new Map(run.stages.map((stage) => [stage, parentStages(run, stage)]));
+  return new Map([...parents].map(([stage, own]) => {
+    const indirect = new Set(own.flatMap((parent) => parents.get(parent) ?? []));
+    // A set's iteration includes what is added during it.
+    for (const ancestor of indirect) parents.get(ancestor)?.forEach((next) => indirect.add(next));
+    return [stage, own.filter((parent) => !indirect.has(parent))];
+  }));
+}
+
+/** Returns the attempt that produced a cached result, which only the cache reason names. */
+export function cachedAttempt(task: Task): string | undefined {
+  return task.cached ? / since ([\w.-]+\/[\w.[\]-]+\.\d+)(?![\w.[\]-])/.exec(task.cache_reason)?.[1] : undefined;
 }
 
 export interface TaskSelection {

@@ -22,9 +22,7 @@ export interface TimelineRow {
 export function buildTimeline(run: Run, nowMs: number, fromMs = run.created_ms): TimelineRow[] {
   const endTimes = new Map(run.stages.map((stage) => [stage, isFinal(stage) ? stageTimes(stage).endedMs : nowMs]));
   return run.stages.flatMap((stage) => {
-    // A stage that a gate added has no needs, and is ready only after the stage that it repeats.
-    const origins = stage.kind === "evaluation" ? run.stages.filter(({ name }) => stage.name.startsWith(`${name}.`)) : [];
-    const readyMs = [...parentStages(run, stage), ...origins].reduce((last, parent) => Math.max(last, endTimes.get(parent) ?? 0), run.created_ms);
+    const readyMs = parentStages(run, stage).reduce((last, parent) => Math.max(last, endTimes.get(parent) ?? 0), run.created_ms);
     return stage.tasks.map((task) => {
       const segments = taskSegments(stage, task, readyMs, nowMs).map((segment) => ({ ...segment, startMs: Math.max(segment.startMs, fromMs) }));
       const isVisible = ({ phase, startMs, endMs }: TimelineSegment) => endMs > startMs || (endMs === startMs && phase === "running");
