@@ -86,7 +86,6 @@ fn stage_and_laptop_log_through_any_coordinator_and_survive_a_failover() {
     laptop.python("python3", &folder, &["plain_http.py", "laptop"]).exits(0);
 
     let run = cluster.submit(&folder);
-    cluster.cli(&folder, &["logs", &run, "--follow"]);
     let over = cluster.wait_state(&run, "succeeded");
     assert_eq!(task_metrics(&over)["loss"], 0.25, "{over}");
 

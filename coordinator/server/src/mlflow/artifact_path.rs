@@ -6,6 +6,7 @@
 //! registered-models/NAME/VERSION/PATH      read-only
 //! ```
 
+use percent_encoding::percent_decode_str;
 use runyard_state::State;
 use runyard_tracking::ArtifactOwner;
 use runyard_types::{ModelName, ProjectName};
@@ -14,6 +15,8 @@ use super::error::MlflowError;
 
 const SCHEME: &str = "mlflow-artifacts:/";
 const VERSIONS: &str = "registered-models";
+/// MLflow's limit on the levels of percent-encoding in a path.
+const DECODINGS_MAX: usize = 10;
 
 /// Returns the URI at which the client downloads a version of a registered model.
 pub(crate) fn version_uri(name: &ModelName, version: u64) -> String {
@@ -38,12 +41,13 @@ impl ArtifactLocation {
         Self::parse(state, project, uri.strip_prefix(SCHEME).ok_or_else(|| no_owner(uri))?)
     }
 
-    /// Parses a decoded path of the proxy. IDs are unique in a project, so the experiment is not checked.
+    /// Parses a path of the proxy. IDs are unique in a project, so the experiment is not checked.
     pub(super) fn parse(
         state: &State,
         project: &ProjectName,
         text: &str,
     ) -> Result<Self, MlflowError> {
+        let text = &normalize(text)?;
         let names: Vec<&str> = text.split('/').collect();
         let (owner, path) = match names[..] {
             [VERSIONS, name, version, ref path @ ..] => {
@@ -62,6 +66,23 @@ impl ArtifactLocation {
         };
         Ok(Self { owner, path: path.join("/") })
     }
+}
+
+/// Decodes a path until no escape is left, and refuses `#`. The client does both to the names in a listing, so it could not
+/// download a directory in which a name differs from this form.
+pub(super) fn normalize(text: &str) -> Result<String, MlflowError> {
+    let mut path = text.to_owned();
+    for _ in 0..DECODINGS_MAX {
+        let decoded = percent_decode_str(&path).decode_utf8_lossy().into_owned();
+        if decoded == path && !path.contains('#') {
+            return Ok(path);
+        }
+        path = decoded;
+    }
+    Err(MlflowError::invalid(format!(
+        "the artifact path {text:?} has a `#` or too many levels of `%` escapes, which MLflow \
+         clients cannot list; rename the file"
+    )))
 }
 
 fn no_owner(text: &str) -> MlflowError {

@@ -9,7 +9,7 @@ use runyard_state::entity::Role;
 use runyard_tracking::{ArtifactEntry, ArtifactOwner};
 use serde_json::{Value, json};
 
-use super::artifact_path::ArtifactLocation;
+use super::artifact_path::{ArtifactLocation, normalize};
 use super::body;
 use super::caller::MlflowCaller;
 use super::error::{MlflowError, MlflowResult};
@@ -73,7 +73,7 @@ async fn list_of_run(
     request: MlflowRequest,
 ) -> MlflowResult {
     let (id, tracking) = (request.fields().run_id()?, caller.tracking(&ctx));
-    let path = request.fields().optional_text("path")?.unwrap_or_default();
+    let path = &normalize(request.fields().optional_text("path")?.unwrap_or_default())?;
     let root_uri = tracking.snapshot().await?.run(id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Run(id.to_owned()), path).await?;
     reply(json!({ "root_uri": root_uri, "files": file_infos(path, entries) }))
@@ -87,6 +87,7 @@ async fn list_of_model(
 ) -> MlflowResult {
     let tracking = caller.tracking(&ctx);
     let path = request.fields().optional_text("artifact_directory_path")?.unwrap_or_default();
+    let path = &normalize(path)?;
     let root_uri = tracking.snapshot().await?.active_model(&id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Model(id), path).await?;
     reply(json!({ "root_uri": root_uri, "files": file_infos(path, entries) }))

@@ -128,6 +128,8 @@ def artifacts(call, run):
     root = f"1/{run}/artifacts"
     for path, content in [("model/MLmodel", b"flavors: {}\n"), ("a%20b.txt", b"x"), ("d/e/0", b"")]:
         call("PUT", f"{FILES}/{root}/{path}", content)
+    for name in ["twice%2520encoded", "fold%231"]:
+        call("PUT", f"{FILES}/{root}/{name}", b"x")
     call("GET", f"{FILES}/{root}/a%20b.txt")
     call("GET", f"{FILES}/{root}/missing")
     for path in ["", "d", "d/e", "missing", "a b.txt", "../x"]:

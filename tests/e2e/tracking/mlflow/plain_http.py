@@ -5,6 +5,7 @@ import json
 import os
 import ssl
 import sys
+import time
 import urllib.error
 import urllib.request
 
@@ -18,14 +19,20 @@ tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=CA))
 opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
 
 
-def send(method, path, body=None):
+def send(method, path, body=None, retries=120):
     headers = {"Authorization": f"Bearer {TOKEN}"} if TOKEN else {}
     request = urllib.request.Request(f"{URI}/api/2.0/{path}", body, headers, method=method)
     try:
         with opener.open(request) as response:
             return response.status, response.read()
     except urllib.error.HTTPError as error:
-        return error.code, error.read()
+        answer = error.read()
+        # The request was not executed, so MLflow's client repeats it.
+        if error.code == 429 and retries > 0:
+            assert json.loads(answer)["error_code"], answer
+            time.sleep(0.5)
+            return send(method, path, body, retries - 1)
+        return error.code, answer
 
 
 def call(path, body=None, expect=200):

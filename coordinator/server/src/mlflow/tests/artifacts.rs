@@ -43,7 +43,8 @@ async fn artifact_path_cannot_leave_its_run() {
     let own = world.create_run(Stage(TRAIN), json!([])).await;
     let climbing = format!("../../{other}/artifacts/weights");
     let encoded = climbing.replace('.', "%2e").replace('/', "%2f");
-    let mut paths = [&climbing, &encoded, "/absolute", "nul%00", "%ff", ".."]
+    let twice = encoded.replace('%', "%25");
+    let mut paths = [&climbing, &encoded, &twice, "/absolute", "nul%00", "%ff", ".."]
         .map(|path| artifact(&own, path))
         .to_vec();
     paths.push(artifact(&own, "x").replace("/artifacts/x", "/points"));
@@ -56,6 +57,20 @@ async fn artifact_path_cannot_leave_its_run() {
         world.send(Stage(TRAIN), "GET", &artifact(&other, "weights"), "").await.text,
         "original"
     );
+}
+
+#[tokio::test]
+async fn only_names_that_the_client_can_list_are_stored() {
+    let world = MlflowFixture::new().await;
+    let run = world.create_run(Admin, json!([])).await;
+    world.send(Admin, "PUT", &artifact(&run, "fold%231.png"), "x").await.is_invalid();
+    for name in ["a%2520b", "100%25"] {
+        world.send(Admin, "PUT", &artifact(&run, name), "x").await.ok();
+        assert_eq!(world.send(Admin, "GET", &artifact(&run, name), "").await.text, "x");
+    }
+    let list =
+        world.call(Admin, &format!("GET artifacts/list?run_id={run}"), Value::Null).await.ok();
+    assert_eq!([&list["files"][0]["path"], &list["files"][1]["path"]], ["100%", "a b"]);
 }
 
 #[tokio::test]
