@@ -14,7 +14,7 @@ function sweepProgress({ sweep }: Stage): string {
 
 /** Returns what a run is doing, or why it waits or failed. */
 function activity(run: Run): string {
-  const running = run.stages.filter(({ state }) => state === "running").map((stage) => `${stage.name} ${sweepProgress(stage)}`.trim());
+  const running = run.stages.filter(({ state }) => state === "running").map((stage) => [stage.name, sweepProgress(stage) || stage.reason].filter(Boolean).join(": "));
   const explained = run.state === "succeeded" ? undefined : run.stages.find(({ state, reason }) => reason && !["succeeded", "skipped", "cancelled"].includes(state));
   return (run.waiting_for && `waiting for ${run.waiting_for}`) || running.join(", ") || (explained ? `${explained.name}: ${explained.reason}` : run.reason);
 }
