@@ -20,19 +20,19 @@ pub(super) const PAGE_BYTES: usize = 2 << 20;
 const MANIFEST_BYTES_MAX: u64 = 512 << 20;
 
 /// A request to make an uploaded tree a version.
-pub(super) struct NewVersion<'a> {
-    pub(super) project: &'a ProjectName,
-    pub(super) root: &'a str,
+pub(crate) struct NewVersion<'a> {
+    pub(crate) project: &'a ProjectName,
+    pub(crate) root: &'a str,
     /// Where the data lies, if the tree holds only its manifest.
-    pub(super) in_place: Option<String>,
-    pub(super) check_only: bool,
-    pub(super) key: Option<RequestKey>,
+    pub(crate) in_place: Option<String>,
+    pub(crate) check_only: bool,
+    pub(crate) key: Option<RequestKey>,
 }
 
 impl NewVersion<'_> {
     /// Measures the tree and proposes the `command` for it. Returns the version's number and whether
     /// it existed, or `None` if the request only asks whether it would be accepted.
-    pub(super) async fn add(
+    pub(crate) async fn add(
         self,
         ctx: &ServerContext,
         command: impl FnOnce(VersionContent) -> Command + Send,

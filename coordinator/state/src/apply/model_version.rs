@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use runyard_pipeline::RegisterAs;
 use runyard_types::{ModelName, ProjectName};
 
 use super::dataset::{LOCATION_BYTES_MAX, VERSIONS_MAX, check_length};
@@ -24,14 +25,25 @@ impl State {
         ctx: &mut ApplyContext,
         command: AddModelVersion,
     ) -> Result<CommandReply, CommandError> {
-        let AddModelVersion { project, model, content, source, notes, alias, principal } = command;
+        let AddModelVersion { project, model, content, source, notes, alias, principal, task } =
+            command;
         check_length("the source", &source, LOCATION_BYTES_MAX)?;
+        let origin = match &task {
+            Some(task) => {
+                let run = task.run().and_then(|run| self.run(&project, run));
+                let run = run.ok_or_else(|| CommandError::not_found("task", task))?;
+                self.check_may_register(run, &RegisterAs::Model(model.clone()))
+                    .map_err(|what| CommandError::Denied { what })?;
+                self.model_version_of(task, content.root)
+            }
+            None => ModelVersion::new(0, content.root, self.clock.wall),
+        };
         let version = ModelVersion {
             source: Some(source),
             principal: principal.clone(),
             bytes: content.bytes,
             files: content.files,
-            ..ModelVersion::new(0, content.root, self.clock.wall)
+            ..origin
         };
         // The alias or a tag can be refused after the version was added.
         self.all_or_nothing(ctx, |state, ctx| {

@@ -92,7 +92,7 @@ impl State {
     }
 
     /// Checks the run's policy and its owner's role, which may have changed since the submission.
-    fn check_may_register(&self, run: &Run, target: &RegisterAs) -> Result<(), String> {
+    pub(super) fn check_may_register(&self, run: &Run, target: &RegisterAs) -> Result<(), String> {
         if let Some(reason) = &run.policy.no_promote {
             return Err(reason.clone());
         }

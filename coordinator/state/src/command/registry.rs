@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use runyard_types::{AliasName, DatasetName, Digest, ModelName, PipelineName, ProjectName};
+use runyard_types::{
+    AliasName, DatasetName, Digest, ModelName, PipelineName, ProjectName, TaskKey,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::entity::{
@@ -55,7 +57,7 @@ pub struct RemoveDataset {
     pub principal: String,
 }
 
-/// Registers a model that no run produced, unless the latest version has the same content.
+/// Registers a model that is no task's output, unless the latest version has the same content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddModelVersion {
     pub project: ProjectName,
@@ -66,6 +68,9 @@ pub struct AddModelVersion {
     /// An alias to point to the version. If it may not move, nothing is added.
     pub alias: Option<AliasName>,
     pub principal: String,
+    /// The running task that registers the version through MLflow. Its run must be allowed to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskKey>,
 }
 
 /// Changes to a model version's description and tags.

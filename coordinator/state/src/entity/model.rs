@@ -64,7 +64,7 @@ pub struct ModelVersion {
     /// Labels that users set. A value may be empty.
     #[serde(default, skip_serializing_if = "is_default")]
     pub tags: BTreeMap<String, String>,
-    /// For a model that a user added, where it came from: a path or `hf://…@COMMIT`.
+    /// For a model that is no task's output, where it came from: a path, `hf://…@COMMIT` or an MLflow URI.
     #[serde(default, skip_serializing_if = "is_default")]
     pub source: Option<String>,
     /// The user who added the version, or the owner of the run that registered it. Like the fields

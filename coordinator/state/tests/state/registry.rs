@@ -50,6 +50,7 @@ fn add_model(model: &str, text: &str, alias: Option<&str>) -> Command {
         notes: ModelNotes::default(),
         alias: alias.map(|alias| alias.parse().expect("a name")),
         principal: "ann".into(),
+        task: None,
     }))
 }
 

@@ -100,6 +100,12 @@ pub(super) fn origin(
         }
         Ancestor::Model { name, version } => {
             let version = state.model(project, name).and_then(|it| it.version(*version));
+            if version.is_some_and(|it| it.task.is_some() && it.source.is_some()) {
+                return Err(Status::failed_precondition(format!(
+                    "{of} was registered through MLflow, so it is no output that a new run could be \
+                     compared with; register models with an output's `register:` to reproduce them"
+                )));
+            }
             version.map(|it| (it.task.clone(), it.root))
         }
         Ancestor::Remote { .. } | Ancestor::File { .. } => None,

@@ -1,0 +1,145 @@
+//! The calls on model versions.
+
+use axum::extract::State;
+use runyard_state::entity::Role;
+use runyard_state::{AddModelVersion, Command, ModelNotes, UpdateModelVersion};
+use serde_json::json;
+
+use super::catalog::ModelCatalog;
+use super::details::{self, VersionDetails};
+use super::{check_stage, source};
+use crate::api::versions::NewVersion;
+use crate::context::ServerContext;
+use crate::mlflow::artifact_path::version_uri;
+use crate::mlflow::caller::MlflowCaller;
+use crate::mlflow::error::{MlflowError, MlflowResult};
+use crate::mlflow::request::MlflowRequest;
+use crate::mlflow::response::{empty_reply, reply};
+use crate::proposals::propose_idempotent;
+
+/// Registers the files at `source`. As with `runyard models add`, the content of the latest version gives that version again,
+/// so a client's retry adds nothing.
+pub(super) async fn create(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    check_stage(&catalog.state, &caller, Role::Submitter)?;
+    let (name, uri) = (fields.text("name")?, fields.text("source")?);
+    let id = catalog.model(name)?.id;
+    let tracking = ctx.tracking.project(&caller.project);
+    let (root, source_run) = source::resolve(&tracking, &catalog, uri).await?;
+    let new_details = VersionDetails {
+        source: uri.to_owned(),
+        run_id: fields
+            .optional_text("run_id")?
+            .map(str::to_owned)
+            .or(source_run)
+            .unwrap_or_default(),
+        run_link: fields.optional_text("run_link")?.unwrap_or_default().to_owned(),
+        is_archived: false,
+    };
+    let notes = ModelNotes {
+        description: fields.optional_text("description")?.map(str::to_owned),
+        tags: fields.tags("tags")?.into_iter().map(|(key, value)| (key, Some(value))).collect(),
+    };
+    let command = |content| {
+        Command::AddModelVersion(Box::new(AddModelVersion {
+            project: caller.project.clone(),
+            model: id.clone(),
+            content,
+            source: uri.to_owned(),
+            notes,
+            alias: None,
+            principal: caller.user_name().to_owned(),
+            task: caller.stage().map(|(attempt, _)| attempt.task.clone()),
+        }))
+    };
+    let (project, root) = (&caller.project, &root.to_string());
+    let new = NewVersion { project, root, in_place: None, check_only: false, key: None };
+    let added = new.add(&ctx, command).await?;
+    let (number, _) = added.ok_or_else(|| MlflowError::internal("no version was added"))?;
+    caller.audit.about(format!("{id}@{number}"));
+    let document = details::version_document(&id, number);
+    details::update(&tracking, &document, |old| Ok(old.or(Some(new_details)))).await?;
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    reply(json!({ "model_version": catalog.model(name)?.version(number)?.to_json() }))
+}
+
+pub(super) async fn get(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let model = catalog.model(fields.text("name")?)?;
+    reply(json!({ "model_version": model.requested_version(fields)?.to_json() }))
+}
+
+pub(super) async fn download_uri(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let model = catalog.model(fields.text("name")?)?;
+    let number = model.requested_version(fields)?.stored.number;
+    reply(json!({ "artifact_uri": version_uri(&model.id, number) }))
+}
+
+/// Changes the notes of the version that the request names. Removing a tag that it lacks is no error.
+async fn change(
+    ctx: &ServerContext,
+    caller: &MlflowCaller,
+    request: &MlflowRequest,
+    mut notes: ModelNotes,
+) -> Result<(), MlflowError> {
+    let (fields, catalog) = (request.fields(), ModelCatalog::load(ctx, caller).await?);
+    check_stage(&catalog.state, caller, Role::Submitter)?;
+    let model = catalog.model(fields.text("name")?)?;
+    let stored = model.requested_version(fields)?.stored;
+    caller.audit.about(format!("{}@{}", model.id, stored.number));
+    notes.tags.retain(|key, value| value.is_some() || stored.tags.contains_key(key));
+    let command = Command::UpdateModelVersion(UpdateModelVersion {
+        project: caller.project.clone(),
+        model: model.id.clone(),
+        version: stored.number,
+        notes,
+        principal: caller.user_name().to_owned(),
+    });
+    propose_idempotent(&ctx.replicated, None, command).await?;
+    Ok(())
+}
+
+pub(super) async fn update(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let description = request.fields().text_if_present("description")?.map(str::to_owned);
+    change(&ctx, &caller, &request, ModelNotes { description, ..Default::default() }).await?;
+    get(State(ctx), caller, request).await
+}
+
+pub(super) async fn set_tag(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let (key, value) = request.fields().key_value()?;
+    let notes = ModelNotes { description: None, tags: [(key, Some(value))].into() };
+    change(&ctx, &caller, &request, notes).await?;
+    empty_reply()
+}
+
+pub(super) async fn delete_tag(
+    State(ctx): State<ServerContext>,
+    caller: MlflowCaller,
+    request: MlflowRequest,
+) -> MlflowResult {
+    let key = request.fields().text("key")?.to_owned();
+    let notes = ModelNotes { description: None, tags: [(key, None)].into() };
+    change(&ctx, &caller, &request, notes).await?;
+    empty_reply()
+}
