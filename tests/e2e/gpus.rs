@@ -26,7 +26,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const OVER: Duration = Duration::from_secs(120);
 
 /// A node with a scripted fake driver.
-struct Host {
+pub(crate) struct Host {
     name: String,
     dir: PathBuf,
     scene: DriverScenario,
@@ -36,7 +36,7 @@ struct Host {
 
 impl Host {
     /// Joins a cluster with devices whose UUIDs differ from those of other hosts.
-    fn join(cluster: &Cluster, number: u32, gpus: u32) -> Self {
+    pub(crate) fn join(cluster: &Cluster, number: u32, gpus: u32) -> Self {
         let name = format!("gpu-{number}");
         let said = cluster.cli(cluster.root(), &["token", "create", "agent", &name, "-o", "json"]);
         let token = said.exits(0).json()["token"].as_str().expect("a token").to_owned();
@@ -78,7 +78,7 @@ impl Host {
     }
 
     /// Applies `change` to the fake driver and its devices.
-    fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
+    pub(crate) fn play(&mut self, change: impl FnOnce(&mut DriverScenario)) {
         change(&mut self.scene);
         self.scene.write(&self.dir.join("scene.json"));
     }

@@ -1,0 +1,84 @@
+// A deployment's revisions, and the replicas of one of them.
+
+import type { Deployment, Replica, Revision } from "../../api";
+import { Age, Card, CliCommand, DataTable, Facts, StateBadge, type Column } from "../../components";
+import { formatCount, formatNumber } from "../../format";
+import { hrefWith, links, useParam } from "../../router";
+import { pairChips, RunLink, ShortHash } from "../models/shared";
+import { ErrorRate, LatencyBars, ModelLink, Percentile, readyReplicas, RequestCount, revisionColor } from "./parts";
+import { RollbackButton } from "./Rollback";
+import { revisionToUndo, rollbackTargets } from "./rollout";
+
+const REVISIONS_SHOWN = 10;
+/** The e-value at which a gateway rolls a new revision back. */
+const E_VALUE_LIMIT = 100;
+
+export function Revisions({ deployment }: { deployment: Deployment }) {
+  const [chosen] = useParam("revision");
+  const [extent, setExtent] = useParam("revisions");
+  const all = deployment.revisions.toReversed();
+  const selected = all.find((it) => String(it.number) === chosen) ?? revisionToUndo(deployment) ?? all[0];
+  const targets = rollbackTargets(deployment);
+  const columns: Column<Revision>[] = [
+    {
+      key: "number",
+      title: "Revision",
+      render: ({ number }) => <a href={hrefWith({ revision: number })}><span class="swatch" style={{ background: `var(${revisionColor(number)})` }} /> <b>{number}</b></a>,
+    },
+    { key: "state", title: "State", render: (it) => <StateBadge state={it.state} /> },
+    { key: "model", title: "Model", render: (it) => <ModelLink revision={it} /> },
+    { key: "traffic", title: "Traffic", numeric: true, render: (it) => `${it.weight_permille / 10}%` },
+    { key: "requests", title: "Requests", numeric: true, render: (it) => <RequestCount revision={it} /> },
+    { key: "errors", title: "Errors", numeric: true, render: (it) => <>{it.errors > 0 && <span class="muted">{formatCount(it.errors)} · </span>}<ErrorRate revision={it} /></> },
+    ...[50, 95, 99].map((percent) => ({ key: `p${percent}`, title: `p${percent}`, numeric: true, render: (it: Revision) => <Percentile revision={it} percent={percent} /> })),
+    { key: "latency", title: "", render: (it) => <LatencyBars revision={it} /> },
+    { key: "reason", title: "Reason", wide: true, class: "muted", render: (it) => <span class="clamped">{it.reason}</span> },
+    { key: "age", title: "Created", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
+    { key: "action", title: "", class: "row-action", render: (it) => targets.includes(it) && <RollbackButton deployment={deployment} to={it} /> },
+  ];
+  const shown = extent === "all" ? all : all.filter((it, at) => at < REVISIONS_SHOWN || it === selected || it.weight_permille > 0);
+  return (
+    <>
+      <Card title="Revisions" flush>
+        <DataTable label="Revisions" columns={columns} rows={shown} rowKey={(it) => it.number} rowClass={(it) => (it === selected ? "selected" : undefined)} />
+        {all.length > REVISIONS_SHOWN && (
+          <div class="table-foot">
+            {shown.length} of {all.length} revisions
+            <button type="button" onClick={() => setExtent(extent === "all" ? "" : "all")}>{extent === "all" ? "Show fewer" : "Show all"}</button>
+          </div>
+        )}
+      </Card>
+      {selected && <RevisionDetails name={deployment.name} revision={selected} />}
+    </>
+  );
+}
+
+function ReplicaLine({ replica: { task, node, address, ready, state } }: { replica: Replica }) {
+  return (
+    <div class="row">
+      <StateBadge state={ready ? "ready" : state} />
+      <a href={links.logs(task)} title="Show the log">{task}</a>
+      <span class="muted">{node && `on ${node}`} <span class="mono">{address}</span></span>
+    </div>
+  );
+}
+
+function RevisionDetails({ name, revision }: { name: string; revision: Revision }) {
+  const { number, replicas, e_value, run, code_root } = revision;
+  return (
+    <Card title={`Revision ${number}`} actions={<CliCommand args={["logs", `${name}@${number}`]} />}>
+      <Facts
+        items={[
+          ["Model", <><ModelLink revision={revision} /> <span class="muted"><ShortHash hash={revision.model_root} /></span></>],
+          ["Run", run && <RunLink run={run} />],
+          ["Reason", revision.reason && <span class="prose">{revision.reason}</span>],
+          ["Code", code_root && <ShortHash hash={code_root} />],
+          ["Image", revision.image],
+          ["Git requirements", pairChips(revision.git_commits)],
+          ["Error test", e_value > 0 && `e-value ${formatNumber(e_value, 3)}; ${E_VALUE_LIMIT} or more means that it fails too often`],
+          [`Replicas (${readyReplicas(revision)} ready)`, replicas.length > 0 && <div class="replicas">{replicas.map((it) => <ReplicaLine key={it.task} replica={it} />)}</div>],
+        ]}
+      />
+    </Card>
+  );
+}

@@ -1,0 +1,36 @@
+import { rpc, type Deployment, type Revision } from "../../api";
+import { ActionButton } from "../../components";
+import { defaultTarget, revisionToUndo } from "./rollout";
+
+const describe = (revision: Revision) => `revision ${revision.number} (${revision.model}@${revision.model_version})`;
+
+/** Rolls back to the revision `to`, or else to the one that `runyard rollback` would choose. */
+export function RollbackButton({ deployment, to }: { deployment: Deployment; to?: Revision }) {
+  const { name } = deployment;
+  const from = revisionToUndo(deployment);
+  if (!from) return null;
+  const target = to ?? defaultTarget(deployment);
+  const effect = !target
+    ? "The newest earlier revision with a good model is started again, and takes over when it is ready."
+    : target.state === "retired"
+      ? `The replicas of ${describe(target)} are started again, and take over when they are ready.`
+      : `All traffic returns to ${describe(target)} at once.`;
+  return (
+    <ActionButton
+      // An open dialog closes if the gateway rolls back first. Confirming it would go back one revision further.
+      key={`${from.number} ${target?.number}`}
+      label={to ? "Roll back to this" : "Roll back"}
+      title={`Roll back revision ${from.number} of ${name}?`}
+      kind={to ? undefined : "danger"}
+      role="operator"
+      reason="optional"
+      cli={(reason) => ["rollback", name, ...(to ? ["--to", String(to.number)] : []), ...(reason ? [`--reason=${reason}`] : [])]}
+      perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: to?.number ?? 0, reason })}
+    >
+      {effect}
+      {target?.model_root !== from.model_root &&
+        ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back and kept out of deployments.`}
+      {to && " If the target's model was rolled back earlier, a reason allows it again."}
+    </ActionButton>
+  );
+}

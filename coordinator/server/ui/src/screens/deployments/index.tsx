@@ -1,0 +1,108 @@
+// The deployments of a project, and the screen of one.
+
+import type { ComponentChildren } from "preact";
+import { useRpc, type Deployment, type Revision } from "../../api";
+import { Card, CopyButton, DataTable, EmptyState, Loaded, Notice, Page, StateBadge, Stats, type Column } from "../../components";
+import { plural } from "../../format";
+import { links } from "../../router";
+import { SubjectHistory } from "../models/shared";
+import { LiveTraffic } from "./LiveTraffic";
+import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, TrafficSplit } from "./parts";
+import { failedRollout, revisionToUndo, servingRevision } from "./rollout";
+import { Revisions } from "./Revisions";
+import { RollbackButton } from "./Rollback";
+import "./deployments.css";
+
+export function DeploymentsScreen({ name }: { name: string }) {
+  return name ? <DeploymentPage name={name} /> : <DeploymentList />;
+}
+
+function ofServing(render: (revision: Revision) => ComponentChildren): (deployment: Deployment) => ComponentChildren {
+  return (deployment) => {
+    const serving = servingRevision(deployment);
+    return serving && render(serving);
+  };
+}
+
+function rolloutProblem(deployment: Deployment): string {
+  const failed = failedRollout(deployment);
+  return failed ? `Revision ${failed.number} ${failed.state === "failed" ? "failed" : "was rolled back"}` : "";
+}
+
+const COLUMNS: Column<Deployment>[] = [
+  { key: "name", title: "Deployment", render: (it) => <a href={links.deployment(it.name)}><b>{it.name}</b></a> },
+  { key: "state", title: "State", render: (it) => <StateBadge state={it.state} /> },
+  { key: "model", title: "Serving", render: ofServing((it) => <ModelLink revision={it} />) },
+  { key: "traffic", title: "Traffic", wide: true, render: (it) => <TrafficSplit deployment={it} /> },
+  { key: "replicas", title: "Ready", numeric: true, render: ofServing(readyReplicas) },
+  { key: "requests", title: "Requests", numeric: true, render: ofServing((it) => <RequestCount revision={it} />) },
+  { key: "errors", title: "Errors", numeric: true, render: ofServing((it) => <ErrorRate revision={it} />) },
+  { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },
+  { key: "problem", title: "", class: "warn", render: rolloutProblem },
+];
+
+function DeploymentList() {
+  const query = useRpc("Models/ListDeployments", {});
+  const empty = <EmptyState title="No deployments yet">A stage with <code>deploy:</code> serves a model, and rolls each new version out behind a canary.</EmptyState>;
+  return (
+    <Page title="Deployments" cli={["deploy", "ls"]}>
+      <Loaded query={query}>
+        {({ items }) => <Card flush><DataTable label="Deployments" columns={COLUMNS} rows={items} rowKey={(it) => it.name} empty={empty} /></Card>}
+      </Loaded>
+    </Page>
+  );
+}
+
+function DeploymentPage({ name }: { name: string }) {
+  const query = useRpc("Models/GetDeployment", { name }, { intervalMs: 2000 });
+  const deployment = query.data;
+  const undone = deployment && revisionToUndo(deployment);
+  const hasEarlier = undone && deployment.revisions.some((it) => it.number < undone.number && ["serving", "warm", "retired"].includes(it.state));
+  return (
+    <Page
+      title={name}
+      crumbs={[{ label: "Deployments", href: links.deployment() }]}
+      badge={deployment && <StateBadge state={deployment.state} />}
+      subtitle={deployment && <Addresses addresses={deployment.addresses} />}
+      cli={["deploy", "get", name]}
+      actions={hasEarlier && <RollbackButton deployment={deployment} />}
+    >
+      <Loaded query={query}>
+        {(shown) => (
+          <>
+            {failedRollout(shown) && <Notice>{[rolloutProblem(shown), failedRollout(shown)?.reason].filter(Boolean).join(": ")}</Notice>}
+            <ServingStats deployment={shown} />
+            <LiveTraffic deployment={shown} updatedMs={query.updatedMs} />
+            <Revisions deployment={shown} />
+            <SubjectHistory subject={name} kinds={/^(revision|deployment)\./} />
+          </>
+        )}
+      </Loaded>
+    </Page>
+  );
+}
+
+function Addresses({ addresses }: { addresses: string[] }) {
+  if (addresses.length === 0) return <span class="warn">No node runs a gateway, so this deployment has no address.</span>;
+  return <div class="row">{addresses.map((it) => <span key={it} class="short-hash"><code>{it}</code><CopyButton text={it} label="Copy the address" /></span>)}</div>;
+}
+
+function ServingStats({ deployment }: { deployment: Deployment }) {
+  const serving = servingRevision(deployment);
+  const follows = deployment.alias && `follows ${deployment.model}@${deployment.alias}`;
+  if (!serving) return <Notice>No revision is serving{follows && `; the deployment ${follows}`}.</Notice>;
+  return (
+    <>
+      <Stats
+        items={[
+          ["Serving", <ModelLink revision={serving} />, follows],
+          ["Replicas ready", <span class={serving.replicas.some((it) => it.ready) ? undefined : "bad"}>{readyReplicas(serving)}</span>],
+          ["Requests", <RequestCount revision={serving} />, `to revision ${serving.number}`],
+          ["Errors", <ErrorRate revision={serving} />, serving.requests > 0 && plural(serving.errors, "failed request")],
+          ["p95 latency", <Percentile revision={serving} percent={95} />, "to the first byte"],
+        ]}
+      />
+      {deployment.state === "canary" && <Card title="Canary in progress"><TrafficSplit deployment={deployment} /></Card>}
+    </>
+  );
+}

@@ -1,0 +1,73 @@
+// Figures of a revision that several tables show.
+
+import type { Deployment, Revision } from "../../api";
+import { formatCount, formatPercent, plural } from "../../format";
+import { links } from "../../router";
+import { seriesColor } from "../../theme";
+import { bucketLabel, latencyBuckets, percentileBucket } from "./latency";
+import { isReported } from "./traffic";
+
+/** The palette's colours that suggest no verdict, as red and green do, in an order in which neighbours contrast. */
+const COLORS = [0, 1, 4, 6];
+
+export function revisionColor(number: number): string {
+  return seriesColor(COLORS[(number - 1) % COLORS.length] ?? 0);
+}
+
+export function ModelLink({ revision: { model, model_version } }: { revision: Revision }) {
+  return <a href={links.model(model, { version: model_version })}>{model}@{model_version}</a>;
+}
+
+export function Unknown({ why }: { why: string }) {
+  return <span class="muted" title={why}>–</span>;
+}
+
+export function RequestCount({ revision }: { revision: Revision }) {
+  const isCurrent = revision.weight_permille === 0 || isReported(revision);
+  if (isCurrent) return <>{formatCount(revision.requests)}</>;
+  const why = "No gateway reports on this revision now";
+  return revision.requests > 0 ? <span title={why}>≥ {formatCount(revision.requests)}</span> : <Unknown why={why} />;
+}
+
+export function ErrorRate({ revision: { requests, errors } }: { revision: Revision }) {
+  if (requests === 0) return <Unknown why="No requests were counted" />;
+  const ratio = errors / requests;
+  return <span class={ratio >= 0.01 ? "bad" : undefined}>{errors > 0 && ratio < 0.0001 ? "< 0.01%" : formatPercent(ratio, 2)}</span>;
+}
+
+export function Percentile({ revision, percent }: { revision: Revision; percent: number }) {
+  const bucket = percentileBucket(latencyBuckets(revision.latency_ms), percent);
+  return bucket ? <>{bucketLabel(bucket)}</> : <Unknown why="No gateway has timed a response of this revision" />;
+}
+
+/** A small histogram. All revisions have the same buckets, so the rows of a table line up. */
+export function LatencyBars({ revision }: { revision: Revision }) {
+  const buckets = latencyBuckets(revision.latency_ms);
+  const most = Math.max(0, ...buckets.map((it) => it.count));
+  return most === 0 ? null : (
+    <span class="latency-bars" role="img" aria-label="Distribution of the time to first byte" style={{ color: `var(${revisionColor(revision.number)})` }}>
+      {buckets.map((it) => (
+        <span key={it.upToMs} title={`${bucketLabel(it)}: ${plural(it.count, "response")}`} style={{ height: `${it.count && Math.max(12, (it.count / most) * 100)}%` }} />
+      ))}
+    </span>
+  );
+}
+
+/** Shows how requests are divided between revisions. */
+export function TrafficSplit({ deployment }: { deployment: Deployment }) {
+  const active = deployment.revisions.filter((it) => it.weight_permille > 0);
+  if (active.length === 0) return <span class="muted">no revision receives traffic</span>;
+  return (
+    <div class="traffic-split">
+      {active.map(({ number, weight_permille }) => (
+        <span key={number} style={{ flexGrow: weight_permille, borderColor: `var(${revisionColor(number)})` }}>
+          revision {number} <b>{weight_permille / 10}%</b>
+        </span>
+      ))}
+    </div>
+  );
+}
+
+export function readyReplicas({ replicas }: Revision): string {
+  return `${replicas.filter((it) => it.ready).length} of ${replicas.length}`;
+}

@@ -1,0 +1,137 @@
+// The examples that got worse and better, and the slices that lost most.
+
+import { getJson, useQuery, type GateView } from "../../api";
+import { Card, CliCommand, DataTable, EmptyState, ErrorBox, Loading, Notice, Segmented, type Column } from "../../components";
+import { formatCount, plural } from "../../format";
+import { useParam } from "../../router";
+import { cellsOf, exampleColumns, recordedDiff, type ChangedExample, type GateDiff } from "./changes";
+import { formatDifference, formatScores, formatValue } from "./figures";
+import { checksByImportance, type ChangeCounts, type DecisionRecord, type SliceChange } from "./record";
+
+/** The length of each list that is requested. The coordinator reads both models' results for each request. */
+const EXAMPLES_LOADED = 200;
+const EXAMPLES_SHOWN = 10;
+const SLICES_SHOWN = 8;
+
+export function ChangedExamples({ gate, record }: { gate: GateView; record: DecisionRecord }) {
+  const [chosenCheck, setCheck] = useParam("check");
+  const [against, setAgainst] = useParam("against", record.champion ? "champion" : "anchor");
+  const isAnchor = against === "anchor";
+  const params = { check: chosenCheck || undefined, anchor: isAnchor || undefined, limit: EXAMPLES_LOADED };
+  const query = useQuery(["gate-diff", gate.record, params], (signal) => getJson<GateDiff>(`gate-diff/${gate.task}`, params, signal), { intervalMs: 0 });
+  const names = checksByImportance(record).map((it) => it.name);
+  const recorded = isAnchor ? undefined : (chosenCheck ? [chosenCheck] : names).map((name) => recordedDiff(record, name)).find(Boolean);
+  const diff = query.data ?? (query.error && recorded);
+  const baseline = (isAnchor ? record.anchor : record.champion)?.label ?? against;
+  const cli = ["gate", "diff", gate.task, ...(chosenCheck ? ["--check", chosenCheck] : []), ...(isAnchor ? ["--anchor"] : [])];
+  return (
+    <>
+      <div class="row gate-section">
+        <h2 class="grow">What changed against {baseline}</h2>
+        {record.champion && record.anchor && (
+          <Segmented label="Baseline" options={[["champion", "Champion"], ["anchor", "Anchor"]]} value={against} onChange={setAgainst} />
+        )}
+        {names.length > 1 && (
+          <select aria-label="Check" value={chosenCheck || diff?.check} onChange={(event) => setCheck(event.currentTarget.value)}>
+            {names.map((name) => <option key={name} value={name}>{name}</option>)}
+          </select>
+        )}
+        <CliCommand args={cli} />
+      </div>
+      {query.error && !diff && <ErrorBox error={query.error} onRetry={query.refresh} />}
+      {query.error && diff && <Notice>These are only the examples that the decision record keeps: {query.error.message}</Notice>}
+      {!query.error && !diff && <Loading />}
+      {diff && <ExampleTable diff={diff} baseline={baseline} />}
+      {diff && diff.slices.length > 0 && <SliceTable diff={diff} baseline={baseline} isShare={diff.is_share ?? recordedDiff(record, diff.check)?.is_share ?? false} />}
+    </>
+  );
+}
+
+function CountsBar({ counts: { worse, better, same, left_out } }: { counts: ChangeCounts }) {
+  return (
+    <div class="change-counts">
+      <div class="change-bar" aria-hidden="true">
+        {worse > 0 && <span class="tone-bad" style={{ flexGrow: worse }} />}
+        {better > 0 && <span class="tone-good" style={{ flexGrow: better }} />}
+        {same > 0 && <span style={{ flexGrow: same }} />}
+      </div>
+      <p>
+        <b class="bad">{plural(worse, "example")} got worse</b>, <b class="good">{formatCount(better)} better</b>, {formatCount(same)} unchanged
+        {left_out > 0 && `, ${formatCount(left_out)} left out`}
+      </p>
+    </div>
+  );
+}
+
+function ChangedCell({ cells: [before, after] }: { cells: [string, string] }) {
+  if (before === after) return <div class="example-text">{after}</div>;
+  return <div class="example-text"><del>{before || "–"}</del> → <ins>{after || "–"}</ins></div>;
+}
+
+function ExampleTable({ diff, baseline }: { diff: GateDiff; baseline: string }) {
+  const [change, setChange] = useParam("change", "worse");
+  const [extent, setExtent] = useParam("examples");
+  const examples = diff.items.filter((it) => it.change === change);
+  const shown = extent === "all" ? examples : examples.slice(0, EXAMPLES_SHOWN);
+  const total = change === "better" ? diff.counts.better : diff.counts.worse;
+  const scores = (it: ChangedExample) => formatScores(it.baseline.score, it.candidate.score);
+  const columns: Column<ChangedExample>[] = [
+    { key: "id", title: "Example", render: (it) => <div class="example-text mono">{it.id}</div> },
+    ...exampleColumns(examples, diff.score).map((name) => ({
+      key: `column ${name}`,
+      title: <div class="example-text">{name}</div>,
+      render: (it: ChangedExample) => <ChangedCell cells={cellsOf(it, name)} />,
+    })),
+    { key: "baseline", title: baseline, numeric: true, class: "muted", render: (it) => scores(it)[0] },
+    { key: "candidate", title: "Candidate", numeric: true, render: (it) => <b class={it.change === "worse" ? "bad" : "good"}>{scores(it)[1]}</b> },
+  ];
+  const title = (
+    <>
+      Examples
+      <span class="muted check-measure">
+        scored by {diff.score}{diff.score !== diff.metric && `, which stands in for ${diff.metric}`}{diff.goal === "min" && "; lower is better"}
+      </span>
+    </>
+  );
+  const choice = <Segmented label="Change" options={[["worse", "Got worse"], ["better", "Got better"]]} value={change} onChange={setChange} />;
+  return (
+    <Card title={title} actions={choice} flush class="examples">
+      <CountsBar counts={diff.counts} />
+      <DataTable
+        label="Changed examples"
+        columns={columns}
+        rows={shown}
+        rowKey={(it) => examples.indexOf(it)}
+        empty={<EmptyState title={total === 0 ? `No example got ${change}` : "These examples are no longer available"} />}
+      />
+      {total > EXAMPLES_SHOWN && examples.length > 0 && (
+        <div class="table-foot">
+          The {formatCount(shown.length)} largest of {plural(total, "change")}
+          {examples.length > EXAMPLES_SHOWN && (
+            <button type="button" onClick={() => setExtent(extent === "all" ? "" : "all")}>{extent === "all" ? "Show fewer" : `Show ${examples.length}`}</button>
+          )}
+        </div>
+      )}
+    </Card>
+  );
+}
+
+function SliceTable({ diff, baseline, isShare }: { diff: GateDiff; baseline: string; isShare: boolean }) {
+  const slices = diff.slices.slice(0, SLICES_SHOWN);
+  const loss = (it: SliceChange) => Math.abs(it.candidate - it.baseline);
+  const largest = Math.max(...slices.map(loss));
+  const columns: Column<SliceChange>[] = [
+    { key: "slice", title: "Slice", render: (it) => <div class="example-text"><span class="muted">{it.column} =</span> {it.value || "(empty)"}</div> },
+    { key: "examples", title: "Examples", numeric: true, render: (it) => formatCount(it.examples) },
+    { key: "baseline", title: baseline, numeric: true, class: "muted", render: (it) => formatValue(it.baseline, isShare) },
+    { key: "candidate", title: "Candidate", numeric: true, render: (it) => formatValue(it.candidate, isShare) },
+    { key: "difference", title: "Difference", numeric: true, render: (it) => <b class="bad">{formatDifference(it.candidate - it.baseline, isShare)}</b> },
+    { key: "bar", title: "", wide: true, render: (it) => <div class="loss-bar" style={{ width: `${(loss(it) / largest) * 100}%` }} /> },
+  ];
+  const title = <>Slices that lost most<span class="muted check-measure">means of {diff.score}, not tested for significance</span></>;
+  return (
+    <Card title={title} flush>
+      <DataTable label="Slices that lost most" columns={columns} rows={slices} rowKey={(it) => slices.indexOf(it)} />
+    </Card>
+  );
+}

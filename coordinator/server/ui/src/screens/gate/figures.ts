@@ -1,0 +1,85 @@
+// Formats a gate's numbers as the CLI does: shares as percentages or points, others with four digits.
+
+import { plural } from "../../format";
+import { type ConditionRecord, isComparison } from "./record";
+
+function plain(value: number): string {
+  const size = Math.abs(value);
+  if (size > 0 && size < 0.001) return value.toExponential(3);
+  if (size < 1) return String(Number(value.toPrecision(4)));
+  return value.toFixed(size >= 1000 ? 0 : size >= 100 ? 1 : size >= 10 ? 2 : 3);
+}
+
+function withMinus(text: string): string {
+  return text.replace(/^-/, "−");
+}
+
+/** Formats a metric's value. */
+export function formatValue(value: number, isShare: boolean): string {
+  return withMinus(isShare ? `${(value * 100).toFixed(2)}%` : plain(value));
+}
+
+/** Formats the size of a difference. */
+export function formatSize(value: number, isShare: boolean): string {
+  return isShare ? `${Math.abs(value * 100).toFixed(2)} pt` : plain(Math.abs(value));
+}
+
+export function formatDifference(value: number, isShare: boolean): string {
+  return (value > 0 ? "+" : value < 0 ? "−" : "") + formatSize(value, isShare);
+}
+
+/** Formats a number in the unit of a condition's estimate. */
+export function formatEstimate(value: number, { kind, is_share }: ConditionRecord): string {
+  return isComparison(kind) ? formatDifference(value, is_share) : formatValue(value, is_share);
+}
+
+/** Formats a number that a user or an axis chose, without padding or rounding noise. */
+export function formatExact(value: number, isShare: boolean, isDifference: boolean): string {
+  const digits = withMinus(String(Number((isShare ? value * 100 : value).toPrecision(10))));
+  return isShare ? digits + (isDifference ? " pt" : "%") : digits;
+}
+
+export function formatBound({ bound, is_share, kind }: ConditionRecord): string {
+  return formatExact(bound, is_share, isComparison(kind));
+}
+
+export function formatInterval(condition: ConditionRecord): string {
+  const [low, high] = [condition.low, condition.high].map((end) =>
+    end === null ? "" : formatEstimate(end, condition),
+  );
+  if (low && high) return `${low} to ${high}`;
+  if (low) return `${low} or more`;
+  if (high) return `${high} or less`;
+  return condition.method === null ? "no interval" : "unbounded";
+}
+
+/** Formats two scores of one example, with all digits if rounding would hide their difference. */
+export function formatScores(baseline: number | null, candidate: number | null): [string, string] {
+  const both = (round: (score: number) => number): [string, string] => {
+    const show = (score: number | null) => (score === null ? "no answer" : withMinus(String(round(score))));
+    return [show(baseline), show(candidate)];
+  };
+  const rounded = both((score) => Number(plain(score)));
+  return rounded[0] === rounded[1] ? both((score) => score) : rounded;
+}
+
+/** Returns the end of a condition's reason if the plot alone would mislead: after a correction, a lenient method, or too few clusters. */
+export function remark({ reason }: ConditionRecord): string {
+  return /(?:not a significant failure|by `method|\d+ clusters cannot show).*/.exec(reason)?.[0].replace(/^by/, "passes by") ?? "";
+}
+
+/** Lists the evidence behind a condition's verdict. */
+export function evidence(condition: ConditionRecord): string[] {
+  const { n, clusters, left_out, discordant, test, detectable, method } = condition;
+  const baseline = condition.kind === "anchor_margin" ? "anchor" : "champion";
+  const more = (condition.examples_needed ?? 0) - n;
+  return [
+    n > 0 && plural(n, "example") + (clusters === null ? "" : ` in ${plural(clusters, "cluster")}`),
+    left_out > 0 && `${left_out} excluded`,
+    more > 0 && `about ${plural(more, "more example")} would decide it`,
+    discordant && `only the candidate is right on ${discordant[0]}, only the ${baseline} on ${discordant[1]}`,
+    detectable !== null && `can detect ${formatSize(detectable, condition.is_share)} at 80% power`,
+    method !== null && `${formatExact(condition.level, true, false)} interval by ${method}`,
+    test && `${test.name} ${test.p < 0.0001 ? "p < 0.0001" : `p = ${test.p.toFixed(4)}`}`,
+  ].filter((part) => typeof part === "string");
+}

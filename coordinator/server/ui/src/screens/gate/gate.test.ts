@@ -1,0 +1,129 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { aliasMoves, gateScores } from "../models/scores";
+import type { Event } from "../../api/types";
+import { intervalAxis } from "./axis";
+import { exampleColumns, recordedDiff } from "./changes";
+import { formatInterval, formatScores, remark } from "./figures";
+import { conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
+import { verdictSentence } from "./sentence";
+
+function condition(fields: Partial<ConditionRecord>): ConditionRecord {
+  return {
+    kind: "margin", slice: null, bound: 0.02, verdict: "pass", is_share: true, n: 300, left_out: 0, clusters: null,
+    candidate: 0.9, champion: 0.9, estimate: 0, low: -0.01, high: 0.01, level: 0.9, method: "newcombe-10/1",
+    discordant: null, test: null, detectable: null, examples_needed: null, reason: "", ...fields,
+  };
+}
+
+function check(conditions: Partial<ConditionRecord>[], fields: Partial<CheckRecord> = {}): CheckRecord {
+  const all = conditions.map(condition);
+  return { name: "main", metric: "accuracy", stat: "mean", goal: "max", on_fail: "reject", verdict: all[0]?.verdict ?? null, conditions: all, ...fields };
+}
+
+function record(checks: CheckRecord[], fields: Partial<DecisionRecord> = {}): DecisionRecord {
+  const side = (label: string) => ({ label, set_digest: "set", examples: 300, error_rows: 0 });
+  return {
+    format: 3, verdict: checks[0]?.verdict ?? "cannot_test", reasons: [], spec: { checks: [{ name: "main", by: "clinic" }] }, set_uses: 0,
+    candidate: side("pets-2"), champion: side("pets@1"), champion_broken: null, anchor: null, anchor_broken: null, checks, ...fields,
+  };
+}
+
+const LATENCY = { metric: "latency_ms", stat: "p95", goal: "min" } as const;
+
+test("the sentence gives the direction and the bound of every kind of condition", () => {
+  const cases: [Partial<ConditionRecord>, Partial<CheckRecord>, string][] = [
+    [{ estimate: 0.031 }, {}, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
+    [{ estimate: -0.004 }, {}, "passes: its accuracy is 0.40 pt lower than that of pets@1, within the margin of 2 pt."],
+    [{ verdict: "fail", estimate: -0.5, slice: "south" }, {}, "fails: its accuracy for clinic = south is 50.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
+    [{ verdict: "inconclusive", estimate: 0.01, low: -0.03 }, {}, "is inconclusive: its accuracy may be 3.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
+    [{ verdict: "inconclusive", bound: 0, estimate: 0.01, low: -0.01 }, {}, "is inconclusive: its accuracy may be 1.00 pt lower than that of pets@1, and the gate requires an improvement."],
+    [{ is_share: false, bound: 5, estimate: -12 }, LATENCY, "passes: its p95 latency_ms is 12.00 lower than that of pets@1."],
+    [{ is_share: false, bound: 5, verdict: "inconclusive", low: -9, high: 8 }, LATENCY, "is inconclusive: its p95 latency_ms may be 8.000 higher than that of pets@1, and the margin allows only 5."],
+    [{ is_share: false, kind: "max", verdict: "inconclusive", high: null }, LATENCY, "is inconclusive: there are too few examples to bound its p95 latency_ms."],
+    [{ kind: "min", bound: 0.8, estimate: 0.9 }, {}, "passes: its accuracy is 90.00%, which meets the minimum of 80%."],
+    [{ kind: "max", bound: 0.07, verdict: "fail", estimate: 0.2 }, { metric: "toxic" }, "fails: its toxic is 20.00%, above the maximum of 7%."],
+    [{ kind: "min", bound: 0.8, verdict: "inconclusive", estimate: 0.82, low: 0.78 }, {}, "is inconclusive: its accuracy may be as low as 78.00%, below the minimum of 80%."],
+    [{ verdict: "cannot_test", estimate: null, reason: "unknown metric\nmore" }, {}, "could not be tested: unknown metric …"],
+  ];
+  for (const [fields, of, sentence] of cases) assert.equal(verdictSentence(record([check([fields], of)])), `pets-2 ${sentence}`);
+});
+
+test("a warn-only failure and a skipped check never explain the verdict", () => {
+  const checks = [check([{ verdict: "fail", estimate: -0.5 }], { on_fail: "warn" }), check([]), check([{ kind: "min", bound: 0.5, estimate: 0.9 }])];
+  assert.match(verdictSentence(record(checks, { verdict: "pass", champion: null })), /^pets-2 passes: .* minimum of 50%/);
+  assert.equal(verdictSentence(record([check([])], { reasons: ["there is no champion"] })), "pets-2 could not be tested: there is no champion.");
+});
+
+test("the failing side follows the bound, and for a margin the goal", () => {
+  const cases = [["margin", "max", -0.02, 0], ["margin", "min", 0.02, 1], ["anchor_margin", "min", 0.02, 1], ["min", "min", 0.02, 0], ["max", "max", 0.02, 1]] as const;
+  for (const [kind, goal, threshold, isRight] of cases) {
+    const axis = intervalAxis([condition({ kind })], goal);
+    assert.equal(axis.threshold, threshold);
+    assert.deepEqual(axis.failing, isRight ? [axis.position(threshold), 100] : [0, axis.position(threshold)]);
+  }
+});
+
+test("an axis holds every finite figure, also when they are equal or missing", () => {
+  const cases: Partial<ConditionRecord>[] = [
+    { bound: 0, low: 0, high: 0 },
+    { kind: "max", is_share: false, bound: 50, estimate: 50, low: 31, high: null },
+    { kind: "min", is_share: false, bound: -3e-9, estimate: -3e-9, low: null, high: null },
+    { kind: "min", bound: 0.5, estimate: 1, low: 0.97, high: 1 },
+  ];
+  for (const it of cases.map(condition)) {
+    const axis = intervalAxis([it], "max");
+    for (const value of [it.low, it.estimate, it.high, axis.threshold, ...axis.ticks].filter((value) => value !== null)) {
+      assert.ok(axis.position(value) > 0 && axis.position(value) < 100, `${value} in ${JSON.stringify(it)}`);
+    }
+    assert.ok(axis.ticks.length > 0 && (!it.is_share || axis.ticks.every((tick) => tick <= 1)));
+  }
+});
+
+test("intervals say which end is missing", () => {
+  const text = (fields: Partial<ConditionRecord>) => formatInterval(condition(fields));
+  assert.deepEqual(
+    [text({}), text({ high: null }), text({ low: null }), text({ low: null, high: null }), text({ low: null, high: null, method: null })],
+    ["−1.00 pt to +1.00 pt", "−1.00 pt or more", "+1.00 pt or less", "unbounded", "no interval"],
+  );
+  assert.deepEqual([formatScores(1, null), formatScores(0.25, 0.2500001)], [["1", "no answer"], ["0.25", "0.2500001"]]);
+});
+
+test("a corrected failure keeps its explanation", () => {
+  const correction = "not a significant failure among 9 conditions (p 0.1010 after Holm's correction)";
+  assert.equal(remark(condition({ reason: `the difference is -1.87 pt: lower than the champion; ${correction}` })), correction);
+  assert.equal(remark(condition({ reason: "the value is 90.00 %: at least 80.00 %" })), "");
+});
+
+test("slices are grouped by bound, the worst first", () => {
+  const slices = check([{ slice: "a", estimate: -1 }, { kind: "max", slice: "a" }, { slice: "b", estimate: 3 }, { slice: "c", verdict: "inconclusive" }], LATENCY);
+  assert.deepEqual(conditionGroups(slices).map((group) => group.map((it) => it.slice)), [["c", "b", "a"], ["a"]]);
+});
+
+test("a newer or damaged record is not interpreted", () => {
+  assert.ok(parseRecord(JSON.stringify(record([]))));
+  for (const json of ["", "null", "{}", JSON.stringify(record([], { format: 4 }))]) assert.equal(parseRecord(json), undefined);
+});
+
+test("the record's own examples stand in for expired results", () => {
+  const counts = { worse: 9, better: 0, same: 1, left_out: 0 };
+  const worst = [{ id: "e1", champion: 1, candidate: null, cells: ["why?", "x"] }];
+  const scores = [{ score: "correct", goal: "max" as const, is_share: true, checks: ["main"], counts, worst, slices: [] }];
+  const diff = recordedDiff(record([check([{}])], { changes: { scores, columns: ["question", "__proto__"], unknown_columns: [] } }), "main");
+  assert.deepEqual([diff?.counts, diff?.items[0]?.candidate.score], [counts, null]);
+  assert.deepEqual(exampleColumns(diff?.items ?? [], "correct"), ["question", "__proto__"]);
+});
+
+test("a version's score is its value on the whole set", () => {
+  const checks = [check([{ candidate: 0.95 }, { kind: "min", champion: null, candidate: 0.9 }]), check([{ candidate: 0.7 }]), check([{ slice: "a" }], LATENCY)];
+  assert.deepEqual([...gateScores(record(checks)).values], [["accuracy", { value: 0.9, isShare: true }]]);
+});
+
+test("an alias's moves end at its present version", () => {
+  const moved = (subject: string, at_ms: number, version: string) => ({ kind: "alias.moved", subject, at_ms, attributes: { version } }) as unknown as Event;
+  const events = [moved("m@best", 1, "1"), moved("m@best.eu", 2, "9"), moved("m@best", 3, ""), moved("m@best", 5, "2")];
+  const alias = { name: "best", version: 2, protected: true, moved_ms: 5, revision: 7 };
+  assert.deepEqual(aliasMoves("m", alias, events).map((move) => move.version), [1, undefined, 2]);
+  assert.deepEqual(aliasMoves("m", alias, []), [{ atMs: 5, version: 2 }]);
+});

@@ -1,0 +1,116 @@
+// The screen of one gate.
+
+import { useMemo } from "preact/hooks";
+import { useRpc, type GateView, type Run } from "../../api";
+import { Card, EmptyState, Loaded, Notice, Page, StateBadge, Stats } from "../../components";
+import { formatCount, plural } from "../../format";
+import { links, runOf } from "../../router";
+import { recordedDiff } from "./changes";
+import { CheckCard } from "./Checks";
+import { ChangedExamples } from "./Examples";
+import { isTaskOver } from "./GateSummary";
+import { checksByImportance, parseRecord, type DecisionRecord, type SideRecord } from "./record";
+import { gateState, VerdictBanner } from "./Verdict";
+
+export { GateSummary } from "./GateSummary";
+
+export function GateScreen({ task }: { task: string }) {
+  const query = useRpc("Models/GetGate", { target: task });
+  const key = query.data?.task ?? task;
+  const run = useRpc("Runs/Get", query.data ? { run: runOf(key) } : null, { intervalMs: 30_000 }).data;
+  const state = run?.stages.flatMap((stage) => stage.tasks).find((it) => it.key === key)?.state ?? "";
+  return (
+    <Page
+      title={key.split("/")[1] ?? "Gate"}
+      crumbs={[{ label: "Runs", href: links.runs() }, { label: runOf(key), href: links.run(runOf(key)) }]}
+      badge={query.data && <StateBadge state={gateState(query.data, isTaskOver(state))} />}
+      subtitle={run?.git?.subject}
+      cli={["gate", "show", key]}
+    >
+      <Loaded query={query}>{(gate) => <GateDetails gate={gate} run={run} state={state} />}</Loaded>
+    </Page>
+  );
+}
+
+function GateDetails({ gate, run, state }: { gate: GateView; run: Run | undefined; state: string }) {
+  const record = useMemo(() => parseRecord(gate.record_json), [gate.record_json]);
+  if (!gate.verdict) {
+    return (
+      <Card>
+        <EmptyState title={isTaskOver(state) ? "This gate ended without a verdict" : "No verdict yet"} cli={["why", gate.task]}>
+          {gate.reason || "The gate decides when the evaluations of the candidate and the champion have finished."}
+        </EmptyState>
+      </Card>
+    );
+  }
+  return (
+    <>
+      <VerdictBanner gate={gate} record={record} isOver={isTaskOver(state)} />
+      {record ? <GateEvidence gate={gate} record={record} run={run} /> : (
+        <Card>
+          <EmptyState title="The decision record cannot be read" cli={["gate", "show", gate.task]}>
+            It is no longer stored, or a newer release wrote it. {gate.reason}
+          </EmptyState>
+        </Card>
+      )}
+    </>
+  );
+}
+
+function GateEvidence({ gate, record, run }: { gate: GateView; record: DecisionRecord; run: Run | undefined }) {
+  const { candidate, champion, anchor, set_uses } = record;
+  const deciding = record.checks.filter((it) => it.on_fail === "reject" && it.verdict !== null);
+  const warnings = record.checks.filter((it) => it.on_fail === "warn" && it.verdict !== null && it.verdict !== "pass").length;
+  const changes = checksByImportance(record).flatMap(({ name }) => recordedDiff(record, name) ?? [])[0];
+  const showChanges = () => document.querySelector(".gate-section")?.scrollIntoView();
+  const commit = run?.git?.commit ? `commit ${run.git.commit.slice(0, 8)}` : "";
+  return (
+    <>
+      <Stats
+        items={[
+          ["Candidate", <a href={links.run(runOf(gate.task))}>{candidate.label}</a>, [commit, errorRows(candidate)].filter(Boolean).join(", ")],
+          ["Champion", <Baseline side={champion} broken={record.champion_broken} />, errorRows(champion)],
+          ["Anchor", (anchor ?? record.anchor_broken) && <Baseline side={anchor} broken={record.anchor_broken} />, errorRows(anchor)],
+          [
+            "Examples",
+            candidate.examples === null ? "no rows" : formatCount(candidate.examples),
+            set_uses > 0 && `used ${plural(set_uses, "time")} before, which flatters results`,
+          ],
+          [
+            "Examples that got worse",
+            changes && <button type="button" class="gate-jump" title="Show them" onClick={showChanges}>{formatCount(changes.counts.worse)}</button>,
+            changes && `by ${changes.score}; ${formatCount(changes.counts.better)} got better`,
+          ],
+          ["Checks passed", `${deciding.filter((it) => it.verdict === "pass").length} of ${deciding.length}`, warnings > 0 && plural(warnings, "warning")],
+        ]}
+      />
+      {notes(record).map((note) => <Notice key={note}>{note}</Notice>)}
+      {checksByImportance(record).map((check) => <CheckCard key={check.name} record={record} check={check} />)}
+      <p class="muted small">
+        A dot is the estimate, and its line the confidence interval. A condition passes only if the whole line stays out of the shaded side.
+      </p>
+      {(champion ?? anchor) && candidate.examples !== null && <ChangedExamples gate={gate} record={record} />}
+    </>
+  );
+}
+
+function errorRows(side: SideRecord | null): string {
+  return side?.error_rows ? `no answer on ${plural(side.error_rows, "example")}` : "";
+}
+
+function Baseline({ side, broken }: { side: SideRecord | null; broken: string | null }) {
+  if (!side) return <span class="muted">{broken === null ? "none yet" : "not evaluated"}</span>;
+  const [name, version] = side.label.split("@");
+  return <a href={links.model(name, { version })}>{side.label}</a>;
+}
+
+/** Returns what limits the comparison, beyond what the checks show. */
+function notes(record: DecisionRecord): string[] {
+  return [
+    ...(record.champion_broken === null ? [] : [`The champion could not be evaluated: ${record.champion_broken}`]),
+    ...(record.anchor_broken === null ? [] : [`The anchor could not be evaluated: ${record.anchor_broken}`]),
+    ...record.reasons.filter((reason) => reason.startsWith("compared with stored results")),
+    ...(record.notes ?? []),
+    ...(record.changes?.unknown_columns ?? []).map((name) => `\`show\` names \`${name}\`, which the results lack`),
+  ];
+}

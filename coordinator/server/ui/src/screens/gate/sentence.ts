@@ -1,0 +1,75 @@
+// States a gate's verdict in one sentence.
+
+import { formatBound, formatSize, formatValue } from "./figures";
+import {
+  baselineLabel,
+  type CheckRecord,
+  checksByImportance,
+  type ConditionRecord,
+  conditionsByImportance,
+  type DecisionRecord,
+  isComparison,
+  lowerWins,
+  measureName,
+  sliceColumn,
+  type Verdict,
+} from "./record";
+
+const OPENINGS: Record<Verdict, string> = {
+  pass: "passes",
+  fail: "fails",
+  inconclusive: "is inconclusive",
+  cannot_test: "could not be tested",
+};
+
+/** Returns the verdict, explained by the condition that decided it. */
+export function verdictSentence(record: DecisionRecord): string {
+  const check = checksByImportance(record).find((it) => it.on_fail === "reject" && it.verdict === record.verdict);
+  const condition = check && conditionsByImportance(check)[0];
+  const cause = check && condition ? explain(record, check, condition) : firstLine(record.reasons[0] ?? "");
+  return `${record.candidate.label} ${OPENINGS[record.verdict]}: ${cause}${/[.?…]$/.test(cause) ? "" : "."}`;
+}
+
+function firstLine(text: string): string {
+  const [first = "", ...rest] = text.trim().split("\n");
+  return rest.length > 0 ? `${first} …` : first;
+}
+
+function explain(record: DecisionRecord, check: CheckRecord, condition: ConditionRecord): string {
+  const slice = condition.slice === null ? "" : ` for ${sliceColumn(record, check)} = ${condition.slice || "(empty)"}`;
+  const { estimate, verdict, kind } = condition;
+  if (estimate === null || verdict === "cannot_test") {
+    return (slice && `${slice.trim()}, `) + firstLine(condition.reason);
+  }
+  const subject = `its ${measureName(check)}${slice}`;
+  const isLowerBetter = lowerWins(kind, check.goal);
+  const worst = isLowerBetter ? condition.high : condition.low;
+  if (verdict === "inconclusive" && worst === null) return `there are too few examples to bound ${subject}`;
+  // An inconclusive verdict is explained by the bad end of the interval, since the estimate may look fine.
+  const shown = verdict === "inconclusive" ? (worst ?? estimate) : estimate;
+  const claim = isComparison(kind)
+    ? comparison(condition, shown, baselineLabel(record, kind), isLowerBetter)
+    : absolute(condition, shown);
+  return `${subject} ${claim}`;
+}
+
+function absolute(condition: ConditionRecord, shown: number): string {
+  const isMin = condition.kind === "min";
+  const value = formatValue(shown, condition.is_share);
+  const bound = `the ${isMin ? "minimum" : "maximum"} of ${formatBound(condition)}`;
+  if (condition.verdict === "pass") return `is ${value}, which meets ${bound}`;
+  const level = condition.verdict === "fail" ? "is" : `may be as ${isMin ? "low" : "high"} as`;
+  return `${level} ${value}, ${isMin ? "below" : "above"} ${bound}`;
+}
+
+function comparison(condition: ConditionRecord, shown: number, baseline: string, isLowerBetter: boolean): string {
+  const size = `${formatSize(shown, condition.is_share)} ${shown > 0 ? "higher" : "lower"} than`;
+  const relation = `${shown === 0 ? "the same as" : size} that of ${baseline}`;
+  const margin = formatBound(condition);
+  if (condition.verdict === "pass") {
+    const isWorse = isLowerBetter ? shown > 0 : shown < 0;
+    return `is ${relation}${isWorse ? `, within the margin of ${margin}` : ""}`;
+  }
+  const rule = condition.bound === 0 ? "the gate requires an improvement" : `the margin allows only ${margin}`;
+  return `${condition.verdict === "fail" ? "is" : "may be"} ${relation}, and ${rule}`;
+}

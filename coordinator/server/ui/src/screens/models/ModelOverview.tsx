@@ -1,0 +1,81 @@
+// One model: its aliases, their metrics over time, and its versions.
+
+import { useQuery, useRpc, type Model, type ModelVersion } from "../../api";
+import { Age, Card, DataTable, EmptyState, ErrorBox, Loaded, Page, StateBadge, type Column } from "../../components";
+import { formatBytes } from "../../format";
+import { links } from "../../router";
+import { formatValue } from "../gate/figures";
+import { AliasTrend, useChosenAlias } from "./AliasTrend";
+import { LineageCard } from "./Lineage";
+import { loadScores } from "./loadScores";
+import { AliasChip, RunLink, ShortHash, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "./shared";
+
+const SCORE_COLUMNS_MAX = 3;
+
+export function ModelOverview({ name }: { name: string }) {
+  const query = useRpc("Models/GetModel", { name, before: useVersionsBefore() }, { ...SLOW_POLL, keepPrevious: true });
+  const aliases = query.data?.aliases.map((it) => (
+    <a key={it.name} href={links.model(name, { version: it.version })}><AliasChip name={it.name} isProtected={it.protected} version={it.version} /></a>
+  ));
+  return (
+    <Page title={name} crumbs={[{ label: "Models", href: links.model() }]} badge={aliases} cli={["models", "get", name]}>
+      <Loaded query={query}>{(model) => <ModelDetails model={model} />}</Loaded>
+    </Page>
+  );
+}
+
+function ModelDetails({ model }: { model: Model }) {
+  const alias = useChosenAlias(model);
+  const traced = alias?.version ?? model.versions.at(-1)?.version;
+  return (
+    <>
+      {alias && <AliasTrend model={model} alias={alias} />}
+      <VersionTable model={model} />
+      {traced !== undefined && <LineageCard title={`Lineage of version ${traced}`} reference={`model://${model.name}@${traced}`} />}
+      <SubjectHistory subject={model.name} kinds={/^(version|alias)\./} />
+    </>
+  );
+}
+
+export function VersionAliases({ model, version }: { model: Model; version: number }) {
+  const aliases = model.aliases.filter((it) => it.version === version);
+  return <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} isProtected={it.protected} />)}</span>;
+}
+
+function VersionTable({ model }: { model: Model }) {
+  const versions = versionPage(model);
+  const gated = versions.filter((it) => it.gate_record).map((it) => it.version);
+  const scores = useQuery(["scores", model.name, gated], (signal) => loadScores(model.name, gated, signal), { intervalMs: 0, keepPrevious: true });
+  const names = [...new Set([...(scores.data?.values() ?? [])].flatMap((it) => [...it.values.keys()]))].slice(0, SCORE_COLUMNS_MAX);
+  const scoreColumn = (name: string): Column<ModelVersion> => ({
+    key: `score ${name}`,
+    title: <span class="truncate score-title" title={`${name}, as measured by the version's gate`}>{name}</span>,
+    numeric: true,
+    render: ({ version }) => {
+      const score = scores.data?.get(version)?.values.get(name);
+      return score ? formatValue(score.value, score.isShare) : <span class="muted">–</span>;
+    },
+  });
+  const columns: Column<ModelVersion>[] = [
+    { key: "version", title: "Version", render: ({ version }) => <a href={links.model(model.name, { version })}><b>{model.name}@{version}</b></a> },
+    { key: "aliases", title: "Aliases", render: ({ version }) => <VersionAliases model={model} version={version} /> },
+    { key: "status", title: "Status", render: (it) => <VersionStatus status={it.status} /> },
+    ...names.map(scoreColumn),
+    { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{it.description || <span class="muted">{it.source}</span>}</span> },
+    { key: "run", title: "Run", render: (it) => <RunLink run={it.run} /> },
+    { key: "commit", title: "Commit", class: "muted", render: (it) => <ShortHash hash={it.commit} /> },
+    { key: "size", title: "Size", numeric: true, render: (it) => (it.files > 0 ? formatBytes(it.bytes) : "") },
+    { key: "age", title: "Registered", class: "muted", render: (it) => <Age ms={it.created_ms} /> },
+  ];
+  return (
+    <Card title="Versions" flush>
+      {scores.error && <div class="card-body"><ErrorBox error={scores.error} onRetry={scores.refresh} /></div>}
+      <DataTable label="Versions" columns={columns} rows={versions} rowKey={(it) => it.version} empty={<EmptyState title="No versions here" />} />
+      <VersionPager list={model} />
+    </Card>
+  );
+}
+
+export function VersionStatus({ status }: { status: string }) {
+  return status === "rolled_back" ? <StateBadge state={status} /> : <span class={`state version-status tone-${status === "served" ? "good" : "idle"}`}>{status}</span>;
+}

@@ -1,0 +1,77 @@
+//! Tests the screens of deployments, and rollback.
+
+use runyard_harness::{
+    Cluster, SERVED, http_get, scored_model_pipeline, scored_model_rows, wait_for,
+};
+use serde_json::json;
+
+use super::audited::assert_audited;
+use super::{BINARY, EVIL, RUN_TIMEOUT, WebUi, hostile_repository, user_token};
+
+/// Selects a column of the table of revisions.
+fn column(number: usize) -> String {
+    format!("[aria-label=Revisions] td:nth-child({number})")
+}
+
+#[test]
+#[ignore = "long: starts a browser and rolls out two revisions"]
+fn deployment_shows_each_revisions_traffic_and_only_an_operator_rolls_it_back() {
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let Some(mut ui) = WebUi::start(&cluster) else { return };
+    ui.log_in(&user_token(&cluster, "vera", "viewer", "default"));
+    ui.go("/deployments");
+    ui.wait_for_text("No deployments yet");
+
+    let pipeline = scored_model_pipeline("served", SERVED) + "      keep-warm: 1h\n";
+    let files = [("runyard.yaml", pipeline.as_str()), ("rows.csv", &scored_model_rows())];
+    let folder = hostile_repository(&cluster, &files);
+    let gateway = cluster.gateway().expect("a gateway");
+    let wait_for_answer = |kind: &str| {
+        wait_for("the model's answer", RUN_TIMEOUT, || match http_get(gateway, "/served/kind") {
+            (200, body) if body.trim() == kind => Ok(()),
+            other => Err(format!("{other:?}")),
+        });
+    };
+    cluster.cli(&folder, &["run", "--wait", "-p", "kind=one"]).exits(0);
+    ui.wait_for_text("served@1");
+    ui.click("tbody a");
+    // Without requests, the error rate and the latency are unknown, not zero.
+    ui.wait_for_texts(&column(6), &["–"]);
+    ui.wait_for_texts(&column(8), &["–"]);
+    wait_for("the live charts", RUN_TIMEOUT, || {
+        wait_for_answer("one");
+        if ui.count(".live-traffic canvas") == 3 { Ok(()) } else { Err(ui.text()) }
+    });
+    ui.wait_for_texts(&column(6), &["0%"]);
+    ui.wait_until(&format!(
+        "/\\d m?s$/.test(document.querySelector({}).innerText)",
+        json!(column(8))
+    ));
+
+    cluster.cli(&folder, &["run", "--wait", "-p", "kind=two"]).exits(0);
+    wait_for_answer("two");
+    ui.wait_for_texts(&column(2), &["serving", "warm"]);
+    ui.wait_for_texts(&column(4), &["100%", "0%"]);
+    ui.assert_needs_operator("Roll back", "Models/Rollback", &json!({ "deployment": "served" }));
+
+    ui.log_in(&user_token(&cluster, "olga", "operator", "default"));
+    ui.go("/deployments/served");
+    let command = ui.perform("Roll back", Some(EVIL));
+    assert!(command.starts_with("runyard rollback served '--reason=<img"), "{command}");
+    ui.wait_for_texts(&column(2), &["rolled back", "serving"]);
+    wait_for_answer("one");
+    ui.wait_for_text(&format!("Revision 2 was rolled back: {EVIL}"));
+    ui.wait_for_text("rolled back from revision 2 to revision 1 by olga");
+    ui.assert_harmless();
+
+    // A row's button names its revision.
+    cluster.cli(&folder, &["run", "--wait", "-p", "kind=three"]).exits(0);
+    ui.wait_for_texts(&column(2), &["serving", "rolled back", "warm"]);
+    assert_eq!(ui.perform("Roll back to this", None), "runyard rollback served --to 1");
+    wait_for_answer("one");
+    let entries = ["vera refused served", "olga ok served", "olga ok served"];
+    assert_audited(&cluster, "Rollback", &entries);
+    ui.go("/models/served");
+    ui.wait_for_texts("[aria-label=Versions] .state", &["rolled back", "rolled back", "served"]);
+    ui.assert_harmless();
+}
