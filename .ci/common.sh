@@ -92,7 +92,6 @@ install_long_tools() {
     apt_install mmdebstrap qemu-system-x86
     apt_install_daemons munge slurmctld slurmd slurm-client
   fi
-  "$tools/python/bin/pip" install --quiet --disable-pip-version-check huggingface_hub
   conda_install kubernetes kubernetes-server kubernetes-client etcd
   if [ -d "$tools/kubernetes/bin" ]; then
     export KUBEBUILDER_ASSETS="$tools/kubernetes/bin"

@@ -63,6 +63,8 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
         .with_endpoint(&bucket_url)
         // TLS protects the body, so hashing it for the signature would only cost time.
         .with_unsigned_payload(url.scheme() == "https")
+        // A bulk delete is a POST, which is not retried after a connection reset.
+        .with_disable_bulk_delete(true)
         .with_http_connector(http.clone())
         .with_retry(RetryConfig {
             backoff: BackoffConfig {

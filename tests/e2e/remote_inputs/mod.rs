@@ -188,9 +188,9 @@ for revision in [None, "v1", os.environ["RUNYARD_COMMIT_BASE"]]:
 
 /// `from_pretrained` finds its files with these functions.
 #[test]
-#[ignore = "long: needs a Python environment with huggingface_hub on the PATH"]
+#[ignore = "long: installs huggingface_hub from a package index"]
 fn huggingface_hub_loads_pinned_repositories_offline() {
-    if skip_without(&["hf"]) {
+    if skip_without(&["python3"]) {
         return;
     }
     let hub = MockHub::start();
@@ -200,10 +200,11 @@ fn huggingface_hub_loads_pinned_repositories_offline() {
   train:
     inputs: { base: "hf://org/name@v1", rows: "hf://datasets/org/name@v1" }
     env: { HF_HUB_OFFLINE: "1" }
-    run: '"$(dirname "$(command -v hf)")/python" load.py'
+    python: requirements.txt
+    run: python load.py
 "#;
     let code = pipeline(&cluster, "p", stages);
-    write_files(&code, &[("load.py", LOAD)]);
+    write_files(&code, &[("load.py", LOAD), ("requirements.txt", "huggingface_hub\n")]);
     cluster.cli(&code, &["run", "--wait"]).exits(0);
 }
 

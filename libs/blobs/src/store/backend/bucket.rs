@@ -276,15 +276,7 @@ impl StoreBackend for BucketBackend {
         self.close(name);
         let deleted =
             self.request("delete", name, |server, path| async move { server.delete(&path).await });
-        match if_present(deleted) {
-            // Garage reports a missing key as an error inside a successful response.
-            Err(StoreError::Bucket(error))
-                if !error.is_transient() && matches!(self.get(name), Ok(None)) =>
-            {
-                Ok(())
-            }
-            deleted => deleted.map(drop),
-        }
+        if_present(deleted).map(drop)
     }
 
     fn read_pack_index(&self, name: &str, id: PackId) -> Result<Vec<PackEntry>, PackReadError> {
