@@ -6,6 +6,7 @@
 use std::ops::Range;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use fs_err as fs;
@@ -28,6 +29,9 @@ const CACHE_BYTES: usize = 48 << 20;
 const TRANSFER_BYTES: u64 = 256 << 20;
 /// How much of a pack's end is requested for its index. It is enough for 1,400 chunks.
 const TAIL_BYTES: u64 = 64 << 10;
+const CUT_RESPONSE_RETRIES: usize = 3;
+/// Shorter than the timeout of a stalled response, which is not worth another wait.
+const CUT_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
 /// A request costs as much time as hundreds of KiB of transfer.
 const RUN_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
 
@@ -94,14 +98,22 @@ impl BucketBackend {
         &self,
         what: &str,
         name: &str,
-        send: impl FnOnce(Arc<dyn BucketServer>, ObjectPath) -> F,
+        send: impl FnOnce(Arc<dyn BucketServer>, ObjectPath) -> F + Clone,
     ) -> Result<T, StoreError>
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
         let _permit = self.admit_waiting()?;
         let path = self.client.path(name);
-        let answer = run_request(send(self.server.clone(), path.clone()))?;
+        let attempt = || run_request(send.clone()(self.server.clone(), path.clone()));
+        let (started, mut answer) = (Instant::now(), attempt()?);
+        // `object_store` retries a request, but not always one whose response body breaks off.
+        for _ in 0..CUT_RESPONSE_RETRIES {
+            let is_cut = answer.as_ref().is_err_and(|it| it.to_string().contains("response body"));
+            if is_cut && started.elapsed() < CUT_RESPONSE_WINDOW {
+                answer = attempt()?;
+            }
+        }
         answer.map_err(|error| self.client.error(what, &path, &error).into())
     }
 
