@@ -24,7 +24,7 @@ export DEBIAN_FRONTEND=noninteractive
 
 # Programs that are unpacked here instead of installed on the host.
 tools=/var/tmp/runyard-ci
-export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin:$tools/s3/bin:$tools/node/bin"
+export PATH="$PATH:$tools/python/bin:$tools/lint/bin:$tools/gitea/bin:$tools/s3/bin"
 # Agents look for a Docker daemon. Keep them away from the host's; the Docker tests start their own.
 export DOCKER_HOST="unix://$tools/no-docker.sock"
 
@@ -82,7 +82,10 @@ install_default_tools() {
   python3 -m venv "$tools/python"
   "$tools/python/bin/pip" install --quiet --disable-pip-version-check uv 'ruff==0.17.*' 'mypy==2.5.*'
   conda_install lint cargo-deny
-  command -v npm >/dev/null || conda_install node nodejs
+  if ! command -v npm >/dev/null || ! node -e 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
+    conda_install node nodejs
+    export PATH="$tools/node/bin:$PATH"
+  fi
   conda_install gitea gitea git-lfs
   conda_install s3 minio-server garage rclone
 }

@@ -9,6 +9,8 @@ use serde_json::Value;
 
 use crate::BenchError;
 
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Sends requests over HTTP/1.1 connections that it keeps open, as MLflow's client does.
 #[derive(Debug, Clone)]
 pub(crate) struct MlflowClient {
@@ -61,5 +63,5 @@ impl MlflowClient {
 }
 
 fn builder() -> ClientBuilder {
-    Client::builder().http1_only().no_proxy().timeout(Duration::from_secs(120))
+    Client::builder().http1_only().no_proxy().timeout(REQUEST_TIMEOUT)
 }

@@ -80,11 +80,11 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     ui.log_in(&user_token(&cluster, "vera", "viewer", "default"));
 
     ui.go("/gates/pets-1/gate");
-    ui.wait_for_text("pets-1 passes: its correct is 98.00%, which meets the minimum of 50%.");
+    ui.wait_for_text("pets-1 passes: its accuracy is 98.00%, which meets the minimum of 50%.");
     ui.wait_for_text("Skipped, because there is no champion");
 
     ui.go("/gates/pets-2");
-    ui.wait_for_text("pets-2 fails: its correct is 16.67 pt lower than that of pets@1");
+    ui.wait_for_text("pets-2 fails: its accuracy is 16.67 pt lower than that of pets@1");
     assert_eq!(drawn(&mut ui, "overall"), ("left".to_owned(), true));
     assert_eq!(drawn(&mut ui, "latency"), ("right".to_owned(), false));
     // 300 examples give this percentile no upper bound.
@@ -103,7 +103,7 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     ui.assert_harmless();
 
     ui.go("/gates/pets-3/gate");
-    ui.wait_for_text("pets-3 is inconclusive: its correct may be ");
+    ui.wait_for_text("pets-3 is inconclusive: its accuracy may be ");
     let request = json!({ "target": "pets-3/gate", "approve": true, "reason": "mine" });
     ui.assert_needs_operator("Approve", "Models/DecideGate", &request);
 

@@ -10,6 +10,7 @@ use crate::BenchError;
 use crate::args::Args;
 use crate::baselines::MlflowServer;
 use crate::cluster::{folder, program};
+use crate::mlflow_client::REQUEST_TIMEOUT;
 use crate::stats::{Samples, Threshold, goal, heading, line, skipped};
 
 const SPIKE: f64 = 100.0;
@@ -55,7 +56,13 @@ async fn measure_mlflow(args: &Args) -> Result<(), BenchError> {
     let (client, mut seconds) = (server.client()?, Samples::default());
     for _ in 0..args.rounds {
         let begun = Instant::now();
-        let answer = client.get(&call).await?;
+        let answer = match client.get(&call).await {
+            Err(_) if begun.elapsed() >= REQUEST_TIMEOUT => {
+                line("mlflow server, only the request", &format!("over {REQUEST_TIMEOUT:?}"));
+                return Ok(());
+            }
+            answer => answer?,
+        };
         seconds.push(begun.elapsed().as_secs_f64());
         if answer["metrics"].as_array().map_or(0, Vec::len) < args.compared_runs {
             return Err("`mlflow server` did not return every curve".into());

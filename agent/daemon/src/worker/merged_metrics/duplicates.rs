@@ -19,7 +19,8 @@ pub(super) enum PointVerdict {
     SharedTag,
 }
 
-/// The recently kept points, by a hash of their name and step.
+/// The recently kept points, by a hash of their name and step. Each metric's last kept point is
+/// also there by a hash of its name alone.
 #[derive(Debug, Default)]
 pub(super) struct DuplicateFilter {
     hasher: RandomState,
@@ -49,21 +50,31 @@ impl DuplicateFilter {
         let (key, new) = (self.key(&point.name, point.step), KeptPoint::of(point));
         let Some(old) = self.get(key) else { return PointVerdict::Keep };
         let is_same_writer = old.writer.id == new.writer.id;
-        // Step 0 may mean that there are no steps, and then equal values can follow each other.
-        let may_repeat = is_same_writer && point.step == 0 && old.at_ms != new.at_ms;
-        if old.bits == new.bits && !may_repeat || self.get(self.exact_key(key, new)).is_some() {
-            return PointVerdict::Duplicate;
-        }
         // Ranks write at the same time. A writer that starts later, as for the next fold or a
         // second evaluation, reports something new.
         let is_concurrent = new.writer.started_ms < old.at_ms && old.writer.started_ms < new.at_ms;
-        if is_same_writer || !is_concurrent {
+        let is_sequential = is_same_writer || !is_concurrent;
+        // Step 0 may mean that there are no steps, and then equal values can follow each other.
+        let may_repeat = is_same_writer && point.step == 0 && old.at_ms != new.at_ms
+            || is_sequential && self.is_next_pass(&point.name, old, new);
+        if old.bits == new.bits && !may_repeat || self.get(self.exact_key(key, new)).is_some() {
+            return PointVerdict::Duplicate;
+        }
+        if is_sequential {
             return PointVerdict::Keep;
         }
         match (old.writer.directory, new.writer.directory) {
             (first @ 1.., second @ 1..) if first != second => PointVerdict::SharedTag,
             _ => PointVerdict::Duplicate,
         }
+    }
+
+    /// Returns whether the metric has moved on from `old`, and `new` returns to its step later. Two
+    /// folds may reach the same value at the same step, and the second then sets the last value.
+    fn is_next_pass(&self, name: &str, old: KeptPoint, new: KeptPoint) -> bool {
+        let Some(last) = self.get(self.hasher.hash_one(name)) else { return false };
+        let has_moved_on = (last.at_ms, last.bits) != (old.at_ms, old.bits);
+        has_moved_on && new.at_ms > old.at_ms && new.at_ms >= last.at_ms
     }
 
     /// Remembers a point that was kept.
@@ -73,6 +84,8 @@ impl DuplicateFilter {
             self.insert(self.exact_key(key, replaced), replaced);
         }
         self.insert(key, KeptPoint::of(point));
+        let last_key = self.hasher.hash_one(point.name.as_str());
+        self.insert(last_key, KeptPoint::of(point));
     }
 
     /// Remembers a point of `$RUNYARD_METRICS`, which displaces any other of its name and step.
@@ -150,6 +163,17 @@ mod tests {
         let (first, second) = ((writer(1, 7, 10), 5, 20, 0.5), (writer(2, 8, 20), 5, 30, 0.9));
         assert_eq!(verdicts([first, second]), [Keep, Keep]);
         assert_eq!(verdicts([second, first]), [Keep, Keep]);
+    }
+
+    #[test]
+    fn next_fold_keeps_a_value_that_the_previous_one_had_at_the_same_step() {
+        let first = writer(1, 0, 10);
+        for second in [first, writer(2, 0, 30)] {
+            let (a, b) = ((first, 1, 20, 0.5), (first, 2, 21, 1.0));
+            let (c, d) = ((second, 1, 31, 0.6), (second, 2, 32, 1.0));
+            let expected = [Keep, Keep, Keep, Keep, Duplicate, Duplicate];
+            assert_eq!(verdicts([a, b, c, d, b, d]), expected);
+        }
     }
 
     #[test]

@@ -41,7 +41,9 @@ pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingS
 pub(super) fn add_logged_params(tracked: &TrackingSnapshot, values: &mut RunValues) {
     for (name, source) in &values.sources {
         let mut runs = tracked.active_runs_of_task(source);
-        runs.retain(|run| run.parent_id().is_none() && !run.params.is_empty());
+        // As for metrics, a run counts as nested only in a run of the same task.
+        let is_own = |id: &str| tracked.run(id).is_ok_and(|run| run.task() == Some(source));
+        runs.retain(|run| !run.parent_id().is_some_and(is_own) && !run.params.is_empty());
         let last = runs.iter().filter_map(|run| run.attempt()).max_by_key(|it| it.number);
         let of_last = runs.iter().filter(|run| run.attempt() == last);
         let params: BTreeMap<&String, &String> = of_last.flat_map(|run| &run.params).collect();

@@ -159,7 +159,10 @@ async fn search_covers_archived_runs_and_what_was_logged_through_mlflow() {
     let attempt = AttemptKey { task: task("t-1/train"), number: 1 };
     let data = server.ctx.tracking.project(&ProjectName::default_project());
     let data = data.written_by(Some(StageOrigin { attempt, run_uid }));
-    let id = data.create_run(NewRun::default()).await.expect("created").id.clone();
+    // A parent outside the task does not hide the run's parameters.
+    let tags = vec![("mlflow.parentRunId".to_owned(), "0".repeat(32))];
+    let new = NewRun { tags, ..NewRun::default() };
+    let id = data.create_run(new).await.expect("created").id.clone();
     let point = |timestamp_ms, value| LoggedMetric {
         key: "loss".into(),
         point: MetricPoint { step: 0, timestamp_ms, value },

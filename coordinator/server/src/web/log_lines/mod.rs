@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use runyard_blobs::manifest_chain::segments_from;
 use runyard_proto::v1::LogRecord;
 use runyard_transport::task;
+use runyard_types::WorkerKey;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -27,6 +28,7 @@ use self::index::LogIndex;
 pub(super) use self::live_tail::LiveTails;
 use super::json::JsonResult;
 use super::{api, download};
+use crate::agents::context::LogReaderContext;
 use crate::agents::logs::reader::{LogPlan, follow};
 use crate::api::sources::{self, LogSource};
 use crate::auth::authorization::AuthzContext;
@@ -113,9 +115,20 @@ pub(super) async fn file(
         let plan = LogPlan { worker, from: 0, since_ms: 0, follow: false };
         if let Err(status) = follow(&reader, &plan, &send).await {
             let _ = send.send(Err(status)).await;
+        } else if let Some(mark) = disconnected_mark(&reader, &plan.worker) {
+            let _ = send.send(Ok(LogRecord { data: mark.into(), ..Default::default() })).await;
         }
     }));
     Ok(response)
+}
+
+/// Returns the last line of a download that lacks the output which is still on the node.
+fn disconnected_mark(ctx: &LogReaderContext, key: &WorkerKey) -> Option<String> {
+    let view = ctx.replicated.local_view();
+    let (_, worker) = view.state.worker(key)?;
+    let node = &worker.node;
+    (!worker.log.complete && ctx.live.session(node).is_none())
+        .then(|| format!("\n[… node {node} is not connected; newer output may be missing]\n"))
 }
 
 /// Returns the log that a request names, and a context whose views hold its run even if archived.

@@ -105,6 +105,19 @@ async fn listings_are_paged_and_files_are_sent_whole_or_in_part() {
 }
 
 #[tokio::test]
+async fn downloaded_log_says_that_its_node_is_not_connected() {
+    let mut env = StateFixture::finalized();
+    env.node("n1", &[]);
+    env.submit("version: 1\nname: one\nstages: { a: { run: x } }\n");
+    env.queue("one-1/a", Vec::new());
+    let _ = env.place("one-1/a", &["n1"]);
+    let server =
+        TestServer::start_with_state(env.state, tempfile::tempdir().expect("a folder")).await;
+    let answer = server.get("/api/v1/log-file/one-1/a").await;
+    assert!(answer.text.contains("node n1 is not connected"), "{answer:?}");
+}
+
+#[tokio::test]
 async fn wrong_names_and_limits_are_refused_with_their_cause() {
     let server = server_with(&[file("dir/a", "")]).await;
     for (path, status, words) in [

@@ -3,10 +3,8 @@
 import { currentProject, sessionStore } from "../session";
 import { restoreFloats, sortKeys } from "./decode";
 import { METHODS } from "./schema";
+import { timeoutMs } from "./timeouts";
 import type { RpcMethods } from "./types";
-
-/** How long the coordinator may take to start a response. */
-const TIMEOUT_MS = 30_000;
 
 export type RpcName = keyof RpcMethods;
 export type RpcRequest<M extends RpcName> = Partial<RpcMethods[M]["request"]>;
@@ -40,7 +38,7 @@ export function apiUrl(path: string, params: QueryParams = {}): string {
 export async function send(url: string, init: RequestInit = {}): Promise<Response> {
   const controller = new AbortController();
   const abort = () => controller.abort();
-  const timer = setTimeout(abort, TIMEOUT_MS);
+  const timer = setTimeout(abort, timeoutMs(url));
   init.signal?.addEventListener("abort", abort);
   if (init.signal?.aborted) abort();
   let response: Response;

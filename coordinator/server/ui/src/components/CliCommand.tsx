@@ -1,6 +1,7 @@
 import { useEffect, useState } from "preact/hooks";
 import { shellQuote } from "../format";
-import { currentProject, DEFAULT_PROJECT } from "../session";
+import { currentProject, DEFAULT_PROJECT, sessionStore } from "../session";
+import { useStore } from "../store";
 import { Icon } from "./Icon";
 
 export function CopyButton({ text, label = "Copy" }: { text: string; label?: string }) {
@@ -20,7 +21,10 @@ export function CopyButton({ text, label = "Copy" }: { text: string; label?: str
 
 /** Shows `runyard ARGS…` to copy. It quotes the arguments, and adds `--project` unless `clusterWide` is set. */
 export function CliCommand({ args, clusterWide = false }: { args: string[]; clusterWide?: boolean }) {
-  const project = clusterWide || currentProject() === DEFAULT_PROJECT ? [] : ["--project", currentProject()];
+  // The shell's current project may be any that the user has.
+  const projects = [currentProject(), ...(useStore(sessionStore)?.projects ?? []).map(({ name }) => name)];
+  const isOnlyProject = projects.every((name) => name === DEFAULT_PROJECT);
+  const project = clusterWide || isOnlyProject ? [] : ["--project", currentProject()];
   const command = ["runyard", ...args, ...project].map(shellQuote).join(" ");
   return (
     <span class="cli">

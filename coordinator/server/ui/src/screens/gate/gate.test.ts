@@ -35,6 +35,7 @@ const LATENCY = { metric: "latency_ms", stat: "p95", goal: "min" } as const;
 test("the sentence gives the direction and the bound of every kind of condition", () => {
   const cases: [Partial<ConditionRecord>, Partial<CheckRecord>, string][] = [
     [{ estimate: 0.031 }, {}, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
+    [{ estimate: 0.031 }, { metric: "correct" }, "passes: its accuracy is 3.10 pt higher than that of pets@1."],
     [{ estimate: -0.004 }, {}, "passes: its accuracy is 0.40 pt lower than that of pets@1, within the margin of 2 pt."],
     [{ verdict: "fail", estimate: -0.5, slice: "south" }, {}, "fails: its accuracy for clinic = south is 50.00 pt lower than that of pets@1, and the margin allows only 2 pt."],
     [{ verdict: "inconclusive", estimate: 0.01, low: -0.03 }, {}, "is inconclusive: its accuracy may be 3.00 pt lower than that of pets@1, and the margin allows only 2 pt."],

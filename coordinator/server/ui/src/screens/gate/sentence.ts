@@ -41,7 +41,9 @@ function explain(record: DecisionRecord, check: CheckRecord, condition: Conditio
   if (estimate === null || verdict === "cannot_test") {
     return (slice && `${slice.trim()}, `) + firstLine(condition.reason);
   }
-  const subject = `its ${measureName(check)}${slice}`;
+  // `correct` is the usual name of a column of 0 and 1, and is not a noun.
+  const measure = measureName(check) === "correct" && condition.is_share ? "accuracy" : measureName(check);
+  const subject = `its ${measure}${slice}`;
   const isLowerBetter = lowerWins(kind, check.goal);
   const worst = isLowerBetter ? condition.high : condition.low;
   if (verdict === "inconclusive" && worst === null) return `there are too few examples to bound ${subject}`;
