@@ -37,7 +37,8 @@ class Line(lightning.LightningModule):
 
 
 LOGGERS = {
-    "mlflow": lambda: MLFlowLogger(experiment_name="lines"),
+    # One experiment per stage: the logger fails if another process creates it at the same moment.
+    "mlflow": lambda: MLFlowLogger(experiment_name="-".join(sys.argv[1:])),
     "tensorboard": lambda: TensorBoardLogger("logs", default_hp_metric=False),
 }
 data = DataLoader(torch.linspace(0, 1, 8).unsqueeze(1), batch_size=4)
