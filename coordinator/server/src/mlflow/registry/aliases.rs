@@ -5,12 +5,13 @@ use runyard_state::entity::Role;
 use runyard_state::{Command, SetAlias};
 use runyard_types::{AliasName, ModelName};
 use serde_json::json;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::catalog::{ARCHIVED, ModelCatalog, STAGE_ALIASES, parse_stage};
 use super::details::{self, VersionDetails};
 use super::{check_stage, versions};
 use crate::context::ServerContext;
+use crate::grpc_status::refused;
 use crate::mlflow::caller::MlflowCaller;
 use crate::mlflow::error::{MlflowError, MlflowResult};
 use crate::mlflow::request::MlflowRequest;
@@ -31,31 +32,40 @@ fn is_reserved(alias: &str) -> bool {
     alias == LATEST || !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Points an alias to a version, or removes it.
-async fn move_alias(
+/// Points each alias to its version, or removes it. If `catalog` shows that one may not move, none does.
+async fn move_aliases(
     ctx: &ServerContext,
     caller: &MlflowCaller,
-    (model, alias): (&ModelName, &str),
-    version: Option<u64>,
+    catalog: &ModelCatalog,
+    model: &ModelName,
+    moves: &[(&str, Option<u64>)],
 ) -> Result<(), MlflowError> {
-    let alias = alias_name(alias)?;
-    caller.audit.about(format!("{model}@{alias}"));
-    let command = Command::SetAlias(SetAlias {
-        project: caller.project.clone(),
-        model: model.clone(),
-        alias,
-        version,
-        principal: caller.user_name().to_owned(),
-        override_reason: None,
-        expected_revision: None,
-    });
-    match propose_idempotent(&ctx.replicated, None, command).await {
-        Ok(_) => Ok(()),
-        Err(status) if status.code() == Code::PermissionDenied => Err(MlflowError::denied(
-            format!("{} (see `runyard models alias --help`)", status.message()),
-        )),
-        Err(status) => Err(status.into()),
+    let mut commands = Vec::new();
+    for &(alias, version) in moves {
+        caller.audit.about(format!("{model}@{alias}"));
+        let command = Command::SetAlias(SetAlias {
+            project: caller.project.clone(),
+            model: model.clone(),
+            alias: alias_name(alias)?,
+            version,
+            principal: caller.user_name().to_owned(),
+            override_reason: None,
+            expected_revision: None,
+        });
+        catalog.state.try_out(command.clone()).map_err(|error| with_remedy(refused(&error)))?;
+        commands.push(command);
     }
+    for command in commands {
+        propose_idempotent(&ctx.replicated, None, command).await.map_err(with_remedy)?;
+    }
+    Ok(())
+}
+
+fn with_remedy(status: Status) -> MlflowError {
+    if status.code() != Code::PermissionDenied {
+        return status.into();
+    }
+    MlflowError::denied(format!("{} (see `runyard models alias --help`)", status.message()))
 }
 
 pub(super) async fn get(
@@ -85,7 +95,7 @@ pub(super) async fn set(
     }
     let number = model.requested_version(fields)?.stored.number;
     if model.alias(alias.as_str()) != Some(number) {
-        move_alias(&ctx, &caller, (&model.id, alias.as_str()), Some(number)).await?;
+        move_aliases(&ctx, &caller, &catalog, &model.id, &[(alias.as_str(), Some(number))]).await?;
     }
     empty_reply()
 }
@@ -99,7 +109,7 @@ pub(super) async fn delete(
     check_stage(&catalog.state, &caller, Role::Operator)?;
     let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
     if model.alias(alias.as_str()).is_some() {
-        move_alias(&ctx, &caller, (&model.id, alias.as_str()), None).await?;
+        move_aliases(&ctx, &caller, &catalog, &model.id, &[(alias.as_str(), None)]).await?;
     }
     empty_reply()
 }
@@ -116,18 +126,17 @@ pub(super) async fn transition_stage(
     let number = model.requested_version(fields)?.stored.number;
     let archives_others = fields.flag("archive_existing_versions")?.unwrap_or(false);
     let mut archived = vec![(number, stage == ARCHIVED)];
-    // The new alias goes first, so that nothing changes if it is protected.
-    let mut aliases = STAGE_ALIASES;
-    aliases.sort_by_key(|(own, _)| *own != stage);
-    for (own, alias) in aliases {
+    let mut moves = Vec::new();
+    for (own, alias) in STAGE_ALIASES {
         let holder = model.alias(alias);
         if own == stage && holder != Some(number) {
-            move_alias(&ctx, &caller, (&model.id, alias), Some(number)).await?;
+            moves.push((alias, Some(number)));
             archived.extend(holder.filter(|_| archives_others).map(|other| (other, true)));
         } else if own != stage && holder == Some(number) {
-            move_alias(&ctx, &caller, (&model.id, alias), None).await?;
+            moves.push((alias, None));
         }
     }
+    move_aliases(&ctx, &caller, &catalog, &model.id, &moves).await?;
     let tracking = ctx.tracking.project(&caller.project);
     for (number, is_archived) in archived {
         let mark = move |old: Option<VersionDetails>| {

@@ -109,6 +109,9 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
                 .contains("pull request")
         );
     }
+    // Leaving the protected stage fails too, without entering the other one.
+    let demote = json!({ "name": "digits", "version": "1", "stage": "Staging" });
+    world.call(Admin, "POST model-versions/transition-stage", demote).await.is_denied();
     let request = logged(&world, Stage(FORK), "digits", "third").await;
     world.call(Stage(FORK), "POST model-versions/create", request).await.is_denied();
     let submitter = world.user("sam", Role::Submitter, "default").await;
