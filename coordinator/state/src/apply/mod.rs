@@ -1,7 +1,5 @@
 //! The command handlers, with one file per command or subject, and the steps that they share.
 
-mod alarm;
-mod alias;
 mod api_key;
 mod archive;
 mod blob_move;
@@ -14,10 +12,8 @@ mod concurrency;
 mod data_trigger;
 mod dataset;
 mod delete_run;
-mod deploy;
 mod exclusive;
 mod finish;
-mod gate;
 mod hang;
 mod idempotency;
 mod key_rotation;
@@ -37,6 +33,7 @@ mod preempt;
 mod quota;
 mod reference;
 mod register;
+mod release;
 mod remove_node;
 mod replica;
 mod report;
@@ -44,11 +41,6 @@ mod repository;
 mod resolve;
 mod retention;
 mod retry;
-mod revision;
-mod rollback;
-mod rolled_back_model;
-mod rollout;
-mod scale;
 mod secret;
 mod settings;
 mod stage_approval;

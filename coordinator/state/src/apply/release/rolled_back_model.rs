@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Reconstructs the rollbacks that happened before state version 4 from the revisions.
-    pub(super) fn record_earlier_rollbacks(&mut self) {
+    pub(in crate::apply) fn record_earlier_rollbacks(&mut self) {
         for deployment in self.deployments.clone().values() {
             let names = (&deployment.project, &deployment.name);
             for revision in &deployment.revisions {

@@ -306,7 +306,7 @@ impl State {
     }
 
     /// Aborts the unfinished rollout of a cancelled deploy task.
-    pub(super) fn abort_cancelled_rollout(
+    pub(in crate::apply) fn abort_cancelled_rollout(
         &mut self,
         ctx: &mut ApplyContext,
         task: &TaskKey,
