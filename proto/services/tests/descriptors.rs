@@ -1,15 +1,15 @@
 //! Checks that version 1 packages stay backward compatible: a released field, method or enum value
 //! keeps its number, type and name.
 //!
-//! Additions need no change to the baseline, `released.binpb`. Regenerate it only for a release,
-//! with `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto`.
+//! `released/VERSION.binpb` holds the descriptors of each release, and never changes. Add the file
+//! of a new release at its commit, with `RUNYARD_UPDATE_DESCRIPTORS=1 cargo test -p runyard-proto`.
 
 use std::path::PathBuf;
 
 use prost_reflect::{DescriptorPool, FieldDescriptor};
 
-fn baseline_path() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("released.binpb")
+fn released_dir() -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("released")
 }
 
 fn form(field: &FieldDescriptor) -> String {
@@ -69,11 +69,22 @@ fn broken(before: &DescriptorPool, now: &DescriptorPool) -> Vec<String> {
 fn v1_proto_schema_has_no_breaking_changes() {
     let now = DescriptorPool::decode(runyard_proto::descriptor_set()).expect("descriptors");
     if std::env::var_os("RUNYARD_UPDATE_DESCRIPTORS").is_some() {
-        std::fs::write(baseline_path(), runyard_proto::descriptor_set()).expect("written");
+        let path = released_dir().join(concat!(env!("CARGO_PKG_VERSION"), ".binpb"));
+        assert!(!path.exists(), "{} is already recorded", path.display());
+        std::fs::write(path, runyard_proto::descriptor_set()).expect("written");
     }
-    let before = std::fs::read(baseline_path()).expect("the baseline is committed");
-    let before = DescriptorPool::decode(before.as_slice()).expect("descriptors");
-    assert_eq!(broken(&before, &now), Vec::<String>::new());
+
+    let entries = std::fs::read_dir(released_dir()).expect("the folder of releases");
+    let paths: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    for name in ["0.1.0.binpb", "0.2.0.binpb"] {
+        assert!(paths.iter().any(|path| path.ends_with(name)), "{name} is missing");
+    }
+
+    for path in paths {
+        let bytes = std::fs::read(&path).expect("a readable file");
+        let released = DescriptorPool::decode(bytes.as_slice()).expect("descriptors");
+        assert_eq!(broken(&released, &now), Vec::<String>::new(), "{}", path.display());
+    }
 }
 
 #[test]
