@@ -20,11 +20,14 @@ const MASKED: &[(&str, &str)] = &[
     ("why", "items.next"),
     ("gate show", "text"),
     ("gate show", "markdown"),
+    ("deploy get", "rollout.status"),
     ("results check", "notes"),
     ("whoami", "origin"),
     // Without its agent, the node turns from `ready` to `unreachable` some seconds after the coordinator starts.
     ("nodes ls", "items.liveness"),
     ("nodes get", "liveness"),
+    // The hold of a step runs while a coordinator does.
+    ("deploy get", "rollout.hold_left_ms"),
     // The port and the temporary folder of this test run.
     ("whoami", "addresses"),
     ("backup ls", "items.file"),

@@ -2,7 +2,7 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,15 +33,30 @@ pub(crate) fn runyard(arguments: &str) -> Command {
     command
 }
 
+/// Returns a `PATH` on which `docker` and `podman` fail, so that the agent leaves the host's engines alone.
+fn path_without_container_engines(root: &Path) -> String {
+    let stubs = root.join("bin");
+    fs_err::create_dir(&stubs).expect("created");
+    for engine in ["docker", "podman"] {
+        std::os::unix::fs::symlink("/bin/false", stubs.join(engine)).expect("a link");
+    }
+
+    format!("{}:{}", stubs.display(), std::env::var("PATH").expect("a PATH"))
+}
+
 /// An unpacked `stored.tar.gz`, and the daemons that run on it.
 #[derive(Debug)]
 pub(crate) struct RecordedCluster {
     /// The coordinator's address; empty until it has started.
     address: String,
     daemons: Vec<Child>,
+    /// Variables for every daemon and command.
+    pub(crate) env: Vec<(&'static str, String)>,
     // Declared before `root`: workers must be gone before their files are removed.
     _sweep: ProcessSweeper,
     root: TempDir,
+    /// The release's `stored.tar.gz`, whose lock reserves the agent. It is closed after the sweep.
+    archive: std::fs::File,
 }
 
 impl RecordedCluster {
@@ -54,22 +69,42 @@ impl RecordedCluster {
         Self {
             address: String::new(),
             daemons: Vec::new(),
+            env: vec![("PATH", path_without_container_engines(root.path()))],
             _sweep: ProcessSweeper::of(root.path()),
             root,
+            archive: std::fs::File::open(release.path("stored.tar.gz")).expect("the archive"),
         }
+    }
+
+    /// Unpacks a release, and starts its coordinator and its agent. The upgrade is not finalized.
+    pub(crate) fn start(release: &Release) -> Self {
+        let mut cluster = Self::unpack(release);
+        cluster.reserve_agent();
+        cluster.start_server("server");
+        cluster.start_agent();
+        cluster
+    }
+
+    /// Raises the state version to the newest that the current binary supports.
+    pub(crate) fn finalize(&self) {
+        self.cli("cluster finalize --yes").exits(0);
+
+        let status = self.json("cluster status");
+        assert_eq!(status["state_version"], status["items"][0]["state_version"], "{status:#}");
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.root.path().join(name)
     }
 
-    fn read(&self, name: &str) -> String {
+    pub(crate) fn read(&self, name: &str) -> String {
         fs_err::read_to_string(self.path(name)).expect("a file of the cluster")
     }
 
     fn command(&self, arguments: &str) -> Command {
         let mut command = runyard(arguments);
         command.current_dir(self.path("project")).env("XDG_CONFIG_HOME", self.path("config"));
+        command.envs(self.env.iter().cloned());
         command
     }
 
@@ -93,10 +128,20 @@ impl RecordedCluster {
         self.address = announced["address"].as_str().expect("an address").to_owned();
     }
 
+    /// Waits until no other test runs this release's agent. Its copies give their workers the same
+    /// IDs and cgroups, so they would kill each other's.
+    ///
+    /// Call this before the coordinator starts, or it may declare the node lost during the wait.
+    pub(crate) fn reserve_agent(&self) {
+        self.archive.lock().expect("the archive is locked");
+    }
+
     /// Starts the recorded agent and returns the address of its metrics.
     ///
     /// An agent whose certificate has expired renews it by itself, so the age of the recording does not matter.
     pub(crate) fn start_agent(&mut self) -> SocketAddr {
+        self.reserve_agent();
+
         // The agent remembers the coordinator's port, which is different in every test run.
         let mut memory: Value = serde_json::from_str(&self.read("agent/agent.json")).expect("JSON");
         memory["addresses"] = [self.address.as_str()].as_slice().into();
@@ -121,15 +166,28 @@ impl RecordedCluster {
         }
     }
 
-    /// Runs a command with the token in `token_file`, and returns its raw output.
-    pub(crate) fn output_as(&self, token_file: &str, arguments: &str) -> Output {
+    fn command_as(&self, token_file: &str, arguments: &str) -> Command {
         let mut command = self.command(arguments);
         command.env("RUNYARD_CA", self.path("ca.pem"));
         command.env("RUNYARD_TOKEN", self.read(token_file).trim());
         if !self.address.is_empty() {
             command.env("RUNYARD_ADDRESS", &self.address);
         }
-        command.output().expect("the command starts")
+        command
+    }
+
+    /// Runs a command with the token in `token_file`, and returns its raw output.
+    pub(crate) fn output_as(&self, token_file: &str, arguments: &str) -> Output {
+        self.command_as(token_file, arguments).output().expect("the command starts")
+    }
+
+    pub(crate) fn set_secret(&self, project: &str, name: &str, value: &str) {
+        fs_err::write(self.path("secret"), value).expect("written");
+        let stdin = std::fs::File::open(self.path("secret")).expect("the secret's file");
+
+        let arguments = format!("secrets set {name} --project {project}");
+        let output = self.command_as(ADMIN, &arguments).stdin(stdin).output();
+        CliOutput::new(arguments, output.expect("the command starts")).exits(0);
     }
 
     /// Runs a command with the token in `token_file`.
@@ -154,6 +212,24 @@ impl RecordedCluster {
         self.cli(&format!("{arguments} -o json")).exits(0).json()
     }
 
+    /// Waits until a command's JSON answer has the `expected` value at `pointer`, and returns that answer.
+    #[track_caller]
+    pub(crate) fn wait_field(
+        &self,
+        arguments: &str,
+        pointer: &str,
+        expected: impl Into<Value>,
+    ) -> Value {
+        let expected = expected.into();
+        wait_for(&format!("{pointer} to be {expected}"), TIMEOUT, || {
+            let output = self.cli(&format!("{arguments} -o json"));
+            let answer: Value = serde_json::from_str(&output.stdout).unwrap_or_default();
+            (answer.pointer(pointer) == Some(&expected))
+                .then_some(answer)
+                .ok_or_else(|| output.to_string())
+        })
+    }
+
     /// Waits until a run has succeeded.
     #[track_caller]
     pub(crate) fn wait_succeeded(&self, run: &str) {
@@ -163,6 +239,11 @@ impl RecordedCluster {
 
     /// Returns the body of an HTTP route of the coordinator.
     pub(crate) fn https_get(&self, path: &str) -> String {
+        self.https_request("GET", path, "")
+    }
+
+    /// Sends JSON to an HTTP route of the coordinator, and returns the response's body.
+    pub(crate) fn https_request(&self, method: &str, path: &str, json: &str) -> String {
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(self.path("ca.pem")).expect("a certificate");
         roots.add(ca).expect("a CA");
@@ -181,11 +262,13 @@ impl RecordedCluster {
         // HTTP/1.0 has no chunked encoding, so the body is all that follows the header.
         let (host, token) = (&self.address, self.read(ADMIN));
         let header = format!("host: {host}\r\nauthorization: Bearer {}", token.trim());
-        write!(stream, "GET {path} HTTP/1.0\r\n{header}\r\n\r\n").expect("the request is sent");
+        let content = format!("content-type: application/json\r\ncontent-length: {}", json.len());
+        write!(stream, "{method} {path} HTTP/1.0\r\n{header}\r\n{content}\r\n\r\n{json}")
+            .expect("the request is sent");
         let mut response = String::new();
         stream.read_to_string(&mut response).expect("a response");
         let (header, body) = response.split_once("\r\n\r\n").expect("a header");
-        assert_eq!(header.split(' ').nth(1), Some("200"), "GET {path}: {response}");
+        assert_eq!(header.split(' ').nth(1), Some("200"), "{method} {path}: {response}");
         body.to_owned()
     }
 }

@@ -32,8 +32,10 @@ pub(crate) fn assert_decisions_recompute(
     release: &Release,
     answers: &[RecordedAnswer],
 ) {
+    // Only the runs of `churn` have their results among the recorded outputs.
+    let gates = answers.iter().filter(|answer| answer.command.contains(" churn"));
     let records: Vec<&str> =
-        answers.iter().filter_map(|answer| answer.json["record_json"].as_str()).collect();
+        gates.filter_map(|answer| answer.json["record_json"].as_str()).collect();
     assert!(!records.is_empty(), "release {} has no decision records", release.version);
     for text in records {
         let recorded: Value = serde_json::from_str(text).expect("JSON");
@@ -56,7 +58,10 @@ pub(crate) fn assert_decisions_recompute(
             seed: stored.seed,
             set_uses: stored.set_uses,
         });
-        let mut changed = differences(&again.expect("a valid gate"), CHANGEABLE);
+        let mut again = again.expect("a valid gate");
+        // The coordinator adds where the results are stored.
+        again.sources = stored.sources;
+        let mut changed = differences(&again, CHANGEABLE);
         // A method that does not resample has no such count.
         changed.retain(|change| !change.starts_with("checks.conditions.resamples "));
         release.assert_no_differences(&changed);

@@ -22,6 +22,7 @@ struct MetricFamily {
 fn recorded_cluster_resumes_its_work_and_runs_new_pipelines() {
     for release in Release::all() {
         let mut cluster = RecordedCluster::unpack(&release);
+        cluster.reserve_agent();
         cluster.start_server("server");
         let agent_metrics = cluster.start_agent();
 

@@ -6,8 +6,12 @@
 mod answers;
 mod cli;
 mod cluster;
+mod data;
+mod deployments;
 mod gates;
 mod live;
 mod release;
+mod repository;
 mod storage;
 mod stored;
+mod tracking;

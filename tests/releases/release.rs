@@ -29,6 +29,18 @@ impl Release {
         releases
     }
 
+    /// Returns the release `first` and all later ones.
+    pub(crate) fn since(first: &str) -> Vec<Self> {
+        let numbers = |version: &str| -> Vec<u32> {
+            version.split('.').map(|part| part.parse().expect("a version number")).collect()
+        };
+
+        let mut releases = Self::all();
+        releases.retain(|release| numbers(&release.version) >= numbers(first));
+        assert!(releases.iter().any(|release| release.version == first), "{releases:?}");
+        releases
+    }
+
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }

@@ -1,5 +1,7 @@
 //! Opens a release's coordinator directory and its backup, and reads everything back.
 
+use serde_json::Value;
+
 use crate::answers::{RecordedAnswer, assert_answers};
 use crate::cluster::{ADMIN, RecordedCluster};
 use crate::gates::assert_decisions_recompute;
@@ -17,6 +19,11 @@ const KEPT_BY_RESTORE: &[&str] = &[
     "models",
     "secrets",
     "user",
+    "datasets",
+    "lineage",
+    "triggers",
+    "sweep",
+    "deploy keys",
 ];
 
 #[test]
@@ -57,18 +64,25 @@ fn backup_verifies_and_restores() {
         assert_answers(&cluster, answers.iter().filter(is_kept));
         // Replicas and usage change with a restore. The limits and the deployment do not.
         for (command, fields) in [
-            ("quota ls", ["/items/0/gpus", "/items/0/runs", "/items/0/stored_bytes"]),
+            ("quota ls", ["/gpus", "/runs", "/stored_bytes"]),
             ("deploy get churn", ["/model", "/alias", "/serving_revision"]),
         ] {
             let recorded = answers.iter().find(|answer| answer.command == command).expect(command);
             let current = cluster.json(command);
+            let current = of_default_project(&current);
             for field in fields {
-                let expected = recorded.json.pointer(field).expect(field);
+                let expected = of_default_project(&recorded.json).pointer(field).expect(field);
                 assert_eq!(current.pointer(field), Some(expected), "{field} of `{command}`");
             }
         }
         assert_logs_and_outputs(&cluster, &release);
     }
+}
+
+/// Returns a list's item for the project `default`, or the whole answer if it has no such item.
+fn of_default_project(answer: &Value) -> &Value {
+    let mut items = answer["items"].as_array().into_iter().flatten();
+    items.find(|item| item["name"] == "default").unwrap_or(answer)
 }
 
 /// Compares logs and artifacts byte for byte. The artifacts stay in the cluster's folder `outputs`.

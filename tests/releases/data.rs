@@ -1,0 +1,68 @@
+//! Uses a release's datasets, data trigger, trees with links, sweep and version 2 checkpoint.
+
+use std::path::Path;
+
+use crate::cluster::RecordedCluster;
+use crate::release::Release;
+
+#[test]
+fn datasets_sweep_and_checkpoint_are_usable_after_finalize_and_collection() {
+    for release in Release::since("0.2.0") {
+        let mut cluster = RecordedCluster::unpack(&release);
+        cluster.reserve_agent();
+        cluster.start_server("server");
+        cluster.finalize();
+        cluster.cli("storage gc --project data --grace 0").exits(0);
+        cluster.cli("storage check --project data").exits(0);
+        cluster.start_agent();
+
+        assert_datasets_download_with_links(&cluster);
+        assert_new_version_fires_trigger(&cluster);
+        assert_sweep_extends(&cluster);
+        assert_retry_finds_checkpoint_directory(&cluster);
+    }
+}
+
+fn assert_datasets_download_with_links(cluster: &RecordedCluster) {
+    cluster.cli("datasets pull reviews@train --into ../reviews --project data").exits(0);
+    assert_eq!(cluster.read("reviews/rows.txt"), "good\n");
+
+    cluster.cli("datasets pull cleaned@2 --into ../cleaned --project data").exits(0);
+    assert_eq!(cluster.read("cleaned/latest.txt"), "BETTER\n");
+    for (link, expected) in [("cleaned/latest.txt", "parts/rows.txt"), ("cleaned/current", "parts")]
+    {
+        assert_eq!(fs_err::read_link(cluster.path(link)).expect("a link"), Path::new(expected));
+    }
+}
+
+fn assert_new_version_fires_trigger(cluster: &RecordedCluster) {
+    fs_err::write(cluster.path("rows.txt"), "best\n").expect("written");
+    cluster.cli("datasets add reviews ../rows.txt --project data").exits(0);
+    cluster.wait_field("describe clean-3 --project data", "/state", "succeeded");
+
+    cluster.cli("datasets pull cleaned@latest --into ../triggered --project data").exits(0);
+    assert_eq!(cluster.read("triggered/latest.txt"), "BEST\n");
+}
+
+fn assert_sweep_extends(cluster: &RecordedCluster) {
+    let trials = || {
+        let run = cluster.json("describe sweep-1 --project data");
+        run["stages"][0]["tasks"].as_array().expect("trials").clone()
+    };
+    let recorded = trials();
+
+    cluster.cli("sweep extend sweep-1 --trials 1 --project data").exits(0);
+    cluster.wait_succeeded("sweep-1 --project data");
+
+    let mut extended = trials();
+    assert_eq!(extended.pop().expect("the new trial")["trial"], "complete");
+    assert_eq!(extended, recorded);
+}
+
+fn assert_retry_finds_checkpoint_directory(cluster: &RecordedCluster) {
+    cluster.cli("retry resumes-1 --project data").exits(0);
+    cluster.wait_succeeded("resumes-1 --project data");
+
+    let log = cluster.cli("logs resumes-1/train --project data").exits(0).stdout;
+    assert!(log.contains("resumed from step 2, after step 1"), "{log}");
+}
