@@ -49,7 +49,10 @@ fn rolled_back_model_stays_out_after_finalize() {
             let ranker = Ranker::new(&cluster, project);
             assert_rolled_back_model_stays_out(&ranker);
 
+            // The release recorded no sources, so only a person can tell that this is a fix.
             ranker.cli("run -f ranker.yaml -p quality=100 -d").exits(0);
+            ranker.wait_gate_waiting("ranker-5");
+            ranker.cli("gate approve ranker-5 --reason fixed").exits(0);
             ranker.wait_succeeded("ranker-5");
             ranker.assert_live(3, "100");
         }
@@ -64,6 +67,12 @@ fn gate_that_waits_for_a_rolled_back_model_is_approved_after_finalize() {
 
         for project in ROLLBACK_PROJECTS {
             let ranker = Ranker::new(&cluster, project);
+            let gate = ranker.in_project("gate show ranker-3");
+            wait_for("the gate to be evaluated again", TIMEOUT, || {
+                let shown = cluster.json(&gate);
+                shown.pointer("/objections/0").map(drop).ok_or_else(|| shown.to_string())
+            });
+
             ranker.cli("gate approve ranker-3 --reason outage").exits(0);
             ranker.wait_succeeded("ranker-3");
             ranker.assert_live(ranker.champion(), "90");

@@ -120,6 +120,11 @@ impl Mirror {
             .await
     }
 
+    /// Returns a commit and its nearest ancestors, `max` in all and newest first.
+    pub async fn ancestry(&self, id: &str, max: usize) -> Result<Vec<Commit>, GitError> {
+        self.read(&[id], self.repository.log(&[id], id, max)).await
+    }
+
     /// Returns the best common ancestor, or `None` if the commits are unrelated or one is absent.
     pub async fn merge_base(&self, a: &str, b: &str) -> Result<Option<String>, GitError> {
         self.read(&[a, b], self.repository.merge_base(a, b)).await

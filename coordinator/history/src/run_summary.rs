@@ -11,12 +11,13 @@ use runyard_state::entity::{
 };
 use runyard_types::StageName;
 
+use crate::run_outcome::{failed_stages, run_outcome};
 use crate::run_trigger::{trigger, waiting_for};
 use crate::stage_approval::{approval_view, describe_awaited_approval};
 
 /// Returns a run's summary for listings, without its tasks.
 pub fn run_summary(state: &State, run: &Run) -> v1::Run {
-    let mut view = base(run);
+    let mut view = base(state, run);
     view.waiting_for = waiting_for(state, run);
     if view.reason.is_empty() && !view.waiting_for.is_empty() {
         view.reason = format!("waiting for {}", view.waiting_for);
@@ -43,6 +44,17 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
     view
 }
 
+/// Returns the summary of a run that has left the state with its `tasks`.
+pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
+    let gate_task = |stage: &StageName| {
+        tasks.iter().find(|task| task.stage.as_ref() == Some(stage)).map(Arc::as_ref)
+    };
+
+    // Only the outcome needs a task: a finished run's cost is recorded in its stages.
+    let summary = run_summary(&State::default(), run);
+    v1::Run { outcome: run_outcome(run, gate_task).to_owned(), ..summary }
+}
+
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
 fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> {
     let asks = |task: &&Arc<Task>| {
@@ -52,10 +64,13 @@ fn describe_approval(state: &State, run: &Run, stage: &Stage) -> Option<String> 
     };
     let StageKind::Gate(_) = stage.kind else { return None };
     let task = state.stage_tasks(&run.project, &run.name, &stage.name).find(asks)?;
-    Some(match task.gate.as_ref()?.verdict {
-        // Only a rollback holds up a model that passed. The task's reason names it and the remedy.
-        GateVerdict::Pass => format!("waiting for approval: {}", task.reason),
-        _ => "waiting for approval".to_owned(),
+    let gate = task.gate.as_ref()?;
+    Some(match gate.verdict {
+        GateVerdict::Inconclusive if gate.objections.is_empty() => {
+            "waiting for approval".to_owned()
+        }
+        // The task's reason names the release policy's objections and the remedy.
+        _ => format!("waiting for approval: {}", task.reason),
     })
 }
 
@@ -78,7 +93,11 @@ fn describe_queued_tasks(count: u32) -> String {
     }
 }
 
-pub fn base(run: &Run) -> v1::Run {
+/// Returns the fields that a run's summary and its detailed view share.
+pub fn base(state: &State, run: &Run) -> v1::Run {
+    let gate_task = |stage: &StageName| {
+        state.stage_tasks(&run.project, &run.name, stage).next().map(Arc::as_ref)
+    };
     let git = &run.git;
     v1::Run {
         project: run.project.to_string(),
@@ -89,6 +108,8 @@ pub fn base(run: &Run) -> v1::Run {
         created_ms: run.created_at.0,
         started_ms: run.started_at.map_or(0, |at| at.0),
         ended_ms: run.ended_at.map_or(0, |at| at.0),
+        alias_warnings: run.alias_moves.values().filter_map(|it| it.warning.clone()).collect(),
+        outcome: run_outcome(run, gate_task).to_owned(),
         git: Some(v1::Git {
             commit: git.commit.clone(),
             branch: git.branch.clone(),
@@ -142,9 +163,7 @@ pub fn stage_base(
 
 /// Describes which stages made a run fail. Empty if the run is unfinished or succeeded.
 fn failed(run: &Run) -> String {
-    let stages = run.stages.iter();
-    let bad = stages.filter(|(_, stage)| !stage.auxiliary && stage.failed + stage.error > 0);
-    let names: Vec<&str> = bad.map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = failed_stages(run).map(StageName::as_str).collect();
     match run.state.is_final() && !names.is_empty() {
         true => format!("{} did not succeed", names.join(", ")),
         false => String::new(),
@@ -280,6 +299,8 @@ mod tests {
             approver: None,
             reason: String::new(),
             champion: None,
+            objections: Vec::new(),
+            not_promoted: None,
         }));
         env.state.tasks.insert_mut(key, Arc::new(gate));
         let run = env.state.runs.values().next().expect("a run");

@@ -1,12 +1,12 @@
 //! Describes the approval of a stage for clients.
 
 use runyard_proto::v1;
-use runyard_state::entity::Run;
+use runyard_state::entity::{Objection, Run};
 use runyard_types::StageName;
 
-/// Returns the state of a stage's approval, or `None` if the stage has no `approval:`.
+/// Returns the state of a stage's approval, or `None` if it needs none.
 pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> {
-    let role = run.pipeline.stage(stage.as_str())?.approval?;
+    let role = run.approver_role(run.pipeline.stage(stage.as_str())?)?;
     let request = run.approvals.get(stage);
     let decision = request.and_then(|request| request.decision.as_ref());
     let state = match decision {
@@ -22,12 +22,20 @@ pub fn approval_view(run: &Run, stage: &StageName) -> Option<v1::StageApproval> 
         principal: decision.map(|decision| decision.principal.clone()).unwrap_or_default(),
         decided_ms: decision.map_or(0, |decision| decision.at.0),
         reason: decision.map(|decision| decision.reason.clone()).unwrap_or_default(),
+        objections: request
+            .iter()
+            .flat_map(|it| &it.objections)
+            .map(|it| it.message.clone())
+            .collect(),
     })
 }
 
 /// Says whose approval a stage is waiting for, or returns `None` if it is not waiting for one.
 pub fn describe_awaited_approval(run: &Run, stage: &StageName) -> Option<String> {
-    Some(format!("waiting for approval by the {} role", run.awaited_approver(stage)?.as_str()))
+    let role = run.awaited_approver(stage)?.as_str();
+    let reason = Objection::describe_all(&run.approvals.get(stage)?.objections);
+    let separator = if reason.is_empty() { "" } else { ": " };
+    Some(format!("waiting for approval by the {role} role{separator}{reason}"))
 }
 
 /// Returns the command line that approves a stage.

@@ -1,4 +1,4 @@
-//! Keeps the cached results of less trusted runs out of registered versions.
+//! Keeps the cached results of unmerged code out of registered and promoted versions.
 //!
 //! A stage with `code:` can execute files that are not in its cache key. A pull request could use
 //! that to leave any result under the key that a release run looks up.
@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 
 use runyard_pipeline::Stage;
 use runyard_state::State;
-use runyard_state::entity::{Role, Run};
+use runyard_state::entity::{Role, Run, promoted_alias};
+use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
 /// How far a run is trusted, from least to most.
@@ -23,37 +24,100 @@ pub enum RunTrust {
 }
 
 impl RunTrust {
-    fn of(state: &State, run: &Run) -> Self {
+    /// Returns the trust that the results of `run` deserve.
+    pub fn of(state: &State, run: &Run) -> Self {
         match run.policy.no_promote {
             Some(_) => Self::Unreviewed,
             None if state.check_owner_has_role(run, Role::Operator).is_ok() => Self::Full,
             None => Self::Submitter,
         }
     }
+}
 
-    /// Returns the trust that a result of `stage` deserves. If its key covers all the code, any run
-    /// with that key would have executed the same.
-    pub fn of_result(state: &State, run: &Run, stage: &Stage) -> Self {
-        if stage.code.is_empty() { Self::Full } else { Self::of(state, run) }
-    }
+/// The code of the run that made a cached result.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultCode {
+    snapshot: Option<Digest>,
+    /// Whether the run was for a release ref of a repository.
+    is_released: bool,
+    branch: String,
+    /// Empty if the working tree had changes.
+    clean_commit: String,
+}
 
-    /// Returns whether `run` may restore a result with this trust for `stage`.
-    pub fn suffices_for(self, state: &State, run: &Run, stage: &Stage) -> bool {
-        if self >= Self::of(state, run) {
-            return true;
+impl ResultCode {
+    /// Describes the code of `run`.
+    pub fn of(run: &Run) -> Self {
+        Self {
+            snapshot: run.code_root,
+            is_released: run.policy.release().is_some(),
+            branch: run.git.branch.clone(),
+            clean_commit: if run.git.dirty { String::new() } else { run.git.commit.clone() },
         }
-        let registers = |stage: &&Stage| stage.outputs.values().any(|it| it.register.is_some());
-        let registering = run.pipeline.stages.iter().filter(registers);
-        let registering: BTreeSet<_> = registering.map(|stage| stage.name.clone()).collect();
-        !registering.contains(&stage.name)
-            && !run.pipeline.lenders(&registering).contains(&stage.name)
     }
+
+    /// Returns whether this code belongs to the history of `run`.
+    fn is_merged_into(&self, run: &Run) -> bool {
+        let is_detached = run.git.branch.is_empty() && !run.git.commit.is_empty();
+        let is_own_work =
+            run.policy.trigger.is_none() && !is_detached && self.branch == run.git.branch;
+        self.is_released
+            || is_own_work
+            || !self.clean_commit.is_empty() && self.clean_commit == run.git.commit
+            || run.git.ancestry.contains(&self.clean_commit)
+    }
+}
+
+/// Whether a run may restore a cached result.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CacheAccess {
+    Allowed,
+    /// Allowed only because the whole code is the same. The result now counts as this run's, so that
+    /// later commits can restore it too.
+    Adopted,
+    Refused,
+}
+
+/// Decides whether `run` may restore a result for `stage`. Release 0.2.0 recorded no `code`.
+pub fn cache_access(
+    state: &State,
+    run: &Run,
+    stage: &Stage,
+    trust: RunTrust,
+    code: Option<&ResultCode>,
+) -> CacheAccess {
+    // If the key covers all the code, any run with that key would have executed the same.
+    if stage.code.is_empty() || run.policy.no_promote.is_some() || !leads_to_version(run, stage) {
+        return CacheAccess::Allowed;
+    }
+
+    let own_trust = RunTrust::of(state, run);
+    if trust >= own_trust && code.is_none_or(|code| code.is_merged_into(run)) {
+        return CacheAccess::Allowed;
+    }
+    match code {
+        Some(code) if code.snapshot == run.code_root && own_trust >= trust => CacheAccess::Adopted,
+        Some(code) if code.snapshot == run.code_root => CacheAccess::Allowed,
+        _ => CacheAccess::Refused,
+    }
+}
+
+/// Returns whether a version is registered or promoted from the result of `stage`.
+fn leads_to_version(run: &Run, stage: &Stage) -> bool {
+    let makes_version = |stage: &&Stage| {
+        promoted_alias(stage).is_some() || stage.outputs.values().any(|it| it.register.is_some())
+    };
+    let makers = run.pipeline.stages.iter().filter(makes_version);
+    let makers: BTreeSet<_> = makers.map(|stage| stage.name.clone()).collect();
+    makers.contains(&stage.name) || run.pipeline.lenders(&makers).contains(&stage.name)
 }
 
 #[cfg(test)]
 mod tests {
+    use runyard_state::entity::CommitAncestry;
     use runyard_test_state::StateFixture;
 
+    use super::CacheAccess::{Adopted, Allowed, Refused};
     use super::*;
 
     const FILE: &str = "version: 1
@@ -62,25 +126,42 @@ stages:
   clean: { run: a, code: [a.py], outputs: { out: out } }
   pack: { run: b, inputs: { rows: clean.out }, outputs: { out: { path: out, register: rows } } }
   plot: { run: c, code: [c.py] }
+  train: { run: d, code: [d.py], outputs: { model: { path: out, type: model } } }
+  eval: { run: e, code: [e.py], evaluates: { model: train.model }, results: rows.csv }
+  gate:
+    gate: { results: eval, checks: { a: { metric: correct, min: 0.5 } }, promote: { model: train.model, to: m@champion } }
 ";
 
     #[test]
-    fn less_trusted_result_is_restored_only_where_no_version_is_made_from_it() {
+    fn unmerged_result_leads_to_a_version_only_if_the_whole_code_is_the_same() {
         let mut env = StateFixture::new();
         env.state.version = runyard_state::STATE_VERSION;
         env.submit(FILE);
-        let release = Run::clone(env.state.runs.values().next().expect("a run"));
-        let mut pull = release.clone();
-        pull.policy.no_promote = Some("the run is for a pull request".into());
-        let restored = |maker: &Run, reader: &Run| {
-            ["clean", "pack", "plot"].map(|name| {
+        let access = |maker: &Run, reader: &Run| {
+            let (trust, code) = (RunTrust::of(&env.state, maker), ResultCode::of(maker));
+            ["clean", "pack", "plot", "train", "eval"].map(|name| {
                 let stage = reader.pipeline.stage(name).expect("a stage");
-                RunTrust::of_result(&env.state, maker, stage)
-                    .suffices_for(&env.state, reader, stage)
+                cache_access(&env.state, reader, stage, trust, Some(&code))
             })
         };
-        assert_eq!(restored(&pull, &release), [false, true, true]);
-        assert_eq!(restored(&pull, &pull), [true; 3]);
-        assert_eq!(restored(&release, &pull), [true; 3]);
+        let only_unversioned = [Refused, Allowed, Allowed, Refused, Refused];
+
+        let mut release = Run::clone(env.state.runs.values().next().expect("a run"));
+        let mut pull = release.clone();
+        pull.policy.no_promote = Some("the run is for a pull request".into());
+        assert_eq!(access(&pull, &release), [Adopted, Allowed, Allowed, Adopted, Adopted]);
+
+        pull.code_root = Some(Digest::of(b"other code"));
+        assert_eq!(access(&pull, &release), only_unversioned);
+        assert_eq!(access(&release, &pull), [Allowed; 5]);
+
+        let mut experiment = Run { policy: Default::default(), ..pull };
+        (experiment.git.branch, experiment.git.commit) = ("try".into(), "aaaaaaaa".into());
+        assert_eq!(access(&experiment, &release), only_unversioned);
+        (experiment.git.branch, release.git.commit) = (String::new(), "bbbbbbbb".into());
+        assert_eq!(access(&experiment, &release), only_unversioned, "two detached checkouts");
+
+        release.git.ancestry = CommitAncestry::from_log([("bbbbbbbb", 2), ("aaaaaaaa", 1)], false);
+        assert_eq!(access(&experiment, &release), [Allowed; 5]);
     }
 }

@@ -133,7 +133,7 @@ fn desired_worker(
             let run = state.run(&key.attempt.task.project, run)?;
             let mut spec = stage_spec(run, task, attempt, key)?;
             stage_spec::set_metric_sources(state, &mut spec);
-            spec.env.extend(crate::upstream_deployments::address_variables(state, run, task));
+            spec.env.extend(crate::deployment_variables::address_variables(state, run, task));
             spec
         }
         Parent::Revision { deployment, revision } => {

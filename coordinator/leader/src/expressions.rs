@@ -3,75 +3,10 @@
 use std::collections::BTreeMap;
 
 use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
-use runyard_pipeline::{ParamType, ParamValue, Pipeline, Preparation, Stage};
+use runyard_pipeline::{ParamValue, Preparation, Stage};
 use runyard_state::State;
-use runyard_state::entity::{GitInfo, Run, RunPolicy, StageProgress, Task};
-use runyard_types::{Name, StageName};
-
-/// The names that have a value as soon as a run is submitted.
-#[derive(Debug)]
-pub(crate) struct RunEnv<'a> {
-    pub(crate) pipeline: &'a Pipeline,
-    pub(crate) params: &'a BTreeMap<String, String>,
-    pub(crate) git: &'a GitInfo,
-    pub(crate) policy: &'a RunPolicy,
-}
-
-impl RunEnv<'_> {
-    pub(crate) fn value(&self, reference: &Reference) -> Option<Value> {
-        match reference {
-            Reference::Param(name) => {
-                let text = self.params.get(name)?;
-                let kind = self.pipeline.params.get(&Name::new(name).ok()?)?.kind;
-                Some(match kind {
-                    ParamType::Bool => Value::Bool(text == "true"),
-                    ParamType::Int => Value::Int(text.parse().ok()?),
-                    ParamType::Float => Value::Float(text.parse().ok()?),
-                    ParamType::String => Value::String(text.clone()),
-                })
-            }
-            Reference::Git(name) => {
-                let git = self.git;
-                let text = match name.as_str() {
-                    "commit" => &git.commit,
-                    "branch" => &git.branch,
-                    "author" => &git.author,
-                    "message" | "subject" => &git.subject,
-                    "tag" => &git.tag,
-                    "remote" => &git.remote,
-                    "dirty" => return Some(Value::Bool(git.dirty)),
-                    _ => return None,
-                };
-                Some(Value::String(text.clone()))
-            }
-            Reference::Trigger(name) => {
-                let original = self.policy.reproduces.as_ref().map(|it| &it.original_policy);
-                let policy = original.unwrap_or(self.policy);
-                let (trigger, pull) = (policy.trigger.as_ref(), policy.pull_request());
-                let firing = policy.firing.as_deref();
-                Some(match name.as_str() {
-                    "kind" => {
-                        let kind = trigger.map(|one| one.event.kind());
-                        let kind = kind.or(firing.map(|one| one.data.kind()));
-                        Value::String(kind.unwrap_or("manual").into())
-                    }
-                    "name" => Value::String(firing.map_or("", |one| one.data.name()).into()),
-                    "version" => Value::Int(firing.map_or(0, |one| one.version).try_into().ok()?),
-                    "pull_request" => {
-                        Value::Int(pull.map_or(0, |pull| pull.number).try_into().ok()?)
-                    }
-                    "base_branch" => Value::String(pull.map_or("", |pull| &pull.base).into()),
-                    _ => return None,
-                })
-            }
-            Reference::Matrix(_)
-            | Reference::Metric { .. }
-            | Reference::StageValue { .. }
-            | Reference::BestParam { .. }
-            | Reference::BestValue { .. } => None,
-        }
-    }
-}
+use runyard_state::entity::{Run, RunEnv, StageProgress, Task};
+use runyard_types::StageName;
 
 /// The environment in which one task's expressions are evaluated.
 #[derive(Debug)]
@@ -101,8 +36,7 @@ impl TaskEnv<'_> {
     }
 
     fn run_value(&self, reference: &Reference) -> Option<Value> {
-        let Run { pipeline, params, git, policy, .. } = self.run;
-        RunEnv { pipeline, params, git, policy }.value(reference)
+        RunEnv::of(self.run).get(reference)
     }
 
     /// Returns a trial's value of a hyperparameter. If a condition left it out, that is the run's

@@ -3,19 +3,6 @@
 use runyard_state::State;
 use runyard_state::entity::{Role, Run};
 
-/// Checks that the run's owner may still deploy and move aliases.
-///
-/// # Errors
-/// Returns a message that says what the owner lacks and how to proceed.
-pub fn check_owner_may_deploy(state: &State, run: &Run) -> Result<(), String> {
-    if let Some(reason) = &run.policy.no_promote {
-        return Err(format!("the run may not promote or deploy: {reason}"));
-    }
-    state.check_owner_has_role(run, Role::Operator).map_err(|lacks| {
-        format!("{lacks}; an operator can resume it with `runyard retry {}`", run.name)
-    })
-}
-
 /// Checks that the run's owner may still run tasks in the project and give them the project's
 /// secrets.
 ///

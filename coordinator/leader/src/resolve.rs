@@ -7,7 +7,7 @@ use runyard_pipeline::{ModelAt, ModelRef, Preparation, Source, Stage, StageKind}
 use runyard_state::entity::{
     ModelVersion, ResolvedInput, ResolvedSource, Run, StageProgress, Task,
 };
-use runyard_state::{Resolution, State};
+use runyard_state::{Resolution, StageModel, State};
 use runyard_types::{Cause, Digest, ProjectName, TaskKey};
 
 use crate::expressions::TaskEnv;
@@ -193,7 +193,13 @@ fn inputs(
                 match (pinned, input_of_sweep(state, task, name.as_str())) {
                     (Some(pinned), _) => ResolvedSource::Tree(pinned.root),
                     (None, Some(of_sweep)) => of_sweep.source.clone(),
-                    (None, None) => ResolvedSource::Tree(model_root(state, &run.project, model)?),
+                    (None, None) => {
+                        ResolvedSource::Tree(match state.stage_model(run, stage, model) {
+                            // Another run's gate may have moved the alias since.
+                            Ok(StageModel { version, gate: Some(_) }) => version.root,
+                            _ => model_root(state, &run.project, model)?,
+                        })
+                    }
                 }
             }
             Source::Dataset(_) | Source::Remote(_) => {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::expr::{Env, Reference, Status, Template, Value};
+use runyard_pipeline::expr::Template;
 use runyard_pipeline::{IfRunning, Pipeline, SecretName};
-use runyard_state::entity::{ConcurrencyGroup, GitInfo, GroupName, RunPolicy, SecretReservation};
+use runyard_state::entity::{
+    ConcurrencyGroup, GitInfo, GroupName, RunEnv, RunPolicy, SecretReservation,
+};
 use runyard_state::{State, SubmitRun};
 use runyard_types::ProjectName;
-
-use crate::expressions::RunEnv;
 
 /// Maximum length of a concurrency group's name, in bytes.
 const GROUP_BYTES_MAX: usize = 1_000;
@@ -57,16 +57,6 @@ fn group_name(
         ));
     }
     Ok(name)
-}
-
-impl Env for RunEnv<'_> {
-    fn get(&self, reference: &Reference) -> Option<Value> {
-        self.value(reference)
-    }
-
-    fn status(&self, status: Status) -> bool {
-        status == Status::Success
-    }
 }
 
 /// Checks that a stage may get `secret`: it is neither a repository's credential nor part of a

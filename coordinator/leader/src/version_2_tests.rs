@@ -13,9 +13,10 @@ use runyard_types::{Digest, NodeName, Uid, encode};
 use tokio::sync::mpsc;
 
 use crate::content_key::{CacheKeyInputs, code_files_in_listing, components};
-use crate::deploy::{NoSnapshots, deploy};
+use crate::deploy::deploy;
 use crate::desired_set::desired_set;
 use crate::old_agents::{PIPELINE_REFUSAL, mark_old_agents, refuse_unstarted_workers};
+use crate::release::NoSnapshots;
 use crate::scheduling::demands::demands;
 use crate::scheduling::placement::cluster;
 use crate::{AgentCapabilities, LeaderSoftState};

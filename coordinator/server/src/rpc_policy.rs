@@ -313,6 +313,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .audited()
         .audit_fields(&[AuditField::Either(3, "approve", "reject"), AuditField::Text(4, "reason")]),
     users("/runyard.v1.Models/ListDeployments", Viewer, RoleScope::Project).stale_read(),
+    users("/runyard.v1.Models/ListReleases", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/GetDeployment", Viewer, RoleScope::Project).stale_read(),
     users("/runyard.v1.Models/Rollback", Operator, RoleScope::Project)
         .exempt_from_memory_limit()

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use runyard_blobs::{BlobStore, StoreError};
-use runyard_leader::cache_trust::RunTrust;
+use runyard_leader::cache_trust::{ResultCode, RunTrust};
 use runyard_leader::forks::is_fork_task;
 use runyard_replication::ReplicatedState;
 use runyard_state::State;
-use runyard_state::entity::{Task, TaskResult, TaskState};
+use runyard_state::entity::{Run, Task, TaskResult, TaskState};
 use runyard_support::wall_ms;
 use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
@@ -29,6 +29,8 @@ pub(crate) struct StageCacheEntry {
     pub(crate) used_ms: Option<u64>,
     #[serde(default)]
     pub(crate) trust: RunTrust,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) code: Option<ResultCode>,
 }
 
 impl StageCacheEntry {
@@ -80,6 +82,22 @@ pub(crate) fn find(
     whole.then_some(cached)
 }
 
+/// Makes a cached result count as that of `run`, which has the same code as the run that made it.
+pub(crate) fn adopt(
+    store: &BlobStore,
+    (state, run): (&State, &Run),
+    key: &Digest,
+    cached: &StageCacheEntry,
+) {
+    let (trust, code) = (RunTrust::of(state, run), Some(ResultCode::of(run)));
+    // If this fails, a later commit computes the result again.
+    let _ = store.ac_put(
+        &run.project,
+        key,
+        &encode(&StageCacheEntry { trust, code, ..cached.clone() }),
+    );
+}
+
 /// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
 pub(crate) async fn remember(
     replicated: &ReplicatedState,
@@ -121,14 +139,14 @@ fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Sta
     if run.policy.reproduces.is_some() {
         return None;
     }
-    let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
     let cached = StageCacheEntry {
         version: 1,
         attempt: attempt.to_string(),
         at_ms: ended.ended_at.map_or(0, |at| at.0),
         result: TaskResult::clone(&task.result),
         used_ms: None,
-        trust: RunTrust::of_result(state, run, stage),
+        trust: RunTrust::of(state, run),
+        code: Some(ResultCode::of(run)),
     };
     Some((attempt.task.project.clone(), key, cached))
 }
@@ -180,6 +198,7 @@ mod tests {
             result,
             used_ms: None,
             trust: Default::default(),
+            code: None,
         };
         store.ac_put(&project, &key, &encode(&entry)).expect("written");
         let last_used = || entries(&store, &project).expect("listed")[0].last_used_ms();

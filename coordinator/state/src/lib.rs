@@ -24,7 +24,7 @@ mod sweep_invariants;
 mod sweeps;
 mod version;
 
-pub use apply::{CHAIN_MAX, SECRETS_MAX};
+pub use apply::{CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};
 pub use blob_ref::{BlobKind, BlobOwner, BlobPart, BlobRef, StorageKind};
 pub use clock::{EntryTimestamp, StateClock};

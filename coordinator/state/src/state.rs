@@ -17,8 +17,8 @@ use crate::compact_serde::{self, is_default};
 use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
-    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, Run, Secret, Task, Token,
-    Upgrade, UsageLedger, User, Worker, WorkerPhase,
+    Model, ModelRollback, Node, Peer, PreemptionReservation, Quota, ReleaseState, Run, Secret,
+    Task, Token, Upgrade, UsageLedger, User, Worker, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::{Event, EventKind, EventNumber};
@@ -148,6 +148,8 @@ pub struct State {
     #[serde(default, skip_serializing_if = "is_default")]
     pub ci: CiState,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) releases: ReleaseState,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub usage: UsageLedger,
     #[serde(default, skip_serializing_if = "is_default")]
     pub retention: ClusterRetention,
@@ -239,6 +241,7 @@ impl Default for State {
             maintenance_number: 0,
             upgrade: None,
             ci: CiState::default(),
+            releases: ReleaseState::default(),
             usage: UsageLedger::default(),
             retention: ClusterRetention::default(),
             condemned_packs: RedBlackTreeMapSync::new_sync(),
@@ -318,7 +321,14 @@ impl State {
         let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
         let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
         let mut ctx = ApplyContext { index, next, events: Vec::new() };
+        let releases = self.has_release_policy().then(|| self.releases.clone());
         let outcome = self.dispatch(&mut ctx, command);
+        // Whatever starts, ends or holds up a stage or a rollout emits an event.
+        if let Some(before) = releases
+            && !ctx.events.is_empty()
+        {
+            self.settle_releases(&mut ctx, &before);
+        }
         debug_assert!(
             outcome.is_ok() || ctx.events.is_empty(),
             "a rejected command must not emit events"
@@ -392,6 +402,14 @@ impl State {
         name: &DeploymentName,
     ) -> Option<&Arc<Deployment>> {
         self.deployments.get(&(project.clone(), name.clone()))
+    }
+
+    /// Returns a project's deployments, including the removed ones.
+    pub fn deployments_in<'a>(
+        &'a self,
+        project: &'a ProjectName,
+    ) -> impl Iterator<Item = &'a Arc<Deployment>> {
+        self.deployments.values().filter(move |deployment| deployment.project == *project)
     }
 
     /// Returns a model by name.

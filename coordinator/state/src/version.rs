@@ -4,19 +4,19 @@
 //! entry identically. `apply` therefore depends on [`State::version`], which only `SetVersion`
 //! raises, and never on what the binary supports.
 //!
-//! **Versions 1 to 3 are frozen.** Release 0.1.0 has version 3, so what `apply` does under these
-//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 4:
+//! **Versions 1 to 4 are frozen.** Release 0.2.0 has version 4, so what `apply` does under these
+//! versions never changes, not even to fix a bug. New behaviour of `apply` goes under version 5:
 //!
-//! 1. List the change in the doc comment of `V4`.
-//! 2. Give a new command `since V4` in the table in `command/mod.rs`. For a new field of an
+//! 1. List the change in the doc comment of `V5`.
+//! 2. Give a new command `since V5` in the table in `command/mod.rs`. For a new field of an
 //!    existing command, add an arm to `Command::fields_version`. [`State::admits`] then rejects it
 //!    until `runyard cluster finalize` has raised the version.
-//! 3. For a different effect of an existing command, add a predicate `self.version >= V4` to
+//! 3. For a different effect of an existing command, add a predicate `self.version >= V5` to
 //!    [`State`] below, and keep the old code for when it is false.
-//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 3
+//! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 4
 //!    state encodes to the same bytes.
 //!
-//! Version 4 collects all such changes until it ships in a release. Then it is frozen too.
+//! Version 5 collects all such changes until it ships in a release. Then it is frozen too.
 
 use runyard_pipeline::{Pipeline, StageKind};
 use runyard_types::{DurationMs, Launch};
@@ -56,7 +56,7 @@ pub(crate) const V2: u32 = 2;
 /// * A failed deploy stage reports which revision serves instead.
 /// * An alias retains only its last move.
 pub(crate) const V3: u32 = 3;
-/// Not released yet. It adds:
+/// The state version of release 0.2.0. It adds:
 ///
 /// * Repositories, whose pushes, pull requests and schedules start runs.
 /// * Runs that may not promote, concurrency groups, and the outbox of statuses, comments and
@@ -90,7 +90,14 @@ pub(crate) const V3: u32 = 3;
 /// * Nodes record their gateway's URL.
 /// * Attempts record their hangs, and results the error of the rank that failed first.
 pub(crate) const V4: u32 = 4;
-const NEWEST: u32 = V4;
+/// Not released yet. It adds:
+///
+/// * The release policy in `apply/release`, with the history of releases, pending aliases, holds on
+///   the sources of rolled-back releases, and the approvals that deployments require.
+/// * Runs record their order of submission, their commit's ancestry and their stages' alias moves.
+/// * A version that an older run registers does not become the latest.
+pub(crate) const V5: u32 = 5;
+const NEWEST: u32 = V5;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary
 /// claims to support one more.
 pub const STATE_VERSION: u32 = if cfg!(feature = "next-version") { NEWEST + 1 } else { NEWEST };
@@ -105,6 +112,14 @@ impl Command {
     /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
     fn fields_version(&self) -> u32 {
         match self {
+            Self::DecideGate(gate) if gate.sources.is_some() => V5,
+            Self::Deploy(deploy) if deploy.sources.is_some() => V5,
+            Self::SetAlias(set) if set.task.is_some() => V5,
+            Self::SubmitRun(run)
+                if run.policy.is_partial || run.git.ancestry != Default::default() =>
+            {
+                V5
+            }
             Self::SetQuota(set) if set.quota.weight.is_some() => V4,
             Self::SetQuota(set) if set.quota.stored.is_some() || set.quota.gpus.is_some() => V3,
             Self::Once(once) => once.command.since(),
@@ -406,6 +421,11 @@ impl State {
     /// Returns whether rollbacks are recorded by model digest, and keep that model out.
     pub(crate) fn keeps_rolled_back_out(&self) -> bool {
         self.version >= V4
+    }
+
+    /// Returns whether `apply` records releases and enforces the release policy.
+    pub fn has_release_policy(&self) -> bool {
+        self.version >= V5
     }
 
     /// Returns whether versions record what they were made from, and data triggers exist.

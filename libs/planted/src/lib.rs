@@ -32,6 +32,18 @@ pub enum Bug {
     UngatedChange,
     /// A worker that runs when a tombstone names it runs on.
     TombstoneIgnored,
+    /// A deploy stage after a gate serves the model that the alias points to when it starts.
+    AliasResolvedLate,
+    /// The alias stays on a release that stopped short of production.
+    FailedReleaseStaysChampion,
+    /// No run counts as older than another.
+    OlderReleaseWins,
+    /// A rollback does not keep out other weights from the same sources.
+    RollbackByWeightsOnly,
+    /// A release that waits for a person is never superseded.
+    WaitingReleaseBlocks,
+    /// A deploy stage with `code:` makes a new revision when any file changes.
+    UnchangedReleaseDeploys,
 }
 
 #[cfg(feature = "planted-bugs")]

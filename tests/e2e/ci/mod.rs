@@ -9,4 +9,5 @@ mod gitea_server;
 pub(crate) mod mock_forge;
 mod pull_requests;
 mod pushes;
+mod releases;
 mod schedules;

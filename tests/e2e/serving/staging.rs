@@ -50,17 +50,20 @@ fn production_gets_only_what_passed_the_smoke_test_and_was_approved() {
     shop.assert_prints(&["why", "shop-3"], "of shop-staging was rolled back");
 
     // With and without staging, an approval is for the model of its time.
-    shop.submit("four");
-    wait_for_approver("shop-4");
     let production =
         STAGES[STAGES.find("  production").expect("a stage")..].replace("    needs: smoke\n", "");
-    shop.write(&[("runyard.yaml", &format!("{HEADER}{production}"))]);
-    shop.submit("five");
-    wait_for_approver("shop-5");
-    shop.add_live_model("2");
-    for run in ["shop-4", "shop-5"] {
+    for (run, stages) in [("shop-4", STAGES), ("shop-5", &production)] {
+        shop.write(&[("runyard.yaml", &format!("{HEADER}{stages}"))]);
+        shop.submit(run);
+        wait_for_approver(run);
+        shop.add_live_model(run);
         assert_eq!(approve(run), "failed");
         shop.assert_prints(&["why", run], "has moved to a model that this run did not test");
     }
+
+    // The moved alias does not go round the approval either.
+    shop.assert_prints(&["deploy", "get", "shop"], "runyard deploy promote shop");
+    shop.cli(&["deploy", "promote", "shop", "--reason", "tested by hand"]).exits(0);
+    shop.wait_until("the moved alias", |deployment| deployment["serving_revision"] == 2);
     shop.stop();
 }

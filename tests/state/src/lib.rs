@@ -8,9 +8,9 @@ use runyard_state::entity::{
     Role, Run, RunTrigger, TaskResult, TokenKind, TriggerEvent,
 };
 use runyard_state::{
-    AdvanceRevision, Command, CommandReply, CreateToken, Deploy, EntryTimestamp, FinishAttempt,
-    Grant, IdempotencyKey, JoinNode, NodeHello, Placement, ReportWorkers, Resolution, ResolveTasks,
-    RevisionStep, SetUser, State, SubmitRun, WorkerPlacement, WorkerStep,
+    AdvanceRevision, ApplyResult, Command, CommandReply, CreateToken, Deploy, EntryTimestamp,
+    FinishAttempt, Grant, IdempotencyKey, JoinNode, NodeHello, Placement, ReportWorkers,
+    Resolution, ResolveTasks, RevisionStep, SetUser, State, SubmitRun, WorkerPlacement, WorkerStep,
 };
 use runyard_types::{
     AttemptKey, ByteSize, CpuMilli, Digest, DurationMs, NodeName, Outcome, ProjectName, Resources,
@@ -23,6 +23,8 @@ const START_MS: u64 = 1_767_225_600_000;
 #[derive(Debug, Default)]
 pub struct StateFixture {
     pub state: State,
+    /// How far each command advances the wall clock, which stands still by default.
+    pub wall_step_ms: u64,
     index: u64,
 }
 
@@ -39,6 +41,10 @@ impl StateFixture {
     }
 
     pub fn ok(&mut self, command: Command) -> CommandReply {
+        self.apply(command).outcome.expect("it is applied")
+    }
+
+    pub fn apply(&mut self, command: Command) -> ApplyResult {
         self.apply_after(1, command)
     }
 
@@ -47,10 +53,10 @@ impl StateFixture {
         self.apply_after(ms, Command::Place(Vec::new()));
     }
 
-    fn apply_after(&mut self, ms: u64, command: Command) -> CommandReply {
+    fn apply_after(&mut self, ms: u64, command: Command) -> ApplyResult {
         self.index += 1;
-        let at = EntryTimestamp { wall: TimestampMs(START_MS), delta: DurationMs(ms) };
-        self.state.apply(self.index, at, command).outcome.expect("it is applied")
+        let wall = TimestampMs(START_MS + self.index * self.wall_step_ms);
+        self.state.apply(self.index, EntryTimestamp { wall, delta: DurationMs(ms) }, command)
     }
 
     /// Adds a ready node that offers the host paths in `mounts`.
@@ -70,12 +76,16 @@ impl StateFixture {
     }
 
     pub fn submit_to(&mut self, project: &ProjectName, text: &str) {
+        self.submit_with(text, |run| run.project.clone_from(project));
+    }
+
+    pub fn submit_with(&mut self, text: &str, change: impl FnOnce(&mut SubmitRun)) -> CommandReply {
         let key = ulid::Ulid::from_parts(START_MS, u128::from(self.index));
         let mut submission = submission(text, Uid(key));
         if let Command::SubmitRun(run) = &mut submission {
-            run.project.clone_from(project);
+            change(run);
         }
-        self.ok(submission);
+        self.ok(submission)
     }
 
     /// Turns a submitted run into one for commit `c0ffee` of a fork's pull request.
@@ -357,13 +367,23 @@ impl StateFixture {
             drain: DurationMs::ZERO,
             keep_warm: DurationMs(600_000),
         };
+        self.deploy_spec(spec, by)
+    }
+
+    /// Creates a revision of `digits` as state version 4 does, where it needs no release.
+    pub fn deploy_spec(&mut self, spec: RevisionSpec, by: Option<&str>) -> u32 {
+        let version = self.state.version;
+        self.state.version = version.min(4);
         let reply = self.ok(Command::Deploy(Box::new(Deploy {
             project: ProjectName::default_project(),
             deployment: "digits".parse().expect("a name"),
             spec,
             task: by.map(task),
             changed_servers: Vec::new(),
+            sources: None,
         })));
+        self.state.version = version;
+
         let CommandReply::Revision(number) = reply else { panic!("{reply:?}") };
         number
     }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use prost::Message as _;
 use runyard_proto::v1;
-use runyard_state::State;
 use runyard_state::entity::{Run, Task};
 use serde::{Deserialize, Serialize};
 
@@ -48,9 +47,7 @@ impl RunRow {
     }
 
     pub(super) fn for_archived_run(run: &Run, tasks: &[Arc<Task>], offset: u64) -> Self {
-        // An empty state is enough: a finished run's cost is recorded in its stages, so no task is
-        // read.
-        let summary = run_summary::run_summary(&State::default(), run).encode_to_vec();
+        let summary = run_summary::archived_run_summary(run, tasks).encode_to_vec();
         let tasks = tasks.iter().map(|task| &**task);
         let values = RunValues::of_run(run, tasks, |task| Cow::Borrowed(&task.result.metrics));
         Self { archived: Some(ArchivedRunSummary { offset, summary, values }), ..Self::of(run) }

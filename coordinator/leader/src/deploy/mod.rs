@@ -5,8 +5,6 @@ pub mod capacity;
 mod commands;
 mod readiness;
 mod rollout;
-mod server_change;
-mod serving_code;
 #[cfg(test)]
 mod tests;
 
@@ -15,15 +13,15 @@ use std::time::Duration;
 
 use runyard_blobs::store::unless_unavailable;
 use runyard_pipeline::{ModelAt, SecretName, StageKind};
-use runyard_state::entity::{Deployment, RevisionSpec, RevisionState, Run, Task, TaskState};
+use runyard_state::entity::{Deployment, RevisionSpec, Run, Task, TaskState};
 use runyard_state::{Command, Deploy, FailTask, State};
 use runyard_types::{Cause, Digest, DurationMs, ProjectName, TaskKey};
 
 use self::rollout::judge;
-pub use self::server_change::{CodeSnapshots, NoSnapshots, SnapshotReader, changed_servers};
 use crate::expressions::TaskEnv;
+use crate::release::{CodeSnapshots, changed_servers, deploy_sources};
 use crate::soft_state::LeaderSoftState;
-use crate::{permissions, routes, stage_spec, upstream_deployments};
+use crate::{routes, stage_spec};
 
 /// How often to try to free capacity while tasks are queued.
 const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -76,37 +74,23 @@ pub fn deploy(
 
 /// Creates a revision if a user has moved the deployment's alias: a copy of the serving revision
 /// with the model version that the alias now points to.
-///
-/// Other moves are not followed. A gate's move is deployed by the deploy stage after the gate, if
-/// there is one, and a rollback's move only tracks the serving revision.
-///
-/// Each move is tried once. A failed rollout may leave the alias in place if the serving revision
-/// is no better, and would otherwise be retried forever. Setting the alias again, even to the same
-/// version, triggers another try.
 fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
-    if deployment.rolling().is_some() {
+    if state.blocking_rollout(deployment, None).is_some()
+        || state.awaited_follow_request(deployment).is_some()
+    {
         return None;
     }
+
+    let moved = state.move_to_follow(deployment)?;
     let serving = deployment.revision(deployment.serving?)?;
-    let model = state.model(&deployment.project, &serving.spec.model)?;
-    let alias = model.aliases.get(serving.spec.alias.as_ref()?)?;
-    let moved = alias.moves.last().filter(|last| last.by_hand)?;
-    let wanted = (&serving.spec.model, alias.version);
-    let was_tried = deployment.current().iter().any(|revision| {
-        (&revision.spec.model, revision.spec.model_version) == wanted
-            && matches!(revision.state, RevisionState::Failed | RevisionState::RolledBack)
-            && revision.created_at >= moved.at
-    });
-    if was_tried || alias.version == serving.spec.model_version {
-        return None;
-    }
-    let version = model.version(alias.version)?;
+    let version = state.model(&deployment.project, &serving.spec.model)?.version(moved.version)?;
+
     // A restarted revision has no steps, but the next model must take those of the original.
     let original = (deployment.current().iter().rev().map(|it| &it.spec))
         .filter(|_| deployment.is_restart(serving))
         .find(|it| !it.steps().is_empty() && it.for_restart() == serving.spec);
     let spec = RevisionSpec {
-        model_version: alias.version,
+        model_version: version.number,
         model_root: version.root,
         // If a secret was deleted, keep the old references: the replicas then fail with an error
         // that names it.
@@ -114,15 +98,17 @@ fn follow(state: &State, deployment: &Deployment) -> Option<Command> {
             .unwrap_or_else(|_| serving.spec.secrets.clone()),
         ..original.unwrap_or(&serving.spec).clone()
     };
-    // The model may have been rolled back elsewhere since the alias was moved.
-    state.check_not_rolled_back((&deployment.project, &deployment.name), &spec, &[]).ok()?;
-    Some(Command::Deploy(Box::new(Deploy {
+
+    let command = Command::Deploy(Box::new(Deploy {
         project: deployment.project.clone(),
         deployment: deployment.name.clone(),
         spec,
         task: None,
+        sources: None,
         changed_servers: Vec::new(),
-    })))
+    }));
+    // The model may have been rolled back elsewhere since the alias was moved.
+    state.try_out(command.clone()).is_ok().then_some(command)
 }
 
 /// Returns the command that creates the revision that a deploy stage requests.
@@ -139,41 +125,34 @@ fn begin(
     let run = state.run(&key.project, key.run()?)?;
     let stage = run.pipeline.stage(task.stage.as_ref()?.as_str())?;
     let StageKind::Deploy(deploy) = &stage.kind else { return None };
+
     // Only one rollout runs at a time. This pass runs again when the current one ends.
-    if state
-        .deployment(&key.project, &deploy.name)
-        .is_some_and(|deployment| deployment.rolling().is_some())
+    let deployment = state.deployment(&key.project, &deploy.name);
+    if deployment.is_some_and(|deployment| state.blocking_rollout(deployment, Some(run)).is_some())
     {
         return None;
     }
-    let made = permissions::check_owner_may_deploy(state, run)
-        .and_then(|()| spec(read, state, run, stage, deploy, task))
-        .and_then(|spec| {
-            upstream_deployments::check_staging_not_rolled_back(state, run, stage)?;
-            upstream_deployments::check_model_was_tested(
-                state,
-                run,
-                (stage, deploy),
-                spec.model_root,
-            )?;
-            state.check_routable((&key.project, &deploy.name), &spec)?;
-            check_gateways(state, &spec)?;
-            let changed = changed_servers(snapshots, state, run, spec.model_root);
-            state.check_not_rolled_back((&key.project, &deploy.name), &spec, &changed)?;
-            Ok((spec, changed))
-        });
-    match made {
-        Ok((spec, changed_servers)) => Some(Command::Deploy(Box::new(Deploy {
+
+    let command = spec(read, state, run, stage, deploy, task).and_then(|spec| {
+        if !state.has_release_policy() {
+            state.check_deploy_stage(run, stage, deploy)?;
+        }
+        check_gateways(state, &spec)?;
+
+        let command = Command::Deploy(Box::new(Deploy {
             project: key.project.clone(),
             deployment: deploy.name.clone(),
-            spec,
             task: Some(key.clone()),
-            changed_servers,
-        }))),
-        Err(reason) => {
-            Some(Command::FailTask(FailTask { task: key.clone(), cause: Cause::Failure, reason }))
-        }
-    }
+            sources: deploy_sources(snapshots, state, run, (stage, deploy)),
+            changed_servers: changed_servers(snapshots, state, run, spec.model_root),
+            spec,
+        }));
+        state.try_out(command.clone()).map_err(|refusal| refusal.to_string())?;
+        Ok(command)
+    });
+    let fail =
+        |reason| Command::FailTask(FailTask { task: key.clone(), cause: Cause::Failure, reason });
+    Some(command.unwrap_or_else(fail))
 }
 
 /// Checks that the gateways can honour a new revision's settings.
@@ -218,22 +197,12 @@ fn spec(
     deploy: &runyard_pipeline::Deploy,
     task: &Task,
 ) -> Result<RevisionSpec, String> {
-    let model = state.model(&run.project, &deploy.model.name).ok_or_else(|| {
-        format!("model `{}` not found; register it with a gate's `promote`", deploy.model.name)
-    })?;
-    let (number, alias) = match &deploy.model.at {
-        ModelAt::Version(number) => (*number, None),
-        ModelAt::Alias(alias) => {
-            let found = model
-                .aliases
-                .get(alias)
-                .ok_or_else(|| format!("alias `{}` not found", deploy.model))?;
-            (found.version, Some(alias.clone()))
-        }
+    let version = state.stage_model(run, stage, &deploy.model)?.version;
+    let alias = match &deploy.model.at {
+        ModelAt::Version(_) => None,
+        ModelAt::Alias(alias) => Some(alias.clone()),
     };
-    let version = model
-        .version(number)
-        .ok_or_else(|| format!("version {number} of model `{}` not found", deploy.model.name))?;
+
     let mut variables = TaskEnv { state, run, stage, task }.variables()?;
     for (name, value) in stage_spec::visible_params(run, stage) {
         variables.insert(runyard_pipeline::param_variable(&name), value);
@@ -247,7 +216,7 @@ fn spec(
     };
     Ok(RevisionSpec {
         model: deploy.model.name.clone(),
-        model_version: number,
+        model_version: version.number,
         model_root: version.root,
         alias,
         code_root: run.code_root,

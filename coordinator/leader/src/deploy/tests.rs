@@ -1,7 +1,6 @@
 //! Tests the fallback revision in gateway routes, and how the leader handles gateway reports.
 
 mod alias_following;
-mod server_change;
 mod serving;
 
 use std::collections::BTreeMap;
@@ -59,6 +58,7 @@ fn revision(number: u32, state: RevisionState, requests: u64, errors: u64) -> Re
         reason: String::new(),
         archived: Vec::new(),
         progress: Default::default(),
+        release: None,
     }
 }
 
@@ -75,6 +75,8 @@ fn deployment(latch: u32, revisions: Vec<Revision>) -> Deployment {
         leaving: None,
         keys: None,
         last_alarm_run: None,
+        approval: None,
+        follow_request: None,
     }
 }
 

@@ -153,9 +153,7 @@ fn is_leaving(state: &State, key: &WorkerKey) -> bool {
 mod tests {
     use runyard_proto::agent::RevisionReport;
     use runyard_state::entity::RevisionSpec;
-    use runyard_state::{
-        Deploy, DrainNode, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep,
-    };
+    use runyard_state::{DrainNode, ReportWorkers, RevisionStep, STATE_VERSION, WorkerStep};
     use runyard_test_state::StateFixture;
     use runyard_types::{AttemptKey, NodeName};
 
@@ -257,13 +255,7 @@ mod tests {
     fn deploy_two(env: &mut StateFixture, nodes: [&str; 2]) {
         let deployment = env.state.deployments.values().next().expect("there is one").clone();
         let known = deployment.revisions[0].spec.clone();
-        env.ok(Command::Deploy(Box::new(Deploy {
-            project: deployment.project.clone(),
-            deployment: deployment.name.clone(),
-            spec: RevisionSpec { replicas: 2, command: "serve two".into(), ..known },
-            task: None,
-            changed_servers: Vec::new(),
-        })));
+        env.deploy_spec(RevisionSpec { replicas: 2, command: "serve two".into(), ..known }, None);
         for (replica, node) in ["digits@2/replica[0]", "digits@2/replica[1]"].iter().zip(nodes) {
             let attempt = env.place(replica, &[node]);
             runs(env, &attempt);

@@ -3,6 +3,7 @@
 mod api_keys;
 mod deployment_view;
 pub(super) mod lineage;
+mod releases;
 mod rollout;
 pub(super) mod versions;
 pub(crate) mod view;
@@ -14,9 +15,9 @@ use runyard_proto::v1::{
     AddApiKeyRequest, AddModelRequest, AddModelResponse, ApiKeys, ApiKeysRequest,
     ControlRolloutRequest, DecideGateRequest, Deployment, GateView, GetDeploymentRequest,
     GetGateRequest, GetModelRequest, ListDeploymentsRequest, ListDeploymentsResponse,
-    ListModelsRequest, ListModelsResponse, Model, ModelVersion, RemoveApiKeyRequest,
-    RemoveDeploymentRequest, RemoveDeploymentResponse, RollbackRequest, SetAliasRequest,
-    UpdateModelRequest,
+    ListModelsRequest, ListModelsResponse, ListReleasesRequest, ListReleasesResponse, Model,
+    ModelVersion, RemoveApiKeyRequest, RemoveDeploymentRequest, RemoveDeploymentResponse,
+    RollbackRequest, SetAliasRequest, UpdateModelRequest,
 };
 use runyard_state::entity::Task;
 use runyard_state::{
@@ -128,6 +129,7 @@ impl Models for ModelsService {
             override_reason: (!request.override_reason.is_empty())
                 .then_some(request.override_reason),
             expected_revision: request.expected_revision,
+            task: None,
         };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::SetAlias(command)).await?;
         let view = self.ctx.replicated.local_view();
@@ -167,8 +169,9 @@ impl Models for ModelsService {
                 .and_then(|stage| run.pipeline.stage(stage.as_str()))
                 .map(|s| &s.kind)
             {
-                Some(StageKind::Gate(gate)) => promotion::promotion(&view.state, run, gate)
-                    .map_err(Status::failed_precondition)?,
+                Some(StageKind::Gate(gate)) => {
+                    promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
+                }
                 _ => None,
             },
             None => None,
@@ -217,6 +220,15 @@ impl Models for ModelsService {
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         self.show(&view.state, &request.project, &request.name)
+    }
+
+    async fn list_releases(
+        &self,
+        request: Request<ListReleasesRequest>,
+    ) -> Result<Response<ListReleasesResponse>, Status> {
+        authentication::user(&self.ctx.replicated, &request)?;
+        let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+        releases::list(&view, request.get_ref()).map(Response::new)
     }
 
     async fn rollback(

@@ -16,9 +16,7 @@ use std::time::Duration;
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use runyard_blobs::store::unless_unavailable;
-use runyard_leader::deploy::changed_servers;
-use runyard_leader::permissions;
-use runyard_leader::promotion::promotion;
+use runyard_leader::release::{changed_servers, gate_sources, promotion};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::model_root;
 use runyard_pipeline::{Gate, ModelRef, StageKind};
@@ -116,7 +114,7 @@ async fn advance(
         }
     };
     let promotes = gate.promote.is_some() && run.policy.no_promote.is_none();
-    let may = if promotes { permissions::check_owner_may_deploy(&view.state, run) } else { Ok(()) };
+    let may = if promotes { view.state.check_may_release(run) } else { Ok(()) };
     // Reading and decoding rows blocks, so keep it off the async runtime's threads.
     let prepared = if let Err(reason) = may {
         Err(reason)
@@ -209,6 +207,12 @@ async fn decide(
         }
         Err(reason) => return Ok(fail(key, Cause::Failure, reason)),
     };
+
+    let read_sources = || gate_sources(&*ctx.store, state, run, run.stage_of(key)?);
+    let sources = ctx
+        .store
+        .without_waiting(|| unless_unavailable(read_sources))
+        .ok_or_else(store_unavailable)?;
     Ok(Command::DecideGate(Box::new(DecideGate {
         task: key.clone(),
         verdict: answer.verdict,
@@ -217,5 +221,6 @@ async fn decide(
         inconclusive: gate.inconclusive,
         promote,
         champion: state.champion_of(key),
+        sources,
     })))
 }

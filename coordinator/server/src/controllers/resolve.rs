@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use runyard_blobs::store::unless_unavailable;
+use runyard_leader::cache_trust::{CacheAccess, cache_access};
 use runyard_leader::content_key::{self, CacheKeyInputs};
 use runyard_leader::requeue::Requeue;
 use runyard_leader::resolve::{ResolveFailure, TaskReadiness, task_readiness, variables};
@@ -270,7 +271,7 @@ fn decide(
         return done(Resolution::Begin { inputs });
     }
     let mut variables = variables(state, run, stage, task)?;
-    variables.extend(runyard_leader::upstream_deployments::revision_variables(state, run, stage));
+    variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
     if code.is_none() {
         *code = Some(match run.code_root {
             Some(root) => {
@@ -289,9 +290,17 @@ fn decide(
     let key = components.key();
     let usable = stage.cache && !run.no_cache && !matches!(held, FingerprintStatus::Unknown(_));
     let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
+    let access =
+        cached.as_ref().map(|it| cache_access(state, run, stage, it.trust, it.code.as_ref()));
+    if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::Surveyed) =
+        (&cached, access, mounts)
+    {
+        stage_cache::adopt(&ctx.store, (state, run), &key, cached);
+    }
+
     let reason = match (cached, &held) {
-        (Some(cached), _) if !cached.trust.suffices_for(state, run, stage) => format!(
-            "its cached result is from {}, whose run had fewer rights, and a version is made from it",
+        (Some(cached), _) if access == Some(CacheAccess::Refused) => format!(
+            "its cached result is from {}, whose run had unmerged code or fewer rights, and a version is made from it",
             cached.attempt
         ),
         (Some(cached), FingerprintStatus::Assumed(mounts)) => {

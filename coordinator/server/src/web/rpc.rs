@@ -46,6 +46,7 @@ pub(super) const ALLOWED: &[&str] = &[
     "Models/GetModel",
     "Models/GetGate",
     "Models/ListDeployments",
+    "Models/ListReleases",
     "Models/GetDeployment",
     "Models/DecideGate",
     "Models/Rollback",

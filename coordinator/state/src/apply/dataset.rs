@@ -94,10 +94,13 @@ impl State {
             principal: version.principal.clone(),
             task: version.task.clone(),
         };
+        let is_latest = !version.outdated;
         dataset.versions.push_back_mut(DatasetVersion { number, ..version });
         self.datasets.insert_mut(key, Arc::new(dataset));
         self.emit(ctx, Some(&project), kind);
-        self.fire_data_triggers(ctx, &project, &WatchedData::Dataset(name), number, causes);
+        if is_latest {
+            self.fire_data_triggers(ctx, &project, &WatchedData::Dataset(name), number, causes);
+        }
         Ok((number, false))
     }
 

@@ -60,6 +60,7 @@ mod version;
 pub use chain::CHAIN_MAX;
 pub(crate) use concurrency::check_groups;
 pub(crate) use quota::check_task_count_invariant;
+pub use release::{ReleaseStatus, StageModel};
 pub use secret::SECRETS_MAX;
 pub(crate) use user::check_users;
 

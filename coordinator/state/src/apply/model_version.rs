@@ -28,13 +28,15 @@ impl State {
         let AddModelVersion { project, model, content, source, notes, alias, principal, task } =
             command;
         check_length("the source", &source, LOCATION_BYTES_MAX)?;
+        let target = RegisterAs::Model(model.clone());
+        let run = task.as_ref().and_then(|task| self.run(&project, task.run()?)).cloned();
         let origin = match &task {
             Some(task) => {
-                let run = task.run().and_then(|run| self.run(&project, run));
-                let run = run.ok_or_else(|| CommandError::not_found("task", task))?;
-                self.check_may_register(run, &RegisterAs::Model(model.clone()))
+                let run = run.as_ref().ok_or_else(|| CommandError::not_found("task", task))?;
+                self.check_may_register(run, &target)
                     .map_err(|what| CommandError::Denied { what })?;
-                self.model_version_of(task, content.root)
+                let outdated = self.newer_registrar(run, &target).is_some();
+                ModelVersion { outdated, ..self.model_version_of(task, content.root) }
             }
             None => ModelVersion::new(0, content.root, self.clock.wall),
         };
@@ -50,6 +52,9 @@ impl State {
             let key = (project.clone(), model.clone());
             let (version, existed) = state.push_model_version(ctx, key.clone(), version)?;
             state.change_notes(&key, version, notes)?;
+            if let Some(run) = &run {
+                state.record_registrar(run, &target);
+            }
             let aliases = state.model_or_new(&key).aliases;
             let alias = alias.filter(|it| aliases.get(it).is_none_or(|to| to.version != version));
             if let Some(alias) = alias {
@@ -61,6 +66,7 @@ impl State {
                     principal,
                     override_reason: None,
                     expected_revision: None,
+                    task: None,
                 };
                 state.set_alias(ctx, &set)?;
             }
@@ -79,7 +85,10 @@ impl State {
         let (project, name) = key.clone();
         let mut model = self.model_or_new(&key);
         let count = || self.models.keys().filter(|(other, _)| *other == project).count();
-        let full = match model.versions.last() {
+        // A client's retry of an outdated version adds nothing either.
+        let repeated =
+            model.versions.last().filter(|last| version.outdated && last.root == version.root);
+        let full = match repeated.or(model.latest()) {
             Some(latest) if latest.root == version.root => return Ok((latest.number, true)),
             Some(_) => (model.versions.len() >= VERSIONS_MAX).then(|| {
                 format!(

@@ -41,7 +41,11 @@ impl State {
                     _ => None,
                 }
             }
-            EventKind::VersionRegistered { .. } => Some(NotifyOn::ModelPromoted),
+            EventKind::VersionRegistered { model, version, .. } => {
+                let is_overtaken =
+                    self.is_promotion_overtaken(project, model, *version) == Some(true);
+                (!is_overtaken).then_some(NotifyOn::ModelPromoted)
+            }
             EventKind::RevisionCreated { deployment, revision, .. } => {
                 return self.remember_rollback_webhooks(project, deployment, *revision);
             }
@@ -51,7 +55,8 @@ impl State {
             EventKind::RevisionAlarm { deployment, .. } => {
                 return self.notify_deployment((project, deployment), NotifyOn::Alarm, event);
             }
-            EventKind::RolloutWaiting { deployment, .. } => {
+            EventKind::RolloutWaiting { deployment, .. }
+            | EventKind::ReleaseWaiting { deployment, .. } => {
                 let on = NotifyOn::ApprovalWaiting;
                 return self.notify_deployment((project, deployment), on, event);
             }

@@ -40,12 +40,18 @@ impl State {
         let run = run.clone();
         for (output, target, content) in wanted {
             let outcome = match self.register(ctx, (&run, key), &target, content) {
-                Ok((number, false)) => RegistrationOutcome::Added(number),
+                Ok((version, false)) => match self.newer_registrar(&run, &target) {
+                    Some(newer) => RegistrationOutcome::Outdated { version, newer },
+                    None => RegistrationOutcome::Added(version),
+                },
                 Ok((number, true)) => RegistrationOutcome::Unchanged(number),
                 Err(reason) => RegistrationOutcome::Skipped(reason),
             };
             let registration = Registration { target, outcome };
-            if matches!(registration.outcome, RegistrationOutcome::Skipped(_)) {
+            if matches!(
+                registration.outcome,
+                RegistrationOutcome::Skipped(_) | RegistrationOutcome::Outdated { .. }
+            ) {
                 let (task, message) = (key.clone(), format!("{output} is {registration}"));
                 self.emit(
                     ctx,
@@ -73,21 +79,26 @@ impl State {
             return Err("it has no files".to_owned());
         }
         let project = run.project.clone();
+        let outdated = self.newer_registrar(run, target).is_some();
         let pushed = match target.clone() {
             RegisterAs::Dataset(name) => {
                 let (size, owner) = ((output.bytes, output.files), run.owner().to_owned());
                 let version = DatasetVersion {
                     task: Some(task.clone()),
                     made_from: self.made_from(run, task),
+                    outdated,
                     ..DatasetVersion::new(output.root, size, self.clock.wall, owner)
                 };
                 self.push_dataset_version(ctx, (project, name), version, &run.causes())
             }
             RegisterAs::Model(name) => {
-                let version = self.model_version_of(task, output.root);
+                let version = ModelVersion { outdated, ..self.model_version_of(task, output.root) };
                 self.push_model_version(ctx, (project, name), version)
             }
         };
+        if pushed.is_ok() {
+            self.record_registrar(run, target);
+        }
         pushed.map_err(|error| error.to_string())
     }
 

@@ -1,11 +1,32 @@
 //! The only writer of model aliases and of what deployments serve.
+//!
+//! Every cause asks [`policy`] first. `alias_targets` then has the one function that writes an
+//! alias, and `revision` the one that sets the serving revision. `settle` runs after each command,
+//! and ends the releases whose stages have ended. `docs/reference/releases.md` states the rules.
 
+mod age;
 mod alarm;
 mod alias;
+mod alias_targets;
 mod deploy;
+mod follow;
 mod gate;
+mod history;
+mod hold;
+mod migrate;
+mod policy;
+mod promote;
 mod revision;
 mod rollback;
+mod rollback_target;
 mod rolled_back_model;
 mod rollout;
 mod scale;
+mod settle;
+mod stage_model;
+mod stage_release;
+mod status;
+mod supersede;
+
+pub use stage_model::StageModel;
+pub use status::ReleaseStatus;

@@ -82,7 +82,7 @@ impl State {
         principal: &str,
     ) -> Result<(), CommandError> {
         let (project, name) = (&run.project, &run.name);
-        self.check_not_superseded(project, name, &run.policy)?;
+        self.check_may_retry(project, name, &run.policy)?;
         self.check_pins_remain(run)?;
         self.check_outputs_retained(run)?;
         self.check_room(project, keys.len() as u32)?;

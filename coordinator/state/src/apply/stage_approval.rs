@@ -26,7 +26,14 @@ impl State {
     ) -> Result<(), CommandError> {
         let role = self.tasks.get(key).and_then(|task| self.missing_approval(task));
         let (Parent::Stage { run, stage }, Some(role)) = (&key.parent, role) else { return Ok(()) };
-        let request = StageApproval { role, requested_at: self.clock.wall, decision: None };
+        let request = StageApproval {
+            role,
+            requested_at: self.clock.wall,
+            decision: None,
+            objections: Vec::new(),
+        };
+        self.record_asking_run(key);
+
         let approvals = &mut self.run_mut(&key.project, run)?.approvals;
         if !approvals.contains_key(stage) {
             approvals.insert(stage.clone(), request);
@@ -34,7 +41,7 @@ impl State {
             self.emit(
                 ctx,
                 Some(&key.project),
-                EventKind::StageApprovalRequested { run, stage, role },
+                EventKind::StageApprovalRequested { run, stage, role, reason: String::new() },
             );
         }
         Ok(())

@@ -36,7 +36,7 @@ impl State {
         self.check_data_trigger_change(&command)?;
         match &command.again {
             Some(archived) => {
-                self.check_not_superseded(&command.project, archived, &command.policy)?;
+                self.check_may_retry(&command.project, archived, &command.policy)?;
             }
             None => self.check_not_skipped(&command.project, &command.policy)?,
         }
@@ -84,6 +84,11 @@ impl State {
                 ));
             }
         }
+        let mut policy = command.policy;
+        if self.has_release_policy() && command.again.is_none() {
+            self.releases.submissions += 1;
+            policy.submission = self.releases.submissions;
+        }
         let run = Run {
             project: command.project.clone(),
             name: name.clone(),
@@ -107,10 +112,11 @@ impl State {
             retried_by: None,
             logs_expired_until: None,
             again: command.again,
-            policy: command.policy,
+            policy,
             pinned,
             registered: BTreeMap::new(),
             approvals: BTreeMap::new(),
+            alias_moves: BTreeMap::new(),
         };
         // Like any retry, that of an archived run only queues.
         if run.again.is_none() {

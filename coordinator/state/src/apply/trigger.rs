@@ -1,11 +1,9 @@
 //! Triggered runs: one run per trigger key, releases in commit order, and approvals.
 
-use runyard_types::{ProjectName, RunName};
+use runyard_types::RunName;
 
 use crate::command::{ApproveGateChanges, ApproveRun, SubmitRun};
-use crate::entity::{
-    Approval, CheckOutcome, CommitCheck, Run, RunPolicy, TriggerDecision, TriggerEvent,
-};
+use crate::entity::{Approval, CheckOutcome, CommitCheck, Run, TriggerDecision, TriggerEvent};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -36,26 +34,6 @@ impl State {
         Ok(repository.started.get(&trigger.key()).cloned())
     }
 
-    /// Checks that retrying a release run cannot deploy an older commit after a newer one.
-    pub(super) fn check_not_superseded(
-        &self,
-        project: &ProjectName,
-        run: &RunName,
-        policy: &RunPolicy,
-    ) -> Result<(), CommandError> {
-        let Some(trigger) = policy.release() else { return Ok(()) };
-        let repository = self.repository(project, &trigger.repository);
-        match repository.and_then(|repository| repository.releases.get(&trigger.release_line())) {
-            Some((newer, commit)) if *commit != trigger.commit => {
-                Err(CommandError::precondition(format!(
-                    "cannot retry {run}: {newer} has started for a newer commit, and an older commit \
-                     is never released after a newer one; retry {newer}, or use `runyard rollback`"
-                )))
-            }
-            _ => Ok(()),
-        }
-    }
-
     /// Records a new run with the repository that triggered it.
     pub(super) fn record_triggered_run(&mut self, run: &Run) {
         let Some(trigger) = &run.policy.trigger else { return };
@@ -72,7 +50,7 @@ impl State {
             repository.started_order.dequeue_mut();
             repository.started.remove_mut(&oldest);
         }
-        if run.policy.release().is_some() {
+        if run.policy.release().is_some() && !run.policy.was_superseded {
             let newest = (run.name.clone(), trigger.commit.clone());
             repository.releases.insert(trigger.release_line(), newest);
         }

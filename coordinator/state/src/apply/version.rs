@@ -37,10 +37,13 @@ impl State {
                 peer.max_state_version()
             )));
         }
-        let kept_out = self.keeps_rolled_back_out();
+        let (kept_out, had_policy) = (self.keeps_rolled_back_out(), self.has_release_policy());
         let from = std::mem::replace(&mut self.version, version);
         if !kept_out && self.keeps_rolled_back_out() {
             self.record_earlier_rollbacks();
+        }
+        if !had_policy && self.has_release_policy() {
+            self.start_release_policy(ctx);
         }
         if self.records_usage() {
             self.usage.since.get_or_insert(self.clock.wall);

@@ -4,7 +4,7 @@ use runyard_pipeline::Inconclusive;
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, TaskKey};
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{GateVerdict, RevisionRef, RevisionSpec};
+use crate::entity::{GateVerdict, ReleaseSources, RevisionRef, RevisionSpec};
 
 /// Records a gate's verdict, which a child process of the leader computed.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -20,6 +20,9 @@ pub struct DecideGate {
     /// champion has changed by the time it is applied.
     #[serde(default)]
     pub champion: Option<Digest>,
+    /// The sources of the release. Not given before state version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<ReleaseSources>,
 }
 
 /// The model to register and the alias to move when a gate passes.
@@ -31,7 +34,7 @@ pub struct Promotion {
     pub from: TaskKey,
     pub root: Digest,
     /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
-    /// keep the model out.
+    /// keep the model out. Only state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }
@@ -47,7 +50,7 @@ pub struct ApproveGate {
     pub promote: Option<Promotion>,
 }
 
-/// Creates, moves or removes an alias manually.
+/// Creates, moves or removes an alias at the request of a person or a stage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetAlias {
     pub project: ProjectName,
@@ -62,6 +65,9 @@ pub struct SetAlias {
     /// must not exist.
     #[serde(default)]
     pub expected_revision: Option<u64>,
+    /// The running task that asks for the change through MLflow. `None` for a person.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskKey>,
 }
 
 /// Creates a new revision of a deployment.
@@ -72,8 +78,11 @@ pub struct Deploy {
     pub spec: RevisionSpec,
     /// The deploy task that requested the revision, if any.
     pub task: Option<TaskKey>,
+    /// The sources of the release. Not given before state version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sources: Option<ReleaseSources>,
     /// The rolled-back revisions of this model whose server the run changes. Their rollbacks do not
-    /// keep the model out.
+    /// keep the model out. Only state version 4 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed_servers: Vec<RevisionRef>,
 }

@@ -8,6 +8,7 @@ use runyard_types::{AliasName, DatasetName, Digest, ProjectName, TaskKey, Timest
 use serde::{Deserialize, Serialize};
 
 use super::Ancestor;
+use crate::compact_serde::is_default;
 use crate::error::CommandError;
 use crate::state::State;
 
@@ -37,9 +38,10 @@ impl Dataset {
         self.versions.iter().filter(|version| version.removed.is_none())
     }
 
-    /// Returns the newest version that has not been removed.
+    /// Returns the newest version that has not been removed, and an outdated one only if no other is left.
     pub fn latest(&self) -> Option<&DatasetVersion> {
-        self.live_versions().next_back()
+        let current = self.live_versions().rfind(|version| !version.outdated);
+        current.or_else(|| self.live_versions().next_back())
     }
 }
 
@@ -63,6 +65,9 @@ pub struct DatasetVersion {
     pub made_from: Vec<Ancestor>,
     /// Set once the version is removed. The store may then have deleted its content.
     pub removed: Option<VersionRemoval>,
+    /// Whether a newer run had already registered a version. This one then does not become the latest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outdated: bool,
 }
 
 impl DatasetVersion {
@@ -85,6 +90,7 @@ impl DatasetVersion {
             task: None,
             made_from: Vec::new(),
             removed: None,
+            outdated: false,
         }
     }
 }

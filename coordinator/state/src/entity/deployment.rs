@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use runyard_pipeline::{SecretName, ServingOptions};
+use runyard_pipeline::{ModelAt, ModelRef, SecretName, ServingOptions};
 use runyard_types::{
     AliasName, DeploymentName, Digest, DurationMs, ImageRef, ModelName, Name, ProjectName,
     Protocol, Resources, TaskKey, TimestampMs,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{ApiKey, RevisionProgress};
+use super::{ApiKey, FollowRequest, RequiredApproval, RevisionProgress, RevisionRelease};
 use crate::compact_serde::is_default;
 
 /// A service that serves a model, with the history of its revisions.
@@ -43,6 +43,10 @@ pub struct Deployment {
     /// When an alarm last started a run, on the elapsed clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_alarm_run: Option<DurationMs>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<RequiredApproval>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub follow_request: Option<FollowRequest>,
 }
 
 impl Deployment {
@@ -59,6 +63,8 @@ impl Deployment {
             leaving: None,
             keys: None,
             last_alarm_run: None,
+            approval: None,
+            follow_request: None,
         }
     }
     /// Returns the revision with this number.
@@ -83,6 +89,10 @@ impl Deployment {
     /// serve again if the rollout fails.
     pub(crate) fn standing(&self) -> Option<&Revision> {
         self.revision(self.serving.or(self.made_room)?)
+    }
+    /// Returns whether the deployment serves the model `root` and is not rolling back from it.
+    pub(crate) fn serves(&self, root: Digest) -> bool {
+        self.leaving.is_none() && self.standing().is_some_and(|it| it.spec.model_root == root)
     }
     pub(crate) fn revision_mut(&mut self, number: u32) -> Option<&mut Revision> {
         let place = self.place(number)?;
@@ -181,6 +191,12 @@ pub struct RevisionSpec {
 }
 
 impl RevisionSpec {
+    /// Returns the alias that the revision follows, or else its fixed version.
+    pub fn reference(&self) -> ModelRef {
+        let at = self.alias.clone().map_or(ModelAt::Version(self.model_version), ModelAt::Alias);
+        ModelRef { name: self.model.clone(), at }
+    }
+
     /// Returns the spec for recreating a revision that has served before. It was already evaluated,
     /// so it skips the canary phase.
     pub fn for_restart(&self) -> Self {
@@ -224,6 +240,15 @@ pub struct Revision {
     pub archived: Vec<(u32, u64)>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub progress: RevisionProgress,
+    /// `None` before state version 5.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<RevisionRelease>,
+}
+
+impl Revision {
+    pub(crate) fn is_staging(&self) -> bool {
+        self.release.as_ref().is_some_and(|release| release.is_staging)
+    }
 }
 
 /// The lifecycle state of a revision.

@@ -19,12 +19,17 @@ mod outbox;
 mod peer;
 mod provenance;
 mod quota;
+mod release;
+mod release_plan;
+mod release_sources;
 mod repository;
 mod reproduction;
 mod reservation;
 mod retention;
 mod rollout;
 mod run;
+mod run_env;
+mod run_origin;
 mod secret;
 mod settings;
 mod stage_approval;
@@ -57,6 +62,16 @@ pub use outbox::{OutboxItem, OutboxKey, OutboxMessage};
 pub use peer::{Peer, PendingReplacement};
 pub use provenance::{Ancestor, PinnedVersion, Registration, RegistrationOutcome};
 pub use quota::{PROJECT_WEIGHT_MAX, Quota};
+pub(crate) use release::RollbackHold;
+pub use release::{
+    AliasTarget, AliasTargets, FollowRequest, Objection, ObjectionKind, Release, ReleaseKey,
+    ReleaseOutcome, ReleaseState, RequiredApproval, RevisionRelease, StageAliasMove,
+};
+pub use release_plan::promoted_alias;
+pub use release_sources::{
+    Fingerprint, ReleaseSource, ReleaseSources, ServerSources, SourceKind, SourceSet,
+    SuspectSources,
+};
 pub use repository::{
     CheckOutcome, CommitCheck, ForgeKind, PullRequest, PullRequestSeen, Repository, RepositoryRef,
     RepositorySettings, TriggerDecision,
@@ -67,6 +82,8 @@ pub(crate) use retention::ExpiryClock;
 pub use retention::{ClusterRetention, ExpiryMark, RetainedData, RetentionPeriod};
 pub use rollout::{Alarm, RevisionProgress};
 pub use run::{GitInfo, ResourceUsage, Run, RunState, StageProgress};
+pub use run_env::RunEnv;
+pub use run_origin::{CommitAncestry, RunOrigin};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use settings::{
     BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup, ReleaseVersion,

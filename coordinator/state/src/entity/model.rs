@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use rpds::VectorSync;
-use runyard_pipeline::ModelAt;
-use runyard_types::{AliasName, Digest, ModelName, ProjectName, TaskKey, TimestampMs};
+use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_types::{
+    AliasName, Digest, ModelName, PipelineName, ProjectName, TaskKey, TimestampMs,
+};
 use serde::{Deserialize, Serialize};
 
-use super::Ancestor;
+use super::{AliasTarget, AliasTargets, Ancestor};
 use crate::compact_serde::is_default;
+use crate::state::State;
 
 /// A registered model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +27,11 @@ impl Model {
     /// Returns the version with this number.
     pub fn version(&self, number: u64) -> Option<&ModelVersion> {
         self.versions.get(usize::try_from(number.checked_sub(1)?).ok()?)
+    }
+
+    /// Returns the newest version that is not outdated.
+    pub fn latest(&self) -> Option<&ModelVersion> {
+        self.versions.iter().rev().find(|version| !version.outdated)
     }
 
     pub(crate) fn version_mut(&mut self, number: u64) -> Option<&mut ModelVersion> {
@@ -77,6 +85,9 @@ pub struct ModelVersion {
     pub files: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     pub made_from: Vec<Ancestor>,
+    /// Whether a newer run had already registered a version. This one then does not become the latest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outdated: bool,
 }
 
 impl ModelVersion {
@@ -100,6 +111,7 @@ impl ModelVersion {
             bytes: 0,
             files: 0,
             made_from: Vec::new(),
+            outdated: false,
         }
     }
 }
@@ -126,7 +138,7 @@ impl VersionStatus {
 }
 
 /// A movable pointer to a version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alias {
     pub version: u64,
     /// Whether the alias can be moved only by its gate, by a rollback to a version that has served,
@@ -138,9 +150,31 @@ pub struct Alias {
     /// recreated. 0 stands for a missing alias, so an alias stored before this field existed has 1.
     #[serde(default = "uncounted")]
     pub revision: u64,
+    /// The pipeline whose gate first promoted to the alias.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<PipelineName>,
+    /// `None` before state version 5. Read it with [`Alias::targets`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub recorded_targets: Option<AliasTargets>,
 }
 
 impl Alias {
+    /// Returns the alias's last final move, and the pending ones after it.
+    pub fn targets(&self) -> AliasTargets {
+        self.recorded_targets.clone().unwrap_or_else(|| {
+            let (at, by_hand) =
+                self.moves.last().map_or((TimestampMs(0), false), |it| (it.at, it.by_hand));
+            let target =
+                AliasTarget { version: self.version, at, by_hand, release: None, origin: None };
+            AliasTargets { settled: Some(target), pending: Vec::new() }
+        })
+    }
+
+    /// Returns whether the alias leaves its version again unless that reaches production.
+    pub fn is_pending(&self) -> bool {
+        self.targets().settled.is_none_or(|settled| settled.version != self.version)
+    }
+
     /// Moves the alias in the log entry `index`. Earlier moves are discarded unless `keeps_moves`
     /// is set.
     pub(crate) fn make(&mut self, moved: AliasMove, index: u64, keeps_moves: bool) {
@@ -167,4 +201,34 @@ pub struct AliasMove {
     /// alias should then follow it.
     #[serde(default)]
     pub by_hand: bool,
+}
+
+impl State {
+    /// Returns a model's alias by name.
+    pub fn alias(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        alias: &AliasName,
+    ) -> Option<&Alias> {
+        self.model(project, model)?.aliases.get(alias)
+    }
+
+    pub(crate) fn model_at(
+        &self,
+        project: &ProjectName,
+        reference: &ModelRef,
+    ) -> Option<&ModelVersion> {
+        self.model(project, &reference.name)?.version_at(&reference.at)
+    }
+
+    /// Returns the digest of a model version.
+    pub fn root_of(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        version: u64,
+    ) -> Option<Digest> {
+        Some(self.model(project, model)?.version(version)?.root)
+    }
 }

@@ -21,6 +21,15 @@ pub struct ModelRollback {
 }
 
 impl ModelRollback {
+    pub(crate) fn new(
+        deployment: DeploymentName,
+        revision: u32,
+        at: TimestampMs,
+        cause: String,
+    ) -> Self {
+        Self { deployment, revision, at, cause, has_served_since: false }
+    }
+
     /// Returns the revision that was rolled back.
     pub fn revision_ref(&self) -> RevisionRef {
         (self.deployment.clone(), self.revision)

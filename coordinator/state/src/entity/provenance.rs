@@ -83,13 +83,19 @@ pub enum RegistrationOutcome {
     Unchanged(u64),
     /// Nothing was registered, for this reason.
     Skipped(String),
+    /// A version was added, but the latest is still that of the run which `newer` describes.
+    Outdated {
+        version: u64,
+        newer: String,
+    },
 }
 
 impl Registration {
     /// Returns the version that holds the output, unless it was skipped.
     pub fn version(&self) -> Option<Ancestor> {
-        let (RegistrationOutcome::Added(version) | RegistrationOutcome::Unchanged(version)) =
-            self.outcome
+        let (RegistrationOutcome::Added(version)
+        | RegistrationOutcome::Unchanged(version)
+        | RegistrationOutcome::Outdated { version, .. }) = self.outcome
         else {
             return None;
         };
@@ -109,6 +115,9 @@ impl fmt::Display for Registration {
         match &self.outcome {
             RegistrationOutcome::Added(number) => write!(f, "registered as {target}@{number}"),
             RegistrationOutcome::Unchanged(number) => write!(f, "same as {target}@{number}"),
+            RegistrationOutcome::Outdated { version, newer } => {
+                write!(f, "registered as {target}@{version}, but the latest is that of {newer}")
+            }
             RegistrationOutcome::Skipped(reason) => {
                 write!(f, "not registered as {target}: {reason}")
             }

@@ -3,11 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use runyard_pipeline::Pipeline;
-use runyard_types::{Digest, Name, ProjectName, RunName, StageName, TimestampMs, Uid};
+use runyard_pipeline::{Pipeline, Stage};
+use runyard_types::{
+    Digest, Name, Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid,
+};
 use serde::{Deserialize, Serialize};
 
-use super::{PinnedVersion, Registration, RunPolicy, StageApproval, TaskState};
+use super::{
+    CommitAncestry, PinnedVersion, Registration, RunPolicy, StageAliasMove, StageApproval,
+    TaskState,
+};
 use crate::compact_serde::is_default;
 
 /// The Git provenance of a run's code.
@@ -23,6 +28,9 @@ pub struct GitInfo {
     /// A tag that points at the commit, or empty if there is none.
     #[serde(default)]
     pub tag: String,
+    /// Not recorded before state version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ancestry: CommitAncestry,
 }
 
 /// One execution of a pipeline.
@@ -74,9 +82,18 @@ pub struct Run {
     /// The approvals that stages have asked for.
     #[serde(default, skip_serializing_if = "is_default")]
     pub approvals: BTreeMap<StageName, StageApproval>,
+    /// What became of the aliases that stages asked to move, by `MODEL@ALIAS`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub alias_moves: BTreeMap<String, StageAliasMove>,
 }
 
 impl Run {
+    /// Returns the pipeline stage that a task's key names.
+    pub fn stage_of(&self, task: &TaskKey) -> Option<&Stage> {
+        let Parent::Stage { stage, .. } = &task.parent else { return None };
+        self.pipeline.stage(stage.as_str())
+    }
+
     /// Returns the user on whose behalf the run acts: the last to retry it, or else the submitter.
     pub fn owner(&self) -> &str {
         self.retried_by.as_deref().unwrap_or(&self.principal)

@@ -4,7 +4,7 @@ use runyard_pipeline::{ApproverRole, Stage};
 use runyard_types::{StageName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{Run, Task};
+use super::{Objection, Run, Task};
 
 /// A request to let a stage start. It covers all tasks of the stage, and a retry removes it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -12,6 +12,17 @@ pub struct StageApproval {
     pub role: ApproverRole,
     pub requested_at: TimestampMs,
     pub decision: Option<ApprovalDecision>,
+    /// Why the release policy asks, if the request does not come from `approval:`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub objections: Vec<Objection>,
+}
+
+impl StageApproval {
+    /// Returns the user who approved the request, if one has.
+    pub fn approver(&self) -> Option<&str> {
+        let approval = self.decision.as_ref().filter(|decision| decision.approved)?;
+        Some(&approval.principal)
+    }
 }
 
 /// A user's answer to a [`StageApproval`].
@@ -24,6 +35,17 @@ pub struct ApprovalDecision {
 }
 
 impl Run {
+    /// Returns the role that decides on `stage`, if its `approval:` or the release policy asks for one.
+    pub fn approver_role(&self, stage: &Stage) -> Option<ApproverRole> {
+        self.approvals.get(&stage.name).map(|request| request.role).or(stage.approval)
+    }
+
+    /// Returns the release policy's objections to `stage` that a user has overruled.
+    pub(crate) fn approved_objections(&self, stage: &Stage) -> &[Objection] {
+        let request = self.approvals.get(&stage.name).filter(|it| it.approver().is_some());
+        request.map_or(&[], |request| &request.objections)
+    }
+
     /// Returns the role for whose decision `stage` is waiting now, if it is.
     pub fn awaited_approver(&self, stage: &StageName) -> Option<ApproverRole> {
         let request = self.approvals.get(stage)?;
@@ -38,7 +60,9 @@ impl Run {
     /// Returns the role that has yet to approve `stage` before `task` may start. Trials and the
     /// evaluations that a gate adds exist only after their stage has started, and need none.
     pub fn missing_approval(&self, stage: &Stage, task: &Task) -> Option<ApproverRole> {
-        let role = stage.approval.filter(|_| task.variant.is_none() && task.trial().is_none())?;
+        let role = self
+            .approver_role(stage)
+            .filter(|_| task.variant.is_none() && task.trial().is_none())?;
         let decision = self.approvals.get(&stage.name).and_then(|it| it.decision.as_ref());
         decision.is_none_or(|decision| !decision.approved).then_some(role)
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::checkpoint::CheckpointProgress;
 use super::diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError};
+use super::release::Objection;
 use super::run::ResourceUsage;
 use super::sweep::{MetricRungs, SweepRole};
 use crate::clock::StateClock;
@@ -577,6 +578,12 @@ pub struct GateOutcome {
     /// The model that the candidate was compared with.
     #[serde(default)]
     pub champion: Option<Digest>,
+    /// Why the release policy asks for an approval. An approval covers only these.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub objections: Vec<Objection>,
+    /// Why the alias was not moved although the gate passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_promoted: Option<String>,
 }
 
 #[cfg(test)]

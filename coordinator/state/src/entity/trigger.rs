@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use runyard_pipeline::{IfRunning, SecretName};
+use runyard_pipeline::{IfRunning, ModelRef, Pipeline, SecretName};
 use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
-use super::{DataFiring, Reproduction};
+use super::{DataFiring, Reproduction, promoted_alias};
+use crate::compact_serde::is_default;
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,9 +24,30 @@ pub struct RunPolicy {
     /// Set for a run that `runyard reproduce` started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reproduces: Option<Box<Reproduction>>,
+    /// The run's place in the order of submission, which `apply` assigns and a retry keeps. 0 before
+    /// state version 5.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub submission: u64,
+    /// Whether the run has only some of its file's stages.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_partial: bool,
+    /// The aliases to which the gates that a partial run leaves out promote.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub omitted_promotions: BTreeSet<ModelRef>,
+    /// Whether a newer release has cancelled the run while it waited for a person.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub was_superseded: bool,
 }
 
 impl RunPolicy {
+    /// Records what the release policy must know of the stages of `whole` that `part` leaves out.
+    pub fn note_omitted_stages(&mut self, part: &Pipeline, whole: &Pipeline) {
+        for stage in whole.stages.iter().filter(|it| part.stage(it.name.as_str()).is_none()) {
+            self.is_partial = true;
+            self.omitted_promotions.extend(promoted_alias(stage));
+        }
+    }
+
     /// Returns whether the run executes code from a fork.
     pub fn is_fork(&self) -> bool {
         self.pull_request().is_some_and(|pull| pull.fork)

@@ -655,12 +655,20 @@ event_kinds! {
         run: Some(run),
         message: format!("approved by {principal}"),
     }
-    StageApprovalRequested { run: RunName, stage: StageName, role: String } => {
+    StageApprovalRequested {
+        run: RunName,
+        stage: StageName,
+        role: String,
+        /// Why the release policy asks. Empty for a stage's own `approval:`.
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        reason: String,
+    } => {
         name: "stage.approval_requested",
         subject: format!("{run}/{stage}"),
         run: Some(run),
         message: format!(
-            "waiting for approval by the {role} role: `runyard approve {run}/{stage} --reason TEXT`"
+            "{reason}{}waiting for approval by the {role} role: `runyard approve {run}/{stage} --reason TEXT`",
+            if reason.is_empty() { "" } else { "; " }
         ),
     }
     StageApproved { run: RunName, stage: StageName, principal: String, reason: String } => {
@@ -817,5 +825,29 @@ event_kinds! {
         name: "deployment.keys_changed",
         subject: deployment.to_string(),
         message: format!("{change} by {principal}"),
+    }
+    /// A stage's move of an alias was not made, or is not followed.
+    AliasWarning { task: TaskKey, message: String } => {
+        name: "task.alias_warning",
+        subject: task.to_string(),
+        run: task.run(),
+        message: message.clone(),
+    }
+    RunSuperseded { run: RunName, by: String } => {
+        name: "run.superseded",
+        subject: run.to_string(),
+        run: Some(run),
+        message: format!("superseded by {by} while it waited for a person"),
+    }
+    /// A deployment needs an approval to follow its alias.
+    ReleaseWaiting { deployment: DeploymentName, message: String } => {
+        name: "release.waiting",
+        subject: deployment.to_string(),
+        message: message.clone(),
+    }
+    ReleaseApproved { deployment: DeploymentName, version: u64, principal: String, reason: String } => {
+        name: "release.approved",
+        subject: deployment.to_string(),
+        message: format!("model version {version} approved by {principal}{}", because(reason)),
     }
 }

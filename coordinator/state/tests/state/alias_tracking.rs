@@ -18,6 +18,7 @@ pub(crate) fn set_alias(version: u64) -> Command {
         principal: "ann".into(),
         override_reason: Some("a test".into()),
         expected_revision: None,
+        task: None,
     })
 }
 

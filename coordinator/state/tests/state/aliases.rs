@@ -14,6 +14,7 @@ fn set(alias: &str, version: Option<u64>, reason: Option<&str>) -> Command {
         principal: "ann".into(),
         override_reason: reason.map(str::to_owned),
         expected_revision: None,
+        task: None,
     })
 }
 

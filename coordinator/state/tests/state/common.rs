@@ -92,8 +92,11 @@ impl TestEnv {
 
     /// Raises the state version to the newest one, as `runyard cluster finalize` does.
     pub(crate) fn finalize(&mut self) {
-        let raise = SetVersion { version: STATE_VERSION, principal: "ada".into() };
-        self.ok(Command::SetVersion(raise));
+        self.raise_version(STATE_VERSION);
+    }
+
+    pub(crate) fn raise_version(&mut self, version: u32) {
+        self.ok(Command::SetVersion(SetVersion { version, principal: "ada".into() }));
     }
 
     /// Simulates a coordinator restart by round-tripping the state through a snapshot.
@@ -231,6 +234,11 @@ impl TestEnv {
     pub(crate) fn resolve(&mut self) {
         let stages: Vec<_> = self.state.resolvable.iter().cloned().collect();
         for (project, run, stage) in stages {
+            if self.state.run(&project, &run).and_then(|run| run.awaited_approver(&stage)).is_some()
+            {
+                continue;
+            }
+
             let waiting = self.state.stage_tasks(&project, &run, &stage);
             let keys: Vec<TaskKey> = waiting
                 .filter(|task| task.state == TaskState::Waiting)

@@ -57,6 +57,7 @@ pub(crate) fn deploy(version: u64, by: Option<&str>) -> Command {
         spec: spec(version),
         task: by.map(task),
         changed_servers: Vec::new(),
+        sources: None,
     }))
 }
 
@@ -267,7 +268,7 @@ fn failed_deploy_stage_reason_names_serving_revision() {
     serve(&mut env);
     rollout(&mut env);
     env.ok(report(2, RevisionOutcome::Failed { reason: "not ready in 120 s".into() }));
-    let told = "revision 2 did not come to serve, revision 1 goes on: not ready in 120 s";
+    let told = "revision 2 failed, and revision 1 keeps serving: not ready in 120 s";
     assert_eq!(env.task("digits-2/serve").reason, told);
     rollout(&mut env);
     env.ok(advance(3, RevisionStep::Canary));

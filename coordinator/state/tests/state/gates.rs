@@ -41,6 +41,7 @@ pub(crate) fn decide(env: &TestEnv, run: &str, verdict: GateVerdict) -> DecideGa
         inconclusive: Inconclusive::Ask,
         promote: Some(promotion(run)),
         champion: env.state.champion_of(&task(&format!("{run}/gate"))),
+        sources: None,
     }
 }
 

@@ -132,7 +132,7 @@ fn check_attempts(old: &Task, new: &Task) {
 }
 
 /// Checks that a protected alias moves only by its gate, by a rollback (including a cancelled
-/// rollout) to a version that has served, or by an override with a reason.
+/// rollout) to a version that has served, by an override with a reason, or back from a pending move.
 fn check_models(before: &State, command: &Command, after: &State) {
     for (key, old) in before.models.iter() {
         let new = after.models.get(key).unwrap_or_else(|| panic!("{} is gone", key.1));
@@ -142,19 +142,31 @@ fn check_models(before: &State, command: &Command, after: &State) {
             if now.is_some_and(|now| now.version == alias.version && now.protected) {
                 continue;
             }
-            let allowed = match command {
-                Command::DecideGate(_) | Command::ApproveGate(_) => true,
-                Command::Rollback(_)
-                | Command::ReportRevision(_)
-                | Command::UpdateRevision(_)
-                | Command::CancelRun(_) => now.is_none_or(|now| {
-                    served(before, key, now.moves.last()) && !is_left(after, key, now.version)
-                }),
-                Command::SetAlias(set) => {
-                    set.override_reason.as_deref().is_some_and(|reason| !reason.trim().is_empty())
-                }
-                _ => false,
-            };
+            let targets = alias.targets();
+            let mut earlier = targets
+                .pending
+                .iter()
+                .map(|target| Some(target.version))
+                .chain([targets.settled.as_ref().map(|target| target.version)]);
+            let has_returned =
+                alias.is_pending() && earlier.any(|version| version == now.map(|now| now.version));
+
+            let allowed = has_returned
+                || match command {
+                    Command::DecideGate(_) | Command::ApproveGate(_) => true,
+                    Command::Deploy(_) => now.is_some_and(|now| now.is_pending()),
+                    Command::Rollback(_)
+                    | Command::ReportRevision(_)
+                    | Command::UpdateRevision(_)
+                    | Command::CancelRun(_) => now.is_none_or(|now| {
+                        served(before, key, now.moves.last()) && !is_left(after, key, now.version)
+                    }),
+                    Command::SetAlias(set) => set
+                        .override_reason
+                        .as_deref()
+                        .is_some_and(|reason| !reason.trim().is_empty()),
+                    _ => false,
+                };
             assert!(allowed, "{}@{name} was moved by {command:?}", key.1);
         }
     }

@@ -384,7 +384,12 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             && env.state.tasks[*key].revision.is_none()
     });
     if kind.is_multiple_of(2) && (waiting.is_some() || b.is_multiple_of(8)) {
-        let version = u64::from(a) % model.versions.len() as u64 + 1;
+        let own_version = waiting.filter(|_| env.state.has_release_policy()).and_then(|key| {
+            let run = env.state.run(&key.project, key.run()?)?;
+            let model = env.state.stage_model(run, run.stage_of(key)?, &spec(1).reference());
+            Some(model.ok()?.version.number)
+        });
+        let version = own_version.unwrap_or(u64::from(a) % model.versions.len() as u64 + 1);
         let mut spec = spec(version);
         spec.model_root = model.version(version)?.root;
         return Some(Command::Deploy(Box::new(runyard_state::Deploy {
@@ -393,6 +398,7 @@ pub(crate) fn deployment(env: &TestEnv, kind: u8, a: u16, b: u16) -> Option<Comm
             spec,
             task: waiting.cloned(),
             changed_servers: Vec::new(),
+            sources: None,
         })));
     }
     let known = env.state.deployments.first()?.1;

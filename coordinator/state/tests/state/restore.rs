@@ -109,7 +109,8 @@ fn a44_attempt_number_still_on_a_node_is_not_reused_after_restore() {
 #[test]
 fn a44_revision_numbers_are_not_reused_after_restore() {
     let mut env = cluster();
-    env.finalize();
+    // Later versions create no revision without a release.
+    env.raise_version(4);
     serve(&mut env);
     env.state.rebootstrap(None);
     env.ok(deploy(1, None));

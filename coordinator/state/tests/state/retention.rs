@@ -150,8 +150,8 @@ fn gate_in_a_later_run_than_its_version_keeps_its_results() {
     env.resolve();
     let decision = decide(&env, "digits-2", GateVerdict::Pass);
     env.ok(Command::DecideGate(Box::new(decision)));
-    env.cancel("digits-2");
     assert_eq!(env.champion(), Some(1));
+    env.cancel("digits-2");
 
     env.ok(setting(RetainedData::Outputs, "1d"));
     env.pass(2 * DAY);

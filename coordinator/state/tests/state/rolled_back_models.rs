@@ -1,4 +1,5 @@
-//! Tests that a model that was rolled back stays out, whichever way it comes back in.
+//! Tests that a model that was rolled back stays out under state version 4, whose logs are still
+//! replayed. The release policy of later versions is tested in the leader's `releases` tests.
 
 use runyard_state::entity::{GateDecision, GateVerdict, RevisionRef};
 use runyard_state::{ApproveGate, Command, DecideGate, Promotion, RevisionStep, SetVersion};
@@ -13,9 +14,9 @@ use super::gates::{decide, promotion};
 /// The task that trained the model of version 2.
 const BAD: &str = "digits-2/train";
 
-fn finalized() -> TestEnv {
+fn at_version_4() -> TestEnv {
     let mut env = cluster();
-    env.finalize();
+    env.raise_version(4);
     env
 }
 
@@ -71,7 +72,7 @@ fn assert_refused(env: &mut TestEnv, command: Command, expected: &str) {
 
 #[test]
 fn gate_waits_for_an_approver_whose_reason_lets_the_model_out() {
-    let mut env = rolled_back(finalized());
+    let mut env = rolled_back(at_version_4());
     env.restart();
     let run = gate_again(&mut env, GateVerdict::Pass, &[]);
     assert_eq!((decision(&env, &run), env.champion()), (GateDecision::Waiting, Some(1)));
@@ -92,7 +93,7 @@ fn gate_waits_for_an_approver_whose_reason_lets_the_model_out() {
 
 #[test]
 fn failed_or_refused_gate_leaves_the_model_out() {
-    let mut env = rolled_back(finalized());
+    let mut env = rolled_back(at_version_4());
     let run = gate_again(&mut env, GateVerdict::Fail, &[]);
     assert_eq!(decision(&env, &run), GateDecision::Rejected);
     let run = gate_again(&mut env, GateVerdict::Pass, &[]);
@@ -102,7 +103,7 @@ fn failed_or_refused_gate_leaves_the_model_out() {
 
 #[test]
 fn changed_server_lets_the_model_out_until_that_fails_too() {
-    let mut env = rolled_back(finalized());
+    let mut env = rolled_back(at_version_4());
     let run = gate_again(&mut env, GateVerdict::Pass, &[2]);
     assert_eq!((decision(&env, &run), env.champion()), (GateDecision::Passed, Some(3)));
     assert_refused(&mut env, deploy_again(3, &[]), "revision 2");
@@ -119,7 +120,7 @@ fn changed_server_lets_the_model_out_until_that_fails_too() {
 
 #[test]
 fn any_alias_needs_a_reason_to_point_to_the_model() {
-    let mut env = rolled_back(finalized());
+    let mut env = rolled_back(at_version_4());
     let Command::SetAlias(mut set) = set_alias(2) else { unreachable!("it sets an alias") };
     (set.alias, set.override_reason) = ("staging".parse().expect("a name"), Some(" ".into()));
     assert_refused(&mut env, Command::SetAlias(set), "--override-reason");
@@ -131,7 +132,7 @@ fn any_alias_needs_a_reason_to_point_to_the_model() {
 
 #[test]
 fn model_stays_out_of_other_and_recreated_deployments() {
-    let mut env = rolled_back(finalized());
+    let mut env = rolled_back(at_version_4());
     let Command::Deploy(mut other) = deploy(2, None) else { unreachable!("a deploy") };
     other.deployment = "other".parse().expect("a name");
     assert_refused(&mut env, Command::Deploy(other), "deployment digits");
@@ -141,7 +142,7 @@ fn model_stays_out_of_other_and_recreated_deployments() {
 
 #[test]
 fn rollback_of_only_the_server_does_not_keep_the_model_out() {
-    let mut env = finalized();
+    let mut env = at_version_4();
     serve(&mut env);
     env.ok(deploy(1, None));
     env.ok(advance(2, RevisionStep::Serving));
@@ -151,12 +152,12 @@ fn rollback_of_only_the_server_does_not_keep_the_model_out() {
 
 #[test]
 fn rollback_without_a_running_target_keeps_the_model_out() {
-    let mut env = finalized();
+    let mut env = at_version_4();
     serve(&mut env);
     env.ok(report(1, bad()));
     assert_refused(&mut env, deploy(1, None), "revision 1");
 
-    let mut env = finalized();
+    let mut env = at_version_4();
     serve(&mut env);
     rollout(&mut env);
     env.ok(advance(2, RevisionStep::MakeRoom));
@@ -166,7 +167,7 @@ fn rollback_without_a_running_target_keeps_the_model_out() {
 
 #[test]
 fn undone_rollback_does_not_keep_the_model_out() {
-    let mut env = finalized();
+    let mut env = at_version_4();
     serve(&mut env);
     serve(&mut env);
     env.ok(advance(1, RevisionStep::Retire));
@@ -179,7 +180,7 @@ fn undone_rollback_does_not_keep_the_model_out() {
 /// Serves three revisions, and rolls back a fourth that has the bytes of the second under another
 /// version number.
 fn rolled_back_twin() -> TestEnv {
-    let mut env = finalized();
+    let mut env = at_version_4();
     for _ in 0..3 {
         serve(&mut env);
     }
@@ -220,7 +221,7 @@ fn rollbacks_of_version_3_take_effect_when_the_upgrade_is_finalized() {
     assert!(env.state.admits(&deploy_again(3, &[2])).is_err());
 
     let mut env = released();
-    env.finalize();
+    env.raise_version(4);
     assert_refused(&mut env, deploy(2, None), "it is slow");
     env.ok(deploy(1, None));
 }

@@ -162,7 +162,7 @@ fn host_name_belongs_to_one_deployment() {
     (other.deployment, other.task) = ("other".parse().expect("a name"), None);
     assert!(env.refused(Command::Deploy(other.clone())).contains("host name a.example"));
     env.ok(remove());
-    env.ok(Command::Deploy(other));
+    assert_eq!(env.state.check_routable((&other.project, &other.deployment), &other.spec), Ok(()));
 }
 
 #[test]

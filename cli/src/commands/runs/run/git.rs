@@ -54,6 +54,20 @@ pub(super) async fn state(folder: &Path) -> Result<v1::Git, NoGitState> {
     })
 }
 
+/// Returns the checked-out commit and its nearest ancestors, or `None` if git cannot list them.
+pub(super) async fn commit_log(folder: &Path) -> Option<v1::CommitLog> {
+    let log =
+        git(folder, &["rev-list", "--timestamp", "--max-count=257", "HEAD", "--"]).await.ok()?;
+    let shallow = git(folder, &["rev-parse", "--is-shallow-repository"]).await.ok()? == "true";
+
+    let commits = log.lines().filter_map(|line| {
+        let (seconds, id) = line.split_once(' ')?;
+        let committed_ms = seconds.parse::<u64>().ok()?.saturating_mul(1000);
+        Some(v1::LoggedCommit { id: id.to_owned(), committed_ms })
+    });
+    Some(v1::CommitLog { commits: commits.collect(), shallow })
+}
+
 fn is_in_repository(folder: &Path) -> bool {
     let folder = fs_err::canonicalize(folder).unwrap_or_default();
     folder.ancestors().any(|above| above.join(".git").exists())

@@ -12,6 +12,7 @@ use runyard_proto::{MESSAGE_BYTES_MAX, v1};
 
 use super::{RunSourceArgs, file_warnings, git, quota_check, snapshot_warnings};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
+use crate::commands::pipelines::ungated_deploys::ungated_deploy_warnings;
 
 /// The first state version in which every coordinator honours `no_promote`.
 const NO_PROMOTE_STATE_VERSION: u32 = 4;
@@ -115,6 +116,7 @@ async fn build_request_without_files(
     };
     let mut warnings = snapshot_warnings(file, &only_stages, &upgrade);
     warnings.extend(file_warnings::input_warnings(file, &wanted));
+    warnings.extend(ungated_deploy_warnings(&file.pipeline, &only_stages));
     let git = match git::state(&folder).await {
         Ok(git) => git,
         Err(why) => {
@@ -131,6 +133,7 @@ async fn build_request_without_files(
         pipeline: file.text.clone(),
         file_name: file.name(),
         params,
+        commit_log: if git.commit.is_empty() { None } else { git::commit_log(&folder).await },
         git: Some(git),
         no_cache: source.no_cache,
         no_promote: source.no_promote,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use runyard_state::entity::{AliasMove, Model, ModelVersion};
-use runyard_state::{AdvanceRevision, Deploy, Rollback, STATE_VERSION, SetAlias, check_invariants};
+use runyard_state::{AdvanceRevision, Deploy, Rollback, SetAlias, check_invariants};
 use runyard_types::ModelName;
 
 use super::*;
@@ -94,6 +94,7 @@ impl DeployFixture {
             principal: "ann".into(),
             override_reason: None,
             expected_revision: None,
+            task: None,
         }));
     }
 
@@ -125,6 +126,7 @@ impl DeployFixture {
             spec,
             task: None,
             changed_servers: Vec::new(),
+            sources: None,
         })));
     }
 
@@ -247,7 +249,8 @@ fn deployment_converges_after_random_user_actions() {
 #[test]
 fn a44_gateway_report_from_before_restore_does_not_apply_to_new_revision() {
     let mut play = DeployFixture::new(0);
-    play.state.version = STATE_VERSION;
+    // `promote` deploys without a run, which later versions refuse.
+    play.state.version = 4;
     play.promote(1);
     play.rest();
     let backup = play.state.clone();

@@ -27,7 +27,13 @@ impl SweepCluster {
         let (number, root) = (model.versions.len() as u64 + 1, Digest::of(content.as_bytes()));
         let version = ModelVersion { number, root, ..model.versions[0].clone() };
         model.versions.push_back_mut(version);
-        let alias = Alias { version: number, protected: false, moves: Vec::new(), revision: 1 };
+        let alias = Alias {
+            version: number,
+            protected: false,
+            moves: Vec::new(),
+            revision: 1,
+            ..Alias::default()
+        };
         model.aliases.insert("champion".parse().expect("a name"), alias);
     }
 }
@@ -69,6 +75,7 @@ fn retry_reruns_the_gate_if_the_alias_went_back_to_another_trial() {
             inconclusive: Inconclusive::Block,
             promote,
             champion: None,
+            sources: None,
         })));
         let (project, run) = (it.run().project.clone(), it.run().name.clone());
         it.apply(Command::CancelRun(CancelRun {

@@ -19,6 +19,7 @@ pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
         in_place: version.in_place.clone().unwrap_or_default(),
         bytes: version.bytes,
         files: version.files,
+        outdated: version.outdated,
         message: version.message.clone(),
         created_ms: version.created_at.0,
         principal: version.principal.clone(),

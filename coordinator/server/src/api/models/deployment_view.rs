@@ -59,6 +59,13 @@ pub(super) fn deployment(
         }
         .to_owned(),
         hosts: deployment.hosts().into_iter().cloned().collect(),
+        waiting_release: state.awaited_follow_request(deployment).map(|request| {
+            v1::WaitingRelease {
+                model_version: request.version,
+                role: request.role.as_str().to_owned(),
+                status: state.describe_next_release(deployment).unwrap_or_default(),
+            }
+        }),
         requires_key: deployment.keys.is_some(),
     }
 }
@@ -119,6 +126,10 @@ fn revision(
         model: revision.spec.model.to_string(),
         latency_ms,
         model_version: revision.spec.model_version,
+        commit: state
+            .release_of(&deployment.project, revision)
+            .map(|it| it.commit.clone())
+            .unwrap_or_default(),
         model_root: revision.spec.model_root.to_string(),
         code_root: revision.spec.code_root.map(|root| root.to_string()).unwrap_or_default(),
         state: revision.state.as_str().to_owned(),

@@ -38,8 +38,11 @@ pub(super) async fn control(
     }
     // The command checks the role again, but cannot answer `PermissionDenied`.
     let role = principal.grants.role_in(Some(&project)).unwrap_or(Role::Viewer);
-    let needed = (ctx.replicated.local_view().state.deployment(&project, &deployment))
-        .and_then(|known| Some(known.rolling()?.role_for(action)));
+    let state = &ctx.replicated.local_view().state;
+    let needed = state.deployment(&project, &deployment).and_then(|known| {
+        let to_follow = || Some(state.awaited_follow_request(known)?.role.into());
+        known.rolling().map(|rolling| rolling.role_for(action)).or_else(to_follow)
+    });
     if let Some(needed) = needed.filter(|needed| role < *needed) {
         return Err(Status::permission_denied(format!(
             "changing the rollout of {deployment} now needs the {} role in project {project}, and {} has the {} role",

@@ -37,6 +37,7 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
         principal: version.principal.clone(),
         bytes: version.bytes,
         files: version.files,
+        outdated: version.outdated,
         made_from: version.made_from.iter().map(ToString::to_string).collect(),
     }
 }
@@ -82,6 +83,8 @@ pub(super) fn summary(model: &Model) -> v1::Model {
                 protected: alias.protected,
                 moved_ms: alias.moves.last().map_or(0, |moved| moved.at.0),
                 revision: alias.revision,
+                pending: alias.is_pending(),
+                owner: alias.owner.as_ref().map(ToString::to_string).unwrap_or_default(),
             })
             .collect(),
     }
@@ -100,7 +103,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
     let Some(gate) = &task.gate else { return view };
     view.verdict = gate.verdict.as_str().to_owned();
     view.decision = match gate.decision {
-        GateDecision::Passed if no_promote.is_some() => "passed",
+        GateDecision::Passed if no_promote.is_some() || gate.not_promoted.is_some() => "passed",
         GateDecision::Passed => "promoted",
         GateDecision::Rejected => "rejected",
         GateDecision::Waiting => "waiting",
@@ -108,6 +111,8 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         GateDecision::Refused => "refused",
     }
     .to_owned();
+    view.objections = gate.objections.iter().map(|it| it.message.clone()).collect();
+    view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
     view.record = gate.record.to_string();
     view.approver = gate.approver.clone().unwrap_or_default();
     if !gate.reason.is_empty() {

@@ -25,16 +25,16 @@ pub(super) async fn decide(
         .pipeline
         .stage(stage.as_str())
         .ok_or_else(|| Status::not_found(format!("stage `{key}` not found")))?;
-    let role = definition
-        .approval
+    let role = run
+        .approver_role(definition)
         .ok_or_else(|| Status::failed_precondition(format!("stage {key} has no `approval:`")))?;
     require_project_role(&ctx.replicated.local_view().state, &principal, &run.project, role.into())
         .map_err(|status| {
-            let role = role.as_str();
-            Status::new(
-                status.code(),
-                format!("stage {key} has `approval: {role}`: {}", status.message()),
-            )
+            let demand = match definition.approval {
+                Some(own) if own == role => format!("has `approval: {}`", role.as_str()),
+                _ => format!("waits for the {} role", role.as_str()),
+            };
+            Status::new(status.code(), format!("stage {key} {demand}: {}", status.message()))
         })?;
     let decision = DecideStage {
         project: run.project.clone(),

@@ -105,6 +105,7 @@ pub(super) fn whole(run: &Run) -> ValidatedSubmission {
         code_files: Vec::new(),
         warnings: Vec::new(),
         policy: run.policy.clone(),
+        ancestry: run.git.ancestry.clone(),
         pinned: run.pinned.clone(),
         data_trigger: None,
     }
@@ -119,6 +120,9 @@ fn from(ctx: &ServerContext, run: &Run, stage: &StageName) -> Result<ValidatedSu
     let chosen: Vec<String> = chosen.iter().map(ToString::to_string).collect();
     let mut checked = whole(run);
     (checked.pipeline, checked.cached_upstream) = submit::only(checked.pipeline, &chosen)?;
+    if ctx.replicated.local_view().state.has_release_policy() {
+        checked.policy.note_omitted_stages(&checked.pipeline, &run.pipeline);
+    }
     if let Some(root) = run.code_root {
         let listed = content_key::listing(&ctx.store, &run.project, root);
         checked.code_files = listed.map_err(|error| {

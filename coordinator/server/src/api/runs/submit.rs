@@ -10,7 +10,7 @@ use runyard_leader::{content_key, git_requirements, stage_spec};
 use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, StageKind, parse};
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
-use runyard_state::entity::{GitInfo, PinnedVersion, RunPolicy};
+use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy};
 use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, SubmitRun};
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
@@ -50,6 +50,7 @@ pub(crate) struct ValidatedSubmission {
     pub(super) code_files: Vec<CodeFile>,
     pub(super) warnings: Vec<String>,
     pub(super) policy: RunPolicy,
+    pub(super) ancestry: CommitAncestry,
     /// The versions of the `dataset://` inputs, and of the `model://` inputs that are already fixed.
     pub(super) pinned: BTreeMap<String, PinnedVersion>,
     pub(super) data_trigger: Option<DataTriggerChange>,
@@ -152,6 +153,7 @@ impl ValidatedSubmission {
                 dirty: git.dirty,
                 remote: git.remote,
                 tag: git.tag,
+                ancestry: self.ancestry,
             },
             no_cache,
             priority,
@@ -284,6 +286,16 @@ pub(crate) fn validate(
     stage_spec::retain_params_of(&pipeline, &whole, &readers, &mut params);
     let code_files = listed;
     let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
+    let mut policy = RunPolicy { no_promote, ..RunPolicy::default() };
+    let mut ancestry = CommitAncestry::default();
+    if view.state.has_release_policy() {
+        policy.note_omitted_stages(&pipeline, &whole);
+        if let Some(log) = &request.commit_log {
+            let commits = log.commits.iter().map(|it| (it.id.as_str(), it.committed_ms / 1000));
+            ancestry = CommitAncestry::from_log(commits, log.shallow);
+        }
+    }
+
     Ok(ValidatedSubmission {
         project,
         pipeline,
@@ -294,7 +306,8 @@ pub(crate) fn validate(
         cached_upstream,
         code_files,
         warnings,
-        policy: RunPolicy { no_promote, ..RunPolicy::default() },
+        policy,
+        ancestry,
         pinned,
         data_trigger,
     })

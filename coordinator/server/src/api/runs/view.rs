@@ -20,7 +20,7 @@ use crate::api::sweeps;
 
 /// Returns a run with all of its details.
 pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
-    let mut view = base(run);
+    let mut view = base(state, run);
     view.waiting_for = waiting_for(state, run);
     if let Some(trigger) = &mut view.trigger {
         trigger.awaits_gate_approval = state.awaits_gate_approval(run);

@@ -4,7 +4,7 @@
 //! [`code_block`].
 
 use runyard_forge::StatusState;
-use runyard_state::entity::{CheckOutcome, GateVerdict, RepositoryRef, RunState, TaskState};
+use runyard_state::entity::{CheckOutcome, RepositoryRef, RunState, TaskState};
 use runyard_text::{code_block, escape_markdown, join_lines, shorten};
 
 use super::run_summary::{CheckReport, GateSummary, HoldReason, RunSummary, StageSummary};
@@ -94,11 +94,11 @@ fn section(report: &CheckReport, detail: Detail) -> String {
     let commit: String = check.commit.chars().take(12).collect();
     let mut facts = vec![format!("commit {}", text(&commit)), text(&check.file)];
     let (state, body) = match (&check.outcome, &report.run) {
-        (CheckOutcome::Skipped(reason), _) => ("skipped", no_run(reason, detail)),
-        (CheckOutcome::Waiting(reason), _) => ("waiting", no_run(reason, detail)),
-        (CheckOutcome::Failed(reason), _) => ("cannot run", no_run(reason, detail)),
+        (CheckOutcome::Skipped(reason), _) => ("skipped".to_owned(), no_run(reason, detail)),
+        (CheckOutcome::Waiting(reason), _) => ("waiting".to_owned(), no_run(reason, detail)),
+        (CheckOutcome::Failed(reason), _) => ("cannot run".to_owned(), no_run(reason, detail)),
         (CheckOutcome::Run { run, .. }, None) => {
-            ("no result", vec![format!("Run {run} was deleted.")])
+            ("no result".to_owned(), vec![format!("Run {run} was deleted.")])
         }
         (CheckOutcome::Run { .. }, Some(run)) => {
             facts.insert(0, format!("[{}]({})", run.name, run.link));
@@ -121,20 +121,21 @@ fn no_run(reason: &str, detail: Detail) -> Vec<String> {
     vec![format!("Reason: {}", text(reason.lines().next().unwrap_or_default()))]
 }
 
-fn headline(report: &CheckReport, run: &RunSummary) -> &'static str {
+fn headline(report: &CheckReport, run: &RunSummary) -> String {
+    if matches!(run.hold, Some(HoldReason::Approval | HoldReason::StageApproval(_))) {
+        return "waiting for approval".to_owned();
+    }
+    if let Some(gate) = run.waiting_gate() {
+        return format!("{}, waiting for an approver", gate.waiting_cause());
+    }
+
     let are_gates_unapproved = !run.changed_gates.is_empty() && report.gate_approver().is_none();
-    match run.state {
-        _ if matches!(run.hold, Some(HoldReason::Approval | HoldReason::StageApproval(_))) => {
-            "waiting for approval"
-        }
-        _ if run.waiting_gate().is_some_and(|gate| gate.outcome.verdict == GateVerdict::Pass) => {
-            "model was rolled back, waiting for an approver"
-        }
-        _ if run.waiting_gate().is_some() => "inconclusive, waiting for an approver",
+    let headline = match run.state {
         RunState::Succeeded if are_gates_unapproved => "succeeded, waiting for approval",
         RunState::Failed if run.gates.iter().any(GateSummary::has_rejected) => "model rejected",
         state => state.as_str(),
-    }
+    };
+    headline.to_owned()
 }
 
 fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String> {
@@ -160,11 +161,15 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
     }
     for gate in &run.gates {
         let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
-        // The table has the verdict, but neither the gate's name nor an approver's decision.
-        if !has_table || run.gates.len() > 1 || gate.outcome.approver.is_some() {
+        // The table has the verdict, but not the gate's name, objections or an approver's decision.
+        let involves_approver =
+            gate.outcome.approver.is_some() || !gate.outcome.objections.is_empty();
+        if !has_table || run.gates.len() > 1 || involves_approver {
             paragraphs.push(format!("Stage {}", text(&join_lines(&status::describe_gate(gate)))));
         }
         paragraphs.extend(has_table.then(|| gate.markdown.trim().to_owned()));
+        let not_promoted = gate.outcome.not_promoted.as_deref();
+        paragraphs.extend(not_promoted.map(|reason| format!("Not promoted: {}.", text(reason))));
     }
     paragraphs.extend(run.waiting_gate().map(|gate| {
         format!("An approver can accept the model with `{}`.", run.approve_gate_command(gate))

@@ -1,6 +1,8 @@
 //! Tests the text of pull request comments.
 
-use runyard_state::entity::{CheckOutcome, GateDecision, RunState, TaskState};
+use runyard_state::entity::{
+    CheckOutcome, GateDecision, Objection, ObjectionKind, RunState, TaskState,
+};
 
 use super::comment::render;
 use super::run_summary::{CheckReport, HoldReason, SweepResult};
@@ -143,4 +145,36 @@ fn long_comment_loses_logs_then_tables_but_never_verdict_or_warning() {
         assert!(body.starts_with("> ⚠️") && body.contains(": model rejected"), "{body}");
         assert!(has_table || body.contains("accuracy is 3 pt lower"), "{body}");
     }
+}
+
+#[test]
+fn gate_that_waits_for_an_objection_is_not_called_inconclusive() {
+    let mut gate = gate(GateDecision::Waiting, TABLE);
+    let message = "it restores <b>digits-1".to_owned();
+    gate.outcome.summary.insert_str(0, &format!("{message}\n"));
+    gate.outcome.objections.push(Objection { kind: ObjectionKind::Restores, message });
+    let report = with_run(RunState::Running, |run| run.gates.push(gate));
+
+    let status = super::status::render(&report).description;
+    assert!(
+        status.starts_with("restores an earlier release; waiting for `runyard gate"),
+        "{status}"
+    );
+    let body = shown(&[report]);
+    assert!(body.contains(": restores an earlier release, waiting for an approver"), "{body}");
+    assert!(body.contains("gate needs approval: it restores"), "{body}");
+    assert!(!body.contains("inconclusive") && !body.contains("<b>"), "{body}");
+}
+
+#[test]
+fn gate_that_passes_without_moving_its_alias_says_so() {
+    let mut gate = gate(GateDecision::Passed, TABLE);
+    gate.outcome.not_promoted = Some("the alias stays".to_owned());
+    let report = with_run(RunState::Succeeded, |run| run.gates.push(gate));
+
+    assert_eq!(
+        super::status::render(&report).description,
+        "digits-3 succeeded, but the alias stays"
+    );
+    assert!(shown(&[report]).contains("Not promoted: the alias stays."));
 }

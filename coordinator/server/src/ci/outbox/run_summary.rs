@@ -4,8 +4,8 @@ use runyard_leader::sweep::{SweepSummary, TrialStatus, summarize_sweep};
 use runyard_pipeline::{Stage, StageKind};
 use runyard_state::State;
 use runyard_state::entity::{
-    CheckOutcome, CommitCheck, GateDecision, GateOutcome, GateVerdict, Run, RunHold, RunState,
-    StageProgress, Task, TaskState,
+    CheckOutcome, CommitCheck, GateDecision, GateOutcome, GateVerdict, ObjectionKind, Run, RunHold,
+    RunState, StageProgress, Task, TaskState,
 };
 use runyard_types::{ProjectName, RunName, StageName, TaskKey};
 
@@ -109,6 +109,9 @@ impl RunSummary {
         let releases: Vec<_> = run.pipeline.stages.iter().filter_map(describe_release).collect();
         let no_promote = run.policy.no_promote.clone().filter(|_| !releases.is_empty());
         let pull = run.policy.pull_request();
+        let trigger_warnings = run.policy.trigger.iter().flat_map(|trigger| &trigger.warnings);
+        let alias_warnings = run.alias_moves.values().flat_map(|moved| &moved.warning);
+
         let mut summary = Self {
             name: run.name.clone(),
             project: run.project.clone(),
@@ -126,7 +129,7 @@ impl RunSummary {
             cancelled: run.cancelled.clone(),
             changed_gates: pull.map(|pull| pull.changed_gates.clone()).unwrap_or_default(),
             withheld_secrets: withheld.map(ToString::to_string).collect(),
-            warnings: run.policy.trigger.iter().flat_map(|one| &one.warnings).cloned().collect(),
+            warnings: trigger_warnings.chain(alias_warnings).cloned().collect(),
             skipped_releases: no_promote.map(|reason| (releases, reason)),
             stages: Vec::new(),
             gates: Vec::new(),
@@ -154,7 +157,7 @@ impl RunSummary {
         self.command(format!("approve {}/{stage} --reason TEXT", self.name))
     }
 
-    /// Returns the command that approves an inconclusive gate.
+    /// Returns the command that approves a waiting gate.
     pub(super) fn approve_gate_command(&self, gate: &GateSummary) -> String {
         self.command(format!("gate approve {} --reason TEXT", gate.task))
     }
@@ -217,11 +220,17 @@ impl RunSummary {
 }
 
 impl GateSummary {
-    /// Returns why the gate waits for an approver. After a pass, only a rollback can be the cause.
+    /// Returns why the gate waits for an approver, briefly enough for a commit status.
     pub(super) fn waiting_cause(&self) -> &'static str {
-        match self.outcome.verdict {
-            GateVerdict::Pass => "model was rolled back",
-            _ => "inconclusive",
+        match self.outcome.objections.first().map(|objection| &objection.kind) {
+            Some(ObjectionKind::RolledBack(_)) => "held by a rollback",
+            Some(ObjectionKind::Older(_)) => "older than the current release",
+            Some(ObjectionKind::NotCompared) => "not compared with the champion",
+            Some(ObjectionKind::Restores) => "restores an earlier release",
+            Some(ObjectionKind::Unapproved(_)) => "not approved for its deployment",
+            // Before state version 5, a rollback holds a gate without an objection.
+            None if self.outcome.verdict == GateVerdict::Pass => "model was rolled back",
+            None => "inconclusive",
         }
     }
 

@@ -38,7 +38,11 @@ fn of_run(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, St
             let command = run.approve_command();
             (StatusState::Pending, format!("succeeded with changed gates; waiting for `{command}`"))
         }
-        RunState::Succeeded => (StatusState::Success, format!("{name} succeeded")),
+        RunState::Succeeded => {
+            let not_promoted = run.gates.iter().find_map(|gate| gate.outcome.not_promoted.as_ref());
+            let caveat = not_promoted.map(|reason| format!(", but {reason}")).unwrap_or_default();
+            (StatusState::Success, format!("{name} succeeded{caveat}"))
+        }
         RunState::Failed => {
             let rejection = run.gates.iter().find(|gate| gate.has_rejected()).map(describe_gate);
             let rejection = rejection.as_deref().map(first_line);
@@ -78,8 +82,10 @@ pub(super) fn describe_gate(gate: &GateSummary) -> String {
         GateDecision::Passed => format!("{stage} passed: {}", outcome.summary),
         GateDecision::Rejected => format!("{stage} rejected the model: {}", outcome.summary),
         GateDecision::Waiting => match outcome.verdict {
-            GateVerdict::Pass => format!("{stage} needs approval: {}", outcome.summary),
-            _ => format!("{stage} is inconclusive: {}", outcome.summary),
+            GateVerdict::Inconclusive if outcome.objections.is_empty() => {
+                format!("{stage} is inconclusive: {}", outcome.summary)
+            }
+            _ => format!("{stage} needs approval: {}", outcome.summary),
         },
         GateDecision::Approved => format!("{stage} was approved by {approver}: {}", outcome.reason),
         GateDecision::Refused => format!("{stage} was refused by {approver}: {}", outcome.reason),

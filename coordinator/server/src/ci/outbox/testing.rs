@@ -60,6 +60,8 @@ pub(super) fn gate(decision: GateDecision, markdown: &str) -> GateSummary {
         approver: None,
         reason: String::new(),
         champion: None,
+        objections: Vec::new(),
+        not_promoted: None,
     };
     let (stage, task) = (name("gate"), task("digits-3/gate"));
     GateSummary { stage, task, outcome, markdown: markdown.to_owned() }

@@ -8,7 +8,9 @@ use runyard_leader::run_policy::{check_not_reserved, concurrency_groups, may_get
 use runyard_leader::triggers::NoRun;
 use runyard_proto::v1;
 use runyard_replication::ProposalError;
-use runyard_state::entity::{CheckOutcome, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner};
+use runyard_state::entity::{
+    CheckOutcome, CommitAncestry, RunPolicy, RunTrigger, TriggerEvent, TriggerOwner,
+};
 use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_support::shortened;
 use runyard_types::Uid;
@@ -85,8 +87,8 @@ impl Poll<'_> {
         }
     }
 
-    /// Refuses to release an ancestor of the newest released commit, as after a force push that
-    /// rewinds a branch.
+    /// Starts no run for an ancestor of the line's newest commit, as after a force push that rewinds
+    /// a branch. The release policy would skip its release, but only after the training.
     async fn check_not_older(&self, trigger: &RunTrigger) -> Result<(), Failure> {
         let newest = self.repository.releases.get(&trigger.release_line());
         let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
@@ -121,6 +123,10 @@ impl Poll<'_> {
             remote: self.repository.settings.url.clone(),
             tag: trigger.git_ref.strip_prefix("refs/tags/").unwrap_or_default().to_owned(),
         };
+        let ancestry = self.mirror.ancestry(&commit.id, CommitAncestry::ANCESTORS_MAX + 1).await?;
+        let commits =
+            ancestry.into_iter().map(|it| v1::LoggedCommit { id: it.id, committed_ms: it.time_ms });
+        let commit_log = Some(v1::CommitLog { commits: commits.collect(), shallow: false });
         let (key, digest) = (Uid(ulid::Ulid::generate()), trigger.key());
         let idempotency = IdempotencyKey { principal: self.principal(), key, request: digest };
         let (ctx, path, file) = (self.ctx.clone(), trigger.file.clone(), Arc::clone(request.file));
@@ -134,6 +140,7 @@ impl Poll<'_> {
                 project: project.to_string(),
                 pipeline: file.text.clone(),
                 file_name: path,
+                commit_log,
                 params,
                 code_root: stored.code_root.to_string(),
                 files: stored

@@ -185,6 +185,8 @@ mod tests {
             approver: None,
             reason: String::new(),
             champion: None,
+            objections: Vec::new(),
+            not_promoted: None,
         };
         for key in [task("digits-1/gate"), TaskKey { project: other, ..task("digits-1/gate") }] {
             let gate = env.state.tasks.get_mut(&key).map(Arc::make_mut).expect("a gate");

@@ -2,7 +2,7 @@
 
 use axum::extract::State;
 use runyard_state::entity::Role;
-use runyard_state::{Command, SetAlias};
+use runyard_state::{Command, CommandReply, SetAlias};
 use runyard_types::{AliasName, ModelName};
 use serde_json::json;
 use tonic::{Code, Status};
@@ -33,17 +33,18 @@ fn is_reserved(alias: &str) -> bool {
 }
 
 /// Points each alias to its version, or removes it. If `catalog` shows that one may not move, none does.
+/// Returns `false` if the release policy skipped a stage's move, which is no error.
 async fn move_aliases(
     ctx: &ServerContext,
     caller: &MlflowCaller,
     catalog: &ModelCatalog,
     model: &ModelName,
     moves: &[(&str, Option<u64>)],
-) -> Result<(), MlflowError> {
+) -> Result<bool, MlflowError> {
     let mut commands = Vec::new();
     for &(alias, version) in moves {
         caller.audit.about(format!("{model}@{alias}"));
-        let command = Command::SetAlias(SetAlias {
+        let mut command = SetAlias {
             project: caller.project.clone(),
             model: model.clone(),
             alias: alias_name(alias)?,
@@ -51,14 +52,28 @@ async fn move_aliases(
             principal: caller.user_name().to_owned(),
             override_reason: None,
             expected_revision: None,
-        });
+            task: None,
+        };
+        match caller.stage() {
+            Some((attempt, _)) if catalog.state.has_release_policy() => {
+                command.task = Some(attempt.task.clone())
+            }
+            _ => check_stage(&catalog.state, caller, Role::Operator)?,
+        }
+
+        let command = Command::SetAlias(command);
         catalog.state.try_out(command.clone()).map_err(|error| with_remedy(refused(&error)))?;
         commands.push(command);
     }
+
     for command in commands {
-        propose_idempotent(&ctx.replicated, None, command).await.map_err(with_remedy)?;
+        let reply =
+            propose_idempotent(&ctx.replicated, None, command).await.map_err(with_remedy)?;
+        if reply == CommandReply::Done {
+            return Ok(false);
+        }
     }
-    Ok(())
+    Ok(true)
 }
 
 fn with_remedy(status: Status) -> MlflowError {
@@ -75,7 +90,8 @@ pub(super) async fn get(
 ) -> MlflowResult {
     let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
     let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
-    let newest = || model.versions().next().filter(|_| alias.as_str() == LATEST);
+    let newest =
+        || model.versions().find(|it| !it.stored.outdated).filter(|_| alias.as_str() == LATEST);
     let number = model.alias(alias.as_str()).or_else(|| Some(newest()?.stored.number));
     let missing = || MlflowError::invalid(format!("Registered model alias {alias} not found."));
     reply(json!({ "model_version": model.version(number.ok_or_else(missing)?)?.to_json() }))
@@ -87,7 +103,6 @@ pub(super) async fn set(
     request: MlflowRequest,
 ) -> MlflowResult {
     let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    check_stage(&catalog.state, &caller, Role::Operator)?;
     let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
     if is_reserved(alias.as_str()) {
         let why = format!("the alias '{alias}' is reserved, because it reads as a version");
@@ -106,7 +121,6 @@ pub(super) async fn delete(
     request: MlflowRequest,
 ) -> MlflowResult {
     let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    check_stage(&catalog.state, &caller, Role::Operator)?;
     let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
     if model.alias(alias.as_str()).is_some() {
         move_aliases(&ctx, &caller, &catalog, &model.id, &[(alias.as_str(), None)]).await?;
@@ -120,7 +134,6 @@ pub(super) async fn transition_stage(
     request: MlflowRequest,
 ) -> MlflowResult {
     let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    check_stage(&catalog.state, &caller, Role::Operator)?;
     let (model, stage) =
         (catalog.model(fields.text("name")?)?, parse_stage(fields.text("stage")?)?);
     let number = model.requested_version(fields)?.stored.number;
@@ -130,13 +143,18 @@ pub(super) async fn transition_stage(
     for (own, alias) in STAGE_ALIASES {
         let holder = model.alias(alias);
         if own == stage && holder != Some(number) {
-            moves.push((alias, Some(number)));
+            // First, so that the version keeps its stage if this move is skipped.
+            moves.insert(0, (alias, Some(number)));
             archived.extend(holder.filter(|_| archives_others).map(|other| (other, true)));
         } else if own != stage && holder == Some(number) {
             moves.push((alias, None));
         }
     }
-    move_aliases(&ctx, &caller, &catalog, &model.id, &moves).await?;
+    if !move_aliases(&ctx, &caller, &catalog, &model.id, &moves).await? {
+        return versions::get(State(ctx), caller, request).await;
+    }
+
+    check_stage(&catalog.state, &caller, Role::Operator)?;
     let tracking = ctx.tracking.project(&caller.project);
     for (number, is_archived) in archived {
         let mark = move |old: Option<VersionDetails>| {

@@ -167,7 +167,8 @@ impl<'a> RegisteredModel<'a> {
     /// Returns the newest version in each stage, newest first.
     pub(super) fn latest_versions(&'a self) -> Vec<RegisteredVersion<'a>> {
         let mut seen = BTreeSet::new();
-        self.versions().filter(|version| seen.insert(version.stage())).collect()
+        let current = self.versions().filter(|it| !it.stored.outdated || it.stage() != NO_STAGE);
+        current.filter(|version| seen.insert(version.stage())).collect()
     }
 
     pub(super) fn to_json(&'a self) -> Value {

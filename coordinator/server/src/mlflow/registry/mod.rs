@@ -48,12 +48,5 @@ pub(super) fn routes() -> Vec<MlflowRoute> {
 /// Checks that a stage's run may change the registry, and that its owner has `role`. A user's role is in the call's policy.
 fn check_stage(state: &State, caller: &MlflowCaller, role: Role) -> Result<(), MlflowError> {
     let Some((_, run)) = caller.stage() else { return Ok(()) };
-    if let Some(reason) = &run.policy.no_promote {
-        return Err(MlflowError::denied(format!(
-            "run {} may not change the model registry: {reason}. Register the model with an \
-             output's `register:`, which such runs skip, or catch this MlflowException",
-            run.name
-        )));
-    }
-    state.check_owner_has_role(run, role).map_err(MlflowError::denied)
+    state.check_may_change_registry(run, role).map_err(MlflowError::denied)
 }

@@ -73,7 +73,13 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
         env.model();
         let key = (ProjectName::default_project(), "digits".parse().expect("a name"));
         let mut model = Model::clone(env.state.models.get(&key).expect("a model"));
-        let alias = Alias { version: 1, protected: true, moves: Vec::new(), revision: 1 };
+        let alias = Alias {
+            version: 1,
+            protected: true,
+            moves: Vec::new(),
+            revision: 1,
+            ..Alias::default()
+        };
         for name in ["champion", "production"] {
             model.aliases.insert(name.parse().expect("a name"), alias.clone());
         }

@@ -1,14 +1,22 @@
-//! Applies manual changes to model aliases, and moves aliases back on rollback.
+//! Applies the alias changes that a person or a stage asks for.
 
 use std::sync::Arc;
 
-use runyard_types::ProjectName;
+use runyard_types::TaskKey;
 
+use super::alias_targets::AliasWrite;
+use super::policy::{AliasCause, AliasChange, Ruling};
 use crate::command::SetAlias;
-use crate::entity::{Alias, AliasMove, Model, RevisionSpec, WatchedData};
+use crate::entity::{
+    AliasTarget, AliasTargets, ModelVersion, Objection, Release, ReleaseSources, Run, SourceSet,
+    StageAliasMove,
+};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+
+/// Maximum number of aliases whose moves a run records.
+const STAGE_MOVES_MAX: usize = 100;
 
 impl State {
     pub(crate) fn set_alias(
@@ -16,130 +24,159 @@ impl State {
         ctx: &mut ApplyContext,
         command: &SetAlias,
     ) -> Result<CommandReply, CommandError> {
-        let SetAlias { project, model: name, alias, version, principal, override_reason, .. } =
-            command;
+        let SetAlias { project, model, alias, principal, override_reason, task, .. } = command;
+        let version = self.check_alias_request(command)?.cloned();
+        let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
+        let run = task.as_ref().map(|task| self.run_of(task).cloned()).transpose()?;
+
+        let change =
+            AliasChange { project, model, alias, root: version.as_ref().map(|it| it.root) };
+        let cause = match (&run, reason) {
+            (Some(run), _) => AliasCause::Stage(run),
+            (None, Some(_)) => AliasCause::Override,
+            (None, None) => AliasCause::Person,
+        };
+        match self.may_move_alias(change, cause) {
+            Ruling::Allow => {}
+            Ruling::Skip(reason) => {
+                let warning = Some(format!("{model}@{alias} was not moved: {reason}"));
+                self.record_stage_move(ctx, command, StageAliasMove { version: None, warning });
+                return Ok(CommandReply::Done);
+            }
+            Ruling::Ask(objections) => {
+                return Err(CommandError::Denied { what: Objection::describe_all(&objections) });
+            }
+            Ruling::Refuse(what) => return Err(CommandError::Denied { what }),
+        }
+        if version.is_none() && self.alias(project, model, alias).is_none() {
+            return Err(CommandError::not_found("alias", change.reference()));
+        }
+
+        let rolled_back =
+            change.root.filter(|root| self.describe_rollback(project, *root, &[]).is_some());
+        let by = match (task, reason) {
+            (Some(task), _) => format!("stage {task}"),
+            (None, Some(reason)) if rolled_back.is_some() => {
+                format!("{principal}, overriding its rollback: {reason}")
+            }
+            (None, Some(reason)) => format!("{principal}, overriding: {reason}"),
+            (None, None) => principal.clone(),
+        };
+        if let Some(root) = rolled_back {
+            self.allow_rolled_back_model(project, root);
+        }
+
+        let settled = version
+            .map(|version| self.record_alias_release(change, &version, principal, run.as_deref()));
+        let targets = AliasTargets { settled, pending: Vec::new() };
+        let causes = Some(run.as_ref().map(|run| run.causes()).unwrap_or_default());
+        self.write_alias(
+            ctx,
+            (project, model, alias),
+            AliasWrite { targets, by, is_explicit: true, causes },
+        );
+
+        let warning = run.and_then(|run| self.describe_unfollowed_move(&run, change));
+        self.record_stage_move(ctx, command, StageAliasMove { version: command.version, warning });
+        Ok(CommandReply::Version(command.version.unwrap_or(0)))
+    }
+
+    pub(super) fn run_of(&self, task: &TaskKey) -> Result<&Arc<Run>, CommandError> {
+        let run = task.run().and_then(|run| self.run(&task.project, run));
+        run.ok_or_else(|| CommandError::not_found("task", task))
+    }
+
+    /// Checks the request's names and expected revision, and returns the version that it names.
+    fn check_alias_request(
+        &self,
+        command: &SetAlias,
+    ) -> Result<Option<&ModelVersion>, CommandError> {
+        let SetAlias { project, model: name, alias, .. } = command;
         let model =
             self.model(project, name).ok_or_else(|| CommandError::not_found("model", name))?;
-        if let Some(version) = version
-            && model.version(*version).is_none()
-        {
-            return Err(CommandError::not_found("model version", format!("{name}@{version}")));
-        }
-        let known = model.aliases.get(alias);
-        let revision = known.map_or(0, |known| known.revision);
+        let version = command.version.map(|number| {
+            let missing = || CommandError::not_found("model version", format!("{name}@{number}"));
+            model.version(number).ok_or_else(missing)
+        });
+        let version = version.transpose()?;
+
+        let current = model.aliases.get(alias);
+        let revision = current.map_or(0, |current| current.revision);
         if command.expected_revision.is_some_and(|expected| expected != revision) {
-            let now = known.map_or("unset".to_owned(), |known| {
-                format!("version {} (revision {revision})", known.version)
+            let now = current.map_or("unset".to_owned(), |current| {
+                format!("version {} (revision {revision})", current.version)
             });
             return Err(CommandError::precondition(format!(
                 "{name}@{alias} was changed concurrently and is now {now}; check it and try again"
             )));
         }
-        let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
-        let root = version.and_then(|number| model.version(number)).map(|version| version.root);
-        let rollback = root.and_then(|root| self.describe_rollback(project, root, &[]));
-        if let (Some(rollback), None) = (&rollback, reason) {
-            return Err(CommandError::Denied {
-                what: format!(
-                    "cannot set {name}@{alias}: {rollback}; an admin can allow the model again with \
-                     `--override-reason TEXT`"
-                ),
-            });
-        }
-        if known.is_some_and(|alias| alias.protected) && reason.is_none() {
-            return Err(CommandError::Denied {
-                what: format!(
-                    "{name}@{alias} is protected: only its gate or a rollback can move it; an admin can \
-                     override this by giving a reason"
-                ),
-            });
-        }
-        let from = known.map(|alias| alias.version);
-        if from.is_none() && version.is_none() {
-            return Err(CommandError::not_found("alias", format!("{name}@{alias}")));
-        }
-        let by = match reason {
-            Some(reason) if rollback.is_some() => {
-                format!("{principal}, overriding its rollback: {reason}")
-            }
-            Some(reason) => format!("{principal}, overriding: {reason}"),
-            None => principal.clone(),
-        };
-        let wall = self.clock.wall;
-        let mut model = Model::clone(model);
-        match version {
-            Some(version) => {
-                let entry = model.aliases.entry(alias.clone()).or_insert_with(|| Alias {
-                    version: *version,
-                    protected: false,
-                    moves: Vec::new(),
-                    revision: 0,
-                });
-                let moved =
-                    AliasMove { version: *version, at: wall, by: by.clone(), by_hand: true };
-                entry.make(moved, ctx.index, self.keeps_moves());
-            }
-            None => drop(model.aliases.remove(alias)),
-        }
-        self.models.insert_mut((project.clone(), name.clone()), Arc::new(model));
-        if let Some(root) = root.filter(|_| rollback.is_some()) {
-            self.allow_rolled_back_model(project, root);
-        }
-        self.emit(
-            ctx,
-            Some(project),
-            EventKind::AliasMoved {
-                model: name.clone(),
-                alias: alias.to_string(),
-                from,
-                to: *version,
-                by,
-            },
-        );
-        if let Some(to) = version.filter(|to| Some(*to) != from) {
-            let moved = WatchedData::Model(name.clone(), alias.clone());
-            self.fire_alias_triggers(ctx, project, (moved, to), Some(Vec::new()));
-        }
-        Ok(CommandReply::Version(version.unwrap_or(0)))
+        Ok(version)
     }
 
-    /// Rolls the alias that `spec` follows back to the model version that `good` served.
-    pub(super) fn move_alias_back(
+    /// Adds the move to the history, unless a deploy stage of its run will, and returns its target.
+    fn record_alias_release(
+        &mut self,
+        change: AliasChange<'_>,
+        version: &ModelVersion,
+        principal: &str,
+        run: Option<&Run>,
+    ) -> AliasTarget {
+        let will_deploy =
+            run.is_some_and(|run| !run.release_stages(&change.reference(), None).is_empty());
+        let release = (self.has_release_policy() && !will_deploy).then(|| {
+            let known = self.known_sources(change.project, change.model, version.root);
+            let model =
+                known.map_or_else(|| SourceSet::without_run(version), |it| it.model.clone());
+            let sources = ReleaseSources { model, ..Default::default() };
+            let release = Release {
+                run: run.map(|run| run.name.clone()),
+                // The leader finds a run's sources when a stage deploys the model.
+                sources: run.is_none().then(|| Arc::new(sources)),
+                ..self.next_release(change.project, change.reference(), version, principal)
+            };
+            self.store_release(release).2
+        });
+
+        // A person's move must not open the alias to runs that were too old for it before.
+        let previous = self.targets_of((change.project, change.model, change.alias)).settled;
+        AliasTarget {
+            version: version.number,
+            at: self.clock.wall,
+            by_hand: run.is_none(),
+            release,
+            origin: run.map(|run| Arc::new(run.origin())).or_else(|| previous?.origin),
+        }
+    }
+
+    fn describe_unfollowed_move(&self, run: &Run, change: AliasChange<'_>) -> Option<String> {
+        let alias = change.reference();
+        let deployment = self.deployments_in(change.project).find(|deployment| {
+            deployment.standing().is_some_and(|serving| serving.spec.reference() == alias)
+                && run.deploy_stages().all(|(_, deploy)| deploy.name != deployment.name)
+        })?;
+        Some(format!(
+            "{alias} was moved, but deployment {} does not follow a stage's move; run a deploy stage for it",
+            deployment.name
+        ))
+    }
+
+    /// Records the result with the run, if a stage asked for the move.
+    fn record_stage_move(
         &mut self,
         ctx: &mut ApplyContext,
-        project: &ProjectName,
-        (spec, good): (&RevisionSpec, &RevisionSpec),
-        by: &str,
+        command: &SetAlias,
+        result: StageAliasMove,
     ) {
-        let Some(name) = &spec.alias else { return };
-        let to = good.model_version;
-        // Version numbers of different models are unrelated.
-        if good.model != spec.model || to == spec.model_version {
-            return;
+        let SetAlias { project, model, alias, task: Some(task), .. } = command else { return };
+        if let Some(message) = result.warning.clone() {
+            self.emit(ctx, Some(project), EventKind::AliasWarning { task: task.clone(), message });
         }
-        let (wall, keeps_moves) = (self.clock.wall, self.keeps_moves());
-        let Some(model) =
-            self.models.get_mut(&(project.clone(), spec.model.clone())).map(Arc::make_mut)
-        else {
-            return;
-        };
-        let Some(alias) = model.aliases.get_mut(name) else { return };
-        // If the alias has been moved since, it no longer points to the bad version.
-        if alias.version != spec.model_version {
-            return;
+
+        let name = format!("{model}@{alias}");
+        if let Some(Ok(run)) = task.run().map(|run| self.run_mut(project, run))
+            && (run.alias_moves.len() < STAGE_MOVES_MAX || run.alias_moves.contains_key(&name))
+        {
+            run.alias_moves.insert(name, result);
         }
-        let from = Some(alias.version);
-        let moved = AliasMove { version: to, at: wall, by: by.to_owned(), by_hand: false };
-        alias.make(moved, ctx.index, keeps_moves);
-        let kind = EventKind::AliasMoved {
-            model: spec.model.clone(),
-            alias: name.to_string(),
-            from,
-            to: Some(to),
-            by: by.to_owned(),
-        };
-        self.emit(ctx, Some(project), kind);
-        let moved = WatchedData::Model(spec.model.clone(), name.clone());
-        self.fire_alias_triggers(ctx, project, (moved, to), None);
     }
 }

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use runyard_pipeline::StageKind;
+use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, ProjectName, Protocol, TaskKey};
 
 use crate::command::{Deploy, RemoveDeployment};
 use crate::entity::{
-    Deployment, Revision, RevisionSpec, RevisionState, Task, TaskState, WorkerPhase,
+    Deployment, Fingerprint, Revision, RevisionRelease, RevisionSpec, RevisionState, Task,
+    TaskState, WorkerPhase,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -19,7 +21,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: Deploy,
     ) -> Result<CommandReply, CommandError> {
-        let Deploy { project, deployment: name, spec, task, changed_servers } = command;
+        let Deploy { project, deployment: name, spec, task, sources, changed_servers } = command;
         if spec.replicas == 0 {
             return Err(CommandError::Invalid {
                 what: "a deployment needs at least one replica".to_owned(),
@@ -45,25 +47,54 @@ impl State {
                 spec.model_root.short()
             )));
         }
-        let key = (project.clone(), name.clone());
-        if let Some(rolling) =
-            self.deployments.get(&key).and_then(|deployment| deployment.rolling())
-        {
+
+        let run = task.as_ref().and_then(|task| self.run_of(task).ok()).map(|run| &**run);
+        let deployment = self.deployment(&project, &name);
+        if let Some(rolling) = deployment.and_then(|it| self.blocking_rollout(it, run)) {
             return Err(CommandError::precondition(format!(
                 "{name} is already rolling out revision {}; only one rollout can run at a time",
                 rolling.number
             )));
         }
-        self.check_not_rolled_back((&project, &name), &spec, &changed_servers)
-            .map_err(CommandError::precondition)?;
-        self.check_routable((&project, &name), &spec).map_err(CommandError::precondition)?;
-        if let (Some(task), Some(number)) = (&task, self.identical_serving_revision(&key, &spec)) {
-            self.task_mut(task)?.revision = Some(number);
-            let reason = format!("{name} revision {number} serves just this already");
-            self.transition_task(ctx, task, TaskState::Succeeded, &reason);
-            return Ok(CommandReply::Revision(number));
+
+        let names = (&project, &name);
+        if self.has_release_policy() {
+            self.check_routable(names, &spec).map_err(CommandError::precondition)?;
+            return match &task {
+                Some(task) => self.release_by_stage(ctx, task, spec, sources),
+                None => self.follow_alias(ctx, names, spec),
+            };
         }
-        Ok(CommandReply::Revision(self.new_revision(ctx, key, spec, task)?))
+
+        self.check_not_rolled_back(names, &spec, &changed_servers)
+            .map_err(CommandError::precondition)?;
+        self.check_routable(names, &spec).map_err(CommandError::precondition)?;
+        if let (Some(task), Some(number)) =
+            (&task, self.identical_serving_revision(names, &spec, None))
+        {
+            return self.finish_unchanged(ctx, task, &name, number);
+        }
+        Ok(CommandReply::Revision(self.new_revision(ctx, names, spec, task, None)?))
+    }
+
+    /// Ends a deploy stage whose deployment already serves what it asks for.
+    pub(super) fn finish_unchanged(
+        &mut self,
+        ctx: &mut ApplyContext,
+        task: &TaskKey,
+        name: &DeploymentName,
+        number: u32,
+    ) -> Result<CommandReply, CommandError> {
+        let reason = if self.has_release_policy() {
+            format!(
+                "no change: {name} revision {number} has the same model, server code and settings"
+            )
+        } else {
+            format!("{name} revision {number} serves just this already")
+        };
+        self.task_mut(task)?.revision = Some(number);
+        self.transition_task(ctx, task, TaskState::Succeeded, &reason);
+        Ok(CommandReply::Revision(number))
     }
 
     /// Checks that gateways can route to a new revision beside the existing ones.
@@ -96,10 +127,12 @@ impl State {
     pub(super) fn new_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        key: (ProjectName, DeploymentName),
+        names: (&ProjectName, &DeploymentName),
         spec: RevisionSpec,
         task: Option<TaskKey>,
+        release: Option<RevisionRelease>,
     ) -> Result<u32, CommandError> {
+        let key = (names.0.clone(), names.1.clone());
         let (project, name) = key.clone();
         let mut deployment = self.deployments.get(&key).map_or_else(
             || Deployment::empty(project.clone(), name.clone()),
@@ -118,6 +151,7 @@ impl State {
             reason: String::new(),
             archived: Vec::new(),
             progress: Default::default(),
+            release,
         });
         self.deployments.insert_mut(key, Arc::new(deployment));
         self.emit(
@@ -138,20 +172,36 @@ impl State {
     }
 
     /// Returns the serving revision if its spec (model, code, environment, command, variables and
-    /// so on) equals `spec`.
+    /// so on) equals `spec`. With the same server `code`, the rest of the snapshot may differ.
     ///
     /// The revision must have a running replica or be scaled to zero, because a recreated revision
     /// is marked as serving before anything runs. It must also not be being rolled back, because it
     /// would not serve for long.
-    fn identical_serving_revision(
+    pub(super) fn identical_serving_revision(
         &self,
-        key: &(ProjectName, DeploymentName),
+        (project, name): (&ProjectName, &DeploymentName),
         spec: &RevisionSpec,
+        code: Option<Fingerprint>,
     ) -> Option<u32> {
-        let deployment = self.deployments.get(key)?;
+        let deployment = self.deployment(project, name)?;
         let serving = deployment.revision(deployment.serving?)?;
-        let stays = deployment.leaving.is_none() && serving.spec == *spec;
-        let mut replicas = self.replicas(&key.0, &key.1, serving.number);
+
+        let mut wanted = spec.clone();
+        if let Some(release) = &serving.release {
+            // A cached run may register the same files as another version.
+            wanted.model_version = serving.spec.model_version;
+            if code.is_some() && code == release.code && !planted(Bug::UnchangedReleaseDeploys) {
+                wanted.code_root = serving.spec.code_root;
+            }
+            if deployment.is_restart(serving)
+                && deployment.current().iter().any(|it| it.spec == wanted)
+            {
+                wanted = wanted.for_restart();
+            }
+        }
+
+        let stays = deployment.leaving.is_none() && serving.spec == wanted;
+        let mut replicas = self.replicas(project, name, serving.number);
         let is_idle = serving.wanted_replicas() == 0;
         (stays && (is_idle || replicas.any(|task| is_up(task)))).then_some(serving.number)
     }
@@ -174,7 +224,8 @@ impl State {
         }
         let entity = self.deployment_mut(project, name)?;
         entity.removed = entity.newest();
-        (entity.serving, entity.made_room, entity.leaving) = (None, None, None);
+        entity.set_serving(None);
+        (entity.leaving, entity.approval, entity.follow_request) = (None, None, None);
         self.emit(
             ctx,
             Some(project),

@@ -6,10 +6,17 @@ use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
 use super::rollout::RevisionOf;
 use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
-use crate::entity::{Revision, RevisionState, TaskState, VersionStatus};
+use crate::entity::{Deployment, Revision, RevisionState, TaskState, VersionStatus};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+
+impl Deployment {
+    /// The only function that changes which revision serves.
+    pub(super) fn set_serving(&mut self, revision: Option<u32>) {
+        (self.serving, self.made_room) = (revision, None);
+    }
+}
 
 impl State {
     pub(crate) fn advance_revision(
@@ -52,14 +59,21 @@ impl State {
             }
             (RevisionStep::MakeRoom, RevisionState::Starting) if before.is_some() => {
                 let Some(before) = before else { return Ok(CommandReply::Done) };
-                let why = format!(
-                    "stopped for revision {number}, for there is no room for both; it is started anew if that fails"
-                );
+                let why = if self.has_release_policy() {
+                    format!(
+                        "stopped to free capacity for revision {number}; it is restarted if that fails"
+                    )
+                } else {
+                    format!(
+                        "stopped for revision {number}, for there is no room for both; it is started anew if that fails"
+                    )
+                };
                 let to = RevisionState::Retired;
                 self.set_revision_state(ctx, project, name, before, to, &why);
                 self.stop_replicas(ctx, project, name, before, &why);
                 let entity = self.deployment_mut(project, name)?;
-                (entity.serving, entity.made_room) = (None, Some(before));
+                entity.set_serving(None);
+                entity.made_room = Some(before);
             }
             (_, state) => {
                 return Err(CommandError::precondition(format!(
@@ -83,8 +97,7 @@ impl State {
         (progress.paused_by, progress.awaits_approval) = (None, false);
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, "");
         let entity = self.deployment_mut(project, name)?;
-        entity.serving = Some(number);
-        entity.made_room = None;
+        entity.set_serving(Some(number));
         // The revision being rolled back may have been stopped to free capacity, so it can differ
         // from `before`.
         let left = entity.leaving.take();
@@ -97,6 +110,7 @@ impl State {
         }
         self.set_model_version_status(project, name, number, VersionStatus::Served);
         self.set_served_since_rollback((project, name), revision.spec.model_root, true);
+        self.clear_model_of(deployment, revision);
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)
         {
@@ -195,8 +209,8 @@ impl State {
             Some(standing)
         };
         let by = format!("{what} of {name} revision {number}");
-        if let Some(measure) = self.measure(&deployment, standing, ended) {
-            self.move_alias_back(ctx, project, (&ended.spec, &measure.spec), &by);
+        if let Some(baseline) = self.baseline(&deployment, standing, ended) {
+            self.move_alias_back(ctx, names, (ended, baseline), &by);
         }
         let why = format!("revision {} was rolled back", standing.number);
         match next {
@@ -225,10 +239,10 @@ impl State {
         (stopped, next): (&Revision, &Revision),
     ) -> Result<(), CommandError> {
         let (project, name) = names;
-        let key = (project.clone(), name.clone());
-        let number = self.new_revision(ctx, key, next.spec.for_restart(), None)?;
+        let number =
+            self.new_revision(ctx, names, next.spec.for_restart(), None, next.release.clone())?;
         let entity = self.deployment_mut(project, name)?;
-        (entity.serving, entity.made_room) = (Some(number), None);
+        entity.set_serving(Some(number));
         let is_bad = entity.leaving.take().is_some();
         let is_same = next.number == stopped.number;
         if is_bad && is_same {
@@ -236,7 +250,11 @@ impl State {
             entity.leaving = Some(number);
             entity.latch = entity.latch.max(number);
         }
-        let why = "started anew, for nothing else is up";
+        let why = if self.has_release_policy() {
+            "restarted, because no other revision is running"
+        } else {
+            "started anew, for nothing else is up"
+        };
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, why);
         if is_bad {
             let to = RevisionState::RolledBack;
@@ -268,8 +286,8 @@ impl State {
         if let Some(task) = task
             && self.is_waiting_for_revision(&task, number)
         {
-            let told = self.prefix_serving_revision((project, name), number, state, reason);
-            self.transition_task(ctx, &task, TaskState::Failed, &told);
+            let message = self.prefix_serving_revision((project, name), number, state, reason);
+            self.transition_task(ctx, &task, TaskState::Failed, &message);
         }
         Ok(())
     }
@@ -285,16 +303,20 @@ impl State {
     ) -> String {
         let deployment = self.deployment(project, name).filter(|_| self.reports_serving_revision());
         let Some(deployment) = deployment else { return reason.to_owned() };
-        let told = match (state, deployment.serving) {
+        let message = match (state, deployment.serving) {
             (RevisionState::RolledBack, Some(to)) => format!("rolled back to revision {to}"),
             // Do not name a revision that is itself being rolled back, because it may be replaced
             // at once.
             (RevisionState::Failed, Some(to)) if deployment.leaving != Some(to) => {
-                format!("revision {number} did not come to serve, revision {to} goes on")
+                if self.has_release_policy() {
+                    format!("revision {number} failed, and revision {to} keeps serving")
+                } else {
+                    format!("revision {number} did not come to serve, revision {to} goes on")
+                }
             }
             _ => return reason.to_owned(),
         };
-        if reason.is_empty() { told } else { format!("{told}: {reason}") }
+        if reason.is_empty() { message } else { format!("{message}: {reason}") }
     }
 
     /// Returns whether the deploy task is waiting for `revision`. A retried task waits for a

@@ -2,8 +2,9 @@
 
 use runyard_types::{DeploymentName, ProjectName};
 
+use super::rollback_target::is_rollback_target;
 use crate::command::Rollback;
-use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
+use crate::entity::{Revision, RevisionState, VersionStatus};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
@@ -15,7 +16,14 @@ impl State {
         command: &Rollback,
     ) -> Result<CommandReply, CommandError> {
         let allowed = self.check_rollback_target(command)?;
-        let reply = self.roll_back_deployment(ctx, command)?;
+        let Rollback { project, deployment: name, to, principal, reason } = command;
+        let reply = self.all_or_nothing(ctx, |state, ctx| {
+            if to.is_none() {
+                state.skip_alike_revisions(ctx, (project, name), (principal, reason));
+            }
+            state.roll_back_deployment(ctx, command)
+        })?;
+
         if let Some(root) = allowed {
             self.allow_rolled_back_model(&command.project, root);
         }
@@ -40,24 +48,26 @@ impl State {
                 ))
             })?,
         };
-        let is_way_back = deployment.rolling().is_some_and(|it| is_way_back(&deployment, it));
-        if is_way_back || deployment.made_room.is_some() {
+        let is_rollback_target =
+            deployment.rolling().is_some_and(|it| is_rollback_target(&deployment, it));
+        if is_rollback_target || deployment.made_room.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
             let standing = deployment.standing().map(|standing| standing.number);
             if to.is_some() && *to != standing {
                 return Err(no_rollback_target_error(name, standing, *to));
             }
-            if let Some(left) = deployment.leaving.filter(|_| is_way_back || to.is_some()) {
+            if let Some(left) = deployment.leaving.filter(|_| is_rollback_target || to.is_some()) {
                 // Undoing a rollback also clears the rolled-back status of the revision that it was
                 // leaving.
                 self.deployment_mut(project, name)?.leaving = None;
                 self.set_model_version_status(project, name, left, VersionStatus::Served);
                 if let Some(left) = deployment.revision(left) {
                     self.set_served_since_rollback((project, name), left.spec.model_root, true);
+                    self.lift_holds_on(&deployment, left);
                 }
             }
-            if let Some(bad) = deployment.revision(from).filter(|_| !is_way_back) {
+            if let Some(bad) = deployment.revision(from).filter(|_| !is_rollback_target) {
                 let revisions = (bad, deployment.standing());
                 self.record_model_rollback((project, name), revisions, (principal, reason));
             }
@@ -119,6 +129,10 @@ impl State {
     ) -> Result<(), CommandError> {
         let (project, name) = names;
         let by = "the gateway's watch";
+        // With a running fallback, the gateway has already chosen the target.
+        if self.deployment(project, name).is_some_and(|it| it.successor(from).is_none()) {
+            self.skip_alike_revisions(ctx, names, (by, reason));
+        }
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let Some(bad) = deployment.revision(from) else { return Ok(()) };
         if let Some(to) = deployment.successor(from) {
@@ -161,13 +175,19 @@ impl State {
         let ((project, name), from) = (names, bad.number);
         self.record_model_rollback(names, (bad, Some(earlier)), (by, reason));
         self.mark_model_rolled_back(ctx, names, bad, earlier);
-        let key = (project.clone(), name.clone());
-        let number = self.new_revision(ctx, key, earlier.spec.for_restart(), None)?;
+        let number = self.new_revision(
+            ctx,
+            names,
+            earlier.spec.for_restart(),
+            None,
+            earlier.release.clone(),
+        )?;
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
+        let restarted = if self.has_release_policy() { "restarted" } else { "started anew" };
         let how = format!(
-            "revision {} is started anew as {number}; {from} serves until it is ready",
+            "revision {} is {restarted} as {number}; {from} serves until it is ready",
             earlier.number
         );
         let reason = if reason.is_empty() { how } else { format!("{reason} ({how})") };
@@ -208,7 +228,7 @@ impl State {
         self.record_model_rollback(names, (bad, Some(good)), (by, reason));
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
-        (entity.serving, entity.made_room) = (Some(to), None);
+        entity.set_serving(Some(to));
         entity.leaving = entity.leaving.filter(|_| both_bad);
         self.emit(
             ctx,
@@ -232,8 +252,8 @@ impl State {
                 "took over again",
             );
         }
-        match self.measure(&deployment, good, bad) {
-            Some(measure) => self.mark_model_rolled_back(ctx, names, bad, measure),
+        match self.baseline(&deployment, good, bad) {
+            Some(baseline) => self.mark_model_rolled_back(ctx, names, bad, baseline),
             // Every revision that has served was rolled back. Leave the alias, which could only
             // move to another bad version.
             None => {
@@ -263,7 +283,7 @@ impl State {
         // Must come second, so that it wins if both revisions have the same model version.
         self.set_model_version_status(project, name, good.number, VersionStatus::Served);
         let by = format!("rollback of {name} revision {}", bad.number);
-        self.move_alias_back(ctx, project, (&bad.spec, &good.spec), &by);
+        self.move_alias_back(ctx, (project, name), (bad, good), &by);
         self.retire_revisions_with_same_model(ctx, (project, name), bad, good);
     }
 
@@ -297,119 +317,6 @@ impl State {
             self.stop_replicas(ctx, project, name, number, &why);
         }
     }
-
-    /// Returns the revision that should replace `bad` now that `ended` has failed to: a warm
-    /// revision, or else an earlier one to recreate.
-    ///
-    /// Nothing is recreated if `ended` was itself a rollback target, because `bad` at least answers
-    /// requests. Revisions that failed to serve when last started are skipped, because they might
-    /// fail repeatedly, possibly while nothing else is running.
-    pub(super) fn replacement_rollback_target<'a>(
-        &self,
-        deployment: &'a Deployment,
-        bad: &Revision,
-        ended: &Revision,
-    ) -> Option<&'a Revision> {
-        let warm = deployment.successor(bad.number).and_then(|warm| deployment.revision(warm));
-        if warm.is_some() || is_way_back(deployment, ended) {
-            return warm;
-        }
-        self.rollback_candidates(deployment, bad.number)
-            .find(|earlier| newest_same_spec_served(deployment, earlier))
-    }
-
-    /// Returns the baseline for the next candidate after `ended` has failed to replace `standing`.
-    ///
-    /// Normally this is `standing`. If that is being rolled back, it is its replacement, or else
-    /// the newest good revision, or else `standing` if its model is not marked as bad. Returns
-    /// `None` if all were rolled back.
-    pub(super) fn measure<'a>(
-        &self,
-        deployment: &'a Deployment,
-        standing: &'a Revision,
-        ended: &Revision,
-    ) -> Option<&'a Revision> {
-        if deployment.leaving != Some(standing.number) {
-            return Some(standing);
-        }
-        let is_other = |earlier: &&Revision| earlier.spec.for_restart() != ended.spec.for_restart();
-        self.replacement_rollback_target(deployment, standing, ended)
-            .or_else(|| self.rollback_candidates(deployment, standing.number).find(is_other))
-            .or_else(|| Some(standing).filter(|it| !self.has_rolled_back_model(deployment, it)))
-    }
-
-    /// Returns the retired revision before `from` to recreate: `wanted` if given, otherwise the
-    /// newest proven one.
-    pub(super) fn earlier<'a>(
-        &self,
-        deployment: &'a Deployment,
-        from: u32,
-        wanted: Option<u32>,
-    ) -> Option<&'a Revision> {
-        match wanted {
-            Some(wanted) => {
-                retired_revisions_before(deployment, from).find(|earlier| earlier.number == wanted)
-            }
-            None => self.rollback_candidates(deployment, from).next(),
-        }
-    }
-
-    /// Returns the retired revisions before `from` that differ from it and whose model was not
-    /// rolled back, newest first.
-    fn rollback_candidates<'a>(
-        &self,
-        deployment: &'a Deployment,
-        from: u32,
-    ) -> impl Iterator<Item = &'a Revision> {
-        let bad = deployment.revision(from).map(|bad| bad.spec.for_restart());
-        retired_revisions_before(deployment, from).filter(move |earlier| {
-            bad.as_ref() != Some(&earlier.spec.for_restart())
-                && !self.has_rolled_back_model(deployment, earlier)
-        })
-    }
-
-    fn has_rolled_back_model(&self, deployment: &Deployment, revision: &Revision) -> bool {
-        self.is_marked_rolled_back(deployment, revision)
-            || self
-                .is_kept_out_of((&deployment.project, &deployment.name), revision.spec.model_root)
-    }
-
-    /// Returns whether the revision's model version has the status `RolledBack`.
-    pub(super) fn is_marked_rolled_back(
-        &self,
-        deployment: &Deployment,
-        revision: &Revision,
-    ) -> bool {
-        let model = self.model(&deployment.project, &revision.spec.model);
-        let version = model.and_then(|model| model.version(revision.spec.model_version));
-        version.is_some_and(|version| version.status == VersionStatus::RolledBack)
-    }
-}
-
-/// Returns the revisions before `from` that have served and been stopped, newest first.
-fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
-    let newest_first = deployment.current().iter().rev();
-    newest_first
-        .filter(move |earlier| earlier.number < from && earlier.state == RevisionState::Retired)
-}
-
-/// Returns whether the newest revision with the same spec as `revision` reached serving.
-fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool {
-    let spec = revision.spec.for_restart();
-    let mut newest_first = deployment.current().iter().rev();
-    newest_first
-        .find(|other| other.spec.for_restart() == spec)
-        .is_some_and(|last| last.state.has_served())
-}
-
-/// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
-/// one being rolled back.
-fn is_way_back(deployment: &Deployment, revision: &Revision) -> bool {
-    let Some(left) = deployment.leaving.filter(|_| revision.task.is_none()) else { return false };
-    let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < left);
-    earlier.any(|earlier| {
-        earlier.state == RevisionState::Retired && earlier.spec.for_restart() == revision.spec
-    })
 }
 
 fn no_rollback_target_error(

@@ -1,14 +1,15 @@
-//! Keeps a model that was rolled back from being promoted or deployed again, until a user gives a
-//! reason or the deployment's server changes.
+//! Keeps the weights of a model that was rolled back from being promoted or deployed again.
 //!
 //! Models are identified by digest, because a cached run registers the same bytes as a new version.
-//! Whether a server has changed depends on the files of two code snapshots, so the leader decides
-//! that and lists the revisions concerned in its command.
+//! `hold` adds the release's sources from state version 5 on. Under version 4, the leader lists the
+//! revisions whose server a run changes in its command.
 
 use std::sync::Arc;
 
 use runyard_types::{DeploymentName, Digest, ProjectName, TimestampMs};
 
+use super::hold::rollback_cause;
+use super::policy::{Ruling, ServeCause};
 use crate::command::Rollback;
 use crate::entity::{
     Deployment, ModelRollback, Revision, RevisionRef, RevisionSpec, RevisionState,
@@ -46,6 +47,14 @@ impl State {
     ) -> Option<String> {
         let open = self.open_rollbacks(project, root);
         let rollback = open.filter(|one| !changed_servers.contains(&one.revision_ref())).last()?;
+        self.describe_model_rollback(project, rollback)
+    }
+
+    pub(super) fn describe_model_rollback(
+        &self,
+        project: &ProjectName,
+        rollback: &ModelRollback,
+    ) -> Option<String> {
         let ModelRollback { deployment, revision, cause, .. } = rollback;
         let spec = &self.deployment(project, deployment)?.revision(*revision)?.spec;
         Some(format!(
@@ -70,7 +79,7 @@ impl State {
     ) -> Result<(), String> {
         let rollback = self.describe_rollback(project, spec.model_root, changed_servers);
         let is_serving =
-            self.deployment(project, name).is_some_and(|it| serves(it, spec.model_root));
+            self.deployment(project, name).is_some_and(|it| it.serves(spec.model_root));
         let Some(rollback) = rollback.filter(|_| !is_serving) else { return Ok(()) };
         let (model, version) = (&spec.model, spec.model_version);
         let alias = spec.alias.as_ref().map_or("allowed".to_owned(), ToString::to_string);
@@ -91,19 +100,20 @@ impl State {
         let target = to.and_then(|to| self.deployment(project, name)?.revision(to));
         let Some(target) = target.filter(|it| it.state.has_served()) else { return Ok(None) };
         let root = target.spec.model_root;
-        let rollback = self.describe_rollback(project, root, &[]);
-        match rollback.filter(|_| self.is_kept_out_of((project, name), root)) {
-            Some(rollback) if reason.trim().is_empty() => Err(CommandError::precondition(format!(
-                "cannot roll back to revision {} of {name}: {rollback}; add `--reason TEXT` to allow \
+        match self.may_serve((project, name), &target.spec, ServeCause::Rollback) {
+            Ruling::Refuse(rollback) if reason.trim().is_empty() => {
+                Err(CommandError::precondition(format!(
+                    "cannot roll back to revision {} of {name}: {rollback}; add `--reason TEXT` to allow \
                  the model again",
-                target.number
-            ))),
-            rollback => Ok(rollback.map(|_| root)),
+                    target.number
+                )))
+            }
+            ruling => Ok((ruling != Ruling::Allow).then_some(root)),
         }
     }
 
     /// Records that `by` rolled back from `bad` to `good`, or without a replacement if that is
-    /// `None`. Records nothing if `bad` changed only the server.
+    /// `None`.
     pub(super) fn record_model_rollback(
         &mut self,
         (project, name): (&ProjectName, &DeploymentName),
@@ -111,8 +121,25 @@ impl State {
         (by, reason): (&str, &str),
     ) {
         let deployment = self.deployment(project, name).filter(|_| self.keeps_rolled_back_out());
-        let Some(deployment) = deployment else { return };
-        let (root, good) = (bad.spec.model_root, good.or_else(|| predecessor(deployment, bad)));
+        let Some(deployment) = deployment.cloned() else { return };
+        let revisions = (bad, good.or_else(|| predecessor(&deployment, bad)));
+        let cause = rollback_cause(by, reason);
+
+        self.record_rolled_back_weights(&deployment, revisions, &cause);
+        if self.has_release_policy() {
+            let rollback = ModelRollback::new(name.clone(), bad.number, self.clock.wall, cause);
+            self.add_hold(&deployment, revisions, rollback);
+        }
+    }
+
+    /// Keeps the model of `bad` out, unless `bad` changed only the server.
+    pub(super) fn record_rolled_back_weights(
+        &mut self,
+        deployment: &Deployment,
+        (bad, good): (&Revision, Option<&Revision>),
+        cause: &str,
+    ) {
+        let (project, name, root) = (&deployment.project, &deployment.name, bad.spec.model_root);
         let is_out = self.is_kept_out_of((project, name), root);
         if !is_out && good.is_some_and(|good| good.spec.model_root == root) {
             return;
@@ -125,12 +152,8 @@ impl State {
                 && other.state.has_served()
         });
         let numbers: Vec<u32> = skipped.chain([bad]).map(|revision| revision.number).collect();
-        let cause = match reason.trim() {
-            "" => format!("by {by}"),
-            reason => format!("by {by}: {reason}"),
-        };
         for number in numbers {
-            self.add_rollback((project, name), (root, number), self.clock.wall, &cause);
+            self.add_rollback((project, name), (root, number), self.clock.wall, cause);
         }
     }
 
@@ -145,8 +168,7 @@ impl State {
         let key = (project.clone(), root);
         let mut all = self.model_rollbacks.get(&key).map_or_else(Vec::new, |all| Vec::clone(all));
         if !all.iter().any(|known| known.deployment == *name && known.revision == revision) {
-            let (deployment, cause) = (name.clone(), cause.to_owned());
-            all.push(ModelRollback { deployment, revision, at, cause, has_served_since: false });
+            all.push(ModelRollback::new(name.clone(), revision, at, cause.to_owned()));
             self.model_rollbacks.insert_mut(key, Arc::new(all));
         }
     }
@@ -167,6 +189,22 @@ impl State {
     /// Forgets the rollbacks of the model `root`, because a user gave a reason to use it.
     pub(super) fn allow_rolled_back_model(&mut self, project: &ProjectName, root: Digest) {
         self.model_rollbacks.remove_mut(&(project.clone(), root));
+        self.stop_blaming_model(project, |hold| hold.root == root);
+    }
+
+    /// Forgets one rollback of the model `root`.
+    pub(super) fn forget_model_rollback(
+        &mut self,
+        project: &ProjectName,
+        root: Digest,
+        revision: &RevisionRef,
+    ) {
+        let key = (project.clone(), root);
+        let Some(rollbacks) = self.model_rollbacks.get_mut(&key).map(Arc::make_mut) else { return };
+        rollbacks.retain(|rollback| rollback.revision_ref() != *revision);
+        if rollbacks.is_empty() {
+            self.model_rollbacks.remove_mut(&key);
+        }
     }
 
     /// Reconstructs the rollbacks that happened before state version 4 from the revisions.
@@ -189,7 +227,7 @@ impl State {
                     if revision.state.has_served() {
                         self.set_served_since_rollback(names, root, true);
                     }
-                } else if !serves(deployment, root)
+                } else if !deployment.serves(root)
                     && (self.is_marked_rolled_back(deployment, revision) || is_new_model())
                 {
                     let age = self.clock.elapsed.0.saturating_sub(revision.since.0);
@@ -205,14 +243,11 @@ impl State {
     }
 }
 
-/// Returns whether the deployment serves the model `root` and is not rolling back from it.
-fn serves(deployment: &Deployment, root: Digest) -> bool {
-    let standing = deployment.standing().filter(|_| deployment.leaving.is_none());
-    standing.is_some_and(|standing| standing.spec.model_root == root)
-}
-
 /// Returns the newest revision before `revision` that has served and was not rolled back.
-fn predecessor<'a>(deployment: &'a Deployment, revision: &Revision) -> Option<&'a Revision> {
+pub(super) fn predecessor<'a>(
+    deployment: &'a Deployment,
+    revision: &Revision,
+) -> Option<&'a Revision> {
     let mut newest_first = deployment.revisions.iter().rev();
     newest_first.find(|other| other.number < revision.number && other.state.has_served())
 }

@@ -97,7 +97,17 @@ impl State {
         let ControlRollout { project, deployment: name, action, principal, reason, .. } = command;
         let known = self.deployment(project, name).filter(|known| !known.is_removed());
         let deployment = known.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
+        if let (None, Some(request)) =
+            (deployment.rolling(), self.awaited_follow_request(&deployment))
+        {
+            return self.approve_follow(ctx, (&deployment, request), command);
+        }
+
         let revision = check_control(&deployment, command).map_err(CommandError::precondition)?;
+        if revision.approval_for(*action).is_some() {
+            self.add_approver(revision.release_key(project), principal);
+        }
+
         let of: RevisionOf<'_> = (&deployment, revision);
         let done = match action {
             RolloutAction::Promote => "promoted",

@@ -141,3 +141,22 @@ fn version_records_a_mount_with_its_fingerprint_if_that_is_certain() {
         assert_eq!(made_from(&env), [expected]);
     }
 }
+
+#[test]
+fn older_run_that_ends_last_does_not_make_the_latest_version() {
+    let mut env = finalized();
+    for rows in ["monday", "tuesday"] {
+        env.ok(add("raw", rows));
+        env.submit(&step("clean", "raw", "tidy"));
+    }
+    restore(&mut env, "clean-2/work", "tidy tuesday");
+    let training = super::declaring(&mut env, &step("fit", "tidy", "scores"));
+    env.ok(submit(training));
+
+    restore(&mut env, "clean-1/work", "tidy monday");
+
+    let tidy = env.state.dataset(&project(), &"tidy".parse().expect("a name")).expect("a dataset");
+    assert_eq!(tidy.live_versions().count(), 2);
+    assert_eq!(tidy.latest().map(|version| version.number), Some(1));
+    assert!(super::pending(&env, "fit").is_empty());
+}

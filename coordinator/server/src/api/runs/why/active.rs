@@ -8,13 +8,20 @@ use runyard_state::entity::{Attempt, Liveness, Node, Task, TaskState, WorkerPhas
 use runyard_support::instant;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
-use super::{WhyContext, queued, wedged};
+use super::{WhyContext, approval, queued, wedged};
 use crate::api::runs::exclusive;
 
 pub(super) fn tell(state: &State, ctx: WhyContext<'_>, task: &Task, answer: &mut WhyResponse) {
     let Some(attempt) = task.attempts.last() else {
         if let Some((name, number)) = state.revision_of(task) {
             return rollout(state, ctx, task, name, number, answer);
+        }
+        if let Some(blocked) = approval::behind_rollout(state, task) {
+            (answer.sentence, answer.next) = blocked;
+            return;
+        }
+        if task.gate.is_some() {
+            answer.next = format!("runyard gate approve {} --reason TEXT", task.key);
         }
         answer.sentence = match task.reason.as_str() {
             "" if task.sweep().is_some() => "the sweep is running its trials".to_owned(),

@@ -1,6 +1,7 @@
-//! Explains a task whose stage waits for an approval.
+//! Explains a task whose stage waits for an approval, or for another rollout.
 
 use runyard_history::stage_approval::{approve_command, describe_awaited_approval};
+use runyard_pipeline::StageKind;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 
@@ -9,4 +10,16 @@ pub(super) fn awaited(state: &State, task: &Task) -> Option<(String, String)> {
     let stage = task.stage.as_ref().filter(|_| task.state == TaskState::Waiting)?;
     let run = state.run(&task.key.project, task.key.run()?)?;
     Some((format!("it is {}", describe_awaited_approval(run, stage)?), approve_command(run, stage)))
+}
+
+/// Returns the explanation and the next command, if a deploy task waits for an earlier rollout.
+pub(super) fn behind_rollout(state: &State, task: &Task) -> Option<(String, String)> {
+    let StageKind::Deploy(deploy) = state.kind_of(&task.key)? else { return None };
+    let (name, deployment) = (&deploy.name, state.deployment(&task.key.project, &deploy.name)?);
+    let run = deployment.rolling()?.task.as_ref().and_then(|task| task.run());
+    let status = deployment.describe_rollout()?;
+
+    let remedy = run.map(|run| format!("; `runyard cancel {run}` ends it now")).unwrap_or_default();
+    let sentence = format!("it is waiting for the rollout of {name} to end: {status}{remedy}");
+    Some((sentence, format!("runyard deploy get {name}")))
 }

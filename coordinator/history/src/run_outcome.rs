@@ -1,0 +1,106 @@
+//! Tells a run that a decision ended from one that crashed or that a user cancelled.
+
+use runyard_pipeline::StageKind;
+use runyard_state::entity::{GateDecision, Run, RunState, Task};
+use runyard_types::StageName;
+
+/// Returns `rejected` or `superseded` if that alone is why the run did not succeed, and otherwise
+/// an empty string. `gate_task` returns the task of a gate stage.
+pub(crate) fn run_outcome<'a>(
+    run: &Run,
+    gate_task: impl Fn(&StageName) -> Option<&'a Task>,
+) -> &'static str {
+    // `was_superseded` outlasts a retry, after which a user may cancel the run.
+    let is_superseded = run.policy.was_superseded
+        && run.cancelled.as_ref().is_some_and(|reason| reason.starts_with("superseded"));
+
+    let is_rejected = |name: &StageName| {
+        let approval = run.approvals.get(name).and_then(|request| request.decision.as_ref());
+        let stage = run.pipeline.stage(name.as_str());
+        let gate = stage.filter(|stage| matches!(stage.kind, StageKind::Gate(_)));
+        let decision = gate.and_then(|_| Some(gate_task(name)?.gate.as_ref()?.decision));
+        approval.is_some_and(|approval| !approval.approved)
+            || matches!(decision, Some(GateDecision::Rejected | GateDecision::Refused))
+    };
+    let mut failed = failed_stages(run).peekable();
+
+    match run.state {
+        RunState::Cancelled if is_superseded => "superseded",
+        RunState::Failed if failed.peek().is_some() && failed.all(is_rejected) => "rejected",
+        _ => "",
+    }
+}
+
+/// Returns the stages whose failure makes the run fail.
+pub(crate) fn failed_stages(run: &Run) -> impl Iterator<Item = &StageName> {
+    let counted = run.stages.iter().filter(|(_, stage)| !stage.auxiliary);
+    counted.filter(|(_, stage)| stage.failed + stage.error > 0).map(|(name, _)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use runyard_state::entity::{GateOutcome, GateVerdict};
+    use runyard_test_state::{StateFixture, task};
+    use runyard_types::Digest;
+
+    use super::*;
+    use crate::run_summary::archived_run_summary;
+
+    /// Returns a run in which the stages `failed` have failed, and the task of its gate `g`.
+    fn failed_run(failed: &[&str], decision: Option<GateDecision>) -> (Run, Arc<Task>) {
+        let mut env = StateFixture::new();
+        env.submit(
+            "version: 1\nname: t\nstages:\n  e: { run: 'true', results: r.csv }\n  \
+             g: { gate: { results: e, checks: { a: { metric: correct, min: 0.5 } } } }\n",
+        );
+
+        let mut run = Run::clone(env.state.runs.values().next().expect("a run"));
+        run.state = RunState::Failed;
+        for (name, stage) in &mut run.stages {
+            stage.failed = failed.contains(&name.as_str()).into();
+        }
+
+        let mut gate = Task::clone(env.state.tasks.get(&task("t-1/g")).expect("a gate"));
+        gate.gate = decision.map(|decision| {
+            Box::new(GateOutcome {
+                verdict: GateVerdict::Fail,
+                decision,
+                record: Digest::of(b"record"),
+                summary: String::new(),
+                approver: None,
+                reason: String::new(),
+                champion: None,
+                objections: Vec::new(),
+                not_promoted: None,
+            })
+        });
+        (run, Arc::new(gate))
+    }
+
+    #[test]
+    fn archived_run_is_rejected_only_if_nothing_else_failed() {
+        for (failed, decision, expected) in [
+            (&["g"][..], Some(GateDecision::Rejected), "rejected"),
+            (&["g"], Some(GateDecision::Refused), "rejected"),
+            (&["g"], None, ""),
+            (&["e", "g"], Some(GateDecision::Rejected), ""),
+        ] {
+            let (run, gate) = failed_run(failed, decision);
+            let summary = archived_run_summary(&run, &[gate]);
+            assert_eq!((&*summary.state, &*summary.outcome), ("failed", expected), "{failed:?}");
+        }
+    }
+
+    #[test]
+    fn superseded_run_that_is_retried_and_cancelled_is_not_superseded() {
+        let (mut run, _) = failed_run(&[], None);
+        (run.state, run.policy.was_superseded) = (RunState::Cancelled, true);
+
+        for (reason, expected) in [("superseded by t-2", "superseded"), ("cancelled by ada", "")] {
+            run.cancelled = Some(reason.to_owned());
+            assert_eq!(run_outcome(&run, |_| None), expected);
+        }
+    }
+}

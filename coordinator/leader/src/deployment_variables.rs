@@ -1,0 +1,43 @@
+//! The variables that tell a stage about the deployments before it in its run.
+
+use std::collections::BTreeMap;
+
+use runyard_pipeline::{Deploy, Stage, deployment_variable, variable_suffix};
+use runyard_state::State;
+use runyard_state::entity::{Liveness, Revision, Run, Task};
+use runyard_types::Protocol;
+
+use crate::routes;
+
+/// Returns `RUNYARD_DEPLOYMENT_NAME`, the URL, for each deployment that the task follows.
+pub(crate) fn address_variables(state: &State, run: &Run, task: &Task) -> Vec<(String, String)> {
+    let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())) else {
+        return Vec::new();
+    };
+    let variable = |(_, deploy, _): (_, &Deploy, _)| {
+        let gateway =
+            routes::gateways(state).min_by_key(|node| node.liveness != Liveness::Ready)?;
+        let url = gateway.gateway_url().filter(|_| deploy.protocol != Protocol::None)?;
+        let name = &deploy.name;
+        let mut namesakes =
+            state.deployments.values().filter(|it| it.name == *name && !it.is_removed());
+        let url = match namesakes.any(|it| it.project != run.project) {
+            true => format!("{url}/{name}@{}", run.project),
+            false => format!("{url}/{name}"),
+        };
+        Some((deployment_variable(name), url))
+    };
+    state.staged_revisions(run, stage).into_iter().filter_map(variable).collect()
+}
+
+/// Returns `RUNYARD_REVISION_NAME` for each deployment that the stage follows. They are part of its
+/// content key, so that a smoke test is not restored from a run that tested another revision.
+pub fn revision_variables(state: &State, run: &Run, stage: &Stage) -> BTreeMap<String, String> {
+    let mut all = state.staged_revisions(run, stage);
+    all.sort_by_key(|(_, _, revision)| revision.number);
+    let variable = |(_, deploy, revision): (_, &Deploy, &Revision)| {
+        let suffix = variable_suffix(deploy.name.as_str());
+        (format!("RUNYARD_REVISION_{suffix}"), revision.number.to_string())
+    };
+    all.into_iter().map(variable).collect()
+}

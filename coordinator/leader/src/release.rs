@@ -1,0 +1,10 @@
+//! Prepares what the state's release policy needs to know, but cannot read from the blob store.
+
+mod named_files;
+mod promotion;
+mod snapshots;
+mod sources;
+
+pub use promotion::promotion;
+pub use snapshots::{CodeSnapshots, NoSnapshots, SnapshotReader};
+pub use sources::{changed_servers, deploy_sources, gate_sources};

@@ -1,0 +1,327 @@
+//! Collects the sources of a release: the settings, parameters, inputs and files of its stages.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_pipeline::{Deploy, ModelRef, Pipeline, Source, Stage, StageKind, param_variable};
+use runyard_state::entity::SourceKind::{Data, Declared, Resolved, Uncached, Unlisted};
+use runyard_state::entity::{
+    Fingerprint, ModelRollback, ReleaseSources, ResolvedSource, RevisionRef, Run, ServerSources,
+    SourceSet, Task, promoted_alias,
+};
+use runyard_state::{StageModel, State};
+use runyard_types::{Digest, StageName, TrafficSettings};
+
+use super::named_files;
+use super::snapshots::CodeSnapshots;
+use crate::expressions::TaskEnv;
+use crate::{content_key, stage_spec};
+
+/// Maximum number of a stage's `code:` matches, and of its named files, that are listed one by one.
+const FILES_MAX: usize = 500;
+
+/// Returns the sources of the release that a gate judges. `None` if it promotes nothing, before
+/// state version 5, or if the code snapshot cannot be read.
+pub fn gate_sources(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+    gate: &Stage,
+) -> Option<ReleaseSources> {
+    let StageKind::Gate(definition) = &gate.kind else { return None };
+    if !state.has_release_policy() {
+        return None;
+    }
+
+    let reader = SourceReader { snapshots, state, run };
+    reader.with_servers(
+        reader.model(&definition.promote.as_ref()?.stage)?,
+        &promoted_alias(gate)?,
+        Some(gate),
+    )
+}
+
+/// Returns the sources of the release that a deploy stage belongs to. `None` as for [`gate_sources`].
+pub fn deploy_sources(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+    (stage, deploy): (&Stage, &Deploy),
+) -> Option<ReleaseSources> {
+    if !state.has_release_policy() {
+        return None;
+    }
+
+    let reader = SourceReader { snapshots, state, run };
+    let StageModel { version, gate } = state.stage_model(run, stage, &deploy.model).ok()?;
+    let mut sources = if let Some(gate) = gate {
+        gate_sources(snapshots, state, run, gate)?
+    } else {
+        let of_producer = version.task.as_ref().and_then(|task| {
+            let run = state.run(&task.project, task.run()?)?;
+            SourceReader { run, ..reader }.model(&run.stage_of(task)?.name)
+        });
+        let recorded = || {
+            Some(state.known_sources(&run.project, &deploy.model.name, version.root)?.model.clone())
+        };
+        let model =
+            of_producer.or_else(recorded).unwrap_or_else(|| SourceSet::without_run(version));
+        reader.with_servers(model, &deploy.model, None)?
+    };
+
+    // Several stages may deploy to one name.
+    sources.servers.insert(deploy.name.clone(), reader.server(stage, deploy)?);
+    Some(sources)
+}
+
+/// Returns the revisions that were rolled back with the model `root` and whose command, image, port, replicas,
+/// resources, variables or server code `run` changes. State version 4 takes this in place of the sources.
+pub fn changed_servers(
+    snapshots: &dyn CodeSnapshots,
+    state: &State,
+    run: &Run,
+    root: Digest,
+) -> Vec<RevisionRef> {
+    if state.has_release_policy() {
+        return Vec::new();
+    }
+
+    let is_changed = |rollback: &ModelRollback| {
+        let old = &state
+            .deployment(&run.project, &rollback.deployment)?
+            .revision(rollback.revision)?
+            .spec;
+        let (stage, deploy) =
+            run.deploy_stages().find(|(_, deploy)| deploy.name == rollback.deployment)?;
+        let task = state.result_task(run, &stage.name)?;
+        let mut variables = TaskEnv { state, run, stage, task }.variables().unwrap_or_default();
+        // These differ in every run.
+        variables.retain(|name, _| {
+            stage
+                .env
+                .get(name)
+                .is_some_and(|text| !text.contains("git.") && !text.contains("trigger."))
+        });
+        let files = |root| Some(StageFiles::read(snapshots, run, root, stage)?.fingerprint());
+        // A tag is pinned only when the deploy stage starts. Until then, assume that it has not moved.
+        let old_digest = old.image.as_ref().and_then(|image| image.digest());
+        let image =
+            task.image().or(stage.image.as_ref()).map(|image| match (image.digest(), old_digest) {
+                (None, Some(digest)) => image.at(digest),
+                _ => image.clone(),
+            });
+
+        Some(
+            (image, deploy.port, deploy.replicas) != (old.image.clone(), old.port, old.replicas)
+                || (&deploy.run, &stage.resources) != (&old.command, &old.resources)
+                || variables.iter().any(|(name, value)| old.env.get(name) != Some(value))
+                || files(run.code_root)? != files(old.code_root)?,
+        )
+    };
+    let open = state.open_rollbacks(&run.project, root);
+    open.filter(|rollback| is_changed(rollback) == Some(true))
+        .map(ModelRollback::revision_ref)
+        .collect()
+}
+
+#[derive(Clone, Copy)]
+struct SourceReader<'a> {
+    snapshots: &'a dyn CodeSnapshots,
+    state: &'a State,
+    run: &'a Run,
+}
+
+impl SourceReader<'_> {
+    fn with_servers(
+        self,
+        model: SourceSet,
+        reference: &ModelRef,
+        gate: Option<&Stage>,
+    ) -> Option<ReleaseSources> {
+        let stages = self.run.release_stages(reference, gate).into_iter();
+        let servers =
+            stages.map(|(stage, deploy)| Some((deploy.name.clone(), self.server(stage, deploy)?)));
+        Some(ReleaseSources { model, servers: servers.collect::<Option<_>>()? })
+    }
+
+    /// Returns the sources of the stage that made a model, and of those whose results it used.
+    /// Those results are no sources themselves, because they may differ from run to run.
+    fn model(self, producer: &StageName) -> Option<SourceSet> {
+        let Self { snapshots, state, run } = self;
+        let producer = BTreeSet::from([producer.clone()]);
+        let names = &run.pipeline.lenders(&producer) | &producer;
+
+        let mut sources = SourceSet::default();
+        for stage in run
+            .pipeline
+            .stages
+            .iter()
+            .filter(|it| names.contains(&it.name) && it.preparation.is_none())
+        {
+            self.add_common(&mut sources, stage);
+            StageFiles::read(snapshots, run, run.code_root, stage)?.add_to(&mut sources);
+            sources.add(Declared, "`matrix` or `tune`", &(&stage.matrix, &stage.tune));
+            sources.add(Declared, "`nodes` or `launch`", &(stage.nodes, stage.launch));
+            for output in stage.outputs.values() {
+                sources.add(Declared, "an output", &(&output.path, &output.exclude));
+            }
+            for (name, value) in stage_spec::visible_params(run, stage) {
+                sources.add(Declared, format!("parameter {name}"), &value);
+            }
+
+            if !stage.cache {
+                let tasks = state.stage_tasks(&run.project, &run.name, &stage.name);
+                let outputs = Vec::from_iter(tasks.map(|task| &task.result.outputs));
+                sources.add(Uncached, "the output of a stage with `cache: false`", &outputs);
+            }
+        }
+        Some(sources)
+    }
+
+    /// Returns what determines how a replica runs. The pace of the rollout is not part of that.
+    fn server(self, stage: &Stage, deploy: &Deploy) -> Option<ServerSources> {
+        let Self { snapshots, state, run } = self;
+        let files = StageFiles::read(snapshots, run, run.code_root, stage)?;
+        let mut sources = SourceSet::default();
+        self.add_common(&mut sources, stage);
+        files.add_to(&mut sources);
+
+        let options = &deploy.options;
+        let limits = TrafficSettings { hosts: Vec::new(), sticky_header: None, ..options.traffic };
+        sources.add(Declared, "`gateway`", &limits);
+        sources.add(Declared, "`replicas`", &(deploy.replicas, options.autoscale));
+        sources.add(Declared, "`port` or `protocol`", &(deploy.port, deploy.protocol));
+        sources.add(Declared, "`ready`", &(&deploy.ready.path, &options.ready_check));
+        for name in &stage.secrets {
+            let secret = state.secrets.get(&(run.project.clone(), name.clone()));
+            sources.add(Declared, format!("secret {name}"), &secret.map(|secret| secret.revision));
+        }
+
+        // A stage also receives the parameters that no stage references, such as a learning rate that
+        // the training script reads. Only those that the server names count.
+        let server = Stage { condition: None, ..stage.clone() };
+        for (name, value) in stage_spec::visible_params(run, stage) {
+            if stage_spec::mentions(&server, &name)
+                || files.variables.contains(&param_variable(&name))
+            {
+                sources.add(Declared, format!("parameter {name}"), &value);
+            }
+        }
+        Some(ServerSources { sources, code: (!stage.code.is_empty()).then(|| files.fingerprint()) })
+    }
+
+    /// Adds the settings and inputs that all kinds of stage have.
+    fn add_common(self, sources: &mut SourceSet, stage: &Stage) {
+        let command = (stage.command(), &stage.shell, &stage.args, self.run.pipeline.version);
+        sources.add(Declared, "the command", &command);
+        sources.add(Declared, "`image`", &stage.image);
+        sources.add(Declared, "`python`", &stage.python);
+        sources.add(Declared, "`resources`", &stage.resources);
+        // As written, because a value such as `${{ git.commit }}` differs in every run.
+        for (name, template) in &stage.env {
+            sources.add(Declared, format!("variable {name}"), template);
+        }
+
+        if let Some(task) = self.state.result_task(self.run, &stage.name) {
+            add_inputs(sources, self.run, stage, task);
+        }
+    }
+}
+
+fn add_inputs(sources: &mut SourceSet, run: &Run, stage: &Stage, task: &Task) {
+    for (name, input) in &stage.inputs {
+        let label = match &input.source {
+            Source::Output { .. } | Source::BestTrial { .. } | Source::TopTrials { .. } => continue,
+            Source::Dataset(dataset) => format!("dataset {}", dataset.name),
+            Source::Model(model) => format!("model {}", model.name),
+            Source::File(_) | Source::Remote(_) | Source::Mount { .. } => {
+                format!("input {}", input.source)
+            }
+        };
+
+        let resolved = task.inputs.iter().find(|it| it.name == name.as_str()).map(|it| &it.source);
+        let pinned =
+            run.pin_for(&stage.name, &input.source).map(|pin| ResolvedSource::Tree(pin.root));
+        let content = match pinned.as_ref().or(resolved) {
+            Some(ResolvedSource::Tree(root)) => Some(root),
+            Some(ResolvedSource::Mount { found: Some(fingerprint), .. }) => {
+                sources.add(Resolved, format!("the content of {label}"), fingerprint);
+                None
+            }
+            _ => None,
+        };
+        let kind = if matches!(input.source, Source::File(_)) { Declared } else { Data };
+        sources.add(kind, label, &(content, &input.include));
+    }
+
+    for input in &task.inputs {
+        if matches!(input.source, ResolvedSource::Image(_) | ResolvedSource::Git { .. }) {
+            sources.add(Resolved, format!("the version of {}", input.from), &input.source);
+        }
+    }
+}
+
+/// The digests of a stage's files, by path.
+#[derive(Debug, Default)]
+struct StageFiles {
+    /// The files that its command names or imports.
+    named: BTreeMap<String, String>,
+    /// The files that its `code:` matches.
+    matched: BTreeMap<String, String>,
+    /// The parameter variables that the command and the named files mention.
+    variables: BTreeSet<String>,
+}
+
+impl StageFiles {
+    /// Returns `None` if the snapshot cannot be read.
+    fn read(
+        snapshots: &dyn CodeSnapshots,
+        run: &Run,
+        root: Option<Digest>,
+        stage: &Stage,
+    ) -> Option<Self> {
+        let Some(root) = root else { return Some(Self::default()) };
+        let listing = snapshots.listing(&run.project, root)?;
+
+        let mut roots =
+            Vec::from_iter(stage_spec::python_environment(stage).map(|it| it.requirements_path));
+        if let StageKind::Deploy(deploy) = &stage.kind {
+            roots.extend(deploy.ready.warm_up.clone());
+        }
+
+        // A variable or a parameter may name a file too, such as a configuration.
+        let mut params = stage_spec::visible_params(run, stage);
+        params.retain(|name, _| stage.run.is_some() || stage_spec::mentions(stage, name));
+        let values = stage.env.values().chain(params.values()).map(String::as_str);
+        let texts = stage.command().into_iter().chain(values);
+        let paths = listing.iter().map(|file| file.path.as_str()).collect();
+        let command = Vec::from_iter(texts).join("\n");
+        let found =
+            named_files::find(&command, &roots, &paths, &snapshots.reader(&run.project, root));
+
+        let digests = |listing: &[_], patterns: &[String]| {
+            let stage = Stage { code: patterns.to_vec(), python: None, ..stage.clone() };
+            content_key::code_files_in_listing(listing, &stage, Pipeline::LATEST_VERSION)
+        };
+        let named =
+            Vec::from_iter(listing.iter().filter(|file| found.files.contains(&file.path)).cloned());
+        let matched =
+            if stage.code.is_empty() { BTreeMap::new() } else { digests(&listing, &stage.code) };
+        Some(Self { named: digests(&named, &[]), matched, variables: found.variables })
+    }
+
+    fn fingerprint(&self) -> Fingerprint {
+        Fingerprint::of(&BTreeMap::from_iter(self.named.iter().chain(&self.matched)))
+    }
+
+    fn add_to(&self, sources: &mut SourceSet) {
+        for files in [&self.named, &self.matched] {
+            if files.len() > FILES_MAX {
+                sources.add(Unlisted, "many files", files);
+                continue;
+            }
+            for (path, digest) in files {
+                sources.add(Declared, format!("file {path}"), digest);
+            }
+        }
+    }
+}

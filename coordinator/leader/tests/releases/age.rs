@@ -1,0 +1,76 @@
+//! Tests the order of commit ancestry, dataset versions and submission.
+
+use runyard_state::{AddDatasetVersion, Command, VersionContent};
+use runyard_types::Digest;
+
+use crate::cluster::Cluster;
+use crate::team::{name, project};
+
+fn with_two_dataset_versions() -> Cluster {
+    let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::new() };
+    for rows in ["monday", "tuesday"] {
+        cluster.apply(Command::AddDatasetVersion(Box::new(AddDatasetVersion {
+            project: project(),
+            dataset: name("rows"),
+            content: VersionContent { root: Digest::of(rows.as_bytes()), bytes: 1, files: 1 },
+            in_place: None,
+            message: String::new(),
+            principal: "ann".into(),
+        })));
+    }
+
+    cluster.edit_pipeline("outputs:", "inputs: { rows: 'dataset://rows@2' }, outputs:");
+    cluster.push().has_live(1);
+    cluster
+}
+
+#[test]
+fn commit_decides_before_data() {
+    with_two_dataset_versions().edit_pipeline("rows@2", "rows@1").push().has_live(2);
+}
+
+#[test]
+fn data_decides_before_submission() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.edit_pipeline("rows@2", "rows@1");
+    cluster.repository.commits.push(cluster.repository.working_tree.clone());
+
+    cluster.run_commit(1, |run| run.git = Default::default());
+
+    cluster.says("m-2/gate", "newer data rows@2").has_live(1);
+}
+
+#[test]
+fn submission_decides_between_runs_of_one_commit() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.stall("m-2/train").run_commit(0, |_| {}).run_commit(0, |_| {});
+
+    cluster.resume("m-2/train").says("m-2/gate", "submitted later").has_live(2);
+    assert_eq!(cluster.model().latest().map(|version| version.number), Some(2));
+}
+
+#[test]
+fn revert_that_changes_nothing_still_overtakes_the_commit_before_it() {
+    let mut cluster = Cluster::live();
+    cluster.stall("m-2/train").train("b").train("first").says("m-3/serve", "no change");
+
+    cluster.resume("m-2/train").has_live(1);
+}
+
+#[test]
+fn move_by_hand_does_not_let_an_older_run_in() {
+    let mut cluster = Cluster::live();
+    cluster.stall("m-2/train").stall("m-2/smoke").train("b").train("c").override_champion(1);
+
+    cluster.resume("m-2/train").has_live(1);
+}
+
+#[test]
+fn revert_on_other_data_waits_but_a_worse_retraining_is_rejected() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.train("b").push_readme().edit_pipeline("rows@2", "rows@1");
+    cluster.fail("m-4/gate").push().has_history("replaced replaced live rejected");
+
+    cluster.fail("m-5/gate").train("first").says("m-5/gate", "restores m@1");
+    cluster.fail("m-6/gate").run_commit(0, |_| {}).approve("m-6/gate").has_live(4);
+}

@@ -1,0 +1,218 @@
+//! Runs the leader's decisions, and plays the agents, gate checks and gateways.
+
+use std::collections::BTreeSet;
+
+use runyard_leader::release::gate_sources;
+use runyard_leader::{LeaderSoftState, TaskReadiness, promotion, task_readiness};
+use runyard_pipeline::StageKind;
+use runyard_state::entity::{
+    GateVerdict, OutputRoot, RevisionState, Run, Task, TaskResult, TaskState,
+};
+use runyard_state::{
+    AdvanceRevision, Command, DecideGate, ReportRevision, ReportWorkers, Resolution, ResolveTasks,
+    RevisionOutcome, RevisionStep, RevisionUpdate, UpdateRevision, WorkerStep, check_invariants,
+};
+use runyard_test_state::StateFixture;
+use runyard_types::{AttemptKey, Cause, Digest, Outcome, WorkerKey, decode, encode};
+
+use crate::repository::Repository;
+
+pub(crate) struct Cluster {
+    pub(crate) env: StateFixture,
+    pub(crate) repository: Repository,
+    /// The tasks that do not end, and the revisions (`m@2`) that stay in their rollout step.
+    pub(crate) stalled: BTreeSet<String>,
+    /// The tasks and revisions that fail.
+    pub(crate) failing: BTreeSet<String>,
+    /// Whether the same `layers.py` gives the same weights, as it does from the cache.
+    pub(crate) is_training_repeatable: bool,
+}
+
+impl Cluster {
+    pub(crate) fn new() -> Self {
+        let mut env = StateFixture::finalized();
+        env.wall_step_ms = 10;
+        Self {
+            env,
+            repository: Repository::new(),
+            stalled: BTreeSet::new(),
+            failing: BTreeSet::new(),
+            is_training_repeatable: true,
+        }
+    }
+
+    /// Works until nothing is left that needs no person.
+    pub(crate) fn settle(&mut self) {
+        // A new leader has only what a snapshot keeps.
+        self.env.state = decode("a state", &encode(&self.env.state)).expect("a snapshot");
+
+        for _ in 0..500 {
+            let violations = check_invariants(&self.env.state);
+            assert!(violations.is_empty(), "{violations:?}");
+
+            if let Some(command) = self.next_command() {
+                self.env.ok(command);
+            } else if self.start_task().or_else(|| self.finish_task()).is_none() {
+                return;
+            }
+        }
+        panic!("the leader keeps proposing {:?}", self.next_command());
+    }
+
+    fn next_command(&self) -> Option<Command> {
+        let mut tasks = self.env.state.tasks.values();
+        (tasks.find_map(|task| self.resolve(task).or_else(|| self.judge(task))))
+            .or_else(|| self.deploy())
+            .or_else(|| self.roll_out())
+    }
+
+    fn run_of(&self, task: &Task) -> Option<&Run> {
+        self.env.state.run(&task.key.project, task.key.run()?).map(|run| &**run)
+    }
+
+    fn layers_of(&self, run: &Run) -> Option<&String> {
+        self.repository.snapshot(run.code_root?)?.get("layers.py")
+    }
+
+    fn resolve(&self, task: &Task) -> Option<Command> {
+        let (state, run) = (&self.env.state, self.run_of(task)?);
+        let stage = run.stage_of(&task.key)?;
+        let is_due =
+            state.resolvable.contains(&(run.project.clone(), run.name.clone(), stage.name.clone()));
+        if task.state != TaskState::Waiting
+            || !is_due
+            || run.awaited_approver(&stage.name).is_some()
+        {
+            return None;
+        }
+
+        let resolution = match task_readiness(state, run, stage, task).expect("its inputs exist") {
+            TaskReadiness::Is(resolution) => resolution,
+            TaskReadiness::Runs(inputs) => Resolution::Queue {
+                content_key: None,
+                inputs,
+                env: Default::default(),
+                reason: String::new(),
+            },
+        };
+        Some(Command::ResolveTasks(ResolveTasks { items: vec![(task.key.clone(), resolution)] }))
+    }
+
+    /// A gate is inconclusive if `layers.py` reads "unclear".
+    fn judge(&self, task: &Task) -> Option<Command> {
+        let (state, run) = (&self.env.state, self.run_of(task)?);
+        let stage = run.stage_of(&task.key)?;
+        let StageKind::Gate(gate) = &stage.kind else { return None };
+        if task.state != TaskState::Active || !state.is_undecided(task) {
+            return None;
+        }
+
+        let verdict = if self.failing.contains(&task.key.to_string()) {
+            GateVerdict::Fail
+        } else if self.layers_of(run)? == "unclear" {
+            GateVerdict::Inconclusive
+        } else {
+            GateVerdict::Pass
+        };
+        Some(Command::DecideGate(Box::new(DecideGate {
+            task: task.key.clone(),
+            verdict,
+            record: Digest::of(b"record"),
+            summary: verdict.as_str().to_owned(),
+            inconclusive: gate.inconclusive,
+            promote: promotion(state, run, gate).expect("a model"),
+            champion: state.champion_of(&task.key),
+            sources: gate_sources(&self.repository, state, run, stage),
+        })))
+    }
+
+    fn deploy(&self) -> Option<Command> {
+        let state = &self.env.state;
+        let (commands, _) = runyard_leader::deploy(
+            &LeaderSoftState::new(),
+            state,
+            state.clock.elapsed,
+            &|_, _, _| Ok(String::new()),
+            &self.repository,
+        );
+        commands
+            .into_iter()
+            .find(|command| matches!(command, Command::Deploy(_) | Command::FailTask(_)))
+    }
+
+    fn roll_out(&self) -> Option<Command> {
+        self.env.state.deployments.values().find_map(|entity| {
+            let rolling = entity.rolling().filter(|_| self.env.state.queued.is_empty())?;
+            let (project, deployment, revision) =
+                (entity.project.clone(), entity.name.clone(), rolling.number);
+            let name = format!("{deployment}@{revision}");
+
+            if self.failing.contains(&name) {
+                let what = RevisionOutcome::Failed { reason: "not ready".into() };
+                let report =
+                    ReportRevision { project, deployment, revision, what, requests: 0, errors: 0 };
+                return Some(Command::ReportRevision(report));
+            }
+            if rolling.state == RevisionState::Starting {
+                let has_steps = entity.serving.is_some() && !rolling.spec.steps().is_empty();
+                let to = if has_steps { RevisionStep::Canary } else { RevisionStep::Serving };
+                let advance =
+                    AdvanceRevision { project, deployment, revision, to, reason: String::new() };
+                return Some(Command::AdvanceRevision(advance));
+            }
+
+            let progress = &rolling.progress;
+            let waits = self.stalled.contains(&name)
+                || progress.awaits_approval
+                || progress.paused_by.is_some();
+            let update = RevisionUpdate::FinishStep { step: progress.step };
+            (!waits).then_some(Command::UpdateRevision(UpdateRevision {
+                project,
+                deployment,
+                revision,
+                update,
+            }))
+        })
+    }
+
+    /// Starts a queued task on a node of its own.
+    fn start_task(&mut self) -> Option<()> {
+        let mut tasks = self.env.state.tasks.values();
+        let task = tasks.find(|task| task.state == TaskState::Queued)?.key.to_string();
+        let node = format!("n{}", self.env.state.nodes.size());
+        self.env.node(&node, &[]);
+
+        let worker = WorkerKey { attempt: self.env.place(&task, &[&node]), rank: 0 };
+        let steps = [WorkerStep::Prepared { port: 1 }, WorkerStep::Running { port: 1 }];
+        let items = steps.map(|step| (worker.clone(), step)).into();
+        self.env.ok(Command::ReportWorkers(ReportWorkers {
+            node: node.parse().expect("a name"),
+            items,
+        }));
+        Some(())
+    }
+
+    fn finish_task(&mut self) -> Option<()> {
+        let task = self.env.state.tasks.values().find(|task| {
+            task.key.run().is_some()
+                && task.attempts.last().is_some_and(|attempt| attempt.outcome.is_none())
+                && !self.stalled.contains(&task.key.to_string())
+        })?;
+        let run = self.run_of(task)?;
+
+        let noise = (!self.is_training_repeatable).then_some(&run.name);
+        let root = Digest::of(format!("{} {noise:?}", self.layers_of(run)?).as_bytes());
+        let model = OutputRoot { root, kind: "model".into(), bytes: 1, files: 1 };
+        let result = TaskResult { outputs: [("model".into(), model)].into(), ..Default::default() };
+        let outcome = if self.failing.contains(&task.key.to_string()) {
+            Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() }
+        } else {
+            Outcome::Succeeded
+        };
+
+        let attempt =
+            AttemptKey::parse(&run.project, &format!("{}.{}", task.key, task.attempts.len()));
+        self.env.finish(attempt.expect("an attempt"), outcome, 0, result);
+        Some(())
+    }
+}

@@ -1,0 +1,10 @@
+//! Tests the release policy: the leader's decisions and the state machine, without processes.
+
+mod age;
+mod cluster;
+mod overlapping_runs;
+mod repository;
+mod rollbacks;
+mod table;
+mod team;
+mod upgrade;

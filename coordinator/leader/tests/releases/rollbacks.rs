@@ -1,0 +1,148 @@
+//! Tests which changes free a release after a rollback.
+
+use runyard_state::RolloutAction;
+
+use crate::cluster::Cluster;
+
+type Change = fn(&mut Cluster) -> &mut Cluster;
+
+/// Changes to one source each.
+const CHANGES: [Change; 7] = [
+    |cluster| cluster.edit("layers.py", "wider"),
+    |cluster| cluster.edit_pipeline("train.py", "train.py --fast"),
+    |cluster| cluster.edit_pipeline("outputs:", "env: { SEED: a }, outputs:"),
+    |cluster| cluster.edit_pipeline("stages:", "params: { rate: 0.5 }\nstages:"),
+    |cluster| cluster.edit("codec.py", "faster"),
+    |cluster| cluster.edit_pipeline("      rollout:", "      replicas: 2\n      rollout:"),
+    |cluster| cluster.edit_pipeline("    code:", "    env: { MODE: fast }\n    code:"),
+];
+
+fn with_unrepeatable_training() -> Cluster {
+    Cluster { is_training_repeatable: false, ..Cluster::live() }
+}
+
+#[test]
+fn only_a_change_to_what_was_new_goes_out_unasked() {
+    for (index, fault) in CHANGES.iter().enumerate() {
+        let mut cluster = with_unrepeatable_training();
+        let original = cluster.repository.working_tree.clone();
+        fault(&mut cluster).push().has_live(2).roll_back();
+
+        for (_, change) in CHANGES.iter().enumerate().filter(|(other, _)| *other != index) {
+            change(&mut cluster);
+        }
+        cluster.edit("eval.py", "stricter").push().has_history("live rolled_back waiting");
+
+        cluster.repository.working_tree = original;
+        cluster.push().has_live(3);
+    }
+}
+
+#[test]
+fn same_weights_go_out_with_a_corrected_server() {
+    let mut cluster = Cluster::live();
+    cluster.edit("codec.py", "broken").train("b").roll_back();
+
+    cluster.edit("codec.py", "fixed").push().has_live(3);
+    cluster.push_readme().says("m-4/serve", "no change");
+}
+
+#[test]
+fn rolled_back_server_waits_at_the_deploy_stage() {
+    let mut cluster = Cluster::live();
+    cluster.edit("codec.py", "broken").push().roll_back();
+
+    cluster.push_readme().says("m-3/serve", "file codec.py").has_revisions(2);
+    cluster.edit("codec.py", "fixed").push().has_revisions(3).says("m-3/serve", "superseded");
+}
+
+#[test]
+fn fault_that_comes_back_after_its_fix_waits_again() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").roll_back().train("fixed").has_live(3);
+
+    cluster.train("b").says("m-4/gate", "rolled back").has_live(3);
+}
+
+#[test]
+fn rollback_stops_a_release_that_has_passed_its_gate() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").stall("m-3/smoke").push_readme().has_alias("champion", "3 pending");
+
+    cluster.roll_back().has_live(1);
+
+    cluster.resume("m-3/smoke").says("m-3/serve", "rolled back").has_live(1);
+    cluster.approve("m-3/serve").has_live(3);
+}
+
+#[test]
+fn approval_that_was_asked_before_a_rollback_does_not_lift_it() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").require_approval().push().roll_back();
+
+    cluster.approve("m-3/serve").says("m-3/serve", "rolled back").has_live(1);
+}
+
+#[test]
+fn unrelated_commit_does_not_complete_a_paused_rollout() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.stall("m@2").train("b").control_rollout(RolloutAction::Pause);
+
+    cluster.push_readme().has_live(1).has_history("live superseded waiting");
+}
+
+#[test]
+fn pull_request_after_a_rollback_neither_waits_nor_releases() {
+    let mut cluster = Cluster::live();
+    cluster.train("b").roll_back();
+
+    cluster.run_commit(1, |run| run.policy.no_promote = Some("a pull request".into()));
+
+    cluster.says("m-3/serve", "deployment skipped").has_history("live rolled_back");
+}
+
+#[test]
+fn alias_that_a_script_sets_returns_while_its_release_is_held() {
+    let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::new() };
+    let pipeline = cluster.repository.working_tree["runyard.yaml"].clone();
+    let [start, end] = ["  eval:", "  smoke:"].map(|stage| pipeline.find(stage).expect("a stage"));
+    cluster.edit_pipeline(&pipeline[start..end], "").edit_pipeline("needs: gate", "needs: train");
+    cluster.edit_pipeline("type: model", "type: model, register: m");
+    let release = |cluster: &mut Cluster, layers, number| {
+        let script = format!("m-{number}/smoke");
+        cluster.stall(&script).train(layers).call_mlflow(&script, "champion", number);
+        cluster.resume(&script);
+    };
+    release(&mut cluster, "a", 1);
+    release(&mut cluster, "b", 2);
+    cluster.has_live(2).roll_back().has_live(1);
+
+    release(&mut cluster, "b", 3);
+
+    cluster.says("m-3/serve", "rolled back").has_live(1).approve("m-3/serve").has_live(3);
+}
+
+#[test]
+fn approved_release_that_stops_short_lifts_nothing() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").roll_back().push_readme().fail("m-3/smoke").approve("m-3/gate");
+
+    cluster.push_readme().says("m-4/gate", "rolled back").has_live(1);
+}
+
+#[test]
+fn fix_goes_out_after_a_rollback_in_two_steps() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.train("b").stall("m@3").push_readme().roll_back().has_live(2).roll_back();
+
+    cluster.push_readme().has_live(1).train("fixed").has_live(4);
+}
+
+#[test]
+fn other_weights_do_not_free_a_model_whose_sources_are_unknown() {
+    let mut cluster = with_unrepeatable_training();
+    cluster.edit_pipeline("type: model", "type: model, register: m").fail("m-2/eval");
+    cluster.train("b").override_champion(2).has_live(2).roll_back();
+
+    cluster.push_readme().says("m-3/gate", "rolled back").has_live(1);
+}

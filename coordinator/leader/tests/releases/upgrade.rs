@@ -1,0 +1,70 @@
+//! Tests releases that began under state version 4.
+
+use runyard_state::{Command, STATE_VERSION, SetVersion};
+
+use crate::cluster::Cluster;
+
+impl Cluster {
+    fn live_at_version_4() -> Self {
+        let mut cluster = Self::new();
+        cluster.env.state.version = 4;
+        cluster.push().has_live(1);
+        cluster
+    }
+
+    fn finalize(&mut self) -> &mut Self {
+        self.apply(Command::SetVersion(SetVersion {
+            version: STATE_VERSION,
+            principal: "ada".into(),
+        }))
+    }
+}
+
+#[test]
+fn rollout_in_mid_step_finishes() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.stall("m@2").train("b").finalize().has_alias("champion", "2 pending");
+
+    cluster.resume("m@2").has_live(2).has_history("replaced live");
+}
+
+#[test]
+fn alias_returns_if_the_release_then_stops_short() {
+    let mut cluster = Cluster::live_at_version_4();
+
+    cluster.require_approval().train("b").finalize().reject("m-2/serve").has_live(1);
+}
+
+#[test]
+fn earlier_rollback_holds_until_an_approval() {
+    let mut cluster = Cluster { is_training_repeatable: false, ..Cluster::live_at_version_4() };
+    cluster.train("b").roll_back().finalize();
+
+    cluster.push_readme().has_history("live rolled_back waiting");
+    cluster.approve("m-3/gate").has_live(3).train("c").has_live(4);
+}
+
+#[test]
+fn waiting_gate_needs_one_approval() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.train("b").roll_back().push_readme().finalize();
+
+    cluster.approve("m-3/gate").has_live(3);
+}
+
+#[test]
+fn deployment_keeps_its_approval() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.require_approval().train("b").approve("m-2/serve").finalize();
+
+    cluster.override_champion(1).serves(2).has_event("runyard deploy promote m");
+}
+
+#[test]
+fn rollback_before_the_finalize_lets_only_a_changed_server_bring_the_weights_back() {
+    let mut cluster = Cluster::live_at_version_4();
+    cluster.train("b").roll_back();
+
+    cluster.push_readme().ship("m@2").says("ship-1/serve", "rolled back").serves(1);
+    cluster.edit("codec.py", "fixed").ship("m@2").serves(2);
+}

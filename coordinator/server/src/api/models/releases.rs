@@ -1,0 +1,84 @@
+//! The `ListReleases` RPC: the release history of a model or a deployment.
+
+use runyard_pipeline::ModelAt;
+use runyard_proto::v1;
+use runyard_replication::StateView;
+use runyard_state::ReleaseStatus;
+use runyard_state::entity::Release;
+use runyard_support::shortened;
+use tonic::Status;
+
+use crate::api::names;
+
+const ITEMS_MAX: u32 = 1_000;
+const DETAIL_BYTES_MAX: usize = 2_000;
+
+pub(super) fn list(
+    view: &StateView,
+    request: &v1::ListReleasesRequest,
+) -> Result<v1::ListReleasesResponse, Status> {
+    let (state, project, name) = (&view.state, names::project(&request.project)?, &request.name);
+    let (model, deployment, noun) = match request.kind.as_str() {
+        "" => (names::model(name).ok(), names::deployment(name).ok(), "model or deployment"),
+        "model" => (Some(names::model(name)?), None, "model"),
+        "deployment" => (None, Some(names::deployment(name)?), "deployment"),
+        _ => return Err(Status::invalid_argument("unknown kind; use model or deployment")),
+    };
+    if !state.has_release_policy() {
+        let message = "releases are recorded from state version 5 on; when all coordinators are \
+                       upgraded, `runyard cluster finalize` raises it";
+        return Err(Status::failed_precondition(message));
+    }
+
+    let is_of_model = |release: &Release| model.as_ref() == Some(&release.model.name);
+    let mut releases: Vec<&Release> = (state.releases_in(&project))
+        .filter(|it| is_of_model(it) || deployment.iter().any(|name| it.deployments.contains(name)))
+        .collect();
+    if releases.is_empty()
+        && model.iter().all(|name| state.model(&project, name).is_none())
+        && deployment.iter().all(|name| state.deployment(&project, name).is_none())
+    {
+        return Err(Status::not_found(format!(
+            "{noun} `{}` not found; list them with `runyard models ls` and `runyard deploy ls`",
+            shortened(name, 100).escape_debug()
+        )));
+    }
+
+    releases.sort_by_key(|release| release.created_at);
+    let limit = if request.limit == 0 { ITEMS_MAX } else { request.limit.min(ITEMS_MAX) };
+    let items = releases.iter().rev().take(limit as usize).map(|release| {
+        let only = if is_of_model(release) { None } else { deployment.as_ref() };
+        to_message(release, &state.release_status(release, only))
+    });
+    Ok(v1::ListReleasesResponse {
+        index: view.index,
+        items: items.collect(),
+        total: releases.len() as u64,
+    })
+}
+
+fn to_message(release: &Release, status: &ReleaseStatus) -> v1::Release {
+    v1::Release {
+        created_ms: release.created_at.0,
+        model: release.model.name.to_string(),
+        model_version: release.version.unwrap_or(0),
+        model_root: release.root.to_string(),
+        alias: match &release.model.at {
+            ModelAt::Alias(alias) => alias.to_string(),
+            ModelAt::Version(_) => String::new(),
+        },
+        run: release.run.as_ref().map(ToString::to_string).unwrap_or_default(),
+        principal: release.principal.clone(),
+        commit: release.commit.clone(),
+        datasets: release.datasets.iter().cloned().collect(),
+        verdict: release.gate.as_ref().map_or("", |(_, verdict)| verdict.as_str()).to_owned(),
+        approvers: release.approvers.iter().cloned().collect(),
+        state: status.state.to_owned(),
+        detail: shortened(&status.detail, DETAIL_BYTES_MAX),
+        revisions: status
+            .revisions
+            .iter()
+            .map(|(name, number)| format!("{name}@{number}"))
+            .collect(),
+    }
+}

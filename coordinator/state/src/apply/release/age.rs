@@ -1,0 +1,85 @@
+//! Orders runs by commit ancestry, then by dataset versions, then by submission.
+
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use runyard_pipeline::RegisterAs;
+use runyard_planted::{Bug, planted};
+use runyard_types::{DatasetName, ProjectName};
+
+use crate::entity::{Ancestor, Deployment, Release, Run, RunOrigin};
+use crate::state::State;
+
+impl State {
+    /// Says why `other` is newer than `origin`, or returns `None` if it is not.
+    pub(super) fn describe_newer(
+        &self,
+        project: &ProjectName,
+        origin: &RunOrigin,
+        other: &RunOrigin,
+    ) -> Option<String> {
+        let run = &other.run;
+        if origin.descends_from(other) || planted(Bug::OlderReleaseWins) {
+            return None;
+        }
+        if other.descends_from(origin) {
+            return Some(format!("{run}, which has the newer commit {:.8}", other.commit));
+        }
+
+        let dataset_that_is = |wanted: Ordering| {
+            other.datasets.iter().find(|(name, version): &(&DatasetName, &u64)| {
+                let dataset = Ancestor::Dataset { name: (*name).clone(), version: **version };
+                origin.datasets.get(*name).is_some_and(|own| (*version).cmp(own) == wanted)
+                    && !self.is_removed(project, &dataset)
+            })
+        };
+        match (dataset_that_is(Ordering::Greater), dataset_that_is(Ordering::Less)) {
+            (Some((name, version)), None) => {
+                Some(format!("{run}, which has the newer data {name}@{version}"))
+            }
+            (None, Some(_)) => None,
+            (None, None) | (Some(_), Some(_)) => {
+                // Runs from before state version 5 have no submission number.
+                let has_higher_number =
+                    run.pipeline == origin.run.pipeline && run.number > origin.run.number;
+                let is_later = other.submission > origin.submission
+                    || origin.submission == 0 && has_higher_number;
+                is_later.then(|| format!("{run}, which was submitted later"))
+            }
+        }
+    }
+
+    /// Returns the runs whose releases the deployment serves or is rolling out. A release that has
+    /// stopped on staging keeps no other run from there.
+    pub(super) fn origins_in<'a>(
+        &'a self,
+        deployment: &'a Deployment,
+    ) -> impl Iterator<Item = &'a RunOrigin> {
+        let standing = deployment.standing().filter(|standing| {
+            let release = self.release_of(&deployment.project, standing);
+            let has_stopped =
+                standing.is_staging() && release.is_some_and(Release::has_stopped_short);
+            deployment.leaving != Some(standing.number) && !has_stopped
+        });
+        let revisions = standing.into_iter().chain(deployment.rolling());
+        revisions.filter_map(|revision| revision.release.as_ref()?.origin.as_deref())
+    }
+
+    /// Describes the newer run because of which a version from `run` may not become the latest.
+    pub(in crate::apply) fn newer_registrar(
+        &self,
+        run: &Run,
+        target: &RegisterAs,
+    ) -> Option<String> {
+        let newest = self.releases.registrars.get(&(run.project.clone(), target.clone()))?;
+        self.describe_newer(&run.project, &run.origin(), newest)
+    }
+
+    /// Records that `run` has made or confirmed a version of `target`, unless a newer run has.
+    pub(in crate::apply) fn record_registrar(&mut self, run: &Run, target: &RegisterAs) {
+        if self.has_release_policy() && self.newer_registrar(run, target).is_none() {
+            let key = (run.project.clone(), target.clone());
+            self.releases.registrars.insert_mut(key, Arc::new(run.origin()));
+        }
+    }
+}

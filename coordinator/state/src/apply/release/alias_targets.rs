@@ -1,0 +1,268 @@
+//! Writes aliases: final moves, pending moves and their ends, and the moves of rollbacks.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{Deploy, ModelAt};
+use runyard_types::{AliasName, DeploymentName, ModelName, PipelineName, ProjectName};
+
+use crate::entity::{
+    Alias, AliasMove, AliasTarget, AliasTargets, Release, Revision, Run, WatchedData,
+};
+use crate::event::EventKind;
+use crate::state::{ApplyContext, State};
+
+/// Identifies an alias.
+pub(super) type AliasKey<'a> = (&'a ProjectName, &'a ModelName, &'a AliasName);
+
+/// The new value of an alias.
+pub(super) struct AliasWrite {
+    /// Without any target, the alias is removed.
+    pub(super) targets: AliasTargets,
+    /// Who or what causes the write. Empty for an upgrade of the state.
+    pub(super) by: String,
+    /// Whether the write counts as a move even if the version stays.
+    pub(super) is_explicit: bool,
+    /// The pipelines that the write goes back to. `None` keeps those of the last move.
+    pub(super) causes: Option<Vec<PipelineName>>,
+}
+
+impl Release {
+    pub(super) fn alias_key(&self) -> Option<AliasKey<'_>> {
+        let ModelAt::Alias(alias) = &self.model.at else { return None };
+        Some((&self.project, &self.model.name, alias))
+    }
+}
+
+impl State {
+    pub(super) fn targets_of(&self, (project, model, alias): AliasKey<'_>) -> AliasTargets {
+        self.alias(project, model, alias).map(Alias::targets).unwrap_or_default()
+    }
+
+    /// The only function that creates, moves or removes an alias.
+    pub(super) fn write_alias(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: AliasKey<'_>,
+        write: AliasWrite,
+    ) {
+        let (project, model, name) = key;
+        let AliasWrite { targets, by, is_explicit, causes } = write;
+        let before = self.targets_of(key);
+        let [from, to] = [&before, &targets].map(|it| it.current().map(|target| target.version));
+        let [settled_from, settled_to] =
+            [&before, &targets].map(|it| it.settled.as_ref().map(|target| target.version));
+        let is_move = is_explicit || from != to;
+
+        let (at, keeps_moves, keeps_targets) =
+            (self.clock.wall, self.keeps_moves(), self.has_release_policy());
+        let Some(entity) = self.models.get_mut(&(project.clone(), model.clone())) else { return };
+        let aliases = &mut Arc::make_mut(entity).aliases;
+        if let Some(target) = targets.current() {
+            let alias = aliases.entry(name.clone()).or_default();
+            if is_move {
+                let by_hand = is_explicit && target.by_hand;
+                let moved = AliasMove { version: target.version, at, by: by.clone(), by_hand };
+                alias.make(moved, ctx.index, keeps_moves);
+            }
+            alias.recorded_targets = keeps_targets.then_some(targets);
+        } else {
+            aliases.remove(name);
+        }
+
+        if is_move {
+            let (model, alias, by) = (model.clone(), name.to_string(), by.clone());
+            self.emit(ctx, Some(project), EventKind::AliasMoved { model, alias, from, to, by });
+        }
+        // An upgrade that makes a move pending again has nothing new for the triggers.
+        if let Some(version) = settled_to.filter(|version| Some(*version) != settled_from)
+            && !by.is_empty()
+        {
+            let moved = WatchedData::Model(model.clone(), name.clone());
+            self.fire_alias_triggers(ctx, project, (moved, version), causes);
+        }
+    }
+
+    /// Marks an alias as belonging to a gate of `pipeline`, unless another pipeline owns it.
+    pub(super) fn protect_alias(
+        &mut self,
+        (project, model, alias): AliasKey<'_>,
+        pipeline: &PipelineName,
+    ) {
+        let owner = self.has_release_policy().then(|| pipeline.clone());
+        let model = self.models.get_mut(&(project.clone(), model.clone())).map(Arc::make_mut);
+        if let Some(alias) = model.and_then(|model| model.aliases.get_mut(alias)) {
+            alias.protected = true;
+            alias.owner = alias.owner.take().or(owner);
+        }
+    }
+
+    /// Adds the pending move of a release, behind those of newer releases, if its gate or one of its
+    /// stages asked for the move. Does nothing if it has one, or if a newer release is final.
+    pub(super) fn add_pending_move(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        release: &Release,
+    ) {
+        let (Some(key), Some(version)) = (release.alias_key(), release.version) else { return };
+        let mut targets = self.targets_of(key);
+        let is_settled = targets.settled.as_ref().is_some_and(|target| target.version == version);
+        let by = match &release.gate {
+            Some((gate, _)) => format!("gate {}/{gate}", run.name),
+            None if run.moved_alias_to(&release.model) == Some(version) && !is_settled => {
+                run.name.to_string()
+            }
+            None => return,
+        };
+
+        let is_newer = |target: &AliasTarget| {
+            self.rule_on_age(run, "", target.origin.as_deref()) != Ok(Vec::new())
+        };
+        if targets.settled.as_ref().is_some_and(is_newer)
+            || targets.pending.iter().any(|target| target.release == Some(release.number))
+        {
+            return;
+        }
+
+        let position = targets.pending.iter().position(is_newer).unwrap_or(targets.pending.len());
+        let target = AliasTarget {
+            version,
+            at: self.clock.wall,
+            by_hand: false,
+            release: Some(release.number),
+            origin: Some(Arc::new(run.origin())),
+        };
+        targets.pending.insert(position, target);
+
+        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+        if release.gate.is_some() {
+            self.protect_alias(key, &run.name.pipeline);
+        }
+    }
+
+    /// Makes the release's pending move final, which ends those before it. Returns whether it had one.
+    pub(super) fn settle_move(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        release: &Release,
+    ) -> bool {
+        let Some(key) = release.alias_key() else { return false };
+        let mut targets = self.targets_of(key);
+        let position = targets.pending.iter().position(|it| it.release == Some(release.number));
+        let Some(target) = position.and_then(|own| targets.pending.drain(..=own).next_back())
+        else {
+            return false;
+        };
+
+        targets.settled = Some(match targets.settled.take() {
+            Some(same) if same.version == target.version => {
+                AliasTarget { origin: target.origin, ..same }
+            }
+            _ => AliasTarget { at: self.clock.wall, ..target },
+        });
+        let (by, causes) = (run.name.to_string(), Some(run.causes()));
+        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes });
+        true
+    }
+
+    /// Takes back the release's pending move, if it has one.
+    pub(super) fn withdraw_move(&mut self, ctx: &mut ApplyContext, release: &Release, by: String) {
+        let Some(key) = release.alias_key() else { return };
+        let mut targets = self.targets_of(key);
+        targets.pending.retain(|target| target.release != Some(release.number));
+        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+    }
+
+    /// Returns an alias that a stage of `run` moved to what the deployment serves. A stage's call comes
+    /// before the release's sources are known, so only its deploy stage finds that they were rolled back.
+    pub(super) fn withdraw_stage_move(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        deploy: &Deploy,
+    ) -> Option<()> {
+        let ModelAt::Alias(alias) = &deploy.model.at else { return None };
+        let key = (&run.project, &deploy.model.name, alias);
+        let mut targets = self.targets_of(key);
+        let settled = targets.settled.as_mut()?;
+        let serving = self.deployment(&run.project, &deploy.name)?.standing()?;
+        if settled.by_hand
+            || settled.version != run.moved_alias_to(&deploy.model)?
+            || serving.spec.reference() != deploy.model
+        {
+            return None;
+        }
+
+        *settled = AliasTarget::of_revision(serving, self.clock.wall);
+        let by = format!("{}, which a rollback keeps out", run.name);
+        self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes: None });
+        Some(())
+    }
+
+    /// Returns the alias that `bad` follows to the model of `good`, unless it has moved since.
+    pub(super) fn move_alias_back(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (project, deployment): (&ProjectName, &DeploymentName),
+        (bad, good): (&Revision, &Revision),
+        by: &str,
+    ) {
+        let Some(alias) = &bad.spec.alias else { return };
+        // Version numbers of different models are unrelated.
+        if good.spec.model != bad.spec.model || good.spec.model_version == bad.spec.model_version {
+            return;
+        }
+
+        let key = (project, &bad.spec.model, alias);
+        let mut targets = self.targets_of(key);
+        let pending_count = targets.pending.len();
+        let number = bad.release.as_ref().map(|release| release.number);
+        targets.pending.retain(|target| target.release != number);
+
+        let production = self.production_revision((project, deployment), bad, good);
+        let points_to_bad = targets.settled.as_ref().is_some_and(|settled| {
+            if !self.has_release_policy() {
+                return settled.version == bad.spec.model_version;
+            }
+            self.root_of(project, &bad.spec.model, settled.version) == Some(bad.spec.model_root)
+                && production.is_none_or(|serving| serving.spec.model_root != bad.spec.model_root)
+        });
+        if points_to_bad {
+            targets.settled =
+                Some(AliasTarget::of_revision(production.unwrap_or(good), self.clock.wall));
+        }
+
+        if points_to_bad || targets.pending.len() != pending_count {
+            let by = by.to_owned();
+            self.write_alias(
+                ctx,
+                key,
+                AliasWrite { targets, by, is_explicit: false, causes: None },
+            );
+        }
+    }
+
+    /// If `deployment` only stages models, returns what production serves under the alias of `bad`.
+    fn production_revision(
+        &self,
+        (project, deployment): (&ProjectName, &DeploymentName),
+        bad: &Revision,
+        good: &Revision,
+    ) -> Option<&Revision> {
+        if !bad.is_staging()
+            && !self.release_of(project, good).is_some_and(Release::has_stopped_short)
+        {
+            return None;
+        }
+
+        let others = self.deployments.values().filter(|other| {
+            other.project == *project && other.name != *deployment && other.leaving.is_none()
+        });
+        (others.filter_map(|other| other.standing()))
+            .filter(|serving| {
+                !serving.is_staging() && serving.spec.reference() == bad.spec.reference()
+            })
+            .max_by_key(|serving| serving.spec.model_root == bad.spec.model_root)
+    }
+}

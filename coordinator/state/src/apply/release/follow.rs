@@ -1,0 +1,199 @@
+//! Lets a deployment follow an alias that a person has moved, after the approval that it requires.
+
+use std::sync::Arc;
+
+use runyard_types::{DeploymentName, ProjectName};
+
+use super::policy::{Ruling, ServeCause, approver_role};
+use crate::command::{ControlRollout, RolloutAction};
+use crate::entity::{
+    AliasTarget, Deployment, FollowRequest, Objection, RequiredApproval, RevisionRelease,
+    RevisionSpec, RevisionState,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, CommandReply, State};
+
+impl State {
+    /// Returns a person's move of the deployment's alias that it has yet to follow.
+    ///
+    /// Other moves are not followed. A gate's or a stage's move is deployed by a deploy stage, if
+    /// there is one, and a rollback's move only tracks the serving revision.
+    ///
+    /// Each move is tried once. A failed rollout may leave the alias in place if the serving revision
+    /// is no better, and would otherwise be retried forever. Setting the alias again, even to the same
+    /// version, triggers another try.
+    pub fn move_to_follow(&self, deployment: &Deployment) -> Option<AliasTarget> {
+        let serving = deployment.revision(deployment.serving?)?;
+        let (project, model) = (&deployment.project, &serving.spec.model);
+        let alias = self.alias(project, model, serving.spec.alias.as_ref()?)?;
+        let moved = alias.targets().settled.filter(|moved| moved.by_hand && !alias.is_pending())?;
+
+        let was_tried = deployment.current().iter().any(|revision| {
+            (&revision.spec.model, revision.spec.model_version) == (model, moved.version)
+                && (revision.state.is_rolling()
+                    || matches!(revision.state, RevisionState::Failed | RevisionState::RolledBack)
+                        && revision.created_at >= moved.at)
+        });
+        let mut current = deployment.rolling().into_iter().chain([serving]);
+        let is_overtaken = self.has_release_policy()
+            && current.any(|revision| revision.task.is_some() && revision.created_at > moved.at);
+        let is_served = moved.version == serving.spec.model_version
+            || self.has_release_policy()
+                && self.root_of(project, model, moved.version) == Some(serving.spec.model_root);
+        (!was_tried && !is_overtaken && !is_served).then_some(moved)
+    }
+
+    fn follow_request<'a>(&self, deployment: &'a Deployment) -> Option<&'a FollowRequest> {
+        let (request, moved) =
+            (deployment.follow_request.as_ref()?, self.move_to_follow(deployment)?);
+        ((request.version, request.moved_at) == (moved.version, moved.at)).then_some(request)
+    }
+
+    /// Returns the deployment's request to follow its alias, if that waits for an approver.
+    pub fn awaited_follow_request<'a>(
+        &self,
+        deployment: &'a Deployment,
+    ) -> Option<&'a FollowRequest> {
+        self.follow_request(deployment).filter(|request| request.approver.is_none())
+    }
+
+    /// Describes the rollout in progress or the release that waits, with the command that frees it.
+    pub fn describe_next_release(&self, deployment: &Deployment) -> Option<String> {
+        deployment.describe_rollout().or_else(|| {
+            let FollowRequest { version, role, .. } = self.awaited_follow_request(deployment)?;
+            Some(format!(
+                "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} --reason TEXT`",
+                deployment.standing()?.spec.model,
+                role.as_str(),
+                deployment.name
+            ))
+        })
+    }
+
+    /// Returns the approval that the deployment needs before it follows its alias.
+    pub(super) fn missing_follow_approval(
+        &self,
+        deployment: &Deployment,
+    ) -> Option<RequiredApproval> {
+        let required = self.required_approvals((&deployment.project, &deployment.name), None);
+        let required = required.into_iter().max_by_key(|required| required.role)?;
+
+        let approved = self.follow_request(deployment).filter(|request| request.approver.is_some());
+        approved.is_none_or(|request| request.role < required.role).then_some(required)
+    }
+
+    pub(super) fn follow_alias(
+        &mut self,
+        ctx: &mut ApplyContext,
+        names @ (project, name): (&ProjectName, &DeploymentName),
+        spec: RevisionSpec,
+    ) -> Result<CommandReply, CommandError> {
+        let stale = || CommandError::precondition(format!("{name} has no such move to follow"));
+        let deployment = self.deployment(project, name).cloned().ok_or_else(stale)?;
+        let serving = deployment.standing().filter(|serving| {
+            (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
+                == (spec.code_root, &spec.command, &spec.env)
+        });
+        let moved = self.move_to_follow(&deployment).filter(|it| it.version == spec.model_version);
+        let (serving, moved) = serving.zip(moved).ok_or_else(stale)?;
+
+        let objections = match self.may_serve(names, &spec, ServeCause::FollowedAlias) {
+            Ruling::Allow => Vec::new(),
+            Ruling::Ask(objections) => objections,
+            Ruling::Skip(reason) | Ruling::Refuse(reason) => {
+                return Err(CommandError::precondition(reason));
+            }
+        };
+        if self.supersede_rollout(ctx, names, &format!("the move of {}", spec.reference()))? {
+            return Ok(CommandReply::Done);
+        }
+
+        // The release has the moved model, and the server of the serving revision.
+        let server = (self.release_of(project, serving))
+            .and_then(|release| release.sources.as_ref()?.servers.get(name).cloned());
+        let key = moved.release.map(|number| (project.clone(), spec.model.clone(), number));
+        if let Some(release) = key.and_then(|key| self.release_mut(&key)) {
+            release.deployments.insert(name.clone());
+            if let Some((sources, server)) = release.sources.as_mut().zip(server) {
+                Arc::make_mut(sources).servers.insert(name.clone(), server);
+            }
+        }
+
+        if !objections.is_empty() {
+            return self.request_follow_approval(ctx, &deployment, &moved, &objections);
+        }
+        self.deployment_mut(project, name)?.follow_request = None;
+        let release = (serving.release.clone().zip(moved.release))
+            .map(|(serving, number)| RevisionRelease { number, ..serving });
+        Ok(CommandReply::Revision(self.new_revision(ctx, names, spec, None, release)?))
+    }
+
+    fn request_follow_approval(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        moved: &AliasTarget,
+        objections: &[Objection],
+    ) -> Result<CommandReply, CommandError> {
+        let Deployment { project, name, .. } = deployment;
+        let role = approver_role(objections);
+        let request = Some(FollowRequest {
+            version: moved.version,
+            moved_at: moved.at,
+            role,
+            approver: None,
+        });
+        if deployment.follow_request == request {
+            return Ok(CommandReply::Done);
+        }
+
+        self.deployment_mut(project, name)?.follow_request = request;
+        let wait = self.deployment(project, name).and_then(|now| self.describe_next_release(now));
+        let message =
+            format!("{}; {}", Objection::describe_all(objections), wait.unwrap_or_default());
+        self.emit(
+            ctx,
+            Some(project),
+            EventKind::ReleaseWaiting { deployment: name.clone(), message },
+        );
+        Ok(CommandReply::Done)
+    }
+
+    /// Applies `deploy promote` to a deployment whose `request` to follow its alias waits.
+    pub(super) fn approve_follow(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (deployment, request): (&Deployment, &FollowRequest),
+        command: &ControlRollout,
+    ) -> Result<CommandReply, CommandError> {
+        let ControlRollout { project, deployment: name, principal, reason, .. } = command;
+        let refuse = |message: String| Err(CommandError::precondition(message));
+        if command.action != RolloutAction::Promote || command.expected.is_some() {
+            let wait = self.describe_next_release(deployment).unwrap_or_default();
+            return refuse(format!("{name} has no rollout in progress; {wait}"));
+        }
+        if command.role < request.role.into() {
+            return refuse(format!("this needs the {} role in the project", request.role.as_str()));
+        }
+        if reason.trim().is_empty() {
+            return refuse("an approval needs a reason; add `--reason TEXT`".to_owned());
+        }
+
+        let release = self.move_to_follow(deployment).and_then(|moved| {
+            Some((project.clone(), deployment.standing()?.spec.model.clone(), moved.release?))
+        });
+        self.add_approver(release, principal);
+        self.deployment_mut(project, name)?.follow_request =
+            Some(FollowRequest { approver: Some(principal.clone()), ..request.clone() });
+
+        let event = EventKind::ReleaseApproved {
+            deployment: name.clone(),
+            version: request.version,
+            principal: principal.clone(),
+            reason: reason.clone(),
+        };
+        self.emit(ctx, Some(project), event);
+        Ok(CommandReply::Done)
+    }
+}

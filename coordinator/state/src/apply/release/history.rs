@@ -1,0 +1,192 @@
+//! Records releases, finds them, and bounds their history.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_pipeline::{ModelRef, Stage};
+use runyard_types::{Digest, ModelName, ProjectName, StageName};
+
+use crate::entity::{
+    Ancestor, ModelVersion, Release, ReleaseKey, ReleaseOutcome, ReleaseSources, Revision, Run,
+};
+use crate::state::State;
+
+/// Number of releases kept for each model.
+const RELEASES_MAX: u64 = 1_000;
+/// Number of releases of each model whose sources are kept.
+const RELEASES_WITH_SOURCES_MAX: u64 = 100;
+/// Number of a deployment's revisions whose releases are kept beyond those limits.
+const REVISIONS_KEPT: usize = 20;
+
+impl State {
+    /// Returns the releases of a model, newest first.
+    pub fn releases_of(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+    ) -> impl Iterator<Item = &Release> + use<'_> {
+        let key = |number| (project.clone(), model.clone(), number);
+        self.releases.history.range(key(0)..=key(u64::MAX)).rev().map(|(_, release)| &**release)
+    }
+
+    /// Returns the releases of a project, by model and then oldest first.
+    pub fn releases_in<'a>(
+        &'a self,
+        project: &'a ProjectName,
+    ) -> impl Iterator<Item = &'a Release> {
+        let all = self.releases.history.values().map(|release| &**release);
+        all.filter(move |release| release.project == *project)
+    }
+
+    /// Returns the release that a revision serves.
+    pub fn release_of(&self, project: &ProjectName, revision: &Revision) -> Option<&Release> {
+        self.release(&revision.release_key(project)?)
+    }
+
+    /// Returns the sources with which the model `root` was last put forward.
+    pub fn known_sources(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        root: Digest,
+    ) -> Option<&ReleaseSources> {
+        let mut releases = self.releases_of(project, model).filter(|release| release.root == root);
+        releases.find_map(|release| release.sources.as_deref())
+    }
+
+    pub(super) fn release(&self, key: &ReleaseKey) -> Option<&Release> {
+        self.releases.history.get(key).map(|release| &**release)
+    }
+
+    pub(super) fn release_mut(&mut self, key: &ReleaseKey) -> Option<&mut Release> {
+        self.releases.history.get_mut(key).map(Arc::make_mut)
+    }
+
+    pub(super) fn open_releases(&self) -> impl Iterator<Item = &Release> {
+        self.releases.open.iter().filter_map(|key| self.release(key))
+    }
+
+    pub(super) fn open_release(
+        &self,
+        run: &Run,
+        model: &ModelRef,
+        gate: Option<&StageName>,
+    ) -> Option<&Release> {
+        self.open_releases().find(|release| {
+            release.belongs_to(run)
+                && release.model == *model
+                && release.gate.as_ref().map(|(stage, _)| stage) == gate
+        })
+    }
+
+    /// Returns the model's next release, which has no run and is not stored yet.
+    pub(super) fn next_release(
+        &self,
+        project: &ProjectName,
+        model: ModelRef,
+        version: &ModelVersion,
+        principal: &str,
+    ) -> Release {
+        Release {
+            project: project.clone(),
+            number: self.releases_of(project, &model.name).next().map_or(0, |last| last.number) + 1,
+            model,
+            root: version.root,
+            version: (version.number > 0).then_some(version.number),
+            created_at: self.clock.wall,
+            run: None,
+            principal: principal.to_owned(),
+            commit: version.commit.clone(),
+            datasets: dataset_names(&version.made_from),
+            gate: None,
+            approvers: BTreeSet::new(),
+            deployments: BTreeSet::new(),
+            outcome: ReleaseOutcome::Released,
+            rollbacks: Default::default(),
+            sources: None,
+        }
+    }
+
+    /// Opens or updates the run's release of `version`, whose number is 0 if it has none yet.
+    pub(super) fn put_forward(
+        &mut self,
+        run: &Run,
+        model: &ModelRef,
+        gate: Option<&Stage>,
+        version: &ModelVersion,
+        sources: Option<ReleaseSources>,
+    ) -> ReleaseKey {
+        let open = self.open_release(run, model, gate.map(|gate| &gate.name)).cloned();
+        let mut release = open.unwrap_or_else(|| Release {
+            run: Some(run.name.clone()),
+            commit: run.git.commit.clone(),
+            outcome: ReleaseOutcome::Open,
+            ..self.next_release(&run.project, model.clone(), version, run.owner())
+        });
+
+        let stages = run.release_stages(model, gate);
+        release.deployments.extend(stages.iter().map(|(_, deploy)| deploy.name.clone()));
+        release.datasets.extend(dataset_names(&run.dataset_versions()));
+        release.sources = sources.map(Arc::new).or(release.sources);
+        release.gate = gate.and_then(|gate| {
+            Some((gate.name.clone(), self.result_task(run, &gate.name)?.gate.as_ref()?.verdict))
+        });
+
+        self.releases.open.insert_mut(release.key());
+        self.store_release(release)
+    }
+
+    /// Stores a release, and drops what that pushes beyond the limits.
+    pub(super) fn store_release(&mut self, release: Release) -> ReleaseKey {
+        let key = release.key();
+        self.releases.history.insert_mut(key.clone(), Arc::new(release));
+
+        let is_beyond = |number: u64, limit: u64| number.saturating_add(limit) <= key.2;
+        let expired = self.releases_of(&key.0, &key.1).filter(|old| {
+            let limit =
+                if old.sources.is_some() { RELEASES_WITH_SOURCES_MAX } else { RELEASES_MAX };
+            is_beyond(old.number, limit) && !self.is_release_in_use(&old.key())
+        });
+        for old in Vec::from_iter(expired.map(Release::key)) {
+            if is_beyond(old.2, RELEASES_MAX) {
+                self.releases.history.remove_mut(&old);
+            } else if let Some(old) = self.release_mut(&old) {
+                old.sources = None;
+            }
+        }
+        key
+    }
+
+    /// Returns whether the release is open, or an alias or a recent revision refers to it.
+    pub(super) fn is_release_in_use(&self, key: &ReleaseKey) -> bool {
+        let (project, model, number) = key;
+        let mut aliases = self.model(project, model).into_iter().flat_map(|it| it.aliases.values());
+        let mut revisions = (self.deployments_in(project))
+            .flat_map(|deployment| deployment.revisions.iter().rev().take(REVISIONS_KEPT));
+
+        self.releases.open.contains(key)
+            || aliases
+                .any(|alias| alias.targets().settled.is_some_and(|it| it.release == Some(*number)))
+            || revisions.any(|revision| revision.release_key(project).as_ref() == Some(key))
+    }
+
+    pub(super) fn add_approver(&mut self, release: Option<ReleaseKey>, principal: &str) {
+        if let Some(release) = release.and_then(|key| self.release_mut(&key)) {
+            release.approvers.insert(principal.to_owned());
+        }
+    }
+}
+
+impl Revision {
+    pub(super) fn release_key(&self, project: &ProjectName) -> Option<ReleaseKey> {
+        Some((project.clone(), self.spec.model.clone(), self.release.as_ref()?.number))
+    }
+}
+
+fn dataset_names(ancestors: &[Ancestor]) -> BTreeSet<String> {
+    let names = ancestors.iter().filter_map(|ancestor| {
+        let Ancestor::Dataset { name, version } = ancestor else { return None };
+        Some(format!("{name}@{version}"))
+    });
+    names.collect()
+}

@@ -1,0 +1,321 @@
+//! Keeps a rolled-back release out by its sources, because training again gives other weights.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_planted::{Bug, planted};
+use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
+
+use crate::entity::{
+    Deployment, ModelRollback, Objection, ObjectionKind, ReleaseSources, Revision, RevisionState,
+    RollbackHold, SourceSet, SuspectSources,
+};
+use crate::state::{ApplyContext, State};
+
+/// Maximum number of sources that a message names.
+const NAMES_SHOWN_MAX: usize = 5;
+
+/// A release that wants to go out.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub(super) project: &'a ProjectName,
+    pub(super) model: &'a ModelName,
+    pub(super) root: Digest,
+    /// If unknown, the candidate counts as changing nothing.
+    pub(super) sources: Option<&'a ReleaseSources>,
+}
+
+impl RollbackHold {
+    fn server_of<'a>(&self, candidate: Candidate<'a>) -> Option<&'a SourceSet> {
+        Some(&candidate.sources?.servers.get(&self.rollback.deployment)?.sources)
+    }
+
+    fn is_server_changed(&self, candidate: Candidate<'_>) -> bool {
+        self.server_of(candidate).is_some_and(|server| self.server_suspects.are_changed_in(server))
+    }
+
+    fn is_model_changed(&self, candidate: Candidate<'_>) -> bool {
+        let is_restored =
+            Some(candidate.root) == self.restored_root && self.server_suspects.is_empty();
+        candidate.root != self.root
+            && (is_restored
+                || planted(Bug::RollbackByWeightsOnly)
+                || candidate
+                    .sources
+                    .is_some_and(|it| self.model_suspects.are_changed_in(&it.model)))
+    }
+
+    fn describe(&self, candidate: Candidate<'_>) -> String {
+        let Self { rollback, model, version, .. } = self;
+        let ModelRollback { deployment, revision, cause, .. } = rollback;
+        let mut suspects: BTreeSet<&str> = self.server_suspects.names().collect();
+        if candidate.root != self.root {
+            suspects.extend(self.model_suspects.names());
+        }
+
+        let shown = Vec::from_iter(suspects.iter().copied().take(NAMES_SHOWN_MAX)).join(", ");
+        let likeness = match suspects.len() {
+            0 if candidate.root == self.root => "has the same weights".to_owned(),
+            0 => "does not differ from it in any known source".to_owned(),
+            ..=NAMES_SHOWN_MAX => format!("changes none of the suspected sources: {shown}"),
+            count => {
+                format!(
+                    "changes none of the suspected sources: {shown} and {} more",
+                    count - NAMES_SHOWN_MAX
+                )
+            }
+        };
+        format!(
+            "{model}@{version} (deployment {deployment}, revision {revision}) was rolled back at {} \
+             {cause}; this release {likeness}",
+            rollback.time()
+        )
+    }
+}
+
+impl State {
+    fn holds_in<'a>(&'a self, project: &'a ProjectName) -> impl Iterator<Item = &'a RollbackHold> {
+        let holds = self.releases.holds.iter().filter(move |((other, _), _)| other == project);
+        holds.map(|(_, hold)| &**hold)
+    }
+
+    /// Returns the rollbacks that keep `candidate` out of an alias, or out of `deployment`.
+    pub(super) fn rollback_objections(
+        &self,
+        candidate: Candidate<'_>,
+        deployment: Option<&DeploymentName>,
+    ) -> Vec<Objection> {
+        let Candidate { project, root, .. } = candidate;
+        let target = deployment.and_then(|name| self.deployment(project, name));
+        let is_served = target.is_some_and(|target| target.serves(root));
+
+        let holds = self.holds_in(project).filter(|hold| {
+            let applies = deployment == Some(&hold.rollback.deployment)
+                || hold.server_of(candidate).is_some()
+                || hold.blames_model && hold.model == *candidate.model && !is_served;
+            applies && !hold.is_server_changed(candidate) && !hold.is_model_changed(candidate)
+        });
+        let mut objections: Vec<Objection> = holds
+            .map(|hold| Objection {
+                kind: ObjectionKind::RolledBack(hold.rollback.revision_ref()),
+                message: hold.describe(candidate),
+            })
+            .collect();
+
+        // The weights stay out by themselves too: under another name, or after their hold was lifted
+        // for other weights.
+        for rollback in self.open_rollbacks(project, root).filter(|_| !is_served) {
+            let kind = ObjectionKind::RolledBack(rollback.revision_ref());
+            let has_new_server = self.holds_in(project).any(|hold| {
+                (&hold.rollback.deployment, hold.root) == (&rollback.deployment, root)
+                    && hold.is_server_changed(candidate)
+            });
+            if !has_new_server && objections.iter().all(|objection| objection.kind != kind) {
+                let message = self.describe_model_rollback(project, rollback);
+                objections.extend(message.map(|message| Objection { kind, message }));
+            }
+        }
+        objections
+    }
+
+    /// Returns the sources of a revision's model and of its server.
+    fn revision_sources(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> Option<(&SourceSet, &SourceSet)> {
+        let sources = self.release_of(&deployment.project, revision)?.sources.as_ref()?;
+        Some((&sources.model, &sources.servers.get(&deployment.name)?.sources))
+    }
+
+    /// Keeps out the sources in which `bad` differs from `good`, or all of them without a `good`.
+    pub(super) fn add_hold(
+        &mut self,
+        deployment: &Deployment,
+        (bad, good): (&Revision, Option<&Revision>),
+        rollback: ModelRollback,
+    ) {
+        let (root, restored_root) = (bad.spec.model_root, good.map(|good| good.spec.model_root));
+        let is_other_model = restored_root != Some(root);
+
+        let none = SourceSet::default();
+        let good_sources =
+            good.map_or(Some((&none, &none)), |good| self.revision_sources(deployment, good));
+        let (mut model_suspects, mut server_suspects) =
+            <(SuspectSources, SuspectSources)>::default();
+        if let Some(((bad_model, bad_server), (good_model, good_server))) =
+            self.revision_sources(deployment, bad).zip(good_sources)
+        {
+            server_suspects = SuspectSources::between(bad_server, good_server);
+            if is_other_model {
+                model_suspects = SuspectSources::between(bad_model, good_model);
+            }
+        }
+
+        // A rollback to `bad` from a revision with the same sources had nothing to suspect.
+        let sources = self.revision_sources(deployment, bad);
+        let replaced = self.holds_in(&deployment.project).filter(|hold| {
+            let revision = deployment.revision(hold.rollback.revision);
+            (&hold.rollback.deployment, hold.restored_root) == (&deployment.name, Some(root))
+                && sources.is_some()
+                && revision.and_then(|revision| self.revision_sources(deployment, revision))
+                    == sources
+        });
+        for revision in Vec::from_iter(replaced.map(|hold| hold.rollback.revision_ref())) {
+            self.releases.holds.remove_mut(&(deployment.project.clone(), revision));
+        }
+
+        self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
+        let key = (deployment.project.clone(), rollback.revision_ref());
+        let hold = RollbackHold {
+            rollback,
+            model: bad.spec.model.clone(),
+            version: bad.spec.model_version,
+            root,
+            restored_root,
+            blames_model: is_other_model
+                && (!model_suspects.is_empty() || server_suspects.is_empty()),
+            model_suspects,
+            server_suspects,
+        };
+        self.releases.holds.insert_mut(key, Arc::new(hold));
+    }
+
+    /// Records the `cause` of a rollback with the revision's release, or removes it.
+    pub(super) fn mark_release_rolled_back(
+        &mut self,
+        deployment: &Deployment,
+        revision: &Revision,
+        cause: Option<&str>,
+    ) {
+        let key = revision.release_key(&deployment.project);
+        let Some(release) = key.and_then(|key| self.release_mut(&key)) else { return };
+        match cause {
+            Some(cause) => release.rollbacks.insert(deployment.name.clone(), cause.to_owned()),
+            None => release.rollbacks.remove(&deployment.name),
+        };
+    }
+
+    /// Lifts the holds on the release of `revision`, which a person has asked to serve again.
+    pub(super) fn lift_holds_on(&mut self, deployment: &Deployment, revision: &Revision) {
+        let project = &deployment.project;
+        let same_release = (deployment.revisions.iter())
+            .filter(|other| other.release_key(project) == revision.release_key(project));
+        for other in same_release {
+            self.releases
+                .holds
+                .remove_mut(&(project.clone(), (deployment.name.clone(), other.number)));
+        }
+        self.mark_release_rolled_back(deployment, revision, None);
+    }
+
+    /// Lifts the rollbacks that an approver of the model `root` was shown, and no others.
+    pub(super) fn lift_rollbacks(
+        &mut self,
+        project: &ProjectName,
+        root: Digest,
+        approved: &[ObjectionKind],
+    ) {
+        for objection in approved {
+            if let ObjectionKind::RolledBack(revision) = objection {
+                self.releases.holds.remove_mut(&(project.clone(), revision.clone()));
+                self.forget_model_rollback(project, root, revision);
+            }
+        }
+    }
+
+    /// Clears the model in the holds that `is_cleared` selects. Their servers stay out.
+    pub(super) fn stop_blaming_model(
+        &mut self,
+        project: &ProjectName,
+        is_cleared: impl Fn(&RollbackHold) -> bool,
+    ) {
+        let cleared = self.holds_in(project).filter(|hold| hold.blames_model && is_cleared(hold));
+        for hold in cleared.cloned().collect::<Vec<_>>() {
+            let key = (project.clone(), hold.rollback.revision_ref());
+            if hold.server_suspects.is_empty() {
+                self.releases.holds.remove_mut(&key);
+            } else {
+                let model_suspects = SuspectSources::default();
+                let hold = RollbackHold { blames_model: false, model_suspects, ..hold };
+                self.releases.holds.insert_mut(key, Arc::new(hold));
+            }
+        }
+    }
+
+    /// Clears the model of a revision that now serves it with a corrected server.
+    pub(super) fn clear_model_of(&mut self, deployment: &Deployment, revision: &Revision) {
+        let (project, spec) = (&deployment.project, &revision.spec);
+        let sources = self.release_of(project, revision).and_then(|it| it.sources.clone());
+        let candidate = Candidate {
+            project,
+            model: &spec.model,
+            root: spec.model_root,
+            sources: sources.as_deref(),
+        };
+
+        self.stop_blaming_model(project, |hold| {
+            revision.task.is_some()
+                && hold.rollback.deployment == deployment.name
+                && hold.is_server_changed(candidate)
+                && !hold.is_model_changed(candidate)
+        });
+    }
+
+    /// Rolls back the revisions just before the serving one that have its sources, so that the
+    /// rollback that follows lands on the last release that differs. Does nothing without one.
+    pub(super) fn skip_alike_revisions(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (project, name): (&ProjectName, &DeploymentName),
+        (by, reason): (&str, &str),
+    ) {
+        let Some(deployment) = self.deployment(project, name).cloned() else { return };
+        let (Some(bad), None) = (deployment.standing(), deployment.rolling()) else { return };
+        let Some((bad_model, bad_server)) = self.revision_sources(&deployment, bad) else { return };
+
+        let earlier: Vec<&Revision> = (deployment.current().iter().rev())
+            .filter(|other| other.number < bad.number && other.state.has_served())
+            .filter(|other| !self.has_rolled_back_model(&deployment, other))
+            .collect();
+        let differs = |other: &&Revision| {
+            other.spec.for_restart() != bad.spec.for_restart()
+                && self.revision_sources(&deployment, other).is_none_or(|(model, server)| {
+                    server != bad_server
+                        || other.spec.model_root != bad.spec.model_root && model != bad_model
+                })
+        };
+        let Some(position) = earlier.iter().position(differs) else { return };
+
+        for alike in earlier.iter().take(position) {
+            let cause = rollback_cause(by, reason);
+            self.record_rolled_back_weights(
+                &deployment,
+                (alike, earlier.get(position).copied()),
+                &cause,
+            );
+            self.mark_release_rolled_back(&deployment, alike, Some(&cause));
+            if alike.state == RevisionState::Warm {
+                let why =
+                    format!("it has the sources of revision {}, which was rolled back", bad.number);
+                self.set_revision_state(
+                    ctx,
+                    project,
+                    name,
+                    alike.number,
+                    RevisionState::Retired,
+                    &why,
+                );
+                self.stop_replicas(ctx, project, name, alike.number, &why);
+            }
+        }
+    }
+}
+
+/// Formats [`ModelRollback::cause`].
+pub(super) fn rollback_cause(by: &str, reason: &str) -> String {
+    match reason.trim() {
+        "" => format!("by {by}"),
+        reason => format!("by {by}: {reason}"),
+    }
+}

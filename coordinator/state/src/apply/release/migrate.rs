@@ -1,0 +1,237 @@
+//! Derives the release policy's records from a state of version 4.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_types::{AliasName, RunName, TimestampMs};
+
+use super::alias_targets::AliasWrite;
+use super::rolled_back_model::predecessor;
+use crate::entity::{
+    AliasTarget, Deployment, Model, ModelRollback, Release, ReleaseOutcome, Revision,
+    RevisionRelease, RevisionState, Run, RunOrigin, TaskState, promoted_alias,
+};
+use crate::state::{ApplyContext, State};
+
+impl State {
+    pub(in crate::apply) fn start_release_policy(&mut self, ctx: &mut ApplyContext) {
+        let deployments = self.deployments.clone();
+        let mut revisions: Vec<_> = (deployments.values())
+            .flat_map(|deployment| deployment.revisions.iter().map(move |it| (deployment, it)))
+            .collect();
+        revisions.sort_by_key(|(_, revision)| revision.created_at);
+        for (deployment, revision) in revisions {
+            self.migrate_revision(deployment, revision);
+        }
+        for deployment in self.deployments.clone().values() {
+            self.migrate_rollbacks(deployment);
+        }
+
+        for model in self.models.clone().values() {
+            for alias in model.aliases.keys() {
+                self.migrate_alias(ctx, model, alias);
+            }
+        }
+
+        let runs = self.runs.clone();
+        let unfinished =
+            runs.values().filter(|run| !run.state.is_final() && run.policy.no_promote.is_none());
+        for run in unfinished {
+            self.migrate_run(ctx, run);
+        }
+    }
+
+    /// Returns the origin of a run that may have been archived.
+    fn earlier_origin(&self, release: &Release) -> Option<Arc<RunOrigin>> {
+        let archived = |run: &RunName| RunOrigin {
+            run: run.clone(),
+            submission: 0,
+            commit: release.commit.clone(),
+            ancestry: Default::default(),
+            datasets: Default::default(),
+        };
+        let origin = self.run_of_release(release).map(|run| run.origin());
+        origin.or_else(|| release.run.as_ref().map(archived)).map(Arc::new)
+    }
+
+    /// Returns the release of a version by `run`, or else by any run, or else a new one.
+    fn earlier_release(
+        &self,
+        model: &Model,
+        reference: ModelRef,
+        (number, at): (u64, TimestampMs),
+        run: Option<&RunName>,
+    ) -> Option<Release> {
+        let existing = self.releases_of(&model.project, &model.name).find(|release| {
+            (&release.model, release.version) == (&reference, Some(number))
+                && (run.is_none() || release.run.as_ref() == run)
+        });
+        if let Some(existing) = existing {
+            return Some(existing.clone());
+        }
+
+        let version = model.version(number)?;
+        let mut release = self.next_release(&model.project, reference, version, &version.principal);
+        release.created_at = at;
+        release.run = run.or_else(|| version.gate.as_ref()?.run()).cloned();
+        release.approvers.extend(version.approver.clone());
+        if let Some(run) = self.run_of_release(&release) {
+            let mut stages = run.pipeline.stages.iter();
+            let gate = stages.rfind(|stage| promoted_alias(stage).as_ref() == Some(&release.model));
+            release.gate = gate.and_then(|gate| {
+                Some((gate.name.clone(), self.result_task(run, &gate.name)?.gate.as_ref()?.verdict))
+            });
+            release.commit.clone_from(&run.git.commit);
+        }
+        Some(release)
+    }
+
+    fn migrate_revision(&mut self, deployment: &Deployment, revision: &Revision) -> Option<()> {
+        let (project, spec) = (&deployment.project, &revision.spec);
+        let run = revision.task.as_ref().and_then(|task| task.run());
+        let version = (spec.model_version, revision.created_at);
+        let mut release = self.earlier_release(
+            self.model(project, &spec.model)?,
+            spec.reference(),
+            version,
+            run,
+        )?;
+        release.deployments.insert(deployment.name.clone());
+
+        let run = run.and_then(|run| self.run(project, run)).cloned();
+        let stage =
+            run.as_ref().and_then(|run| Some((run, run.stage_of(revision.task.as_ref()?)?)));
+        let record = RevisionRelease {
+            number: release.number,
+            origin: self.earlier_origin(&release),
+            code: None,
+            is_staging: stage.is_some_and(|(run, stage)| {
+                !run.release_stages(&release.model, Some(stage)).is_empty()
+            }),
+        };
+
+        self.store_release(release);
+        let entity = self.deployment_mut(project, &deployment.name).ok()?;
+        entity.revision_mut(revision.number)?.release = Some(record);
+        if let Some((run, stage)) = stage
+            && revision.number > deployment.removed
+        {
+            self.record_required_approval(run, stage, &deployment.name).ok()?;
+        }
+        Some(())
+    }
+
+    /// Marks the rolled-back releases, and holds those after which no run has deployed.
+    fn migrate_rollbacks(&mut self, deployment: &Deployment) {
+        for bad in deployment.current() {
+            if bad.state != RevisionState::RolledBack && deployment.leaving != Some(bad.number) {
+                continue;
+            }
+
+            let key = (deployment.name.clone(), bad.number);
+            let recorded = (self.open_rollbacks(&deployment.project, bad.spec.model_root))
+                .find(|rollback| rollback.revision_ref() == key)
+                .cloned();
+            let was_allowed = recorded.is_none()
+                && predecessor(deployment, bad)
+                    .is_none_or(|it| it.spec.model_root != bad.spec.model_root);
+            let rollback = recorded.unwrap_or_else(|| {
+                let age = self.clock.elapsed.0.saturating_sub(bad.since.0);
+                let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
+                ModelRollback::new(key.0, key.1, at, format!("({})", bad.reason))
+            });
+
+            let has_successor = deployment.current().iter().any(|later| {
+                later.number > bad.number
+                    && !deployment.is_restart(later)
+                    && (later.state.has_served() || later.state.is_rolling())
+            });
+            if was_allowed || has_successor {
+                self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
+            } else {
+                self.add_hold(deployment, (bad, predecessor(deployment, bad)), rollback);
+            }
+        }
+    }
+
+    fn migrate_alias(
+        &mut self,
+        ctx: &mut ApplyContext,
+        model: &Model,
+        name: &AliasName,
+    ) -> Option<()> {
+        let (key, alias) = ((&model.project, &model.name, name), model.aliases.get(name)?);
+        let mut targets = alias.targets();
+        let target = targets.settled.as_mut()?;
+
+        let reference = ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) };
+        let release = self.earlier_release(model, reference, (target.version, target.at), None)?;
+        if !target.by_hand {
+            target.origin = self.earlier_origin(&release);
+        }
+        target.release = Some(self.store_release(release).2);
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, by: String::new(), is_explicit: false, causes: None },
+        );
+
+        let mut versions =
+            model.version(alias.version).into_iter().chain(model.versions.iter().rev());
+        let gate_run = versions.find_map(|version| version.gate.as_ref()?.run())?;
+        alias.protected.then(|| self.protect_alias(key, &gate_run.pipeline))
+    }
+
+    /// Opens the releases of a run that is between a gate and production.
+    fn migrate_run(&mut self, ctx: &mut ApplyContext, run: &Run) {
+        self.releases.asking_runs.insert_mut((run.project.clone(), run.name.clone()));
+
+        for (stage, deploy) in
+            run.deploy_stages().filter(|(stage, _)| !run.stage_state(stage).is_final())
+        {
+            let Ok(model) = self.stage_model(run, stage, &deploy.model) else { continue };
+            let release = self.releases_of(&run.project, &deploy.model.name).find(|release| {
+                release.belongs_to(run)
+                    && release.model == deploy.model
+                    && release.root == model.version.root
+            });
+            let is_under_way = model.gate.is_some() || run.stage_state(stage) == TaskState::Active;
+            let Some(mut release) = release.filter(|_| is_under_way).cloned() else { continue };
+
+            release.outcome = ReleaseOutcome::Open;
+            release.deployments.insert(deploy.name.clone());
+            self.make_move_pending(ctx, run, &release);
+            self.releases.open.insert_mut(release.key());
+            self.store_release(release);
+        }
+    }
+
+    /// Turns the final move of an open release into a pending one, which returns to what production serves.
+    fn make_move_pending(
+        &mut self,
+        ctx: &mut ApplyContext,
+        run: &Run,
+        release: &Release,
+    ) -> Option<()> {
+        let (key, _) = release.alias_key().zip(release.gate.as_ref())?;
+        let (_, production) = run.release_stages(&release.model, None).pop()?;
+        let serving = self.deployment(&run.project, &production.name)?.standing()?;
+        let mut targets = self.targets_of(key);
+        let own = targets
+            .settled
+            .take()
+            .filter(|it| it.release == Some(release.number) && !it.by_hand)?;
+        if serving.spec.model != release.model.name {
+            return None;
+        }
+
+        targets.settled = Some(AliasTarget::of_revision(serving, serving.created_at));
+        targets.pending.push(own);
+        self.write_alias(
+            ctx,
+            key,
+            AliasWrite { targets, by: String::new(), is_explicit: false, causes: None },
+        );
+        Some(())
+    }
+}

@@ -1,0 +1,417 @@
+//! The release policy: whether a cause may move an alias or change what a deployment serves.
+//!
+//! These functions only decide. Their callers carry the decision out.
+
+use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
+use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
+
+use super::hold::Candidate;
+use crate::entity::{
+    GateDecision, GateVerdict, Objection, ObjectionKind, ReleaseOutcome, ReleaseSources,
+    RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet, promoted_alias,
+};
+use crate::error::CommandError;
+use crate::state::State;
+
+/// A requested move of an alias.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct AliasChange<'a> {
+    pub(super) project: &'a ProjectName,
+    pub(super) model: &'a ModelName,
+    pub(super) alias: &'a AliasName,
+    /// The model to point to, or `None` to remove the alias.
+    pub(super) root: Option<Digest>,
+}
+
+impl AliasChange<'_> {
+    pub(super) fn reference(&self) -> ModelRef {
+        ModelRef { name: self.model.clone(), at: ModelAt::Alias(self.alias.clone()) }
+    }
+}
+
+/// What asks to move an alias.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum AliasCause<'a> {
+    /// A gate that has passed or is being approved, also in a retry.
+    Gate { run: &'a Run, gate: &'a Gate, verdict: GateVerdict, sources: Option<&'a ReleaseSources> },
+    /// A person, through the CLI or MLflow.
+    Person,
+    /// An admin who gave a reason.
+    Override,
+    /// A stage's MLflow call.
+    Stage(&'a Run),
+}
+
+/// What asks a deployment to serve a revision.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum ServeCause<'a> {
+    /// A deploy stage, also after an approval or in a retry.
+    DeployStage {
+        run: &'a Run,
+        stage: &'a Stage,
+        deploy: &'a Deploy,
+        sources: Option<&'a ReleaseSources>,
+    },
+    /// The deployment's alias, which a person has moved.
+    FollowedAlias,
+    /// A rollback by a person, a gateway or an alarm. It is exempt from age and approval.
+    Rollback,
+}
+
+/// The policy's answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Ruling {
+    Allow,
+    /// A person must approve it first.
+    Ask(Vec<Objection>),
+    /// The change is not made, for this reason, and its run goes on.
+    Skip(String),
+    /// The change is an error. The text has the cause and the remedy.
+    Refuse(String),
+}
+
+impl Ruling {
+    fn unless(objections: Vec<Objection>) -> Self {
+        if objections.is_empty() { Self::Allow } else { Self::Ask(objections) }
+    }
+}
+
+impl State {
+    /// Decides whether `cause` may move an alias.
+    pub(super) fn may_move_alias(&self, change: AliasChange<'_>, cause: AliasCause<'_>) -> Ruling {
+        let (project, name) = (change.project, change.reference());
+        let alias = self.alias(project, change.model, change.alias);
+        let is_protected = alias.is_some_and(|alias| alias.protected);
+        let rollback = change.root.and_then(|root| self.describe_rollback(project, root, &[]));
+
+        match cause {
+            AliasCause::Override => Ruling::Allow,
+            AliasCause::Person => match rollback {
+                Some(rollback) => Ruling::Refuse(format!(
+                    "cannot set {name}: {rollback}; an admin can allow the model again with \
+                     `--override-reason TEXT`"
+                )),
+                None if is_protected => Ruling::Refuse(format!(
+                    "{name} is protected: only its gate or a rollback can move it; an admin can \
+                     override this by giving a reason"
+                )),
+                None => Ruling::Allow,
+            },
+            AliasCause::Stage(run) => {
+                let mut gated = run.pipeline.stages.iter().filter_map(promoted_alias);
+                if is_protected
+                    || gated.any(|gated| gated == name)
+                    || run.policy.omitted_promotions.contains(&name)
+                {
+                    return Ruling::Skip("only a gate moves this alias".to_owned());
+                }
+                if let Err(reason) = self.check_may_change_registry(run, Role::Operator) {
+                    return Ruling::Refuse(reason);
+                }
+
+                let holder = alias.and_then(|alias| alias.targets().settled?.origin);
+                let newer =
+                    holder.and_then(|holder| self.describe_newer(project, &run.origin(), &holder));
+                let newer = newer.map(|newer| format!("it was set by {newer}"));
+                rollback.or(newer).map_or(Ruling::Allow, Ruling::Skip)
+            }
+            AliasCause::Gate { run, gate, verdict, sources } => {
+                let Some(root) = change.root else { return Ruling::Allow };
+                let settled = alias.and_then(|alias| alias.targets().settled);
+                let holder = settled.as_ref().and_then(|target| target.origin.as_deref());
+                let is_champion = self.model_at(project, &name).is_some_and(|now| now.root == root);
+                let mut objections = match self.rule_on_age(run, &name.to_string(), holder) {
+                    // Nothing moves. Whether the server may change is up to the deploy stage.
+                    _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
+                        return Ruling::Allow;
+                    }
+                    Ok(objections) => objections,
+                    Err(reason) => return Ruling::Skip(reason),
+                };
+
+                let owner = alias.and_then(|alias| alias.owner.as_ref());
+                if let Some(owner) = owner.filter(|owner| **owner != run.name.pipeline)
+                    && !(verdict == GateVerdict::Pass && compares_with(gate, &name))
+                {
+                    let message = format!(
+                        "{name} belongs to pipeline {owner}, and this gate has not passed a \
+                         comparison with it"
+                    );
+                    objections.push(Objection { kind: ObjectionKind::NotCompared, message });
+                }
+
+                let candidate = Candidate { project, model: change.model, root, sources };
+                objections.extend(self.rollback_objections(candidate, None));
+                Ruling::unless(objections)
+            }
+        }
+    }
+
+    /// Decides whether `cause` may make the deployment `name` serve `spec`.
+    pub(super) fn may_serve(
+        &self,
+        (project, name): (&ProjectName, &DeploymentName),
+        spec: &RevisionSpec,
+        cause: ServeCause<'_>,
+    ) -> Ruling {
+        let deployment = self.deployment(project, name);
+
+        match cause {
+            ServeCause::Rollback => {
+                if !self.is_kept_out_of((project, name), spec.model_root) {
+                    return Ruling::Allow;
+                }
+                let rollback = self.describe_rollback(project, spec.model_root, &[]);
+                rollback.map_or(Ruling::Allow, Ruling::Refuse)
+            }
+            ServeCause::FollowedAlias => {
+                if let Err(reason) = self.check_not_rolled_back((project, name), spec, &[]) {
+                    return Ruling::Refuse(reason);
+                }
+
+                let required =
+                    deployment.and_then(|deployment| self.missing_follow_approval(deployment));
+                Ruling::unless(required.iter().map(|required| unapproved(name, required)).collect())
+            }
+            ServeCause::DeployStage { run, stage, deploy, sources } => {
+                let mut objections = Vec::new();
+                for holder in deployment.iter().flat_map(|deployment| self.origins_in(deployment)) {
+                    match self.rule_on_age(run, name.as_str(), Some(holder)) {
+                        Ok(found) => objections.extend(found),
+                        Err(reason) => return Ruling::Skip(reason),
+                    }
+                }
+                if let Err(reason) = self.check_deploy_stage(run, stage, deploy) {
+                    return Ruling::Refuse(reason);
+                }
+                if let Some(reason) = self.describe_replaced_staging(run, stage) {
+                    return Ruling::Skip(reason);
+                }
+
+                let required = self.required_approvals((project, name), Some(run));
+                let missing = required.iter().filter(|required| !meets(run, stage, required));
+                objections.extend(
+                    missing
+                        .max_by_key(|required| required.role)
+                        .map(|required| unapproved(name, required)),
+                );
+                let approved = run.approved_objections(stage);
+                objections.retain(|found| approved.iter().all(|other| other.kind != found.kind));
+
+                let candidate =
+                    Candidate { project, model: &spec.model, root: spec.model_root, sources };
+                let approved =
+                    self.approved_objections(run, run.upstream(stage).into_iter().chain([stage]));
+                let rollbacks = self.rollback_objections(candidate, Some(name)).into_iter();
+                objections.extend(rollbacks.filter(|found| !approved.contains(&found.kind)));
+                Ruling::unless(objections)
+            }
+        }
+    }
+
+    /// Returns an objection if `run` is older than `holder`, which has `target` now.
+    ///
+    /// # Errors
+    /// Fails if no person can have meant to replace the newer release.
+    pub(super) fn rule_on_age(
+        &self,
+        run: &Run,
+        target: &str,
+        holder: Option<&RunOrigin>,
+    ) -> Result<Vec<Objection>, String> {
+        let Some((holder, newer)) = holder.and_then(|holder| {
+            Some((holder, self.describe_newer(&run.project, &run.origin(), holder)?))
+        }) else {
+            return Ok(Vec::new());
+        };
+
+        let message = format!("{target} has the release of {newer}");
+        let is_by_hand = run.policy.trigger.is_none() && run.policy.firing.is_none();
+        if !is_by_hand || run.policy.submission <= holder.submission {
+            return Err(message);
+        }
+
+        // One approval covers the alias and all deployments, as they were when it was asked for.
+        let is_approved = (self.approved_objections(run, &run.pipeline.stages).iter()).any(
+            |kind| matches!(kind, ObjectionKind::Older(newest) if *newest >= holder.submission),
+        );
+        let objection = Objection { kind: ObjectionKind::Older(holder.submission), message };
+        Ok(if is_approved { Vec::new() } else { vec![objection] })
+    }
+
+    /// Returns the objections that a person has approved at these gates and deploy stages.
+    pub(super) fn approved_objections<'a>(
+        &self,
+        run: &Run,
+        stages: impl IntoIterator<Item = &'a Stage>,
+    ) -> Vec<ObjectionKind> {
+        let mut kinds = Vec::new();
+        for stage in stages {
+            let gate = self.result_task(run, &stage.name).and_then(|task| task.gate.as_deref());
+            let gate = gate.filter(|gate| gate.decision == GateDecision::Approved);
+            let objections =
+                gate.iter().flat_map(|gate| &gate.objections).chain(run.approved_objections(stage));
+            kinds.extend(objections.map(|objection| objection.kind.clone()));
+        }
+        kinds
+    }
+
+    /// Returns the approvals that a release of `run`, or a moved alias, needs for a deployment. Those
+    /// of runs on their way there count too, or naming such a run's model would go round them.
+    pub(super) fn required_approvals(
+        &self,
+        (project, name): (&ProjectName, &DeploymentName),
+        run: Option<&Run>,
+    ) -> Vec<RequiredApproval> {
+        // A whole run of the same pipeline shows what its file requires now.
+        let own_pipeline = run.filter(|run| !run.policy.is_partial).map(|run| &run.name.pipeline);
+        let runs = self.releasing_runs();
+        let others = runs.iter().filter(|other| {
+            other.project == *project && Some(&other.name.pipeline) != own_pipeline
+        });
+
+        let upcoming = others.flat_map(|other| {
+            let stages = other.deploy_stages().filter(|(_, deploy)| deploy.name == *name);
+            stages.filter_map(|(stage, _)| other.approval_before(stage))
+        });
+        upcoming
+            .chain(
+                self.deployment(project, name).and_then(|deployment| deployment.approval.clone()),
+            )
+            .collect()
+    }
+
+    /// Returns the objection with which a gate waits instead of rejecting, if its commit goes back
+    /// from the champion to the model of an earlier release.
+    pub(super) fn restored_release(
+        &self,
+        run: &Run,
+        change: AliasChange<'_>,
+        sources: &ReleaseSources,
+    ) -> Option<Objection> {
+        let champion = self.alias(change.project, change.model, change.alias)?.targets().settled?;
+        let champion_root =
+            self.model(change.project, change.model)?.version(champion.version)?.root;
+        let holder = champion.origin?;
+        let is_later_commit = run.origin().descends_from(&holder);
+        let is_earlier_commit_by_hand = holder.descends_from(&run.origin())
+            && run.policy.no_promote.is_none()
+            && self.rule_on_age(run, "", Some(&holder)).is_ok();
+        if Some(champion_root) == change.root || !(is_later_commit || is_earlier_commit_by_hand) {
+            return None;
+        }
+
+        // A candidate that is just as like the champion only trains that again.
+        let champion_sources = self.known_sources(change.project, change.model, champion_root);
+        let is_restored = |earlier: &ReleaseSources| {
+            [SourceSet::has_same_code_and_data, SourceSet::has_same_code].iter().any(|is_same| {
+                is_same(&earlier.model, &sources.model)
+                    && !champion_sources
+                        .is_some_and(|champion| is_same(&champion.model, &sources.model))
+            })
+        };
+        let restored = self.releases_of(change.project, change.model).find(|release| {
+            release.model == change.reference()
+                && release.outcome == ReleaseOutcome::Released
+                && release.rollbacks.is_empty()
+                && (Some(release.root) == change.root
+                    || release.sources.as_deref().is_some_and(is_restored))
+        })?;
+
+        let message = format!(
+            "the model did not pass, but this commit restores {}@{}, which was live before",
+            change.model, restored.version?
+        );
+        Some(Objection { kind: ObjectionKind::Restores, message })
+    }
+
+    /// Refuses to retry a repository's release once a newer commit has started, unless that commit
+    /// superseded it and may itself have failed.
+    pub(in crate::apply) fn check_may_retry(
+        &self,
+        project: &ProjectName,
+        run: &RunName,
+        policy: &RunPolicy,
+    ) -> Result<(), CommandError> {
+        let Some(trigger) = policy.release() else { return Ok(()) };
+
+        let repository = self.repository(project, &trigger.repository);
+        match repository.and_then(|repository| repository.releases.get(&trigger.release_line())) {
+            Some((newer, commit)) if *commit != trigger.commit && !policy.was_superseded => {
+                Err(CommandError::precondition(format!(
+                    "cannot retry {run}: {newer} has started for a newer commit, and an older commit \
+                     is never released after a newer one; retry {newer}, or use `runyard rollback`"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that the run's owner may still promote and deploy.
+    ///
+    /// # Errors
+    /// Returns a message that says what the owner lacks and how to proceed.
+    pub fn check_may_release(&self, run: &Run) -> Result<(), String> {
+        if let Some(reason) = &run.policy.no_promote {
+            return Err(format!("the run may not promote or deploy: {reason}"));
+        }
+        self.check_owner_has_role(run, Role::Operator).map_err(|lacks| {
+            format!("{lacks}; an operator can resume it with `runyard retry {}`", run.name)
+        })
+    }
+
+    /// Checks that the run's stages may make a change to the registry that needs `role`.
+    ///
+    /// # Errors
+    /// Returns the cause and the remedy.
+    pub fn check_may_change_registry(&self, run: &Run, role: Role) -> Result<(), String> {
+        if let Some(reason) = &run.policy.no_promote {
+            return Err(format!(
+                "run {} may not change the model registry: {reason}. Register the model with an \
+                 output's `register:`, which such runs skip, or catch this MlflowException",
+                run.name
+            ));
+        }
+        self.check_owner_has_role(run, role)
+    }
+}
+
+/// Returns the role that may approve all of `objections`.
+pub(super) fn approver_role(objections: &[Objection]) -> ApproverRole {
+    let roles = objections.iter().map(|objection| match objection.kind {
+        ObjectionKind::Unapproved(role) => role,
+        ObjectionKind::RolledBack(_)
+        | ObjectionKind::Older(_)
+        | ObjectionKind::NotCompared
+        | ObjectionKind::Restores => ApproverRole::Operator,
+    });
+    roles.max().unwrap_or(ApproverRole::Operator)
+}
+
+/// Returns whether the gate rejects a model that is worse than `alias`.
+fn compares_with(gate: &Gate, alias: &ModelRef) -> bool {
+    gate.against.as_ref().is_some_and(|against| against.model == *alias)
+        && gate
+            .checks
+            .values()
+            .any(|check| check.margin.is_some() && check.on_fail == OnFail::Reject)
+}
+
+/// Returns whether a deploy stage has had the required approval, or its file has dropped it.
+pub(super) fn meets(run: &Run, stage: &Stage, required: &RequiredApproval) -> bool {
+    run.upstream(stage).into_iter().chain([stage]).any(|stage| {
+        let is_approving_stage =
+            (&run.name.pipeline, &stage.name) == (&required.pipeline, &required.stage);
+        is_approving_stage || stage.approval >= Some(required.role) && !run.is_turned_off(stage)
+    })
+}
+
+fn unapproved(deployment: &DeploymentName, required: &RequiredApproval) -> Objection {
+    let RequiredApproval { role, pipeline, stage } = required;
+    let message = format!(
+        "releases to {deployment} need approval, because stage {stage} of pipeline {pipeline} has \
+         `approval: {}`",
+        role.as_str()
+    );
+    Objection { kind: ObjectionKind::Unapproved(*role), message }
+}

@@ -1,0 +1,217 @@
+//! Registers the model that a gate has passed, and moves the gate's alias to it.
+
+use std::sync::Arc;
+
+use runyard_pipeline::{RegisterAs, StageKind};
+use runyard_types::{Digest, ModelName, Parent, ProjectName, StageName, TaskKey};
+
+use super::alias_targets::AliasWrite;
+use crate::command::Promotion;
+use crate::entity::{
+    AliasTarget, AliasTargets, Ancestor, Model, ModelVersion, ReleaseKey, ResolvedSource, Run,
+    TaskState,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, State};
+
+impl State {
+    /// Promotes the model of a gate that has passed or was approved. Returns a suffix for the gate's
+    /// summary if the alias does not move. There is no `release` before state version 5.
+    pub(super) fn promote(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (run, gate): (&Run, &TaskKey),
+        promotion: &Promotion,
+        release: Option<&ReleaseKey>,
+    ) -> Option<String> {
+        let Promotion { model, alias, root, .. } = promotion;
+        let key = (&run.project, model, alias);
+        let before = self.targets_of(key);
+
+        // A run that was restored from the cache causes no new version.
+        let mut versions = before.pending.iter().rev().chain(&before.settled).map(|it| it.version);
+        let existing =
+            versions.find(|number| self.root_of(&run.project, model, *number) == Some(*root));
+        let of_earlier_try = || {
+            let mut versions = self.model(&run.project, model)?.versions.iter().rev();
+            let own = versions
+                .find(|version| version.root == *root && version.gate.as_ref() == Some(gate));
+            release.and(own).map(|version| version.number)
+        };
+        let version = existing
+            .or_else(of_earlier_try)
+            .unwrap_or_else(|| self.register_promoted_version(ctx, (run, gate), promotion));
+        self.record_registrar(run, &RegisterAs::Model(model.clone()));
+
+        if let Some(release) = release.and_then(|key| self.release_mut(key)) {
+            release.version = Some(version);
+            let release = release.clone();
+            self.add_pending_move(ctx, run, &release);
+        } else if existing.is_none() {
+            let target = AliasTarget {
+                version,
+                at: self.clock.wall,
+                by_hand: false,
+                release: None,
+                origin: None,
+            };
+            let targets = AliasTargets { settled: Some(target), pending: Vec::new() };
+            let (by, causes) = (format!("gate {gate}"), Some(run.causes()));
+            self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: true, causes });
+        }
+        self.protect_alias(key, &run.name.pipeline);
+
+        if before.current().is_some_and(|champion| champion.version == version) {
+            return Some(format!("; it is {model}@{alias} already (version {version})"));
+        }
+        let after = self.targets_of(key);
+        let holder =
+            after.current().filter(|champion| champion.version != version)?.origin.as_ref()?;
+        let newer = self.describe_newer(&run.project, &run.origin(), holder);
+        let reason =
+            format!("it has the release of {}", newer.unwrap_or_else(|| holder.run.to_string()));
+        let suffix =
+            format!("; registered as {model}@{version}, but {model}@{alias} stays: {reason}");
+        self.task_mut(gate).ok()?.gate.as_mut()?.not_promoted =
+            Some(format!("{model}@{alias} stays: {reason}"));
+        Some(suffix)
+    }
+
+    fn register_promoted_version(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (run, gate): (&Run, &TaskKey),
+        promotion: &Promotion,
+    ) -> u64 {
+        let key = (run.project.clone(), promotion.model.clone());
+        let mut model = self.model_or_new(&key);
+        let outdated = self.newer_registrar(run, &RegisterAs::Model(model.name.clone())).is_some();
+        let number = self.registered_by_own_run(&model, promotion).unwrap_or_else(|| {
+            let number = model.versions.len() as u64 + 1;
+            let version = self.model_version_of(&promotion.from, promotion.root);
+            model.versions.push_back_mut(ModelVersion { number, outdated, ..version });
+            number
+        });
+
+        let outcome = self.tasks.get(gate).and_then(|task| task.gate.as_ref());
+        if let Some((version, outcome)) = model.version_mut(number).zip(outcome) {
+            (version.gate, version.gate_record) = (Some(gate.clone()), Some(outcome.record));
+            version.approver.clone_from(&outcome.approver);
+        }
+        self.models.insert_mut(key, Arc::new(model));
+
+        let (model, task) = (promotion.model.clone(), promotion.from.clone());
+        self.emit(
+            ctx,
+            Some(&run.project),
+            EventKind::VersionRegistered { model, version: number, task },
+        );
+        number
+    }
+
+    /// Returns whether the gate that has just passed this version leaves its alias to a newer release.
+    pub(in crate::apply) fn is_promotion_overtaken(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        version: u64,
+    ) -> Option<bool> {
+        let gate = self.model(project, model)?.version(version)?.gate.as_ref()?;
+        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
+        let targets = self.targets_of((project, model, &definition.promote.as_ref()?.alias));
+        let holder = targets.current()?.origin.as_deref();
+        Some(self.rule_on_age(self.run_of(gate).ok()?, "", holder).is_err())
+    }
+
+    /// Returns why the gate's run may not promote, if so.
+    fn no_promote(&self, gate: &TaskKey) -> Option<&String> {
+        self.run(&gate.project, gate.run()?)?.policy.no_promote.as_ref()
+    }
+
+    /// Formats the suffix of a gate's summary for a promotion that its run may not make.
+    pub(super) fn promotion_skipped_suffix(&self, gate: &TaskKey) -> Option<String> {
+        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
+        let (promote, reason) = (definition.promote.as_ref()?, self.no_promote(gate)?);
+        Some(format!("; promotion to {}@{} skipped: {reason}", promote.model, promote.alias))
+    }
+
+    /// Checks that `promotion` matches the gate's definition, and that its digest is the source
+    /// task's output and was evaluated.
+    pub(super) fn check_promotion(
+        &self,
+        gate: &TaskKey,
+        promotion: &Promotion,
+    ) -> Result<(), CommandError> {
+        let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
+            return Err(CommandError::precondition(format!("{gate} is not a gate")));
+        };
+        if let Some(reason) = self.no_promote(gate) {
+            return Err(CommandError::precondition(format!(
+                "gate {gate} may not promote: {reason}"
+            )));
+        }
+        let named = definition.promote.as_ref().filter(|promote| {
+            promote.model == promotion.model
+                && promote.alias == promotion.alias
+                && gate.project == promotion.from.project
+                && matches!(&promotion.from.parent, Parent::Stage { run, stage }
+                    if Some(run) == gate.run() && *stage == promote.stage)
+        });
+        let Some(promote) = named else {
+            return Err(CommandError::precondition(format!(
+                "gate {gate} does not promote {} to {}@{}",
+                promotion.from, promotion.model, promotion.alias
+            )));
+        };
+        let from = self
+            .tasks
+            .get(&promotion.from)
+            .ok_or_else(|| CommandError::not_found("task", &promotion.from))?;
+        let output = from.result.outputs.get(promote.output.as_str());
+        let root = promotion.root;
+        if from.state != TaskState::Succeeded || output.is_none_or(|o| o.root != root) {
+            return Err(CommandError::precondition(format!(
+                "{} has no output {}",
+                promotion.from,
+                root.short()
+            )));
+        }
+        if !self.was_model_evaluated(gate, &definition.results, root) {
+            return Err(CommandError::precondition(format!(
+                "{} did not evaluate {} from {}",
+                definition.results,
+                root.short(),
+                promotion.from
+            )));
+        }
+        Ok(())
+    }
+
+    /// Returns whether every task of the `evaluation` stage had the model `root` as an input.
+    fn was_model_evaluated(&self, gate: &TaskKey, evaluation: &StageName, root: Digest) -> bool {
+        let Some(run) = gate.run().and_then(|run| self.run(&gate.project, run)) else {
+            return false;
+        };
+        let Some(stage) = run.pipeline.stage(evaluation.as_str()) else { return false };
+        let names = &stage.evaluates;
+        self.stage_tasks(&run.project, &run.name, evaluation).all(|task| {
+            task.inputs.iter().any(|input| {
+                let is_swapped = names.iter().any(|name| name.as_str() == input.name);
+                (names.is_empty() || is_swapped) && input.source == ResolvedSource::Tree(root)
+            })
+        })
+    }
+
+    /// Returns the version that `register:` made of the promoted output, unless a gate has promoted
+    /// it before. The gate then needs no second version of the same model.
+    fn registered_by_own_run(&self, model: &Model, promotion: &Promotion) -> Option<u64> {
+        let run = self.run(&model.project, promotion.from.run()?)?;
+        let versions = run.registered.values().filter_map(|output| match output.version()? {
+            Ancestor::Model { name, version } if name == model.name => model.version(version),
+            _ => None,
+        });
+        let mut unjudged = versions.filter(|version| version.gate.is_none());
+        unjudged.find(|version| version.root == promotion.root).map(|version| version.number)
+    }
+}

@@ -1,0 +1,127 @@
+//! Chooses the revision that a rollback returns to.
+
+use super::policy::{Ruling, ServeCause};
+use crate::entity::{Deployment, Revision, RevisionState, VersionStatus};
+use crate::state::State;
+
+impl State {
+    /// Returns the revision that should replace `bad` now that `ended` has failed to: a warm
+    /// revision, or else an earlier one to recreate.
+    ///
+    /// Nothing is recreated if `ended` was itself a rollback target, because `bad` at least answers
+    /// requests. Revisions that failed to serve when last started are skipped, because they might
+    /// fail repeatedly, possibly while nothing else is running.
+    pub(super) fn replacement_rollback_target<'a>(
+        &self,
+        deployment: &'a Deployment,
+        bad: &Revision,
+        ended: &Revision,
+    ) -> Option<&'a Revision> {
+        let warm = deployment.successor(bad.number).and_then(|warm| deployment.revision(warm));
+        if warm.is_some() || is_rollback_target(deployment, ended) {
+            return warm;
+        }
+        self.rollback_candidates(deployment, bad.number)
+            .find(|earlier| newest_same_spec_served(deployment, earlier))
+    }
+
+    /// Returns the baseline for the next candidate after `ended` has failed to replace `standing`.
+    ///
+    /// Normally this is `standing`. If that is being rolled back, it is its replacement, or else
+    /// the newest good revision, or else `standing` if its model is not marked as bad. Returns
+    /// `None` if all were rolled back.
+    pub(super) fn baseline<'a>(
+        &self,
+        deployment: &'a Deployment,
+        standing: &'a Revision,
+        ended: &Revision,
+    ) -> Option<&'a Revision> {
+        if deployment.leaving != Some(standing.number) {
+            return Some(standing);
+        }
+        let is_other = |earlier: &&Revision| earlier.spec.for_restart() != ended.spec.for_restart();
+        self.replacement_rollback_target(deployment, standing, ended)
+            .or_else(|| self.rollback_candidates(deployment, standing.number).find(is_other))
+            .or_else(|| Some(standing).filter(|it| !self.has_rolled_back_model(deployment, it)))
+    }
+
+    /// Returns the retired revision before `from` to recreate: `wanted` if given, otherwise the
+    /// newest proven one.
+    pub(super) fn earlier<'a>(
+        &self,
+        deployment: &'a Deployment,
+        from: u32,
+        wanted: Option<u32>,
+    ) -> Option<&'a Revision> {
+        match wanted {
+            Some(wanted) => {
+                retired_revisions_before(deployment, from).find(|earlier| earlier.number == wanted)
+            }
+            None => self.rollback_candidates(deployment, from).next(),
+        }
+    }
+
+    /// Returns the retired revisions before `from` that differ from it and whose model was not
+    /// rolled back, newest first.
+    fn rollback_candidates<'a>(
+        &self,
+        deployment: &'a Deployment,
+        from: u32,
+    ) -> impl Iterator<Item = &'a Revision> {
+        let bad = deployment.revision(from).map(|bad| bad.spec.for_restart());
+        retired_revisions_before(deployment, from).filter(move |earlier| {
+            bad.as_ref() != Some(&earlier.spec.for_restart())
+                && !self.has_rolled_back_model(deployment, earlier)
+        })
+    }
+
+    /// Returns whether a rollback may not choose `revision` by itself.
+    pub(super) fn has_rolled_back_model(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> bool {
+        let Deployment { project, name, .. } = deployment;
+        self.is_marked_rolled_back(deployment, revision)
+            || self.may_serve((project, name), &revision.spec, ServeCause::Rollback)
+                != Ruling::Allow
+            || self.release_of(project, revision).is_some_and(|it| it.rollbacks.contains_key(name))
+    }
+
+    /// Returns whether the revision's model version has the status `RolledBack`.
+    pub(super) fn is_marked_rolled_back(
+        &self,
+        deployment: &Deployment,
+        revision: &Revision,
+    ) -> bool {
+        let model = self.model(&deployment.project, &revision.spec.model);
+        let version = model.and_then(|model| model.version(revision.spec.model_version));
+        version.is_some_and(|version| version.status == VersionStatus::RolledBack)
+    }
+}
+
+/// Returns the revisions before `from` that have served and been stopped, newest first.
+fn retired_revisions_before(deployment: &Deployment, from: u32) -> impl Iterator<Item = &Revision> {
+    let newest_first = deployment.current().iter().rev();
+    newest_first
+        .filter(move |earlier| earlier.number < from && earlier.state == RevisionState::Retired)
+}
+
+/// Returns whether the newest revision with the same spec as `revision` reached serving.
+fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool {
+    let spec = revision.spec.for_restart();
+    let mut newest_first = deployment.current().iter().rev();
+    newest_first
+        .find(|other| other.spec.for_restart() == spec)
+        .is_some_and(|last| last.state.has_served())
+}
+
+/// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
+/// one being rolled back.
+pub(super) fn is_rollback_target(deployment: &Deployment, revision: &Revision) -> bool {
+    let Some(left) = deployment.leaving.filter(|_| revision.task.is_none()) else { return false };
+    let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < left);
+    earlier.any(|earlier| {
+        earlier.state == RevisionState::Retired && earlier.spec.for_restart() == revision.spec
+    })
+}

@@ -1,0 +1,191 @@
+//! Brings releases up to date after each command, so that no way of ending a stage can miss them.
+
+use runyard_pipeline::Stage;
+use runyard_planted::{Bug, planted};
+
+use super::hold::Candidate;
+use crate::entity::{
+    GateDecision, Objection, ObjectionKind, Release, ReleaseKey, ReleaseOutcome, ReleaseState, Run,
+    TaskState, promoted_alias,
+};
+use crate::state::{ApplyContext, State};
+
+/// Maximum length of the reason that the history keeps, in characters.
+const REASON_CHARS_MAX: usize = 300;
+
+impl State {
+    /// `before` is the release state from before the command.
+    pub(crate) fn settle_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
+        self.end_finished_releases(ctx);
+        self.supersede_waiting_runs(ctx);
+
+        if !self.releases.holds.ptr_eq(&before.holds) {
+            self.stop_held_releases(ctx, before);
+            self.end_finished_releases(ctx);
+        }
+
+        for key in &self.releases.asking_runs.clone() {
+            if self.runs.get(key).is_none_or(|run| run.state.is_final()) {
+                self.releases.asking_runs.remove_mut(key);
+            }
+        }
+    }
+
+    /// Stops the releases under way that a rollback in this command keeps out.
+    fn stop_held_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
+        let describe_new_holds = |state: &Self, release: &Release| {
+            let Release { project, root, model, sources, .. } = release;
+            let candidate =
+                Candidate { project, model: &model.name, root: *root, sources: sources.as_deref() };
+            let mut objections = state.rollback_objections(candidate, None);
+            objections.retain(|objection| {
+                let ObjectionKind::RolledBack(revision) = &objection.kind else { return false };
+                let key = (project.clone(), revision.clone());
+                state.releases.holds.contains_key(&key) && !before.holds.contains_key(&key)
+            });
+            (!objections.is_empty()).then(|| Objection::describe_all(&objections))
+        };
+
+        for deployment in self.deployments.clone().values() {
+            if let Some(rolling) = deployment.rolling()
+                // The revision that a rollback restarts is exempt.
+                && (rolling.task.is_some() || deployment.leaving.is_none())
+                && let Some(release) = self.release_of(&deployment.project, rolling)
+                && let Some(reason) = describe_new_holds(self, release)
+            {
+                let names = (&deployment.project, &deployment.name);
+                // Cannot fail: the deployment exists.
+                let _ =
+                    self.fail_starting_revision(ctx, names, rolling.number, ("rollback", &reason));
+            }
+        }
+
+        for release in self.open_releases().cloned().collect::<Vec<_>>() {
+            if describe_new_holds(self, &release).is_some() {
+                self.withdraw_move(
+                    ctx,
+                    &release,
+                    "the rollback of a release with the same sources".to_owned(),
+                );
+            }
+        }
+    }
+
+    fn end_finished_releases(&mut self, ctx: &mut ApplyContext) {
+        for key in &self.releases.open.clone() {
+            let Some(release) = self.release(key) else { continue };
+            let Some(run) = self.run_of_release(release) else { continue };
+            let stages = release.stages_in(run);
+
+            let on_the_way =
+                stages.iter().flat_map(|stage| run.upstream(stage)).chain(stages.clone());
+            let approvers: Vec<String> = on_the_way
+                .filter_map(|stage| run.approvals.get(&stage.name)?.approver())
+                .filter(|approver| !release.approvers.contains(*approver))
+                .map(str::to_owned)
+                .collect();
+            let outcome = self.outcome_of(run, &stages);
+
+            for approver in approvers {
+                self.add_approver(Some(key.clone()), &approver);
+            }
+            if outcome != ReleaseOutcome::Open {
+                self.end_release(ctx, key, outcome);
+            }
+        }
+    }
+
+    pub(super) fn run_of_release(&self, release: &Release) -> Option<&std::sync::Arc<Run>> {
+        self.run(&release.project, release.run.as_ref()?)
+    }
+
+    /// Derives a release's outcome from its gate and deploy stages.
+    fn outcome_of(&self, run: &Run, stages: &[&Stage]) -> ReleaseOutcome {
+        let has_failed = |stage: &&Stage| {
+            matches!(
+                run.stage_state(stage),
+                TaskState::Failed | TaskState::Error | TaskState::Cancelled
+            )
+        };
+        let is_gate_over = stages
+            .first()
+            .is_some_and(|first| promoted_alias(first).is_some() && has_failed(first));
+        if !is_gate_over && stages.iter().any(|stage| !run.stage_state(stage).is_final()) {
+            return ReleaseOutcome::Open;
+        }
+        let Some(short) = stages.iter().find(|it| run.stage_state(it) != TaskState::Succeeded)
+        else {
+            return ReleaseOutcome::Released;
+        };
+
+        let cause = run.upstream(short).into_iter().rev().find(has_failed).unwrap_or(short);
+        let task = self.result_task(run, &cause.name);
+        let first_line = task.and_then(|task| task.reason.lines().next()).unwrap_or_default();
+        let reason = format!("{}: {first_line:.REASON_CHARS_MAX$}", cause.name);
+
+        let gate = task.and_then(|task| Some(task.gate.as_ref()?.decision));
+        let approval = run.approvals.get(&cause.name).and_then(|it| it.decision.as_ref());
+        if matches!(gate, Some(GateDecision::Rejected | GateDecision::Refused))
+            || approval.is_some_and(|decision| !decision.approved)
+        {
+            ReleaseOutcome::Rejected(reason)
+        } else {
+            ReleaseOutcome::Stopped(reason)
+        }
+    }
+
+    /// Ends an open release, and makes its move of the alias final or takes it back.
+    pub(super) fn end_release(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &ReleaseKey,
+        mut outcome: ReleaseOutcome,
+    ) {
+        if !self.releases.open.remove_mut(key) {
+            return;
+        }
+        let Some(release) = self.release(key).cloned() else { return };
+        let Some(run) = self.run_of_release(&release).cloned() else { return };
+
+        if outcome == ReleaseOutcome::Released {
+            let approved = self.approved_objections(&run, release.stages_in(&run));
+            self.lift_rollbacks(&release.project, release.root, &approved);
+
+            let has_moved = self.settle_move(ctx, &run, &release);
+            if !self.is_release_in_use(key) {
+                let current = self.model_at(&release.project, &release.model);
+                if has_moved
+                    || release.gate.is_none()
+                    || current.is_some_and(|it| it.root == release.root)
+                {
+                    // No change, no release.
+                    self.releases.history.remove_mut(key);
+                }
+                outcome =
+                    ReleaseOutcome::Superseded(format!("{} has a newer release", release.model));
+            }
+        } else if !planted(Bug::FailedReleaseStaysChampion) {
+            self.withdraw_move(
+                ctx,
+                &release,
+                format!("{}, which stopped short of production", run.name),
+            );
+        }
+
+        if let Some(release) = self.release_mut(key) {
+            release.outcome = outcome;
+            if release.version.is_none() {
+                release.sources = None;
+            }
+        }
+    }
+}
+
+impl Release {
+    /// Returns the release's gate, if it has one, followed by its deploy stages.
+    pub(super) fn stages_in<'a>(&self, run: &'a Run) -> Vec<&'a Stage> {
+        let gate = self.gate.as_ref().and_then(|(gate, _)| run.pipeline.stage(gate.as_str()));
+        let deploys = run.release_stages(&self.model, gate).into_iter().map(|(stage, _)| stage);
+        gate.into_iter().chain(deploys).collect()
+    }
+}

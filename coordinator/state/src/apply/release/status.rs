@@ -1,0 +1,112 @@
+//! Says where a release stands, for the history that users see.
+
+use runyard_types::DeploymentName;
+
+use crate::entity::{Deployment, Objection, Release, ReleaseOutcome, Revision, RevisionState};
+use crate::state::State;
+
+/// Where a release stands, or how it ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReleaseStatus {
+    /// One of `waiting`, `pending`, `live`, `replaced`, `rolled_back`, `rejected`, `superseded` and
+    /// `stopped`.
+    pub state: &'static str,
+    /// The reason, or what the release waits for. May be empty.
+    pub detail: String,
+    /// The revisions that serve or served the release.
+    pub revisions: Vec<(DeploymentName, u32)>,
+}
+
+type ReleaseRevisions<'a> = [(&'a Deployment, &'a Revision)];
+
+impl State {
+    /// Returns the status of a release as a whole, or in the deployment `only`.
+    pub fn release_status(
+        &self,
+        release: &Release,
+        only: Option<&DeploymentName>,
+    ) -> ReleaseStatus {
+        let deployments: Vec<&Deployment> = (release.deployments.iter())
+            .filter(|name| only.is_none_or(|only| only == *name))
+            .filter_map(|name| Some(&**self.deployment(&release.project, name)?))
+            .collect();
+        let revisions: Vec<_> = (deployments.iter())
+            .flat_map(|deployment| deployment.revisions.iter().map(move |it| (*deployment, it)))
+            .filter(|(_, revision)| revision.release_key(&release.project) == Some(release.key()))
+            .collect();
+
+        let is_serving = revisions.iter().any(|(deployment, revision)| {
+            revision.state == RevisionState::Serving
+                && deployment.leaving.is_none()
+                && (only.is_some() || !revision.is_staging())
+        });
+        let mut rollbacks = release.rollbacks.iter();
+        let rollback = rollbacks.find(|(name, _)| only.is_none_or(|only| only == *name));
+
+        let (state, detail) = match (&release.outcome, rollback) {
+            (outcome, _)
+                if is_serving && (only.is_some() || *outcome == ReleaseOutcome::Released) =>
+            {
+                ("live", String::new())
+            }
+            (ReleaseOutcome::Superseded(reason), _) => ("superseded", reason.clone()),
+            (_, Some((_, cause))) => ("rolled_back", cause.clone()),
+            (ReleaseOutcome::Open, None) => self.open_status(release),
+            (ReleaseOutcome::Rejected(reason), None) => ("rejected", reason.clone()),
+            (ReleaseOutcome::Stopped(reason), None) => ("stopped", reason.clone()),
+            (ReleaseOutcome::Released, None) => {
+                self.unserved_status(release, &deployments, &revisions)
+            }
+        };
+        let revisions = revisions.iter().map(|(it, revision)| (it.name.clone(), revision.number));
+        ReleaseStatus { state, detail, revisions: revisions.collect() }
+    }
+
+    fn open_status(&self, release: &Release) -> (&'static str, String) {
+        let wait = self.run_of_release(release).and_then(|run| {
+            let stage =
+                run.pipeline.stages.iter().find(|stage| self.waits_for_person(run, stage))?;
+            let Some(role) = run.awaited_approver(&stage.name) else {
+                return Some(self.result_task(run, &stage.name)?.reason.lines().next()?.to_owned());
+            };
+
+            let reason = Objection::describe_all(&run.approvals.get(&stage.name)?.objections);
+            let separator = if reason.is_empty() { "" } else { "; " };
+            let command = format!("runyard approve {}/{} --reason TEXT", run.name, stage.name);
+            Some(format!("{reason}{separator}needs the {} role: `{command}`", role.as_str()))
+        });
+        wait.map_or(("pending", String::new()), |wait| ("waiting", wait))
+    }
+
+    /// Returns the status of a final release that no deployment serves now.
+    fn unserved_status(
+        &self,
+        release: &Release,
+        deployments: &[&Deployment],
+        revisions: &ReleaseRevisions<'_>,
+    ) -> (&'static str, String) {
+        let settled = release.alias_key().and_then(|alias| self.targets_of(alias).settled);
+        let has_alias = settled.is_some_and(|target| target.release == Some(release.number));
+        let describe = |deployment| self.describe_next_release(deployment).unwrap_or_default();
+
+        let mut asking = deployments.iter().filter(|it| self.awaited_follow_request(it).is_some());
+        if has_alias && let Some(deployment) = asking.next() {
+            return ("waiting", describe(deployment));
+        }
+        if let Some((deployment, rolling)) = revisions.iter().find(|(_, it)| it.state.is_rolling())
+        {
+            return (
+                if rolling.waits_for_person() { "waiting" } else { "pending" },
+                describe(deployment),
+            );
+        }
+
+        match revisions.last() {
+            Some((_, last)) if last.state == RevisionState::Failed => {
+                ("stopped", last.reason.clone())
+            }
+            None if has_alias => ("live", format!("as {}", release.model)),
+            _ => ("replaced", String::new()),
+        }
+    }
+}

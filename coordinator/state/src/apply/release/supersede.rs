@@ -1,0 +1,285 @@
+//! Cancels a release that only waits for a person when a newer one wants its place.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
+use runyard_planted::{Bug, planted};
+use runyard_types::{DeploymentName, ProjectName, TaskKey};
+
+use crate::entity::{
+    Deployment, GateDecision, ModelRollback, Release, ReleaseOutcome, Revision, RevisionState, Run,
+    TaskState, promoted_alias,
+};
+use crate::error::CommandError;
+use crate::event::EventKind;
+use crate::state::{ApplyContext, State};
+
+/// What a gate or a deploy stage changes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum ReleaseTarget {
+    Alias(ModelRef),
+    Deployment(DeploymentName),
+}
+
+/// Returns the targets of the run's stages that `is_counted` selects and no `if:` keeps from running.
+fn targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<ReleaseTarget> {
+    let target = |stage: &Stage| {
+        let target = match &stage.kind {
+            StageKind::Deploy(deploy) => ReleaseTarget::Deployment(deploy.name.clone()),
+            _ => ReleaseTarget::Alias(promoted_alias(stage)?),
+        };
+        let mut stages = run.upstream(stage).into_iter().chain([stage]);
+        (is_counted(stage) && !stages.any(|stage| run.is_turned_off(stage))).then_some(target)
+    };
+    run.pipeline.stages.iter().filter_map(target).collect()
+}
+
+impl Revision {
+    pub(super) fn waits_for_person(&self) -> bool {
+        self.state.is_rolling()
+            && (self.progress.awaits_approval || self.progress.paused_by.is_some())
+    }
+}
+
+impl State {
+    /// Returns the rollout that must end before the deployment takes a release from `run`, or from a
+    /// moved alias. One that only waits for a person is superseded instead.
+    pub fn blocking_rollout<'a>(
+        &self,
+        deployment: &'a Deployment,
+        run: Option<&Run>,
+    ) -> Option<&'a Revision> {
+        deployment.rolling().filter(|rolling| {
+            let owner = rolling.task.as_ref().and_then(|task| task.run());
+            !self.has_release_policy()
+                || !rolling.waits_for_person()
+                || run.is_some_and(|run| owner == Some(&run.name))
+                || planted(Bug::WaitingReleaseBlocks)
+        })
+    }
+
+    /// Records that the run of `task` waits for a person, if it may go on to release something.
+    pub(in crate::apply) fn record_asking_run(&mut self, task: &TaskKey) {
+        let Ok(run) = self.run_of(task) else { return };
+        if self.has_release_policy()
+            && run.policy.no_promote.is_none()
+            && !targets(run, |_| true).is_empty()
+        {
+            let key = (run.project.clone(), run.name.clone());
+            self.releases.asking_runs.insert_mut(key);
+        }
+    }
+
+    /// Returns the unfinished runs that have an open release or have asked for an approval.
+    pub(super) fn releasing_runs(&self) -> Vec<Arc<Run>> {
+        let with_release = (self.open_releases())
+            .filter_map(|release| Some((release.project.clone(), release.run.clone()?)));
+        let keys: BTreeSet<_> =
+            with_release.chain(self.releases.asking_runs.iter().cloned()).collect();
+        let runs = keys.iter().filter_map(|key| self.runs.get(key));
+        runs.filter(|run| !run.state.is_final() && run.cancelled.is_none()).cloned().collect()
+    }
+
+    pub(super) fn supersede_waiting_runs(&mut self, ctx: &mut ApplyContext) {
+        if planted(Bug::WaitingReleaseBlocks) {
+            return;
+        }
+
+        let runs = self.releasing_runs();
+        for run in &runs {
+            if self.waits_only_for_person(run)
+                && let Some(newer) = self.successor_of(run, &runs)
+            {
+                self.supersede_run(ctx, run, &newer);
+            }
+        }
+    }
+
+    /// Returns whether `stage` waits for an approval of itself, its verdict or its rollout.
+    pub(super) fn waits_for_person(&self, run: &Run, stage: &Stage) -> bool {
+        let task =
+            self.result_task(run, &stage.name).filter(|task| task.state == TaskState::Active);
+        let gate = task.and_then(|task| task.gate.as_ref());
+        let revision = task.and_then(|task| {
+            let (name, number) = self.revision_of(task)?;
+            self.deployment(&run.project, name)?.revision(number)
+        });
+
+        run.awaited_approver(&stage.name).is_some()
+            || gate.is_some_and(|gate| gate.decision == GateDecision::Waiting)
+            || revision.is_some_and(Revision::waits_for_person)
+    }
+
+    fn waits_only_for_person(&self, run: &Run) -> bool {
+        let is_final = |name| run.stages.get(name).is_none_or(|progress| progress.is_final());
+        let mut due = (run.pipeline.stages.iter())
+            .filter(|stage| !is_final(&stage.name) && stage.needs.iter().all(is_final))
+            .peekable();
+        due.peek().is_some() && due.all(|stage| self.waits_for_person(run, stage))
+    }
+
+    /// Returns whether the run has its model, rather than waiting for permission to train one.
+    fn has_put_forward(&self, run: &Run) -> bool {
+        let mut open = self.open_releases();
+        open.any(|release| release.belongs_to(run))
+            || run.pipeline.stages.iter().all(|stage| {
+                promoted_alias(stage).is_none() || run.awaited_approver(&stage.name).is_some()
+            })
+    }
+
+    /// Names the newer run that takes over all that `run` has yet to change.
+    fn successor_of(&self, run: &Run, releasing: &[Arc<Run>]) -> Option<String> {
+        let remaining = targets(run, |stage| !run.stage_state(stage).is_final());
+        if remaining.is_empty() {
+            return None;
+        }
+
+        let origin = run.origin();
+        let takes_over = |other: &&Arc<Run>| {
+            (&other.project, &other.name.pipeline) == (&run.project, &run.name.pipeline)
+                && other.policy.no_promote.is_none()
+                && other.cancelled.is_none()
+                && self.describe_newer(&run.project, &origin, &other.origin()).is_some()
+                && remaining.is_subset(&targets(other, |_| true))
+        };
+        let groups = (run.policy.groups.iter())
+            .filter_map(|group| self.ci.groups.get(&(run.project.clone(), group.name.clone())));
+        let mut queued = groups.flatten().filter_map(|name| self.run(&run.project, name));
+        if let Some(newer) = queued.find(takes_over) {
+            return Some(newer.name.to_string());
+        }
+        if !self.has_put_forward(run) {
+            return None;
+        }
+
+        // An older run that a person submitted later waits for an approval instead.
+        let is_overtaken_by = |holder: &_| self.rule_on_age(run, "", Some(holder)).is_err();
+        let mut rivals = releasing.iter().filter(takes_over);
+        if let Some(newer) =
+            rivals.find(|other| self.has_put_forward(other) && is_overtaken_by(&other.origin()))
+        {
+            return Some(newer.name.to_string());
+        }
+
+        let holders = remaining.iter().map(|target| {
+            let origins = match target {
+                ReleaseTarget::Alias(ModelRef { name, at }) => {
+                    let ModelAt::Alias(alias) = at else { return None };
+                    vec![(*self.targets_of((&run.project, name, alias)).settled?.origin?).clone()]
+                }
+                ReleaseTarget::Deployment(name) => {
+                    self.origins_in(self.deployment(&run.project, name)?).cloned().collect()
+                }
+            };
+            origins.into_iter().find(|holder| is_overtaken_by(holder))
+        });
+        Some(holders.collect::<Option<Vec<_>>>()?.pop()?.run.to_string())
+    }
+
+    fn supersede_run(&mut self, ctx: &mut ApplyContext, run: &Run, newer: &str) {
+        let (project, reason) = (&run.project, format!("superseded by {newer}"));
+        if let Ok(run) = self.run_mut(project, &run.name) {
+            run.cancelled = Some(reason.clone());
+            run.policy.was_superseded = true;
+        }
+        let event = EventKind::RunSuperseded { run: run.name.clone(), by: newer.to_owned() };
+        self.emit(ctx, Some(project), event);
+
+        for (_, deploy) in run.deploy_stages() {
+            let deployment = self.deployment(project, &deploy.name).cloned();
+            let owner = deployment.as_ref().and_then(|it| it.rolling()?.task.as_ref()?.run());
+            if let Some(deployment) = &deployment
+                && owner == Some(&run.name)
+            {
+                self.stop_superseded_rollout(ctx, deployment, newer);
+            }
+        }
+        let open = self.open_releases().filter(|release| release.belongs_to(run));
+        for key in open.map(Release::key).collect::<Vec<_>>() {
+            self.end_release(ctx, &key, ReleaseOutcome::Superseded(format!("by {newer}")));
+        }
+        self.cancel_tasks(ctx, project, &run.name, None, &reason);
+    }
+
+    /// Ends the deployment's rollout, which waits for a person, in favour of the release `newer`.
+    /// Returns whether there was one.
+    pub(super) fn supersede_rollout(
+        &mut self,
+        ctx: &mut ApplyContext,
+        (project, name): (&ProjectName, &DeploymentName),
+        newer: &str,
+    ) -> Result<bool, CommandError> {
+        let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(false) };
+        let Some(rolling) = deployment.rolling() else { return Ok(false) };
+
+        let run = rolling.task.as_ref().map(|task| self.run_of(task).cloned()).transpose()?;
+        match run {
+            Some(run) if self.waits_only_for_person(&run) => self.supersede_run(ctx, &run, newer),
+            // The run's other work goes on.
+            _ => self.stop_superseded_rollout(ctx, &deployment, newer),
+        }
+        Ok(true)
+    }
+
+    /// Unlike a cancelled rollout, this leaves a final alias alone: the newer release may name it.
+    fn stop_superseded_rollout(
+        &mut self,
+        ctx: &mut ApplyContext,
+        deployment: &Deployment,
+        newer: &str,
+    ) {
+        let Some(rolling) = deployment.rolling() else { return };
+        let (project, name, number) = (&deployment.project, &deployment.name, rolling.number);
+
+        // Otherwise an unrelated commit would complete what a person had stopped.
+        if let Some(user) =
+            rolling.progress.paused_by.as_ref().filter(|_| !deployment.is_restart(rolling))
+        {
+            let cause = format!("by {newer}, which found it paused by {user}");
+            let rollback = ModelRollback::new(name.clone(), number, self.clock.wall, cause);
+            self.add_hold(deployment, (rolling, deployment.standing()), rollback);
+        }
+
+        let reason = format!("superseded by {newer}");
+        self.set_revision_state(ctx, project, name, number, RevisionState::Failed, &reason);
+        self.stop_replicas(ctx, project, name, number, &reason);
+        if let Some(key) = rolling.release_key(project) {
+            self.end_release(ctx, &key, ReleaseOutcome::Superseded(format!("by {newer}")));
+        }
+        if let Some(task) =
+            rolling.task.as_ref().filter(|task| self.is_waiting_for_revision(task, number))
+        {
+            self.transition_task(ctx, task, TaskState::Cancelled, &reason);
+        }
+
+        // If the newer release stops short, the alias must return to what serves.
+        let alias = rolling
+            .spec
+            .alias
+            .as_ref()
+            .and_then(|alias| self.alias(project, &rolling.spec.model, alias));
+        if let (None, Some(standing)) = (&rolling.task, deployment.standing())
+            && alias.is_some_and(|alias| alias.is_pending())
+            && deployment.leaving.is_none()
+        {
+            self.move_alias_back(ctx, (project, name), (rolling, standing), &reason);
+        }
+
+        if deployment.leaving.is_some() {
+            // Cannot fail: the deployment exists.
+            let _ = self.recover_from_failed_revision(
+                ctx,
+                (project, name),
+                number,
+                "cancelled rollout",
+            );
+        }
+    }
+}
+
+impl Release {
+    pub(super) fn belongs_to(&self, run: &Run) -> bool {
+        self.project == run.project && self.run.as_ref() == Some(&run.name)
+    }
+}

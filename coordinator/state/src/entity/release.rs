@@ -1,0 +1,207 @@
+//! Releases, and what the release policy remembers of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
+use runyard_pipeline::{ApproverRole, ModelRef, RegisterAs};
+use runyard_types::{
+    DeploymentName, Digest, ModelName, PipelineName, ProjectName, RunName, StageName, TimestampMs,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Fingerprint, GateVerdict, ModelRollback, ReleaseSources, Revision, RevisionRef, RunOrigin,
+    SuspectSources,
+};
+
+/// Identifies a release by its project, model and number.
+pub type ReleaseKey = (ProjectName, ModelName, u64);
+
+/// The part of the state that serves the release policy. Empty before state version 5.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct ReleaseState {
+    pub(crate) history: RedBlackTreeMapSync<ReleaseKey, Arc<Release>>,
+    /// The releases whose outcome is [`ReleaseOutcome::Open`].
+    pub(crate) open: RedBlackTreeSetSync<ReleaseKey>,
+    /// The unfinished runs that may release and have asked for a stage's approval.
+    pub(crate) asking_runs: RedBlackTreeSetSync<(ProjectName, RunName)>,
+    pub(crate) holds: RedBlackTreeMapSync<(ProjectName, RevisionRef), Arc<RollbackHold>>,
+    /// The newest run that made or confirmed a version of each dataset and model.
+    pub(crate) registrars: RedBlackTreeMapSync<(ProjectName, RegisterAs), Arc<RunOrigin>>,
+    /// The highest submission number assigned.
+    pub(crate) submissions: u64,
+}
+
+/// What one run, or one person's move of an alias, put forward.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Release {
+    pub project: ProjectName,
+    /// The alias or the fixed version that the gate or the deploy stages name.
+    pub model: ModelRef,
+    /// Increases with each release of the model.
+    pub number: u64,
+    pub root: Digest,
+    /// `None` until a gate has passed the model.
+    pub version: Option<u64>,
+    pub created_at: TimestampMs,
+    pub run: Option<RunName>,
+    pub principal: String,
+    pub commit: String,
+    /// The dataset versions, as `NAME@NUMBER`.
+    pub datasets: BTreeSet<String>,
+    /// The gate's stage and verdict.
+    pub gate: Option<(StageName, GateVerdict)>,
+    pub approvers: BTreeSet<String>,
+    /// The deployments that the release was meant for.
+    pub deployments: BTreeSet<DeploymentName>,
+    pub outcome: ReleaseOutcome,
+    /// Who rolled the release back and why, by deployment.
+    pub rollbacks: BTreeMap<DeploymentName, String>,
+    /// `None` for an old or rejected release.
+    pub sources: Option<Arc<ReleaseSources>>,
+}
+
+impl Release {
+    pub(crate) fn has_stopped_short(&self) -> bool {
+        !matches!(self.outcome, ReleaseOutcome::Open | ReleaseOutcome::Released)
+    }
+
+    pub(crate) fn key(&self) -> ReleaseKey {
+        (self.project.clone(), self.model.name.clone(), self.number)
+    }
+}
+
+/// How far a release got. Each text is the reason.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReleaseOutcome {
+    /// It waits, or is on its way.
+    Open,
+    Released,
+    /// Its gate or an approver turned it down.
+    Rejected(String),
+    Superseded(String),
+    /// It stopped short of production for another reason.
+    Stopped(String),
+}
+
+/// The release that a revision serves.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevisionRelease {
+    pub number: u64,
+    /// The newest run that deployed this server, or found it unchanged.
+    pub origin: Option<Arc<RunOrigin>>,
+    /// See [`ServerSources::code`](super::ServerSources::code).
+    pub code: Option<Fingerprint>,
+    /// Whether the pipeline goes on to deploy the model elsewhere.
+    pub is_staging: bool,
+}
+
+/// Keeps the sources of a rolled-back release out until an operator allows them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RollbackHold {
+    pub(crate) rollback: ModelRollback,
+    pub(crate) model: ModelName,
+    pub(crate) version: u64,
+    pub(crate) root: Digest,
+    pub(crate) restored_root: Option<Digest>,
+    pub(crate) model_suspects: SuspectSources,
+    pub(crate) server_suspects: SuspectSources,
+    /// Whether the hold also covers releases of the model that do not go to this deployment.
+    pub(crate) blames_model: bool,
+}
+
+/// A reason for which a release needs a person's approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Objection {
+    pub kind: ObjectionKind,
+    pub message: String,
+}
+
+impl Objection {
+    /// Joins the messages of `objections`.
+    pub fn describe_all(objections: &[Self]) -> String {
+        Vec::from_iter(objections.iter().map(|objection| objection.message.as_str())).join("; ")
+    }
+}
+
+/// What an approval of an [`Objection`] covers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ObjectionKind {
+    RolledBack(RevisionRef),
+    /// The release is older than that of the run with this submission number.
+    Older(u64),
+    /// Another pipeline owns the alias, and the gate did not compare with it.
+    NotCompared,
+    /// The release restores an earlier one, and did not pass its gate.
+    Restores,
+    /// The release has not had the approval that its deployment requires.
+    Unapproved(ApproverRole),
+}
+
+/// The stage whose `approval:` every release to a deployment needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RequiredApproval {
+    pub role: ApproverRole,
+    pub pipeline: PipelineName,
+    pub stage: StageName,
+}
+
+/// A deployment's request to follow an alias that a person moved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FollowRequest {
+    pub version: u64,
+    /// When the alias was moved. Another move needs another approval.
+    pub moved_at: TimestampMs,
+    pub role: ApproverRole,
+    pub approver: Option<String>,
+}
+
+/// A version that an alias points to, and what put it there.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AliasTarget {
+    pub version: u64,
+    pub at: TimestampMs,
+    /// Whether a person chose the version. Deployments follow only such moves.
+    pub by_hand: bool,
+    pub release: Option<u64>,
+    pub origin: Option<Arc<RunOrigin>>,
+}
+
+impl AliasTarget {
+    /// Returns the target that stands for what `revision` serves.
+    pub(crate) fn of_revision(revision: &Revision, at: TimestampMs) -> Self {
+        let release = revision.release.as_ref();
+        Self {
+            version: revision.spec.model_version,
+            at,
+            by_hand: false,
+            release: release.map(|release| release.number),
+            origin: release.and_then(|release| release.origin.clone()),
+        }
+    }
+}
+
+/// The moves that determine where an alias points: the last pending one, or else the final one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AliasTargets {
+    pub settled: Option<AliasTarget>,
+    /// The moves of releases that are on their way to production, oldest first.
+    pub pending: Vec<AliasTarget>,
+}
+
+impl AliasTargets {
+    /// Returns the move that is in effect.
+    pub fn current(&self) -> Option<&AliasTarget> {
+        self.pending.last().or(self.settled.as_ref())
+    }
+}
+
+/// What became of a stage's attempt to move an alias.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StageAliasMove {
+    /// The version that the alias was moved to, or `None` if it was removed or not moved.
+    pub version: Option<u64>,
+    /// What the user must know about it, if anything.
+    pub warning: Option<String>,
+}

@@ -1,0 +1,109 @@
+//! What a run's pipeline puts forward: its promoting gates, its deploy stages and their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_pipeline::expr::{Env as _, Expr};
+use runyard_pipeline::{DatasetAt, Deploy, ModelAt, ModelRef, Source, Stage, StageKind};
+
+use super::{RequiredApproval, Run, RunEnv, RunOrigin, StageProgress, TaskState};
+
+/// Returns the alias that `stage` promotes to, if it is such a gate.
+pub fn promoted_alias(stage: &Stage) -> Option<ModelRef> {
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    let promote = gate.promote.as_ref()?;
+    Some(ModelRef { name: promote.model.clone(), at: ModelAt::Alias(promote.alias.clone()) })
+}
+
+impl Run {
+    /// Returns the stages that `stage` needs, directly or not, later ones first.
+    pub fn upstream<'a>(&'a self, stage: &Stage) -> Vec<&'a Stage> {
+        let mut needed: BTreeSet<_> = stage.needs.iter().collect();
+        let mut found = Vec::new();
+        // Stages are in topological order, so one reverse pass finds all of them.
+        for other in self.pipeline.stages.iter().rev() {
+            if needed.contains(&other.name) {
+                needed.extend(&other.needs);
+                found.push(other);
+            }
+        }
+        found
+    }
+
+    /// Returns whether `stage` needs `earlier`, directly or not.
+    pub fn comes_after(&self, stage: &Stage, earlier: &Stage) -> bool {
+        self.upstream(stage).iter().any(|other| other.name == earlier.name)
+    }
+
+    /// Returns the deploy stages, except those that their own `if:` turns off.
+    pub fn deploy_stages(&self) -> impl Iterator<Item = (&Stage, &Deploy)> {
+        self.pipeline.stages.iter().filter_map(|stage| {
+            let StageKind::Deploy(deploy) = &stage.kind else { return None };
+            let deploy: &Deploy = deploy;
+            (!self.is_turned_off(stage)).then_some((stage, deploy))
+        })
+    }
+
+    /// Returns the deploy stages of the release of `model`: those after `gate`, if it has one.
+    pub fn release_stages(&self, model: &ModelRef, gate: Option<&Stage>) -> Vec<(&Stage, &Deploy)> {
+        let belongs = |(stage, deploy): &(&Stage, &Deploy)| {
+            deploy.model == *model && gate.is_none_or(|gate| self.comes_after(stage, gate))
+        };
+        self.deploy_stages().filter(belongs).collect()
+    }
+
+    /// Returns whether the stage's own `if:` keeps it from running even if all that it needs succeeds.
+    pub(crate) fn is_turned_off(&self, stage: &Stage) -> bool {
+        let Some(Ok(condition)) = stage.condition.as_deref().map(Expr::parse) else { return false };
+
+        let env = RunEnv::of(self);
+        if condition.references().all(|(reference, _)| env.get(reference).is_some()) {
+            return condition.holds(&env).is_ok_and(|holds| !holds);
+        }
+
+        // The condition reads the results of other stages, and is known once the stage is resolved.
+        let mut needs = stage.needs.iter().filter_map(|need| self.stages.get(need));
+        self.stage_state(stage) == TaskState::Skipped && needs.all(StageProgress::is_success)
+    }
+
+    pub(crate) fn stage_state(&self, stage: &Stage) -> TaskState {
+        self.stages.get(&stage.name).map_or(TaskState::Skipped, StageProgress::state)
+    }
+
+    /// Returns the highest `approval:` of `stage` and the stages before it.
+    pub(crate) fn approval_before(&self, stage: &Stage) -> Option<RequiredApproval> {
+        let stages = self.upstream(stage).into_iter().rev().chain([stage]);
+        let approvals = stages.filter_map(|stage| Some((stage.approval?, &stage.name)));
+        let (role, stage) = approvals.max_by_key(|(role, _)| *role)?;
+        Some(RequiredApproval { role, pipeline: self.name.pipeline.clone(), stage: stage.clone() })
+    }
+
+    /// Returns the version to which one of the run's stages has moved `alias`.
+    pub(crate) fn moved_alias_to(&self, alias: &ModelRef) -> Option<u64> {
+        self.alias_moves.get(&alias.to_string())?.version
+    }
+
+    /// Returns what decides the run's age.
+    pub fn origin(&self) -> RunOrigin {
+        let mut datasets = BTreeMap::new();
+        for input in self.pipeline.stages.iter().flat_map(|stage| stage.inputs.values()) {
+            // A dataset alias points to an older version only because a person put it there.
+            if let Source::Dataset(dataset) = &input.source
+                && !matches!(dataset.at, DatasetAt::Alias(_))
+                && let Some(pin) = self.pinned.get(&input.source.to_string())
+            {
+                let newest = datasets.entry(dataset.name.clone()).or_insert(0);
+                *newest = pin.number.max(*newest);
+            }
+        }
+
+        // Without a submission number, a retry keeps its place by the number of the original run.
+        let original = if self.policy.submission == 0 { self.again.as_ref() } else { None };
+        RunOrigin {
+            run: original.unwrap_or(&self.name).clone(),
+            submission: self.policy.submission,
+            commit: self.git.commit.clone(),
+            ancestry: self.git.ancestry.clone(),
+            datasets,
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! What a model and its server were made from, and how two releases differ in that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_types::{DeploymentName, Digest, encode};
+use serde::{Deserialize, Serialize};
+
+use super::ModelVersion;
+
+/// A short hash of a source's value.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fingerprint(u64);
+
+impl Fingerprint {
+    /// Hashes the stored form of `value`.
+    pub fn of(value: &impl Serialize) -> Self {
+        let digest = Digest::of(&encode(value));
+        Self(digest.as_bytes().first_chunk().copied().map_or(0, u64::from_le_bytes))
+    }
+}
+
+/// How much a change of a source tells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum SourceKind {
+    /// A setting, parameter, input or file. Its absence is a change too.
+    Declared,
+    /// Like `Declared`, for an input whose content can change without a commit.
+    Data,
+    /// Looked up when the stage starts, such as an image's digest. If absent, it is unknown.
+    Resolved,
+    /// Stands for sources that are unknown or too many to list. A change may concern any of them.
+    Unlisted,
+    /// The output of a stage with `cache: false`, which may differ in every run.
+    Uncached,
+}
+
+/// One thing that a stage depends on. The name leaves the stage out, so that renaming a stage
+/// changes no source.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ReleaseSource {
+    /// The name shown to users, such as `file train.py`.
+    pub name: String,
+    pub kind: SourceKind,
+    pub value: Fingerprint,
+}
+
+/// The sources of one or more stages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SourceSet(pub BTreeSet<ReleaseSource>);
+
+impl SourceSet {
+    /// Returns the sources of a version whose run cannot be read. Those of an imported model are its
+    /// files. Those of a trained one are unknown, because other weights may have the same sources.
+    pub fn without_run(version: &ModelVersion) -> Self {
+        let kind = if version.task.is_some() { SourceKind::Unlisted } else { SourceKind::Declared };
+        let mut sources = Self::default();
+        sources.add(kind, "the model's files", &version.root);
+        sources
+    }
+
+    /// Adds a source. Several stages may add different values under one name.
+    pub fn add(&mut self, kind: SourceKind, name: impl Into<String>, value: &impl Serialize) {
+        self.0.insert(ReleaseSource { name: name.into(), kind, value: Fingerprint::of(value) });
+    }
+
+    /// Returns whether the sets agree in all that a commit and its data determine.
+    pub(crate) fn has_same_code_and_data(&self, other: &Self) -> bool {
+        let mut differences = self.0.symmetric_difference(&other.0);
+        self.has_same_code(other) && differences.all(|source| source.kind != SourceKind::Data)
+    }
+
+    /// Returns whether the sets agree in all that a commit determines.
+    pub(crate) fn has_same_code(&self, other: &Self) -> bool {
+        let mut differences = self.0.symmetric_difference(&other.0);
+        !differences
+            .any(|source| matches!(source.kind, SourceKind::Declared | SourceKind::Unlisted))
+    }
+
+    /// Returns whether the set is known to have another value for `source`, or none.
+    fn differs_in(&self, source: &ReleaseSource) -> bool {
+        let is_complete = || self.0.iter().all(|own| own.kind != SourceKind::Unlisted);
+        !self.0.contains(source)
+            && match source.kind {
+                SourceKind::Declared | SourceKind::Data => {
+                    self.has_name(&source.name) || is_complete()
+                }
+                SourceKind::Resolved => self.has_name(&source.name),
+                SourceKind::Unlisted | SourceKind::Uncached => false,
+            }
+    }
+
+    fn has_name(&self, name: &str) -> bool {
+        self.0.iter().any(|source| source.name == name)
+    }
+}
+
+/// The sources of a deploy stage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServerSources {
+    pub sources: SourceSet,
+    /// Identifies the server code of a stage with `code:`. Without it, the whole snapshot counts.
+    pub code: Option<Fingerprint>,
+}
+
+/// The sources of a release. The leader collects them, because that takes the code snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReleaseSources {
+    pub model: SourceSet,
+    pub servers: BTreeMap<DeploymentName, ServerSources>,
+}
+
+/// The sources in which a rolled-back release differed from the restored one.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SuspectSources {
+    /// The values that only the rolled-back release had.
+    added: Vec<ReleaseSource>,
+    /// The names of the sources that only the restored release had.
+    removed: Vec<String>,
+}
+
+impl SuspectSources {
+    pub(crate) fn between(bad: &SourceSet, good: &SourceSet) -> Self {
+        let added = bad.0.iter().filter(|source| good.differs_in(source));
+        let removed =
+            good.0.iter().filter(|source| bad.differs_in(source) && !bad.has_name(&source.name));
+
+        Self {
+            added: added.cloned().collect(),
+            removed: removed.map(|source| source.name.clone()).collect(),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.added.is_empty() && self.removed.is_empty()
+    }
+
+    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
+        self.added.iter().map(|source| &source.name).chain(&self.removed).map(String::as_str)
+    }
+
+    /// Returns whether `candidate` is known to differ from the rolled-back release in one of these.
+    pub(crate) fn are_changed_in(&self, candidate: &SourceSet) -> bool {
+        self.added.iter().any(|source| candidate.differs_in(source))
+            || self.removed.iter().any(|name| candidate.has_name(name))
+    }
+}

@@ -1,0 +1,86 @@
+//! Follows a repository's releases through a rollback, with training that is not repeatable.
+
+use std::time::Duration;
+
+use runyard_harness::{COORDINATOR, Cluster, skip_without, wait_for};
+
+use super::git_repo::{GitRepo, ended};
+
+const PIPELINE: &str = r#"version: 2
+name: app
+triggers: { push: {} }
+defaults: { resources: { cpu: 0.1 }, retry: 0 }
+stages:
+  train: { run: python3 train.py, outputs: { model: { path: out, type: model } } }
+  eval: { run: sh eval.sh, evaluates: { model: train.model }, results: rows.csv }
+  gate:
+    gate:
+      results: eval
+      checks: { accuracy: { metric: correct, min: 0.5 } }
+      promote: { model: train.model, to: m@champion }
+  serve:
+    needs: gate
+    deploy:
+      name: shop
+      model: m@champion
+      run: exec python3 -m http.server "$PORT" --bind "$HOST"
+      rollout: { steps: [100%], hold: 1s }
+"#;
+const TRAIN: &str =
+    "import os, layers\nos.mkdir('out')\nopen('out/weights', 'wb').write(os.urandom(8))\n";
+const EVAL: &str = "(echo id,correct; seq 200 | sed 's/$/,1/') > rows.csv\n";
+const SET_ALIAS: &str = r#"import os, urllib.request as http
+url = os.environ["MLFLOW_TRACKING_URI"] + "/api/2.0/mlflow/registered-models/alias"
+body = b'{"name": "m", "alias": "champion", "version": "2"}'
+http.urlopen(http.Request(url, body, {"content-type": "application/json"}))
+"#;
+
+/// Waits until a command prints `text`, however its lines are wrapped.
+fn wait_for_output(cluster: &Cluster, command: &[&str], text: &str) {
+    wait_for(text, Duration::from_secs(60), || {
+        let output = cluster.cli(cluster.root(), command).to_string();
+        let unwrapped = Vec::from_iter(output.split_whitespace()).join(" ");
+        if unwrapped.contains(text) { Ok(()) } else { Err(output) }
+    });
+}
+
+#[test]
+fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
+    if skip_without(&["git", "python3"]) {
+        return;
+    }
+    let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
+    let repo = GitRepo::new(&cluster, "app");
+    let files =
+        [("runyard.yaml", PIPELINE), ("train.py", TRAIN), ("eval.sh", EVAL), ("layers.py", "")];
+    let good_commit = repo.commit("first", &files);
+    repo.push("main");
+    ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");
+    let faulty = repo.publish(&cluster, "main", &[("layers.py", "WIDTH = 0\n")]).run();
+    ended(&cluster, &faulty, "succeeded");
+
+    let rollback = cluster.cli(cluster.root(), &["rollback", "shop"]).exits(0).to_string();
+    assert!(rollback.contains("m@1") && rollback.contains(&good_commit[..7]), "{rollback}");
+    cluster.cli(cluster.root(), &["storage", "gc", "--grace", "0"]).exits(0);
+    cluster.kill(COORDINATOR);
+    cluster.start(COORDINATOR);
+
+    let unrelated = repo.publish(&cluster, "main", &[("README.md", "words\n")]).run();
+    wait_for_output(&cluster, &["why", &unrelated], "file layers.py");
+    wait_for_output(&cluster, &["why", &unrelated], "runyard gate approve");
+
+    let fix = repo.publish(&cluster, "main", &[("layers.py", SET_ALIAS)]).run();
+    ended(&cluster, &fix, "succeeded");
+    assert_eq!(ended(&cluster, &unrelated, "cancelled")["outcome"], "superseded");
+    wait_for_output(&cluster, &["describe", &fix], "m@champion was not moved");
+
+    let history = cluster.cli(cluster.root(), &["releases", "shop", "-o", "json"]).exits(0).json();
+    let releases = history["items"].as_array().expect("releases");
+    let states = Vec::from_iter(releases.iter().map(|release| &release["state"]));
+    assert_eq!(states, ["live", "superseded", "rolled_back", "replaced"]);
+
+    repo.git(&["checkout", &good_commit]);
+    let older = cluster.cli(&repo.work, &["run", "--detach"]).exits(0).stdout;
+    wait_for_output(&cluster, &["why", older.trim()], "which has the newer commit");
+    cluster.stop();
+}
