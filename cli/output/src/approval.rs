@@ -15,17 +15,21 @@ pub(crate) fn awaits_approval(stage: &v1::Stage) -> bool {
 
 /// Says how to approve a waiting stage, or who decided, when and why. The text is not escaped.
 pub fn describe_approval(run: &v1::Run, stage: &v1::Stage) -> Option<String> {
-    let v1::StageApproval { role, state, principal, reason, decided_ms, .. } =
+    let v1::StageApproval { role, state, principal, reason, decided_ms, objections, .. } =
         stage.approval.as_ref()?;
     let (run, stage) = (&run.name, &stage.name);
+    let cause =
+        if objections.is_empty() { String::new() } else { format!(" ({})", objections.join("; ")) };
+
     match state.as_str() {
         "waiting" => Some(format!(
-            "{stage} is waiting for approval by the {role} role: `runyard approve {run}/{stage} \
-             --reason TEXT`"
+            "{stage} is waiting for approval by the {role} role{cause}: `runyard approve \
+             {run}/{stage} --reason TEXT`"
         )),
-        "approved" | "rejected" => {
-            Some(format!("{stage} was {state} by {principal} at {}: {reason}", time(*decided_ms)))
-        }
+        "approved" | "rejected" => Some(format!(
+            "{stage} was {state} by {principal} at {}: {reason}{cause}",
+            time(*decided_ms)
+        )),
         _ => None,
     }
 }

@@ -1,5 +1,7 @@
 //! Maps state names to glyphs and colours. The name is always printed next to them.
 
+use runyard_proto::v1;
+
 /// The visual category of a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
@@ -41,7 +43,7 @@ impl Tone {
 pub fn tone(state: &str) -> Tone {
     match state {
         "succeeded" | "ready" | "serving" | "ok" | "pass" | "passed" | "promoted" | "approved"
-        | "open" | "sealed" | "served" | "leader" | "complete" => Tone::Good,
+        | "open" | "sealed" | "served" | "leader" | "complete" | "live" => Tone::Good,
         "failed" | "failure" | "error" | "fail" | "lost" | "rejected" | "refused"
         | "rolled_back" | "cannot_test" | "wedged" | "revoked" | "full" => Tone::Bad,
         "running" | "starting" | "preparing" | "placed" | "canary" | "warming" | "sealing"
@@ -66,4 +68,9 @@ pub fn glyph(state: &str) -> &'static str {
         Tone::Held => "⏸",
         Tone::Muted => "–",
     }
+}
+
+/// Returns a run's state as people read it: `rejected` or `superseded` if that is why it ended.
+pub fn run_state_label(run: &v1::Run) -> &str {
+    if run.outcome.is_empty() { &run.state } else { &run.outcome }
 }

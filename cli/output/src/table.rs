@@ -82,6 +82,10 @@ impl Cell {
             ..Self::default()
         }
     }
+    /// Creates a cell with the label of a run's state. CSV keeps the state's own name.
+    pub fn run_state(run: &runyard_proto::v1::Run) -> Self {
+        Self { raw: Some(run.state.clone()), ..Self::state(crate::glyph::run_state_label(run)) }
+    }
     /// Sets the cell's colour.
     pub fn with_tone(self, tone: Tone) -> Self {
         Self { tone: Some(tone), ..self }

@@ -82,6 +82,7 @@ mod models {
     pub(super) mod gate;
     pub(super) mod lineage;
     pub(super) mod registry;
+    pub(super) mod releases;
     pub(super) mod reproduce;
     pub(super) mod results;
     pub(super) mod rollback;
@@ -94,6 +95,7 @@ mod pipelines {
     pub(super) mod init;
     pub(super) mod pipeline_file;
     pub(super) mod schema;
+    pub(super) mod ungated_deploys;
     pub(super) mod validate;
 }
 
@@ -296,7 +298,9 @@ verbs! {
         Gate => models::gate,
         /// Manage deployments
         Deploy => models::deploy,
-        /// Roll a deployment back to the previous or a given revision
+        /// Show the release history of a model or a deployment
+        Releases => models::releases,
+        /// Roll a deployment back to the previous release or a given revision
         Rollback => models::rollback,
     }
     "Inspect the cluster" {

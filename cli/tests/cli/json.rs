@@ -179,6 +179,7 @@ fn each_command_prints_one_json_document_with_api_version() {
         ("storage gc", vec!["storage", "gc", "--dry-run"], 0),
         ("datasets rm", vec!["datasets", "rm", "rows", "--all"], 0),
         ("gate show", vec!["gate", "show", &gate], 0),
+        ("releases", vec!["releases", "tiny"], 0),
         ("deploy ls", vec!["deploy", "ls"], 0),
         ("deploy get", vec!["deploy", "get", "tiny"], 0),
         ("nodes ls", vec!["nodes", "ls"], 0),

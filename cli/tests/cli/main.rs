@@ -8,4 +8,5 @@ mod permissions;
 mod pipeline_upgrade;
 mod prompt;
 mod queries;
+mod releases;
 mod roles;

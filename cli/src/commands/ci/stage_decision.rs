@@ -37,6 +37,9 @@ impl StageDecision {
         env.printer.answer(&json_of("StageApproval", &decided)?)?;
         env.printer.note(&plain(&format!("{} {}/{stage}", decided.state, target.run)));
         if approve {
+            for objection in &decided.objections {
+                env.printer.note(&format!("overruled: {}", plain(objection)));
+            }
             env.printer.next(&format!("runyard watch {}", plain(&target.run)));
         }
         Ok(ExitOutcome::OK)

@@ -8,7 +8,7 @@ mod serving;
 mod sweep;
 mod trigger;
 
-pub(crate) use model_version::ModelVersionView;
+pub(crate) use model_version::{ModelVersionView, outdated_field, pending_mark, version_cell};
 pub(crate) use node::NodeView;
 pub(crate) use run_view::{RunView, commit};
 pub(crate) use serving::{DeploymentView, ModelView, describe_failed_rollout};

@@ -28,7 +28,7 @@ enum DeployCommand {
         /// Deployment name
         name: String,
     },
-    /// Move a rollout to its next step now, or approve the step that waits
+    /// Move a rollout to its next step now, or approve the step or the moved alias that waits
     Promote {
         #[command(flatten)]
         target: rollout::Target,
@@ -136,9 +136,10 @@ impl ListItem for v1::Deployment {
             let serving =
                 deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
             let model = serving.map(|r| format!("{}@{}", deployment.model, r.model_version));
+            let wait = if deployment.waiting_release.is_some() { "a release waits" } else { "" };
             table.row([
                 Cell::new(&deployment.name),
-                Cell::state(&deployment.state),
+                Cell::state_with_details(&deployment.state, wait),
                 Cell::new(match deployment.serving_revision {
                     0 => String::new(),
                     number => format!("revision {number}"),

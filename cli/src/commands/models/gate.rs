@@ -90,6 +90,9 @@ async fn decide(
     });
     let gate = decided.await?;
     env.printer.note(&format!("{}: {}", plain(&gate.task), plain(&gate.decision)));
+    if !gate.not_promoted.is_empty() {
+        env.printer.warn(&format!("not promoted: {}", plain(&gate.not_promoted)));
+    }
     if env.printer.is_structured_format() {
         env.printer.show(&GateOutput(gate))?;
     }
@@ -106,6 +109,13 @@ impl GateOutput {
     fn skipped_promotion(&self) -> Option<&str> {
         let is_candidate = matches!(self.0.decision.as_str(), "passed" | "approved" | "waiting");
         Some(self.0.no_promote.as_str()).filter(|why| is_candidate && !why.is_empty())
+    }
+
+    /// Returns what the release policy said about the candidate, as labels and unescaped texts.
+    fn policy_notes(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        let objections = self.0.objections.iter().map(|message| ("objection", message.as_str()));
+        let notes = objections.chain([("not promoted", self.0.not_promoted.as_str())]);
+        notes.filter(|(_, text)| !text.is_empty())
     }
 }
 
@@ -163,6 +173,9 @@ impl Printable for GateOutput {
         if let Some(why) = self.skipped_promotion().filter(|why| !gate.reason.contains(why)) {
             out.push_str(&fitted(&format!("promotion skipped: {}", plain(why)), look.width));
         }
+        for (label, text) in self.policy_notes().filter(|(_, text)| !gate.reason.contains(text)) {
+            out.push_str(&fitted(&format!("{label}: {}", plain(text)), look.width));
+        }
         if !gate.text.is_empty() {
             out.push('\n');
             gate.text.lines().for_each(|line| out.push_str(&fitted(&plain(line), look.width)));
@@ -174,13 +187,36 @@ impl Printable for GateOutput {
         let skipped = self.skipped_promotion().map(escape_markdown);
         let skipped =
             skipped.map(|why| format!("\nPromotion skipped: {why}\n")).unwrap_or_default();
-        (!self.0.markdown.is_empty()).then(|| format!("{}\n{skipped}", self.0.markdown.trim_end()))
+        let note = |(label, text)| format!("\n**{label}**: {}\n", escape_markdown(text));
+        let notes: String = self.policy_notes().map(note).collect();
+
+        (!self.0.markdown.is_empty())
+            .then(|| format!("{}\n{skipped}{notes}", self.0.markdown.trim_end()))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn objections_and_an_unmoved_alias_are_shown_once() {
+        let look = RenderOptions { now_ms: 1, wide: false, width: None, color: false };
+        for reason in ["", "it was rolled back; the alias stays"] {
+            let gate = GateOutput(v1::GateView {
+                reason: reason.into(),
+                markdown: "pass".into(),
+                objections: vec!["it was rolled back".into()],
+                not_promoted: "the alias stays".into(),
+                ..Default::default()
+            });
+
+            for output in [gate.text(&look), gate.markdown(&look)].map(|it| it.expect("output")) {
+                assert_eq!(output.matches("it was rolled back").count(), 1, "{output}");
+                assert_eq!(output.matches("the alias stays").count(), 1, "{output}");
+            }
+        }
+    }
 
     #[test]
     fn summary_has_one_line_per_check() {

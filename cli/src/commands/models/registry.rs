@@ -9,7 +9,7 @@ use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1;
 
 use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
-use crate::commands::inspect::describe::{ModelVersionView, ModelView};
+use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_mark};
 use crate::commands::list::{IndexedList, ListItem};
 
 /// Arguments of `runyard models`.
@@ -201,21 +201,42 @@ impl ListItem for v1::Model {
             "No models yet; a gate's `promote` or `runyard models add` registers them.",
         );
         for model in items {
-            let latest = model.versions.iter().max_by_key(|version| version.version);
+            let latest = model.versions.iter().rfind(|version| !version.outdated);
             let aliases: Vec<String> = model
                 .aliases
                 .iter()
-                .map(|alias| format!("{}={}", alias.name, alias.version))
+                .map(|alias| format!("{}={}{}", alias.name, alias.version, pending_mark(alias)))
                 .collect();
+            let raw_aliases = model.aliases.iter().map(|it| format!("{}={}", it.name, it.version));
             table.row([
                 Cell::new(&model.name),
                 // A coordinator of release 0.1.0 sends all versions and no total.
                 Cell::new(model.versions_total.max(model.versions.len() as u64)),
                 Cell::new(latest.map(|v| v.version.to_string()).unwrap_or_default()),
-                Cell::new(aliases.join(" ")),
+                Cell::with_raw(aliases.join(" "), Vec::from_iter(raw_aliases).join(" ")),
                 Cell::age(look, latest.map_or(0, |v| v.created_ms)),
             ]);
         }
         table
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outdated_version_is_marked_and_is_not_the_latest() {
+        let version =
+            |version, outdated| v1::ModelVersion { version, outdated, ..Default::default() };
+        let versions = vec![version(1, false), version(2, true)];
+        let model = v1::Model { name: "churn".into(), versions, ..Default::default() };
+        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+
+        let list = v1::Model::table(std::slice::from_ref(&model), &look).csv();
+        assert!(list.contains("\nchurn,2,1,"), "{list}");
+        let details = ModelView(model).table(&look);
+        assert!(details.render(&look).contains("2 (outdated)"));
+        assert!(!details.csv().contains("outdated"));
     }
 }

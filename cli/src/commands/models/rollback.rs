@@ -2,6 +2,7 @@
 
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
+use runyard_output::plain;
 use runyard_proto::v1;
 
 use crate::commands::inspect::describe::DeploymentView;
@@ -12,7 +13,7 @@ pub(crate) struct Args {
     /// Deployment name
     #[arg(value_name = "DEPLOYMENT")]
     name: String,
-    /// Revision to roll back to; by default the previously serving revision
+    /// Revision to roll back to; by default that of the last release that differs
     #[arg(long, value_name = "REVISION", default_value_t = 0, hide_default_value = true)]
     to: u32,
     /// Reason, recorded with the rollback
@@ -35,7 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { models.rollback(request).await }
     });
     let deployment = rolled_back.await?;
-    env.printer.note(&told(&before, &deployment));
+    env.printer.note(&plain(&describe_rollback(&before, &deployment)));
     if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
     }
@@ -49,14 +50,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// nothing else is up, that revision is marked as serving before any replica runs. A new revision
 /// that has already failed or been rolled back does not count. It was deployed concurrently, and is
 /// the revision that was rolled back from.
-fn told(before: &v1::Deployment, after: &v1::Deployment) -> String {
+fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String {
     let (name, serving) = (&after.name, after.serving_revision);
     let last = before.revisions.last().map_or(0, |revision| revision.number);
     let is_finished =
         |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
     let mut new = after.revisions.iter().filter(|revision| revision.number > last);
     let Some(anew) = new.rfind(|revision| !is_finished(revision)) else {
-        return format!("rolling {name} back to revision {serving}");
+        let restored = after.revisions.iter().find(|revision| revision.number == serving);
+        let release = restored.map(|it| format!(": {} will serve", describe_release(after, it)));
+        return format!("rolling {name} back to revision {serving}{}", release.unwrap_or_default());
     };
     let meanwhile = if serving == 0 || serving == anew.number {
         "no requests are served until it is ready".to_owned()
@@ -64,10 +67,21 @@ fn told(before: &v1::Deployment, after: &v1::Deployment) -> String {
         format!("revision {serving} keeps serving until it is ready")
     };
     format!(
-        "rolling {name} back to {}@{}: its replicas are no longer running, so it restarts as revision {}; \
+        "rolling {name} back to {}: its replicas are no longer running, so it restarts as revision {}; \
          {meanwhile}",
-        after.model, anew.model_version, anew.number
+        describe_release(after, anew),
+        anew.number
     )
+}
+
+/// Names the model that a revision serves, and its commit if that is known.
+fn describe_release(deployment: &v1::Deployment, revision: &v1::Revision) -> String {
+    // A coordinator of release 0.1.0 names only the deployment's model.
+    let model = if revision.model.is_empty() { &deployment.model } else { &revision.model };
+    match revision.commit.as_str() {
+        "" => format!("model {model}@{}", revision.model_version),
+        commit => format!("model {model}@{} (commit {commit:.8})", revision.model_version),
+    }
 }
 
 #[cfg(test)]
@@ -78,6 +92,7 @@ mod tests {
         let revision = |(number, state): &(u32, &str)| v1::Revision {
             number: *number,
             model_version: 1,
+            commit: "0123456789abcdef".into(),
             state: (*state).to_owned(),
             ..v1::Revision::default()
         };
@@ -95,7 +110,11 @@ mod tests {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         for over in ["rolled_back", "failed"] {
             let after = deployment(2, &[(1, "warm"), (2, "serving"), (3, over)]);
-            assert_eq!(told(&before, &after), "rolling shop back to revision 2", "{over}");
+            assert_eq!(
+                describe_rollback(&before, &after),
+                "rolling shop back to revision 2: model shop@1 (commit 01234567) will serve",
+                "{over}"
+            );
         }
     }
 
@@ -103,20 +122,23 @@ mod tests {
     fn rollback_message_reports_restart_of_retired_revision() {
         let before = deployment(2, &[(1, "warm"), (2, "serving")]);
         let warm = deployment(1, &[(1, "serving"), (2, "rolled_back")]);
-        assert_eq!(told(&before, &warm), "rolling shop back to revision 1");
+        assert_eq!(
+            describe_rollback(&before, &warm),
+            "rolling shop back to revision 1: model shop@1 (commit 01234567) will serve"
+        );
 
         let before = deployment(2, &[(1, "retired"), (2, "serving")]);
         let beside = deployment(2, &[(1, "retired"), (2, "serving"), (3, "starting")]);
         assert_eq!(
-            told(&before, &beside),
-            "rolling shop back to shop@1: its replicas are no longer running, so it restarts as revision 3; revision 2 keeps serving until it is ready"
+            describe_rollback(&before, &beside),
+            "rolling shop back to model shop@1 (commit 01234567): its replicas are no longer running, so it restarts as revision 3; revision 2 keeps serving until it is ready"
         );
         // Revision 1 was stopped to free capacity for revision 2.
         let before = deployment(0, &[(1, "retired"), (2, "starting")]);
         let alone = deployment(3, &[(1, "retired"), (2, "failed"), (3, "serving")]);
         assert_eq!(
-            told(&before, &alone),
-            "rolling shop back to shop@1: its replicas are no longer running, so it restarts as revision 3; no requests are served until it is ready"
+            describe_rollback(&before, &alone),
+            "rolling shop back to model shop@1 (commit 01234567): its replicas are no longer running, so it restarts as revision 3; no requests are served until it is ready"
         );
     }
 }

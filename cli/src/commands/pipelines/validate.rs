@@ -10,6 +10,7 @@ use runyard_output::{OutputFormat, count, plain};
 use runyard_pipeline::{Diagnostic, Severity};
 
 use super::pipeline_file::{self, DiagnosticFormat, PipelineFile};
+use super::ungated_deploys::ungated_deploy_warnings;
 use crate::commands::runs::run::snapshot_warnings;
 
 /// Arguments of `runyard validate`.
@@ -18,7 +19,8 @@ pub(crate) struct Args {
     /// Pipeline file; `-` reads from stdin
     #[arg(short, long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Treat warnings as errors, except those about version 1 and about the code snapshot
+    /// Treat warnings as errors, except those about version 1, the code snapshot and a deploy stage that
+    /// does not need its gate
     #[arg(long)]
     strict: bool,
     /// Rewrite a version 1 file as version 2, and list what changes in each stage
@@ -64,10 +66,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             file.report(env, format, &found)?;
         }
     }
-    // These concern the files next to the pipeline, which differ between checkouts, so they go to
-    // stderr in every format.
-    let about_snapshot = snapshot_warnings(&file, &[], &file.next("validate --upgrade"));
-    for warning in &about_snapshot {
+    // These go to stderr in every format: the files next to the pipeline differ between checkouts,
+    // and a file that earlier releases found clean must keep its empty `items`.
+    let mut advisories = snapshot_warnings(&file, &[], &file.next("validate --upgrade"));
+    advisories.extend(ungated_deploy_warnings(&file.pipeline, &[]));
+    for warning in &advisories {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
     if strict_warnings > 0 {
@@ -76,7 +79,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             .help("--strict treats warnings as errors"));
     }
     let stages = count(file.pipeline.stages.len() as u64, "stage");
-    let warnings = count((file_warnings + about_snapshot.len()) as u64, "warning");
+    let warnings = count((file_warnings + advisories.len()) as u64, "warning");
     env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
     env.printer.next(&file.next(next));
     Ok(ExitOutcome::OK)

@@ -133,7 +133,7 @@ fn run_table<'a>(
         let git = run.git.clone().unwrap_or_default();
         table.row([
             Cell::new(&run.name),
-            Cell::state(&run.state),
+            Cell::run_state(run),
             Cell::new(format!("{done}/{}", run.stages.len())),
             Cell::age(look, run.created_ms),
             Cell::duration(look, run.started_ms, run.ended_ms),

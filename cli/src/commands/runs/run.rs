@@ -175,6 +175,9 @@ async fn finish(
             // Without a live display, every state change has already been printed as a line.
             end.insert_str(0, &remains(&run, env.printer.stderr_width));
         }
+        for warning in &run.alias_warnings {
+            env.printer.warn(&format!("warning: {}", plain(warning)));
+        }
         env.printer.note(&end);
         for command in next(&run) {
             env.printer.next(&plain(&command));

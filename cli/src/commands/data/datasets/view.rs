@@ -8,7 +8,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
-use crate::commands::inspect::describe::fields;
+use crate::commands::inspect::describe::{fields, outdated_field, version_cell};
 use crate::commands::list::ListItem;
 
 /// Width of a message in a table.
@@ -60,7 +60,7 @@ impl Printable for DatasetView {
         let mut table = Table::new(columns, format!("`{}` has no versions.", self.dataset.name));
         for version in versions {
             table.row([
-                Cell::new(version.version),
+                version_cell(version.version, version.outdated),
                 Cell::new(aliases_of(&self.dataset, version.version)),
                 Cell::new(version.files),
                 Cell::bytes(version.bytes),
@@ -80,6 +80,7 @@ impl Printable for DatasetView {
             return Some(fields(&[
                 ("dataset", format!("{}@{}", dataset.name, version.version)),
                 ("aliases", aliases_of(dataset, version.version)),
+                outdated_field(version.outdated),
                 ("message", join_lines(&version.message)),
                 ("size", format!("{}, {}", count(version.files, "file"), bytes(version.bytes))),
                 ("in place", version.in_place.clone()),
@@ -114,7 +115,8 @@ impl ListItem for v1::Dataset {
         let empty = "No datasets yet; add one with `runyard datasets add NAME PATH`.";
         let mut table = Table::new(columns.map(Column::new), empty);
         for dataset in items {
-            let latest = dataset.versions.last().cloned().unwrap_or_default();
+            let latest = dataset.versions.iter().find(|it| it.version == dataset.latest);
+            let latest = latest.cloned().unwrap_or_default();
             let aliases = dataset.aliases.iter().map(|it| format!("{}={}", it.name, it.version));
             table.row([
                 Cell::new(&dataset.name),

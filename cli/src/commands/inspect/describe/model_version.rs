@@ -1,7 +1,8 @@
 //! Detail view of one version of a model.
 
 use runyard_errors::Result;
-use runyard_output::{Printable, RenderOptions, Table, bytes, count, join_lines, time};
+use runyard_output::{Cell, Printable, RenderOptions, Table, bytes, count, join_lines, time};
+use runyard_proto::v1;
 use serde_json::Value;
 
 use super::{ModelView, fields};
@@ -16,6 +17,23 @@ pub(super) fn key_values(pairs: &std::collections::BTreeMap<String, String>) -> 
         if value.is_empty() { key.clone() } else { format!("{key}={value}") }
     };
     pairs.iter().map(pair).collect::<Vec<_>>().join(" ")
+}
+
+/// Returns the suffix for an alias whose version has yet to reach production.
+pub(crate) fn pending_mark(alias: &v1::Alias) -> &'static str {
+    if alias.pending { " (pending)" } else { "" }
+}
+
+/// Returns the cell for the number of a model's or a dataset's version.
+pub(crate) fn version_cell(number: u64, outdated: bool) -> Cell {
+    let mark = if outdated { " (outdated)" } else { "" };
+    Cell::with_raw(format!("{number}{mark}"), number)
+}
+
+/// Returns the field that explains an outdated version of a model or a dataset.
+pub(crate) fn outdated_field(outdated: bool) -> (&'static str, String) {
+    let text = if outdated { "a newer run had already registered a version" } else { "" };
+    ("outdated", text.to_owned())
 }
 
 impl Printable for ModelVersionView {
@@ -35,12 +53,14 @@ impl Printable for ModelVersionView {
         let ModelView(model) = &self.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
+        let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_mark(alias)));
         let size = (version.files > 0)
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
         Some(fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
-            ("aliases", aliases.map(|alias| alias.name.as_str()).collect::<Vec<_>>().join(",")),
+            ("aliases", aliases.collect::<Vec<_>>().join(",")),
             ("status", version.status.clone()),
+            outdated_field(version.outdated),
             ("description", join_lines(&version.description)),
             ("tags", key_values(&version.tags)),
             ("size", size.unwrap_or_default()),

@@ -91,6 +91,7 @@ impl RunView {
         let mut pairs = vec![
             ("run", run.name.clone()),
             ("state", format!("{} {}", glyph(&run.state), run.state)),
+            ("outcome", run.outcome.clone()),
             ("reason", run.reason.clone()),
         ];
         pairs.extend(trigger_facts(run));

@@ -7,7 +7,7 @@ use runyard_output::{
 use runyard_proto::v1;
 use serde_json::Value;
 
-use super::model_version::key_values;
+use super::model_version::{key_values, version_cell};
 use super::{fields, rollout};
 
 /// Printable details of a model and its versions.
@@ -49,7 +49,7 @@ impl Printable for ModelView {
                 .map(|alias| alias.name.as_str())
                 .collect();
             table.row([
-                Cell::new(version.version),
+                version_cell(version.version, version.outdated),
                 Cell::new(aliases.join(",")),
                 Cell::state(&version.status),
                 Cell::new(&version.run),
@@ -68,23 +68,19 @@ impl Printable for ModelView {
     }
 
     fn text(&self, look: &RenderOptions) -> Option<String> {
-        let aliases: Vec<String> = self
-            .0
-            .aliases
-            .iter()
-            .map(|alias| {
-                let guard = if alias.protected { ", protected" } else { "" };
-                format!(
-                    "{} → {} ({}{guard})",
-                    alias.name,
-                    alias.version,
-                    age(look.now_ms, alias.moved_ms)
-                )
-            })
-            .collect();
+        let aliases: Vec<String> =
+            self.0.aliases.iter().map(|it| describe_alias(it, look)).collect();
         let head = fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
         Some(format!("{head}\n{}", self.table(look).render(look)))
     }
+}
+
+fn describe_alias(alias: &v1::Alias, look: &RenderOptions) -> String {
+    let mut facts = vec![age(look.now_ms, alias.moved_ms)];
+    facts.extend(alias.pending.then(|| "pending until it reaches production".to_owned()));
+    facts.extend(alias.protected.then(|| "protected".to_owned()));
+    facts.extend((!alias.owner.is_empty()).then(|| format!("owned by pipeline {}", alias.owner)));
+    format!("{} → {} ({})", alias.name, alias.version, facts.join(", "))
 }
 
 /// Describes the latest revision created by a run, if it failed or was rolled back. The serving
@@ -165,6 +161,7 @@ impl Printable for DeploymentView {
         } else {
             format!("@{}", deployment.alias)
         };
+        let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
         let head = fields(&[
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
@@ -176,6 +173,7 @@ impl Printable for DeploymentView {
                     number => format!("revision {number}"),
                 },
             ),
+            ("waiting", waiting.unwrap_or_default()),
             ("last rollout", describe_failed_rollout(deployment).unwrap_or_default()),
             ("rollout", deployment.rollout.as_ref().map(rollout::status).unwrap_or_default()),
             ("steps", deployment.rollout.as_ref().map(rollout::steps).unwrap_or_default()),

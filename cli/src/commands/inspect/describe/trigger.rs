@@ -61,6 +61,7 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     facts.extend(
         run.registered.iter().map(|(output, outcome)| ("output", format!("{output}: {outcome}"))),
     );
+    facts.extend(run.alias_warnings.iter().map(|warning| ("warning", warning.clone())));
     let releases = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
     if !run.no_promote.is_empty() && run.stages.iter().any(releases) {
         facts.push(("promotion", format!("skipped: {}", run.no_promote)));
@@ -102,6 +103,23 @@ mod tests {
     #[test]
     fn run_started_by_hand_has_no_trigger_facts() {
         assert!(trigger_facts(&v1::Run::default()).is_empty());
+    }
+
+    #[test]
+    fn run_shows_objections_and_alias_moves_that_were_not_made() {
+        let approval = Some(v1::StageApproval {
+            state: "waiting".into(),
+            objections: vec!["it was rolled back".into()],
+            ..Default::default()
+        });
+        let facts = trigger_facts(&v1::Run {
+            stages: vec![v1::Stage { approval, ..Default::default() }],
+            alias_warnings: vec!["m@champion was not moved".into()],
+            ..Default::default()
+        });
+
+        assert!(facts[0].1.contains("(it was rolled back): `runyard approve"), "{facts:?}");
+        assert_eq!(facts[1], ("warning", "m@champion was not moved".to_owned()));
     }
 
     #[test]

@@ -29,6 +29,10 @@ pub(super) async fn control(
     Target { name, reason, revision, step }: Target,
     action: &str,
 ) -> Result<()> {
+    // Without a rollout, the only request that succeeds is the approval of a waiting release.
+    let v1::Deployment { waiting_release, rollout, model, .. } = super::get(client, &name).await?;
+    let approved = waiting_release.filter(|_| rollout.is_none());
+
     let deployment = client
         .write(|client| {
             let mut models = client.models();
@@ -43,9 +47,15 @@ pub(super) async fn control(
             async move { models.control_rollout(request).await }
         })
         .await?;
-    env.printer.note(&match &deployment.rollout {
-        Some(rollout) => format!("{name} {}", rollout.status),
-        None => format!("{name} revision {} serves all traffic", deployment.serving_revision),
+
+    env.printer.note(&match (approved, &deployment.rollout) {
+        (Some(release), _) => {
+            format!("approved {model}@{}; {name} will roll it out", release.model_version)
+        }
+        (None, Some(rollout)) => format!("{name} {}", rollout.status),
+        (None, None) => {
+            format!("{name} revision {} serves all traffic", deployment.serving_revision)
+        }
     });
     env.printer.answer(&json_of("Deployment", &deployment)?)?;
     env.printer.next(&format!("runyard deploy get {name}"));

@@ -83,7 +83,10 @@ impl RunComparison {
         let (labels, params) = (self.labels(), self.params(look.wide));
         let state = |index: usize| {
             let summary = self.answer.items[index].summary.as_ref();
-            Cell::state(summary.map_or("", |run| &run.state))
+            match summary.and_then(|summary| summary.run.as_ref()) {
+                Some(run) => Cell::run_state(run),
+                None => Cell::state(summary.map_or("", |run| &run.state)),
+            }
         };
         let value = |value: Option<&str>| Cell::new(value.unwrap_or("–"));
         let named = |title: &str| Column::named(title, title);

@@ -147,8 +147,9 @@ impl Printable for FoundRuns {
         for item in items {
             let mut cells = vec![Cell::new(&item.target)];
             cells.extend(usual.iter().map(|title| usual_cell(title, item, look)));
-            cells.extend(fields.iter().map(|field| {
-                field_cell(field, item.columns.get(field).map_or("", String::as_str), look)
+            cells.extend(fields.iter().map(|field| match field.as_str() {
+                "state" => usual_cell("STATE", item, look),
+                _ => field_cell(field, item.columns.get(field).map_or("", String::as_str), look),
             }));
             table.row(cells);
         }
@@ -161,7 +162,7 @@ fn usual_cell(title: &str, item: &v1::ExperimentRun, look: &RenderOptions) -> Ce
     match title {
         "NAME" => Cell::new(&item.label),
         "EXPERIMENT" => Cell::new(mlflow.map_or("", |info| &info.experiment)),
-        "STATE" => Cell::state(&item.state),
+        "STATE" => run.map_or_else(|| Cell::state(&item.state), Cell::run_state),
         "AGE" => Cell::age(look, item.created_ms),
         "TOOK" => {
             Cell::duration(look, run.map_or(item.created_ms, |run| run.started_ms), item.ended_ms)
@@ -174,7 +175,6 @@ fn usual_cell(title: &str, item: &v1::ExperimentRun, look: &RenderOptions) -> Ce
 /// Formats the coordinator's text for a field.
 fn field_cell(field: &str, text: &str, look: &RenderOptions) -> Cell {
     match (field, text.parse::<u64>()) {
-        ("state", _) => Cell::state(text),
         ("commit", _) => Cell::with_raw(text.get(..8).unwrap_or(text), text),
         ("created", Ok(ms)) => Cell::time(look, ms),
         ("age" | "duration", Ok(ms)) => Cell::with_raw(duration(0, 1, ms.saturating_add(1)), ms),
@@ -199,7 +199,7 @@ mod tests {
         let item = v1::ExperimentRun {
             target: "t-1".into(),
             state: "failed".into(),
-            run: Some(v1::Run { name: "t-1".into(), ..Default::default() }),
+            run: Some(v1::Run { name: "t-1".into(), state: "failed".into(), ..Default::default() }),
             metrics: [("loss".into(), 0.5)].into(),
             columns: columns.map(|(field, text)| (field.into(), text.into())).into(),
             ..Default::default()

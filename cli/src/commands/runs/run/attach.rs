@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, RunUpdate, is_finished};
 use runyard_errors::{CliError, CliErrorKind, ExitOutcome, Result};
-use runyard_output::{Progress, duration, glyph, plain};
+use runyard_output::{Progress, duration, glyph, plain, run_state_label};
 use runyard_proto::v1;
 
 use crate::commands::runs::logs::LogFormatter;
@@ -122,7 +122,7 @@ pub(super) fn ended(run: &v1::Run) -> String {
         "{} {} {} in {}{reason}",
         glyph(&run.state),
         plain(&run.name),
-        plain(&run.state),
+        plain(run_state_label(run)),
         duration(run.ended_ms, began(run), run.ended_ms)
     )
 }

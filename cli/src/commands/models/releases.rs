@@ -1,0 +1,102 @@
+//! `runyard releases`: shows the release history of a model or a deployment.
+
+use runyard_client::CommandContext;
+use runyard_errors::{ExitOutcome, Result};
+use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
+use runyard_proto::v1;
+use serde_json::Value;
+
+/// Arguments of `runyard releases`.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Model or deployment
+    name: String,
+    /// Which one to show if a model and a deployment share the name; by default both
+    #[arg(long, value_parser = ["model", "deployment"])]
+    kind: Option<String>,
+    /// Show the newest N releases, at most 1000
+    #[arg(short = 'n', long, value_name = "N", default_value_t = 50)]
+    limit: u32,
+}
+
+/// Runs `runyard releases`.
+pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
+    let client = env.reader().await?;
+    let request = v1::ListReleasesRequest {
+        project: client.project.clone(),
+        name: args.name,
+        kind: args.kind.unwrap_or_default(),
+        limit: args.limit,
+    };
+    let listing = client.read(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.list_releases(request).await }
+    });
+    let history = listing.await?;
+
+    let (shown, total) = (history.items.len() as u64, history.total);
+    env.printer.show(&ReleaseHistory(history))?;
+    if shown < total {
+        env.printer.note(&format!("showing the newest {shown} of {total} releases; see --limit"));
+    }
+    Ok(ExitOutcome::OK)
+}
+
+/// Printable releases, newest first.
+struct ReleaseHistory(v1::ListReleasesResponse);
+
+impl Printable for ReleaseHistory {
+    fn json(&self) -> Result<Value> {
+        json_of("ListReleasesResponse", &self.0)
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.0.items.iter().filter(|release| release.model_version > 0).map(model_label).collect()
+    }
+
+    fn table(&self, look: &RenderOptions) -> Table {
+        let columns = [
+            Column::whole("WHEN"),
+            Column::new("MODEL"),
+            Column::new("BY"),
+            Column::new("COMMIT"),
+            Column::new("DATA"),
+            Column::new("VERDICT"),
+            Column::new("APPROVER"),
+            Column::whole("OUTCOME"),
+            Column::new("REASON"),
+            Column::wide("ALIAS"),
+            Column::wide("REVISIONS"),
+            Column::wide("ROOT"),
+        ];
+        let empty =
+            "No releases yet; a gate's `promote`, a deploy stage or a moved alias makes one.";
+
+        let mut table = Table::new(columns, empty);
+        for release in &self.0.items {
+            table.row([
+                Cell::age(look, release.created_ms),
+                Cell::new(model_label(release)),
+                Cell::new(if release.run.is_empty() { &release.principal } else { &release.run }),
+                Cell::with_raw(format!("{:.8}", release.commit), &release.commit),
+                Cell::new(release.datasets.join(",")),
+                Cell::new(&release.verdict),
+                Cell::new(release.approvers.join(",")),
+                Cell::state(&release.state),
+                Cell::lines(&release.detail),
+                Cell::new(&release.alias),
+                Cell::new(release.revisions.join(",")),
+                Cell::new(&release.model_root),
+            ]);
+        }
+        table
+    }
+}
+
+/// Returns `MODEL@VERSION`, or only the name for a candidate that got no version.
+fn model_label(release: &v1::Release) -> String {
+    match release.model_version {
+        0 => release.model.clone(),
+        version => format!("{}@{version}", release.model),
+    }
+}

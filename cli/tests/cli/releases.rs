@@ -1,0 +1,119 @@
+//! Tests what the command line shows of releases.
+
+use std::time::Duration;
+
+use runyard_harness::{Cluster, wait_for, write_files};
+
+use crate::offline::{Home, code, err, out};
+
+const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PIPELINE: &str = include_str!("../tiny.yaml");
+const UNGATED_WARNING: &str = "stage `serve` deploys tiny@champion without waiting for `gate`";
+
+#[track_caller]
+fn assert_contains(text: &str, part: &str) {
+    assert!(text.contains(part), "`{part}` is missing in\n{text}");
+}
+
+#[test]
+fn deploy_stage_without_its_gate_gets_a_warning_that_fails_nothing() {
+    let home = Home::new();
+    let ungated = PIPELINE.replace("needs: gate", "needs: train");
+    let indirect =
+        PIPELINE.replace("needs: gate", "needs: pack") + "  pack: { needs: gate, run: 'true' }\n";
+    let other_alias = ungated.replace("model: tiny@champion\n", "model: tiny@stable\n");
+
+    for (text, warns) in
+        [(PIPELINE, false), (&ungated, true), (&indirect, false), (&other_alias, false)]
+    {
+        home.write("runyard.yaml", text);
+        let output = home.run(&["validate", "--strict", "-o", "json"]);
+
+        assert_eq!(code(&output), 0, "{}{}", out(&output), err(&output));
+        assert_eq!(err(&output).contains(UNGATED_WARNING), warns, "{text}{}", err(&output));
+        assert_contains(&out(&output), "\"items\": []");
+    }
+}
+
+#[test]
+fn commands_say_what_waits_and_how_each_release_ended() {
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let folder = cluster.folder("repository");
+    let call = |line: &str| cluster.cli(&folder, &Vec::from_iter(line.split(' ')));
+    let wait_for_output = |line: &str, part: &str| {
+        wait_for(part, TIMEOUT, || {
+            let output = call(line);
+            if output.stdout.contains(part) { Ok(()) } else { Err(output.to_string()) }
+        });
+    };
+    let submit = |from: &str, to: &str| {
+        let text = PIPELINE.replace(from, to) + "    approval: operator\n";
+        write_files(&folder, &[("runyard.yaml", &text)]);
+        call("run --detach").exits(0)
+    };
+    call("releases tiny").exits(5);
+
+    submit("weights", "one");
+    wait_for_output("releases tiny", "runyard approve tiny-1/serve");
+    assert_contains(&call("models ls").stdout, "champion=1 (pending)");
+    assert_contains(
+        &call("models get tiny").stdout,
+        "production, protected, owned by pipeline tiny",
+    );
+    call("approve tiny-1 --reason ok").exits(0);
+    call("watch tiny-1").exits(0);
+
+    submit("weights", "two");
+    wait_for_output("releases tiny", "runyard approve tiny-2/serve");
+    submit("weights", "three");
+    wait_for_output("releases tiny", "runyard approve tiny-3/serve");
+    call("reject tiny-3 --reason no").exits(0);
+    submit("e$i,1", "e$i,0");
+    call("watch tiny-4").exits(7);
+
+    for list in ["ps -a", "ps -a --columns state"] {
+        let table = call(list).stdout;
+        let states: Vec<_> =
+            table.lines().skip(1).filter_map(|row| row.split_whitespace().nth(2)).collect();
+        assert_eq!(states, ["rejected", "rejected", "superseded", "succeeded"], "{table}");
+    }
+    assert_eq!(call("ps -a -o template={state}").stdout, "failed\nfailed\ncancelled\nsucceeded\n");
+    assert_contains(&call("ps -a -o csv").stdout, "tiny-4,failed,");
+    assert_eq!(
+        call("releases tiny -o template={run}:{verdict}:{state}").stdout,
+        "tiny-4:fail:rejected\ntiny-3:pass:rejected\ntiny-2:pass:superseded\ntiny-1:pass:live\n"
+    );
+    assert_contains(&call("releases tiny -o csv").stdout, ",tiny@1,tiny-1,,,pass,admin,live,");
+    assert_contains(&call("releases tiny -n 1").stderr, "the newest 1 of 4 releases");
+
+    call("models alias tiny@champion 2 --override-reason test").exits(0);
+    wait_for_output("deploy get tiny", "tiny@2 is waiting for approval by the operator role");
+    assert_contains(&call("deploy promote tiny --reason ok").exits(0).stderr, "approved tiny@2;");
+    wait_for_output("deploy get tiny -o template={serving_revision}", "2");
+    assert_contains(&call("rollback tiny").exits(0).stderr, "model tiny@1");
+
+    assert_contains(&submit("needs: gate", "needs: train").stderr, UNGATED_WARNING);
+}
+
+#[test]
+fn run_says_that_a_scripts_alias_move_was_not_made() {
+    const SET_ALIAS: &str = r#"
+import os, urllib.request as http
+url = os.environ["MLFLOW_TRACKING_URI"] + "/api/2.0/mlflow/registered-models/alias"
+body = b'{"name": "tiny", "alias": "champion", "version": "1"}'
+http.urlopen(http.Request(url, body, {"Content-Type": "application/json"}))
+"#;
+    let cluster = Cluster::builder(BINARY).agents(1).start();
+    let folder = cluster.folder("repository");
+    let (until_gate, _) = PIPELINE.split_once("  serve:").expect("a deploy stage");
+    let pipeline = until_gate
+        .replace("version: 1", "version: 2")
+        .replace("mkdir", "python3 alias.py && mkdir");
+    write_files(&folder, &[("runyard.yaml", &pipeline), ("alias.py", SET_ALIAS)]);
+    cluster.cli(&folder, &["models", "add", "tiny", "alias.py"]).exits(0);
+
+    let warning = "tiny@champion was not moved";
+    assert_contains(&cluster.cli(&folder, &["run"]).exits(0).stderr, warning);
+    assert_contains(&cluster.cli(&folder, &["describe", "tiny-1"]).exits(0).stdout, warning);
+}
