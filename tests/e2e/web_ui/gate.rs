@@ -74,7 +74,7 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     ];
     let folder = hostile_repository(&cluster, &files);
     cluster.cli(&folder, &["run", "--wait"]).exits(0);
-    for rows in ["rows=worse", "rows=unsure", "rows=unsure"] {
+    for rows in ["rows=worse", "rows=unsure"] {
         cluster.cli(&folder, &["run", "-d", "-p", rows]).exits(0);
     }
     ui.log_in(&user_token(&cluster, "vera", "viewer", "default"));
@@ -114,6 +114,8 @@ fn gate_explains_its_verdict_and_only_an_operator_decides_it() {
     ui.wait_for_text("Rejected by olga: “too close”");
     assert_eq!(cluster.wait_over("pets-3", RUN_TIMEOUT)["state"], "failed");
 
+    // Submitted earlier, this run would have superseded the waiting one.
+    cluster.cli(&folder, &["run", "-d", "-p", "rows=unsure"]).exits(0);
     ui.go("/gates/pets-4/gate");
     ui.perform("Approve", Some(EVIL));
     ui.wait_for_text(&format!("Approved by olga: “{EVIL}”"));

@@ -7,6 +7,7 @@ mod fleet;
 mod gate;
 mod hostile_text;
 mod registry;
+mod releases;
 mod run;
 mod runs;
 

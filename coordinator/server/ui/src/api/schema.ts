@@ -64,6 +64,7 @@ export const METHODS = {
   "Models/DecideGate": ["GateView", true, false],
   "Models/ListDeployments": ["ListDeploymentsResponse", true, false],
   "Models/GetDeployment": ["Deployment", true, false],
+  "Models/ListReleases": ["ListReleasesResponse", true, false],
   "Models/Rollback": ["Deployment", true, false],
   "Models/RemoveDeployment": ["RemoveDeploymentResponse", true, false],
   "Models/ControlRollout": ["Deployment", true, false],

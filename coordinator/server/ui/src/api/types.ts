@@ -63,6 +63,7 @@ export interface RpcMethods {
   "Models/DecideGate": { request: DecideGateRequest; response: GateView };
   "Models/ListDeployments": { request: ListDeploymentsRequest; response: ListDeploymentsResponse };
   "Models/GetDeployment": { request: GetDeploymentRequest; response: Deployment };
+  "Models/ListReleases": { request: ListReleasesRequest; response: ListReleasesResponse };
   "Models/Rollback": { request: RollbackRequest; response: Deployment };
   "Models/RemoveDeployment": { request: RemoveDeploymentRequest; response: RemoveDeploymentResponse };
   "Models/ControlRollout": { request: ControlRolloutRequest; response: Deployment };
@@ -167,6 +168,8 @@ export interface Alias {
   protected: boolean;
   moved_ms: number;
   revision: number;
+  pending: boolean;
+  owner: string;
 }
 
 export interface ApiKey {
@@ -366,6 +369,11 @@ export interface CodeFile {
   chunks: string[];
 }
 
+export interface CommitLog {
+  commits: LoggedCommit[];
+  shallow: boolean;
+}
+
 export interface CompareReproductionRequest {
   project: string;
   run: string;
@@ -504,6 +512,7 @@ export interface DatasetVersion {
   run: string;
   task: string;
   made_from: string[];
+  outdated: boolean;
 }
 
 export interface DecideGateRequest {
@@ -542,6 +551,7 @@ export interface Deployment {
   protocol: string;
   hosts: string[];
   requires_key: boolean;
+  waiting_release?: WaitingRelease;
 }
 
 export interface Device {
@@ -738,6 +748,8 @@ export interface GateView {
   approver: string;
   reason: string;
   no_promote: string;
+  objections: string[];
+  not_promoted: string;
 }
 
 export interface GetDatasetRequest {
@@ -947,6 +959,19 @@ export interface ListQuotasResponse {
   items: Quota[];
 }
 
+export interface ListReleasesRequest {
+  project: string;
+  name: string;
+  kind: string;
+  limit: number;
+}
+
+export interface ListReleasesResponse {
+  index: number;
+  items: Release[];
+  total: number;
+}
+
 export interface ListRepositoriesRequest {
   project: string;
 }
@@ -1004,6 +1029,11 @@ export interface LogRecord {
   data: string;
   cut_bytes: number;
   end: boolean;
+}
+
+export interface LoggedCommit {
+  id: string;
+  committed_ms: number;
 }
 
 export interface LogsRequest {
@@ -1099,6 +1129,7 @@ export interface ModelVersion {
   bytes: number;
   files: number;
   made_from: string[];
+  outdated: boolean;
 }
 
 export interface MoveBlobsRequest {
@@ -1317,6 +1348,23 @@ export interface Reason {
   holders: string[];
 }
 
+export interface Release {
+  created_ms: number;
+  model: string;
+  model_version: number;
+  model_root: string;
+  alias: string;
+  run: string;
+  principal: string;
+  commit: string;
+  datasets: string[];
+  verdict: string;
+  approvers: string[];
+  state: string;
+  detail: string;
+  revisions: string[];
+}
+
 export interface RemoveApiKeyRequest {
   project: string;
   deployment: string;
@@ -1522,6 +1570,7 @@ export interface Revision {
   autoscaling?: Autoscaling;
   concurrency: number;
   rejected: number;
+  commit: string;
 }
 
 export interface RevisionAlarm {
@@ -1615,6 +1664,8 @@ export interface Run {
   waiting_for: string;
   pinned: Record<string, number>;
   registered: Record<string, string>;
+  alias_warnings: string[];
+  outcome: string;
 }
 
 export interface ScheduleBackupsRequest {
@@ -1741,6 +1792,7 @@ export interface StageApproval {
   principal: string;
   decided_ms: number;
   reason: string;
+  objections: string[];
 }
 
 export interface StatusRequest {
@@ -1814,6 +1866,7 @@ export interface SubmitRequest {
   priority: number;
   code_files: CodeFile[];
   no_promote: boolean;
+  commit_log?: CommitLog;
 }
 
 export interface SubmitResponse {
@@ -2006,6 +2059,12 @@ export interface User {
   grants: Grant[];
   disabled: boolean;
   created_ms: number;
+}
+
+export interface WaitingRelease {
+  model_version: number;
+  role: string;
+  status: string;
 }
 
 export interface WatchSignal {

@@ -65,7 +65,7 @@ function RunCell({ row: { item, run, index } }: { row: Row }) {
         onChange={() => toggle(run.target)}
       />
       <a class="truncate" href={run.mlflow ? links.mlflow(run.target) : links.run(runOf(run.target))}><b>{targetLabel(item)}</b></a>
-      {run.state !== "succeeded" && <StateIcon state={run.state} />}
+      {run.state !== "succeeded" && <StateIcon state={run.run?.outcome || run.state} />}
       <span class="truncate grow muted" title={detail}>{detail}</span>
     </div>
   );

@@ -5,7 +5,7 @@ import { Age, Card, Chip, DataTable, EmptyState, Loaded, Page, StateBadge, type 
 import { formatBytes, formatCount } from "../../format";
 import { links } from "../../router";
 import { LineageCard } from "../models/Lineage";
-import { AliasChip, RunLink, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "../models/shared";
+import { AliasChip, OutdatedChip, RunLink, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "../models/shared";
 
 export function DatasetOverview({ name }: { name: string }) {
   const query = useRpc("Datasets/Get", { name, before: useVersionsBefore(), limit: 100 }, { ...SLOW_POLL, keepPrevious: true });
@@ -30,7 +30,7 @@ export function DatasetOverview({ name }: { name: string }) {
 
 export function DatasetAliases({ dataset, version }: { dataset: Dataset; version: number }) {
   const names = dataset.aliases.filter((it) => it.version === version).map((it) => it.name);
-  return <span class="aliases">{[...(version === dataset.latest ? ["latest"] : []), ...names].map((name) => <AliasChip key={name} name={name} />)}</span>;
+  return <span class="aliases">{[...(version === dataset.latest ? ["latest"] : []), ...names].map((name) => <AliasChip key={name} name={name} />)}<OutdatedChip list={dataset} version={version} /></span>;
 }
 
 function VersionTable({ dataset }: { dataset: Dataset }) {

@@ -14,7 +14,7 @@ export function DatasetsScreen({ name }: { name: string }) {
   return selector ? <DatasetVersionPage key={selector} name={name} selector={selector} /> : <DatasetOverview name={name} />;
 }
 
-const latest = (dataset: Dataset) => dataset.versions.at(-1);
+const latest = (dataset: Dataset) => dataset.versions.find((it) => it.version === dataset.latest);
 
 const COLUMNS: Column<Dataset>[] = [
   { key: "name", title: "Dataset", sort: (it) => it.name, render: (it) => <a href={links.dataset(it.name)}><b>{it.name}</b></a> },

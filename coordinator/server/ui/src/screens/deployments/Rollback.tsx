@@ -2,7 +2,7 @@ import { rpc, type Deployment, type Revision } from "../../api";
 import { ActionButton } from "../../components";
 import { defaultTarget, revisionToUndo } from "./rollout";
 
-const describe = (revision: Revision) => `revision ${revision.number} (${revision.model}@${revision.model_version})`;
+const describe = ({ number, model, model_version, commit }: Revision) => `revision ${number} (${model}@${model_version}${commit && `, commit ${commit.slice(0, 8)}`})`;
 
 /** Rolls back to the revision `to`, or else to the one that `runyard rollback` would choose. */
 export function RollbackButton({ deployment, to }: { deployment: Deployment; to?: Revision }) {
@@ -28,6 +28,7 @@ export function RollbackButton({ deployment, to }: { deployment: Deployment; to?
       perform={(reason) => rpc("Models/Rollback", { deployment: name, to_revision: to?.number ?? 0, reason })}
     >
       {effect}
+      {!to && target?.state === "warm" && " If that has the same sources, the last release that differs takes over instead."}
       {target?.model_root !== from.model_root &&
         ` ${target ? "" : "If that has another model, "}${from.model}@${from.model_version} is marked as rolled back and kept out of deployments.`}
       {to && " If the target's model was rolled back earlier, a reason allows it again."}

@@ -5,6 +5,7 @@ import { useRpc, type Deployment, type Revision } from "../../api";
 import { Card, CopyButton, DataTable, EmptyState, Loaded, Notice, Page, StateBadge, Stats, type Column } from "../../components";
 import { plural } from "../../format";
 import { links } from "../../router";
+import { Releases } from "../models/Releases";
 import { SubjectHistory } from "../models/shared";
 import { LiveTraffic } from "./LiveTraffic";
 import { ErrorRate, ModelLink, Percentile, readyReplicas, RequestCount, TrafficSplit } from "./parts";
@@ -12,6 +13,7 @@ import { failedRollout, revisionToUndo, servingRevision } from "./rollout";
 import { Revisions } from "./Revisions";
 import { RollbackButton } from "./Rollback";
 import { RolloutCard } from "./RolloutCard";
+import { WaitingRelease } from "./WaitingRelease";
 import { AlarmNotice, WatchSignals } from "./Watch";
 import "./deployments.css";
 
@@ -40,7 +42,7 @@ const COLUMNS: Column<Deployment>[] = [
   { key: "requests", title: "Requests", numeric: true, render: ofServing((it) => <RequestCount revision={it} />) },
   { key: "errors", title: "Errors", numeric: true, render: ofServing((it) => <ErrorRate revision={it} />) },
   { key: "p95", title: "p95", numeric: true, render: ofServing((it) => <Percentile revision={it} percent={95} />) },
-  { key: "problem", title: "", class: "warn", render: (it) => (servingRevision(it)?.alarm ? "Alarm" : it.rollout?.awaits_approval ? "Waiting for approval" : rolloutProblem(it)) },
+  { key: "problem", title: "", class: "warn", render: (it) => (servingRevision(it)?.alarm ? "Alarm" : it.rollout?.awaits_approval || it.waiting_release ? "Waiting for approval" : rolloutProblem(it)) },
 ];
 
 function DeploymentList() {
@@ -74,12 +76,14 @@ function DeploymentPage({ name }: { name: string }) {
           <>
             {failedRollout(shown) && <Notice>{[rolloutProblem(shown), failedRollout(shown)?.reason].filter(Boolean).join(": ")}</Notice>}
             <AlarmNotice deployment={shown} />
+            <WaitingRelease deployment={shown} />
             <ServingStats deployment={shown} />
             <RolloutCard deployment={shown} />
             <WatchSignals deployment={shown} />
             <LiveTraffic deployment={shown} updatedMs={query.updatedMs} />
             <Revisions deployment={shown} />
-            <SubjectHistory subject={name} kinds={/^(revision|rollout|deployment)\./} />
+            <Releases kind="deployment" name={name} />
+            <SubjectHistory subject={name} kinds={/^(release|revision|rollout|deployment)\./} />
           </>
         )}
       </Loaded>

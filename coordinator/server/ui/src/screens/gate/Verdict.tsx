@@ -3,6 +3,8 @@
 import type { ComponentChildren } from "preact";
 import { rpc, type GateView } from "../../api";
 import { ActionButton, Icon, toneOf, type Tone } from "../../components";
+import { Message } from "../run/Explanation";
+import { describeOutcome } from "./outcome";
 import type { DecisionRecord } from "./record";
 import { verdictSentence } from "./sentence";
 
@@ -10,25 +12,6 @@ import { verdictSentence } from "./sentence";
 export function gateState({ decision }: GateView, isOver: boolean): string {
   if (decision === "waiting") return isOver ? "undecided" : "waiting_approval";
   return decision === "refused" ? "rejected" : decision || (isOver ? "undecided" : "pending");
-}
-
-function outcome(gate: GateView, isOver: boolean): string {
-  const skipped = gate.no_promote && ` It is not promoted: ${gate.no_promote}.`;
-  switch (gate.decision) {
-    case "promoted":
-    case "passed":
-      return (gate.verdict === "pass" ? "The gate let the candidate through." : "This gate lets an inconclusive candidate through.") + skipped;
-    case "rejected":
-      return "The candidate was rejected, and no alias moved.";
-    case "approved":
-      return `Approved by ${gate.approver}: “${gate.reason}”.${skipped}`;
-    case "refused":
-      return `Rejected by ${gate.approver}: “${gate.reason}”.`;
-    default:
-      if (isOver) return "The run ended before an operator decided.";
-      // A model that was rolled back waits whatever its verdict is, and only the reason says so.
-      return (gate.reason.startsWith("inconclusive, waits") ? "An operator must approve or reject the candidate." : gate.reason) + skipped;
-  }
 }
 
 interface VerdictProps {
@@ -46,15 +29,20 @@ export function VerdictBanner({ gate, record, isOver, children }: VerdictProps) 
       <span class="verdict-icon"><Icon name={tone === "good" ? "check" : tone === "bad" ? "cross" : "alert"} size={18} /></span>
       <div class="verdict-text">
         <p class="verdict-sentence">{record ? verdictSentence(record) : `The verdict is: ${gate.verdict.replace("_", " ")}.`}</p>
-        <p class="muted verdict-outcome">{outcome(gate, isOver)}</p>
+        <p class="muted verdict-outcome">{describeOutcome(gate, isOver)}</p>
+        <Objections gate={gate} />
       </div>
-      {/* A new record closes an open dialog, so that no one approves figures that they have not seen. */}
-      <div class="row" key={gate.record}>
+      {/* A new record or objection closes an open dialog, so that no one approves what they have not seen. */}
+      <div class="row" key={[gate.record, ...gate.objections].join()}>
         {isWaiting && <DecisionButtons gate={gate} candidate={record?.candidate.label ?? gate.task} />}
         {children}
       </div>
     </div>
   );
+}
+
+function Objections({ gate }: { gate: GateView }) {
+  return <>{gate.objections.map((message) => <p key={message} class="verdict-objection">Objection: <Message text={message} /></p>)}</>;
 }
 
 function DecisionButtons({ gate, candidate }: { gate: GateView; candidate: string }) {
@@ -70,6 +58,7 @@ function DecisionButtons({ gate, candidate }: { gate: GateView; candidate: strin
         The gate fails, and the stages after it are skipped. Your name and reason are recorded.
       </ActionButton>
       <ActionButton label="Approve" title={`Approve ${candidate}?`} kind="primary" {...action(true)}>
+        <Objections gate={gate} />
         {gate.no_promote
           ? `The run continues, but the candidate is not promoted: ${gate.no_promote}.`
           : "The gate makes its promotion, and the stages after it run, including any deployment."}{" "}

@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 
 import { aliasMoves, gateScores } from "../models/scores";
-import type { Event } from "../../api/types";
+import type { Event, GateView } from "../../api/types";
 import { intervalAxis } from "./axis";
 import { exampleColumns, recordedDiff } from "./changes";
 import { formatInterval, formatScores, remark } from "./figures";
+import { describeOutcome } from "./outcome";
 import { conditionGroups, parseRecord, type CheckRecord, type ConditionRecord, type DecisionRecord } from "./record";
 import { verdictSentence } from "./sentence";
 
@@ -124,7 +125,14 @@ test("a version's score is its value on the whole set", () => {
 test("an alias's moves end at its present version", () => {
   const moved = (subject: string, at_ms: number, version: string) => ({ kind: "alias.moved", subject, at_ms, attributes: { version } }) as unknown as Event;
   const events = [moved("m@best", 1, "1"), moved("m@best.eu", 2, "9"), moved("m@best", 3, ""), moved("m@best", 5, "2")];
-  const alias = { name: "best", version: 2, protected: true, moved_ms: 5, revision: 7 };
+  const alias = { name: "best", version: 2, protected: true, moved_ms: 5, revision: 7, pending: false, owner: "" };
   assert.deepEqual(aliasMoves("m", alias, events).map((move) => move.version), [1, undefined, 2]);
   assert.deepEqual(aliasMoves("m", alias, []), [{ atMs: 5, version: 2 }]);
+});
+
+test("a gate that leaves its alias in place does not read as promoted", () => {
+  for (const decision of ["passed", "approved"]) {
+    const gate = { decision, verdict: "pass", reason: "", objections: [] as string[], not_promoted: "pets@champion stays" } as GateView;
+    assert.match(describeOutcome(gate, true), /It is not promoted: pets@champion stays\.$/);
+  }
 });

@@ -8,17 +8,19 @@ import { formatValue } from "../gate/figures";
 import { AliasTrend, useChosenAlias } from "./AliasTrend";
 import { LineageCard } from "./Lineage";
 import { loadScores } from "./loadScores";
-import { AliasChip, RunLink, ShortHash, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "./shared";
+import { Releases } from "./Releases";
+import { AliasChip, latestVersion, OutdatedChip, RunLink, ShortHash, SLOW_POLL, SubjectHistory, useVersionsBefore, versionPage, VersionPager } from "./shared";
 
 const SCORE_COLUMNS_MAX = 3;
 
 export function ModelOverview({ name }: { name: string }) {
   const query = useRpc("Models/GetModel", { name, before: useVersionsBefore() }, { ...SLOW_POLL, keepPrevious: true });
   const aliases = query.data?.aliases.map((it) => (
-    <a key={it.name} href={links.model(name, { version: it.version })}><AliasChip name={it.name} isProtected={it.protected} version={it.version} /></a>
+    <a key={it.name} href={links.model(name, { version: it.version })}><AliasChip name={it.name} alias={it} version={it.version} /></a>
   ));
+  const owners = query.data?.aliases.filter((it) => it.owner).map((it) => `${it.name} is owned by pipeline ${it.owner}`);
   return (
-    <Page title={name} crumbs={[{ label: "Models", href: links.model() }]} badge={aliases} cli={["models", "get", name]}>
+    <Page title={name} crumbs={[{ label: "Models", href: links.model() }]} badge={aliases} subtitle={owners?.join("; ")} cli={["models", "get", name]}>
       <Loaded query={query}>{(model) => <ModelDetails model={model} />}</Loaded>
     </Page>
   );
@@ -26,11 +28,12 @@ export function ModelOverview({ name }: { name: string }) {
 
 function ModelDetails({ model }: { model: Model }) {
   const alias = useChosenAlias(model);
-  const traced = alias?.version ?? model.versions.at(-1)?.version;
+  const traced = alias?.version ?? latestVersion(model)?.version;
   return (
     <>
       {alias && <AliasTrend model={model} alias={alias} />}
       <VersionTable model={model} />
+      <Releases kind="model" name={model.name} />
       {traced !== undefined && <LineageCard title={`Lineage of version ${traced}`} reference={`model://${model.name}@${traced}`} />}
       <SubjectHistory subject={model.name} kinds={/^(version|alias)\./} />
     </>
@@ -39,7 +42,7 @@ function ModelDetails({ model }: { model: Model }) {
 
 export function VersionAliases({ model, version }: { model: Model; version: number }) {
   const aliases = model.aliases.filter((it) => it.version === version);
-  return <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} isProtected={it.protected} />)}</span>;
+  return <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} alias={it} />)}<OutdatedChip list={model} version={version} /></span>;
 }
 
 function VersionTable({ model }: { model: Model }) {

@@ -6,7 +6,7 @@ import { formatCount } from "../../format";
 import { links, useParam } from "../../router";
 import { ModelOverview, VersionStatus } from "./ModelOverview";
 import { ModelVersionPage } from "./ModelVersionPage";
-import { AliasChip, RunLink, SLOW_POLL, useVersionSelector } from "./shared";
+import { AliasChip, latestVersion, RunLink, SLOW_POLL, useVersionSelector } from "./shared";
 
 export function ModelsScreen({ name }: { name: string }) {
   const selector = useVersionSelector();
@@ -14,20 +14,18 @@ export function ModelsScreen({ name }: { name: string }) {
   return selector ? <ModelVersionPage key={selector} name={name} selector={selector} /> : <ModelOverview name={name} />;
 }
 
-const latest = (model: Model) => model.versions.at(-1);
-
 const COLUMNS: Column<Model>[] = [
   { key: "name", title: "Model", sort: (it) => it.name, render: (it) => <a href={links.model(it.name)}><b>{it.name}</b></a> },
   {
     key: "aliases",
     title: "Aliases",
-    render: ({ aliases }) => <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} isProtected={it.protected} version={it.version} />)}</span>,
+    render: ({ aliases }) => <span class="aliases">{aliases.map((it) => <AliasChip key={it.name} name={it.name} alias={it} version={it.version} />)}</span>,
   },
-  { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{latest(it)?.description}</span> },
+  { key: "description", title: "Description", wide: true, render: (it) => <span class="clamped">{latestVersion(it)?.description}</span> },
   { key: "versions", title: "Versions", numeric: true, sort: (it) => it.versions_total, render: (it) => formatCount(it.versions_total) },
-  { key: "status", title: "Latest version", render: (it) => <VersionStatus status={latest(it)?.status ?? "unknown"} /> },
-  { key: "run", title: "Run", render: (it) => <RunLink run={latest(it)?.run ?? ""} /> },
-  { key: "age", title: "Registered", class: "muted", sort: (it) => latest(it)?.created_ms, render: (it) => <Age ms={latest(it)?.created_ms ?? 0} /> },
+  { key: "status", title: "Latest version", render: (it) => <VersionStatus status={latestVersion(it)?.status ?? "unknown"} /> },
+  { key: "run", title: "Run", render: (it) => <RunLink run={latestVersion(it)?.run ?? ""} /> },
+  { key: "age", title: "Registered", class: "muted", sort: (it) => latestVersion(it)?.created_ms, render: (it) => <Age ms={latestVersion(it)?.created_ms ?? 0} /> },
 ];
 
 function ModelList() {

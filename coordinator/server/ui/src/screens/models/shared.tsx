@@ -2,7 +2,7 @@
 
 import type { ComponentChildren } from "preact";
 import { useLayoutEffect } from "preact/hooks";
-import { getJson, useQuery, type Event } from "../../api";
+import { getJson, useQuery, type Alias, type Event, type Model, type ModelVersion } from "../../api";
 import { Card, Chip, CopyButton, EventTable, Icon, Loaded } from "../../components";
 import { formatCount } from "../../format";
 import { hrefWith, links, useParam } from "../../router";
@@ -15,16 +15,31 @@ const EVENTS_LOADED = 1000;
 const EVENTS_SHOWN = 8;
 const VERSIONS_SHOWN = 20;
 
-export function AliasChip({ name, isProtected = false, version }: { name: string; isProtected?: boolean; version?: number }) {
-  const title = isProtected ? "Protected: moved only by its gate, by a rollback, or by an admin's override" : undefined;
+/** `alias` has the details of a model's alias. */
+export function AliasChip({ name, alias, version }: { name: string; alias?: Alias; version?: number }) {
+  const notes = [
+    alias?.protected && "Protected: moved only by its gate, by a rollback, or by an admin's override",
+    alias?.pending && "Pending: it returns unless this version reaches production",
+  ];
   return (
-    <Chip tone={isProtected ? "busy" : "idle"} title={title}>
-      {isProtected && <Icon name="lock" size={11} />}
+    <Chip tone={alias?.pending ? "warn" : alias?.protected ? "busy" : "idle"} title={notes.filter(Boolean).join("\n") || undefined}>
+      {alias?.protected && <Icon name="lock" size={11} />}
       {name}
-      {isProtected && <span class="visually-hidden"> (protected)</span>}
+      {alias?.protected && <span class="visually-hidden"> (protected)</span>}
       {version !== undefined && ` → ${version}`}
+      {alias?.pending && " (pending)"}
     </Chip>
   );
+}
+
+/** Marks a version that did not become the latest. */
+export function OutdatedChip({ list, version }: { list: VersionList<{ version: number; outdated: boolean }>; version: number }) {
+  const isOutdated = list.versions.some((it) => it.version === version && it.outdated);
+  return isOutdated ? <Chip tone="warn" title="A newer run had already registered a version">outdated</Chip> : null;
+}
+
+export function latestVersion(model: Model): ModelVersion | undefined {
+  return model.versions.findLast((it) => !it.outdated);
 }
 
 /** Shows the start of a digest or commit. */

@@ -59,10 +59,10 @@ export function Overview({ run }: { run: Run }) {
 function RunNotices({ run }: { run: Run }) {
   return (
     <>
-      {run.state === "cancelled" && <Notice tone="idle"><b>This run was cancelled.</b> {run.reason}</Notice>}
+      {run.state === "cancelled" && <Notice tone="idle"><b>This run was {run.outcome || "cancelled"}.</b> {run.reason}</Notice>}
       {run.waiting_for && !run.trigger?.awaits_approval && <Notice tone="idle">Waiting for <Message text={run.waiting_for} /></Notice>}
       <RetryWarnings run={run} />
-      {run.trigger?.warnings.map((warning, index) => <Notice key={index}><Message text={warning} /></Notice>)}
+      {[...(run.trigger?.warnings ?? []), ...run.alias_warnings].map((warning, index) => <Notice key={index}><Message text={warning} /></Notice>)}
       {findWarnings(run).slice(0, FINDINGS_SHOWN).map(({ target, task, alike }) => task && (
         <Notice key={target}>
           <a href={links.run(run.name, { task: target })}>{taskName(task)}</a>{alike > 0 && ` and ${formatCount(alike)} more`}: <Message text={task.warning} />

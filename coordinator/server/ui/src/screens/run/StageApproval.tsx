@@ -1,18 +1,22 @@
-// The approval of a stage with `approval:`.
+// The approval of a stage that its `approval:` or the release policy asks for.
 
 import { rpc, type Run, type Stage } from "../../api";
 import { ActionButton, Notice } from "../../components";
 import { formatTime } from "../../format";
 import type { Role } from "../../session";
+import { Message } from "./Explanation";
 
 /** Asks for a decision while the stage waits for one. */
 export function StageApprovalRequest({ run, stage: { name, approval } }: { run: Run; stage: Stage }) {
   if (approval?.state !== "waiting") return null;
   const target = `${run.name}/${name}`;
+  const objections = approval.objections.map((message) => <p key={message}><Message text={message} /></p>);
   const button = (approve: boolean, effect: string) => {
     const verb = approve ? "Approve" : "Reject";
     return (
       <ActionButton
+        // A new objection closes an open dialog, because an approval overrules it.
+        key={[verb, ...approval.objections].join()}
         label={`${verb} stage`}
         title={`${verb} ${target}?`}
         role={approval.role as Role}
@@ -21,6 +25,7 @@ export function StageApprovalRequest({ run, stage: { name, approval } }: { run: 
         cli={(reason) => [verb.toLowerCase(), target, `--reason=${reason}`]}
         perform={(reason) => rpc("Runs/DecideStage", { run: run.name, stage: name, approve, reason })}
       >
+        {objections}
         {effect} Your name and reason are recorded.
       </ActionButton>
     );
@@ -30,6 +35,7 @@ export function StageApprovalRequest({ run, stage: { name, approval } }: { run: 
       <div class="row">
         <div class="grow">
           <h2>Stage {name} needs approval by the {approval.role} role</h2>
+          {objections}
           <p>It has been waiting since {formatTime(approval.requested_ms)}, and holds no resources.</p>
         </div>
         {button(false, "The stage fails without running. A retry asks again.")}
@@ -42,6 +48,6 @@ export function StageApprovalRequest({ run, stage: { name, approval } }: { run: 
 /** Returns who decided on each stage, when and why, as rows of the run's details. */
 export function decisionFacts({ stages }: Run): [string, string][] {
   return stages.flatMap(({ name, approval: it }): [string, string][] =>
-    it?.principal ? [[`Stage ${name}`, `${it.state} by ${it.principal} at ${formatTime(it.decided_ms)}: ${it.reason}`]] : [],
+    it?.principal ? [[`Stage ${name}`, `${it.state} by ${it.principal} at ${formatTime(it.decided_ms)}: ${it.reason}${it.objections.map((message) => ` (${message})`).join("")}`]] : [],
   );
 }

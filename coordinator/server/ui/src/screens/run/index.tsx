@@ -40,7 +40,7 @@ function RunPage({ name }: { name: string }) {
     <Page
       title={name}
       crumbs={[{ label: "Runs", href: links.runs() }]}
-      badge={run && <StateBadge state={run.state} />}
+      badge={run && <StateBadge state={run.outcome || run.state} />}
       subtitle={run && <Headline run={run} />}
       cli={[...cli, name]}
       actions={run && <RunActions run={run} />}

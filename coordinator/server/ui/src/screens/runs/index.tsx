@@ -68,7 +68,7 @@ function TriggerCell({ run: { trigger, principal } }: { run: Run }) {
 }
 
 const LEADING: Column<ExperimentRun>[] = [
-  { key: "state", title: "State", sort: "server", render: ({ state }) => <StateBadge state={state} /> },
+  { key: "state", title: "State", sort: "server", render: ({ run, state }) => <StateBadge state={run?.outcome || state} /> },
   { key: "name", title: "Run", sort: "server", class: "run-cell", render: ({ run }) => run && <RunCell run={run} /> },
   { key: "branch", title: "Branch", sort: "server", render: ({ run }) => run && <BranchCell run={run} /> },
   { key: "trigger", title: "Trigger", sort: "server", render: ({ run }) => run && <TriggerCell run={run} /> },

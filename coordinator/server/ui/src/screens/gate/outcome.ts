@@ -1,0 +1,25 @@
+// Says what became of a gate's candidate.
+
+import type { GateView } from "../../api/types";
+
+export function describeOutcome(gate: GateView, isOver: boolean): string {
+  const whyNotPromoted = gate.no_promote || gate.not_promoted;
+  const skipped = whyNotPromoted && ` It is not promoted: ${whyNotPromoted}.`;
+  // Before state version 5, only the reason says that a rollback holds the model.
+  const isWaitExplained = gate.objections.length > 0 || gate.reason.startsWith("inconclusive, waits");
+
+  switch (gate.decision) {
+    case "promoted":
+    case "passed":
+      return (gate.verdict === "pass" ? "The gate let the candidate through." : "This gate lets an inconclusive candidate through.") + skipped;
+    case "rejected":
+      return "The candidate was rejected, and no alias moved.";
+    case "approved":
+      return `Approved by ${gate.approver}: “${gate.reason}”.${skipped}`;
+    case "refused":
+      return `Rejected by ${gate.approver}: “${gate.reason}”.`;
+    default:
+      if (isOver) return "The run ended before an operator decided.";
+      return (isWaitExplained ? "An operator must approve or reject the candidate." : gate.reason) + skipped;
+  }
+}
