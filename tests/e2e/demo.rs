@@ -57,7 +57,7 @@ fn demo_runs_to_completion_as_documented() {
     let config = user.path().join("gitconfig");
     let text = "[commit]\ngpgSign = true\n[gpg]\nprogram = false\n[protocol]\nallow = never\n";
     std::fs::write(&config, text).expect("written");
-    let starts = [("$ git push origin main", 4), ("$ runyard repos add ", 1), ("$ runyard run", 0)];
+    let starts = [("$ git push origin main", 5), ("$ runyard repos add ", 1), ("$ runyard run", 0)];
     run_to_completion(("GIT_CONFIG_GLOBAL", &config), &starts);
 }
 
@@ -81,7 +81,7 @@ fn demo_without_git_submits_its_runs() {
         let _ =
             std::os::unix::fs::symlink(program.path(), programs.path().join(program.file_name()));
     }
-    let starts = [("git is not available", 1), ("$ runyard run", 4), ("$ git", 0)];
+    let starts = [("git is not available", 1), ("$ runyard run", 5), ("$ git", 0)];
     run_to_completion(("PATH", programs.path()), &starts);
 }
 
@@ -114,6 +114,9 @@ fn run_to_completion((name, value): (&str, &Path), counts: &[(&str, usize)]) {
         "smallest detectable difference",
         "rejected by the gate; nothing was deployed",
         "rolled back automatically",
+        "the faulty model stayed out",
+        "$ runyard releases digits",
+        "runyard gate approve digits-5/gate",
         "moved from version 3 to 2 by rollback",
         "restored from the cache",
         "(simulated)",

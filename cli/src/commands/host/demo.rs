@@ -154,7 +154,7 @@ async fn story(
     stop: &CancellationToken,
 ) -> Result<()> {
     narrator.heading("Runyard demo: train, evaluate, deploy and roll back a model")?;
-    narrator.say("This demo starts a temporary cluster on your machine and runs one pipeline four times, to \
+    narrator.say("This demo starts a temporary cluster on your machine and runs one pipeline five times, to \
          build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
          HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
     let file = files::write(dir)?;
@@ -191,6 +191,7 @@ async fn story(
         Box::pin(steps::better(&scene)).await?,
         Box::pin(steps::worse(&scene)).await?,
         Box::pin(steps::broken(&scene)).await?,
+        Box::pin(steps::unrelated(&scene)).await?,
     ];
     let web_ui = match args.stay {
         true => login_hint(&scene, dir).await?,

@@ -187,11 +187,14 @@ impl DemoContext<'_> {
         Ok(gate)
     }
 
-    /// Prints the trials of a run's sweep.
-    pub(super) async fn show_sweep(&self, run: &str) -> Result<()> {
-        self.narrator.event("running", &format!("$ runyard sweep show {}", plain(run)))?;
-        let run = run.to_owned();
-        let shown = self.handle.try_with(move |cluster| cluster.verb(&["sweep", "show", &run]));
+    /// Prints a `runyard` command and its output.
+    pub(super) async fn show_command(&self, args: &[&str]) -> Result<()> {
+        self.narrator.event("running", &format!("$ runyard {}", plain(&args.join(" "))))?;
+
+        let args: Vec<String> = args.iter().map(ToString::to_string).collect();
+        let shown = self.handle.try_with(move |cluster| {
+            cluster.verb(&args.iter().map(String::as_str).collect::<Vec<_>>())
+        });
         self.narrator.block(&shown.await?)
     }
 

@@ -57,7 +57,16 @@ pub(super) fn write(dir: &Path) -> Result<PathBuf> {
         fs_err::write(folder.join(name), text)
             .context(CliErrorKind::Failed, || "failed to write the example files".into())?;
     }
-    Ok(folder.join("runyard.yaml"))
+
+    let pipeline = folder.join("runyard.yaml");
+    write_readme(&pipeline, "# Digits\n")?;
+    Ok(pipeline)
+}
+
+/// Writes the README next to the example's pipeline file. No stage reads it.
+pub(super) fn write_readme(pipeline: &Path, text: &str) -> Result<()> {
+    fs_err::write(pipeline.with_file_name("README.md"), text)
+        .context(CliErrorKind::Failed, || "failed to write the example's README".into())
 }
 
 /// What one step of the demo changes in the example.

@@ -57,7 +57,9 @@ impl DemoRepository {
         }
         let mut text = files::text(change.pipeline())?.to_owned();
         for (param, value) in change.params {
-            show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
+            if !with_default(&before, param, value).is_ok_and(|edited| edited == before) {
+                show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
+            }
             text = with_default(&text, param, value)?;
         }
         fs_err::write(&file, text).context(CliErrorKind::Failed, failed)?;

@@ -1,4 +1,4 @@
-//! The demo's four steps. Each verifies its expected outcome, and otherwise fails with an error
+//! The demo's five steps. Each verifies its expected outcome, and otherwise fails with an error
 //! that describes the difference.
 
 use std::time::{Duration, Instant};
@@ -7,7 +7,7 @@ use runyard_errors::Result;
 use runyard_output::plain;
 use runyard_proto::v1;
 
-use super::context::{DemoContext, ensure, failed_expectation};
+use super::context::{DemoContext, MODEL, ensure, failed_expectation};
 use super::crash;
 use super::files::Change;
 use super::run_follower::RunFollower;
@@ -20,6 +20,13 @@ const ROLLBACK_MAX: Duration = Duration::from_secs(5);
 /// How long traffic continues after a rollout or rollback.
 const TRAILING_TRAFFIC: Duration = Duration::from_millis(1_500);
 
+/// The change that step 4 rolls back, and that stays in the repository.
+const FAULTY_CHANGE: Change = Change {
+    subject: "Change the model and its server",
+    is_sweep: false,
+    params: &[("model", "svc"), ("fault", "true")],
+};
+
 /// A step's row in the final summary table.
 #[derive(Debug)]
 pub(super) struct StepSummary {
@@ -29,7 +36,7 @@ pub(super) struct StepSummary {
 
 /// Step 1: trains, gates and deploys a first model.
 pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 1 of 4: Train and deploy a first model")?;
+    scene.narrator.heading("Step 1 of 5: Train and deploy a first model")?;
     scene.narrator.say(
         "The pipeline trains a logistic regression on half of scikit-learn's digits dataset and \
          evaluates\nit on the other half. A gate then decides whether the model becomes the champion: the \
@@ -81,7 +88,7 @@ pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
 
 /// Step 2: tunes and rolls out a better model, killing the coordinator during the sweep.
 pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 2 of 4: Tune a better model, and survive a crash")?;
+    scene.narrator.heading("Step 2 of 5: Tune a better model, and survive a crash")?;
     scene.narrator.say(&format!(
         "This run is a hyperparameter sweep: each trial is a task with its own GPU. Unchanged stages \
          are\nrestored from the cache. Partway through, the demo kills the coordinator (the server that \
@@ -99,7 +106,7 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
             crash = Some(crash::crash(scene, sweep).await?);
         }
         if !is_sweep_shown && follower.is_decided("train") {
-            scene.show_sweep(&run).await?;
+            scene.show_command(&["sweep", "show", &run]).await?;
             is_sweep_shown = true;
         }
         if traffic.is_none() && begun(&follower, "serve") {
@@ -153,7 +160,7 @@ pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
 
 /// Step 3: trains a worse model, which the gate rejects.
 pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 3 of 4: Reject a worse model")?;
+    scene.narrator.heading("Step 3 of 5: Reject a worse model")?;
     scene.narrator.say(
         "This model is trained on only 2% of the training data. The gate should catch the drop \
              in\naccuracy, explain it, and fail the run before anything is deployed.",
@@ -177,15 +184,7 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
             gate.verdict, gate.decision
         )
     })?;
-    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
-    let after = scene.deployment().await?.revisions.len();
-    ensure((champion, serving, after) == (2, 2, before), || {
-        format!(
-            "expected no change, but the champion is version {champion}, version {serving} is serving, and \
-             there are {after} revisions"
-        )
-    })?;
-    scene.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")?;
+    check_nothing_released(scene, before).await?;
     Ok(StepSummary {
         what: "worse model",
         came: "rejected by the gate; nothing was deployed".into(),
@@ -194,16 +193,13 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
 
 /// Step 4: deploys a model that fails under live traffic and is rolled back.
 pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 4 of 4: Roll back a model that fails in production")?;
+    scene.narrator.heading("Step 4 of 5: Roll back a model that fails in production")?;
     scene.narrator.say(
         "This model evaluates as well as the champion, so it passes the gate. But its server returns \
          HTTP\n500 for every fifth request, which only live traffic can reveal. The gateway sends it 20% of \
          the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
     )?;
-    let params = &[("model", "svc"), ("fault", "true")];
-    let run = scene
-        .start_run(&Change { subject: "Change the model and its server", is_sweep: false, params })
-        .await?;
+    let run = scene.start_run(&FAULTY_CHANGE).await?;
     let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
     let mut gate = None;
     let mut traffic: Option<TrafficGenerator> = None;
@@ -259,6 +255,70 @@ pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
         what: "model that fails in production",
         came: format!("rolled back automatically; {affected} of {} requests failed", tally.sent),
     })
+}
+
+/// Step 5: pushes an unrelated commit, which must not bring the faulty model back.
+pub(super) async fn unrelated(scene: &DemoContext<'_>) -> Result<StepSummary> {
+    scene.narrator.heading("Step 5 of 5: Keep the faulty model out")?;
+    scene.narrator.say(
+        "The faulty change has not been reverted, and a colleague edits the README. That run puts \
+         the same\nmodel and server forward, and they pass the checks again. But nothing that was \
+         rolled back has\nchanged, so the release should wait for an operator.",
+    )?;
+    let revisions_before = scene.deployment().await?.revisions.len();
+
+    scene.narrator.event("running", "edit README.md")?;
+    super::files::write_readme(&scene.file, "# Digits\n\nClassifies handwritten digits.\n")?;
+    let run = scene.start_run(&Change { subject: "Describe the project", ..FAULTY_CHANGE }).await?;
+    let gate = waiting_gate(scene, &run).await?;
+    ensure(gate.verdict == "pass" && !gate.objections.is_empty(), || {
+        format!("the gate waits, but not because of the rollback: {}", gate.reason)
+    })?;
+
+    let traffic = scene.asker.stream();
+    tokio::time::sleep(TRAILING_TRAFFIC).await;
+    let tally = traffic.finish().await;
+    scene.print_traffic_stats(&tally)?;
+    ensure(tally.answered == tally.sent, || unanswered(&tally))?;
+    check_nothing_released(scene, revisions_before).await?;
+
+    scene.show_command(&["releases", MODEL]).await?;
+    Ok(StepSummary {
+        what: "unrelated commit",
+        came: "the rollback held; the faulty model stayed out".into(),
+    })
+}
+
+/// Follows a run until its gate waits for an approver.
+async fn waiting_gate(scene: &DemoContext<'_>, run: &str) -> Result<v1::GateView> {
+    let mut follower = RunFollower::new(&scene.client, &scene.narrator, run);
+    while follower.next().await? {
+        if !begun(&follower, "gate") {
+            continue;
+        }
+
+        // Once the reasons match, the follower has printed why the gate waits.
+        let gate = scene.client.gate(&format!("{run}/gate")).await?;
+        let task = follower.stage("gate").and_then(|stage| stage.tasks.first());
+        if gate.decision == "waiting" && task.is_some_and(|task| task.reason == gate.reason) {
+            return Ok(gate);
+        }
+    }
+    Err(failed_expectation(format!("{run} ended without waiting for an operator")))
+}
+
+/// Checks that version 2 is still the champion and serves, and that no revision was added.
+async fn check_nothing_released(scene: &DemoContext<'_>, revisions_before: usize) -> Result<()> {
+    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
+    let revisions = scene.deployment().await?.revisions.len();
+    ensure((champion, serving, revisions) == (2, 2, revisions_before), || {
+        format!(
+            "expected no change, but the champion is version {champion}, version {serving} is serving, and \
+             there are {revisions} revisions"
+        )
+    })?;
+
+    scene.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")
 }
 
 /// Waits until the latest revision is rolled back and the `champion` alias is restored, and returns
