@@ -241,7 +241,7 @@ fn deployment_follows_alias_and_skips_unchanged_version() {
     // An identical run comes from the cache, and registers and deploys nothing.
     let again = run("runyard.yaml");
     assert!(reason(&again, "gate").contains("it is tiny@champion already (version 1)"), "{again}");
-    assert!(reason(&again, "serve").contains("revision 1 serves just this already"), "{again}");
+    assert!(reason(&again, "serve").contains("no change: tiny revision 1 has the same"), "{again}");
     assert_eq!(deployment()["revisions"].as_array().map(Vec::len), Some(1));
 
     run("other.yaml");
