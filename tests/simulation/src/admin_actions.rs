@@ -1,34 +1,28 @@
-//! Simulated operators who serve models and manage secrets: they deploy, override, roll back, and
-//! gain and lose roles.
+//! Simulated people who release models, manage secrets, do the housekeeping, and gain and lose roles.
 //!
 //! They appear in a quarter of the histories, which they lengthen. They use their own RNG, so the
 //! other histories are the same as without them.
 
 use runyard_pipeline::SecretName;
 use runyard_state::entity::{Role, TokenKind};
-use runyard_state::{
-    CancelRun, Command, CreateToken, Grant, RemoveDeployment, RemoveSecret, Rollback, SetUser,
-    State,
-};
+use runyard_state::{Command, CreateToken, Grant, RemoveSecret, SetUser, State};
 use runyard_types::{Digest, ProjectName, WorkerKey};
 
-use crate::client::submission_of;
-use crate::deployments::deployment;
+use crate::client::{CLIENT_USER, submission_of};
 use crate::network::SimEndpoint;
 use crate::random::SimRng;
+use crate::releases::repository::SimRepository;
+use crate::releases::{ADMIN, DATASET, DEVELOPER, approvers, developers, interventions, poller};
 use crate::secrets::SetSecretCall;
 use crate::server::ProposalContinuation;
 use crate::wire::{ToPeer, ToServer, UserOperation, UserRequest};
 use crate::world::{SimEvent, World, leads};
-use crate::{aliases, pipelines};
+use crate::{housekeeping, pipelines};
 
-const ADMIN: &str = "ops";
-/// The user who submits all other pipelines and always remains an operator.
-const STEADY: &str = "ann";
-/// The user who submits this module's pipelines, whatever their current role.
-const FICKLE: &str = "bob";
-/// Maximum number of concurrent active runs of `FICKLE`.
-const LIVE_MAX: usize = 3;
+/// Returns whether the history for `seed` includes pushes, deployments and secrets.
+pub fn has_releases(seed: u64) -> bool {
+    draw(seed).is_some()
+}
 
 /// Returns the operators' RNG if the history for `seed` includes them.
 pub(crate) fn draw(seed: u64) -> Option<SimRng> {
@@ -46,18 +40,23 @@ impl World {
     /// Performs one random operator action.
     pub(crate) fn let_people_act(&mut self) -> Result<(), String> {
         let Some(random) = &mut self.people else { return Ok(()) };
-        let (state, wait) = (self.history.state(), random.between(100, 2_000));
+        let (state, wait) = (self.history.state(), random.between(50, 1_000));
         let asked = match self.faults {
-            true => wish(state, self.now, random),
-            false => tidy(state).map(change),
+            true => action(state, &mut self.repository, self.now, random),
+            false => tidy(state, random).map(change),
         };
-        let (pries, is_new) = (pry(state, random).filter(|_| self.faults), state.users.is_empty());
+        let pries = if self.faults && random.chance(300) { pry(state, random) } else { None };
+        let (is_new, upgrades) = (state.users.is_empty(), self.faults && random.chance(20));
         let host = random.below(self.hosts.len() as u64) as usize;
         self.after(wait, SimEvent::People);
+        if upgrades {
+            self.continue_upgrade()?;
+        }
+
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
         if is_new {
             return self.serve(leader, |server, turn| {
-                server.propose(turn, users(), ProposalContinuation::Nothing)
+                server.propose(turn, setup(), ProposalContinuation::Nothing)
             });
         }
         if let Some(asked) = asked {
@@ -76,7 +75,8 @@ impl World {
     }
 }
 
-fn users() -> Vec<Command> {
+/// Returns the commands that create the users and the dataset, and connect the repository.
+fn setup() -> Vec<Command> {
     let first = CreateToken {
         id: "first".to_owned(),
         kind: TokenKind::User,
@@ -86,7 +86,13 @@ fn users() -> Vec<Command> {
         principal: ADMIN.to_owned(),
     };
     let operator = |name| set_user(name, Role::Operator, false);
-    vec![Command::CreateToken(first), operator(STEADY), operator(FICKLE)]
+    vec![
+        Command::CreateToken(first),
+        operator(CLIENT_USER),
+        operator(DEVELOPER),
+        developers::add_data(DATASET, 0),
+        poller::connect(),
+    ]
 }
 
 fn set_user(name: &str, role: Role, disabled: bool) -> Command {
@@ -102,76 +108,63 @@ fn change(command: Command) -> UserOperation {
     UserOperation::Change(Box::new(command))
 }
 
-fn wish(state: &State, now: u64, random: &mut SimRng) -> Option<UserOperation> {
-    let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
-    let name = SecretName::new(random.pick(&["KEY", "TOKEN"])?).ok()?;
-    let own = state.runs.values().filter(|run| run.principal == FICKLE && !run.state.is_final());
-    let live: Vec<_> = own.map(|run| &run.name).collect();
+fn action(
+    state: &State,
+    repository: &mut SimRepository,
+    now: u64,
+    random: &mut SimRng,
+) -> Option<UserOperation> {
     let command = match random.below(100) {
-        0..45 if live.len() < LIVE_MAX => {
-            let versions = state.models.values().next().map_or(0, |model| model.versions.len());
-            let text = pipelines::of_people(versions as u64, random);
-            let submission = submission_of(&text, FICKLE, now, random.below(1 << 60));
-            return Some(UserOperation::Submit(Box::new(submission)));
+        0..25 => developers::start_run(state, repository, now, random),
+        25..55 => approvers::answer(state, random),
+        55..70 => interventions::intervene(state, now, random),
+        70..75 => housekeeping::collect(state, repository, random),
+        75..83 => housekeeping::administer(state, now, random),
+        83..85 => Some(set_user(DEVELOPER, *random.pick(&Role::ALL[..3])?, random.chance(200))),
+        85..94 => restore_role(state),
+        _ => return use_secrets(now, random),
+    };
+    command.map(change)
+}
+
+fn use_secrets(now: u64, random: &mut SimRng) -> Option<UserOperation> {
+    let name = SecretName::new(random.pick(&["KEY", "TOKEN"])?).ok()?;
+    Some(match random.below(10) {
+        0..2 => {
+            let key = random.below(1 << 60);
+            UserOperation::Submit(Box::new(submission_of(
+                pipelines::SECRETIVE,
+                DEVELOPER,
+                now,
+                key,
+            )))
         }
-        45..48 => {
-            let run = (*random.pick(&live)?).clone();
-            Command::CancelRun(CancelRun { project, run, reason: String::new(), principal })
+        2 => {
+            let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
+            change(Command::RemoveSecret(RemoveSecret { project, name, principal }))
         }
-        48..60 => rollback(state, random)?,
-        60..68 => aliases::by_hand(state, random)?,
-        68..72 => set_user(FICKLE, *random.pick(&Role::ALL[..3])?, random.chance(200)),
-        72..86 if !has_role(state, FICKLE, Role::Operator) => {
-            set_user(FICKLE, Role::Operator, false)
-        }
-        86..97 => {
+        _ => {
             let nonce = std::array::from_fn(|_| random.below(256) as u8);
             let (admin, is_malformed) = (format!("admin-{now}"), random.chance(100));
-            return Some(UserOperation::SetSecret(SetSecretCall {
-                name,
-                admin,
-                is_malformed,
-                nonce,
-            }));
+            UserOperation::SetSecret(SetSecretCall { name, admin, is_malformed, nonce })
         }
-        97..99 => Command::RemoveSecret(RemoveSecret { project, name, principal }),
-        99 if random.chance(300) => removal(state)?,
-        _ => return None,
-    };
-    Some(change(command))
+    })
 }
 
-/// Builds a rollback to the previous revision or to any recent one, regardless of its state.
-fn rollback(state: &State, random: &mut SimRng) -> Option<Command> {
-    let known = deployment(state)?;
-    let last: Vec<u32> = known.revisions.iter().rev().take(6).map(|one| one.number).collect();
-    Some(Command::Rollback(Rollback {
-        project: known.project.clone(),
-        deployment: known.name.clone(),
-        to: random.pick(&last).copied().filter(|_| random.chance(750)),
-        principal: ADMIN.to_owned(),
-        reason: String::new(),
-    }))
+fn restore_role(state: &State) -> Option<Command> {
+    (!has_role(state, DEVELOPER, Role::Operator))
+        .then(|| set_user(DEVELOPER, Role::Operator, false))
 }
 
-fn removal(state: &State) -> Option<Command> {
-    let known = deployment(state).filter(|known| !known.is_removed())?;
-    Some(Command::RemoveDeployment(RemoveDeployment {
-        project: known.project.clone(),
-        deployment: known.name.clone(),
-        principal: ADMIN.to_owned(),
-    }))
-}
-
-/// Returns the next cleanup command after the last fault. Restores the role so that all runs can
-/// proceed, waits for all rollouts to finish by themselves, then removes the deployment.
-fn tidy(state: &State) -> Option<Command> {
-    if !has_role(state, FICKLE, Role::Operator) {
-        return Some(set_user(FICKLE, Role::Operator, false));
-    }
-    let is_rolling = deployment(state)?.rolling().is_some();
-    let is_over = !is_rolling && state.runs.values().all(|run| run.state.is_final());
-    removal(state).filter(|_| is_over)
+/// Returns the next cleanup command after the last fault. Restores the role and answers all
+/// requests, waits for all runs and rollouts to finish, then removes the deployments.
+fn tidy(state: &State, random: &mut SimRng) -> Option<Command> {
+    restore_role(state).or_else(|| approvers::answer(state, random)).or_else(|| {
+        let deployment = state.deployments.values().find(|deployment| !deployment.is_removed())?;
+        let is_idle =
+            deployment.rolling().is_none() && state.runs.values().all(|run| run.state.is_final());
+        is_idle.then(|| interventions::remove(deployment))
+    })
 }
 
 /// Picks a worker whose secrets an arbitrary node will request, regardless of where the worker is

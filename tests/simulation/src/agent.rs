@@ -15,6 +15,7 @@ use crate::clock::SimClock;
 use crate::gateway::SimGateway;
 use crate::node::{HostDisk, ProcessExit, SimProcess, SimWorkerDir};
 use crate::random::SimRng;
+use crate::releases::pipelines::TRAIN;
 use crate::reports::outputs;
 use crate::trial::{SimTraining, TRIAL_MS_MAX};
 use crate::wire::{ToAgent, ToServer};
@@ -23,8 +24,8 @@ use crate::wire::{ToAgent, ToServer};
 const GRACE_MS: u64 = 10_000;
 /// A worker asked to stop must be gone this many seconds after its grace period.
 const STOP_SLACK_SECS: u64 = 3;
-/// Workers that run this command usually finish almost immediately.
-const SHORT: &str = "true";
+/// Workers that run these commands usually finish almost immediately.
+const SHORT: [&str; 2] = ["true", TRAIN];
 /// The port on which replicas listen.
 const PORT: u16 = 8_000;
 /// Seconds of coordinator silence after which the agent fails over.
@@ -347,7 +348,7 @@ impl SimAgent {
         let bytes = random.below(4) * 1_000;
         let cut = self.processes.get(&key).is_some_and(|before| before.wiped);
         let spec = self.spec(&key);
-        let is_short = spec.is_some_and(|spec| spec.command == SHORT);
+        let is_short = spec.is_some_and(|spec| SHORT.contains(&spec.command.as_str()));
         let serves = spec.is_some_and(|spec| spec.serve.is_some());
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
         let training = spec.and_then(SimTraining::of);
@@ -400,7 +401,7 @@ impl SimAgent {
             CoreEffect::Prepare(key) => self.spec(key),
             _ => None,
         };
-        let is_short = spec.is_some_and(|spec| spec.command == SHORT);
+        let is_short = spec.is_some_and(|spec| SHORT.contains(&spec.command.as_str()));
         let rule = spec.and_then(|spec| spec.checkpoints.as_ref());
         let goes_on = rule.is_some_and(|rule| !rule.step.is_empty());
         let port = if spec.is_some_and(|spec| spec.serve.is_some()) { PORT } else { 0 };

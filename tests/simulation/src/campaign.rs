@@ -4,7 +4,7 @@ use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use runyard_simulation::{InvariantViolation, SimOptions, SimSummary, run, shorten};
+use runyard_simulation::{InvariantViolation, SimOptions, SimSummary, has_releases, run, shorten};
 
 /// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
@@ -22,6 +22,8 @@ pub(crate) struct Campaign {
     pub(crate) steps: u64,
     /// Number of histories that run concurrently.
     pub(crate) jobs: usize,
+    /// Whether to skip the seeds whose histories have no releases.
+    pub(crate) only_releases: bool,
 }
 
 /// Results so far.
@@ -81,6 +83,9 @@ impl Campaign {
         let lock = || played.lock().unwrap_or_else(PoisonError::into_inner);
         loop {
             let Some(seed) = self.next(&mut lock()) else { return };
+            if self.only_releases && !has_releases(seed) {
+                continue;
+            }
             let result = run(SimOptions { seed, ..self.options });
             let mut played = lock();
             match result {

@@ -13,6 +13,8 @@ use crate::pipelines;
 use crate::random::SimRng;
 use crate::wire::{UserOperation, UserRequest, UserResponse, UserResult};
 
+/// The name under which these users act. It always has the operator role.
+pub(crate) const CLIENT_USER: &str = "ann";
 /// Number of users; each waits for one response at a time.
 const USERS: usize = 3;
 /// After this timeout a user retries on another coordinator.
@@ -117,7 +119,7 @@ impl SimClients {
     fn change(&self, failed: Option<RunName>, random: &mut SimRng) -> Option<Command> {
         let runs: Vec<&RunName> = self.acknowledged.values().rev().take(20).collect();
         let run = (*random.pick(&runs)?).clone();
-        let (project, principal) = (ProjectName::default_project(), "ann".to_owned());
+        let (project, principal) = (ProjectName::default_project(), CLIENT_USER.to_owned());
         if let Some(run) = failed.filter(|_| random.chance(500)) {
             return Some(Command::RetryRun(RetryRun { project, run, stage: None, principal }));
         }
@@ -162,7 +164,7 @@ impl SimClients {
 fn submission(now: u64, random: &mut SimRng) -> SubmitRun {
     let keys = random.below(1 << 60);
     let text = pipelines::ALL[random.below(pipelines::ALL.len() as u64) as usize];
-    submission_of(text, "ann", now, keys)
+    submission_of(text, CLIENT_USER, now, keys)
 }
 
 /// Builds a submission of the pipeline `text`. `keys` is the random part of its idempotency key.

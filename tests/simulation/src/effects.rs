@@ -13,7 +13,7 @@ use crate::random::SimRng;
 use crate::server::{ServerOutput, SimServer, StepContext};
 use crate::wire::{ToAgent, ToPeer, ToServer};
 use crate::world::{SimEvent, World, trace};
-use crate::{deployments, gpu_shares, invariants, secrets};
+use crate::{gpu_shares, invariants, secrets};
 
 /// How long the real leader waits for another proposal before notifying followers that the last one
 /// is committed.
@@ -56,12 +56,9 @@ impl World {
         Ok(server.state().secrets.size() as u64)
     }
 
-    /// Checks a coordinator's decisions on deployments and secrets, and that no secret value leaks
+    /// Checks a coordinator's decisions on secrets, and that no secret value leaks
     /// into other messages.
     fn check_out(&mut self, out: &ServerOutput) -> Result<(), String> {
-        for (view, deploy) in &out.deploys {
-            deployments::check_asked(&view.state, deploy)?;
-        }
         for given in &out.given {
             self.history.secrets.check_given(given, &mut self.summary)?;
         }
@@ -86,7 +83,7 @@ impl World {
     ) -> Result<(), String> {
         let seat = &mut self.seats[peer];
         let Some(server) = &mut seat.server else { return Ok(()) };
-        let mut turn = StepContext::new(self.now, seat.clock, &mut self.random);
+        let mut turn = StepContext::new(self.now, seat.clock, &mut self.random, &self.repository);
         if let Some(leader) = &server.leader {
             leader.set_clock(turn.now);
         }
@@ -96,7 +93,7 @@ impl World {
             if self.options.trace && record.index > self.history.index() {
                 record.tell(self.now);
             }
-            self.history.add(record, self.now, &self.hosts, &mut self.summary)?;
+            self.history.add(record, self.now, &self.hosts, &self.repository, &mut self.summary)?;
         }
         let relieved = std::mem::take(&mut self.history.relieved);
         if let Err(fatal) = done {

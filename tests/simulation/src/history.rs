@@ -4,18 +4,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_consensus::PeerId;
-use runyard_state::{ApplyResult, CommandError, CommandReply, EventKind, State};
+use runyard_state::{ApplyResult, Command, CommandError, CommandReply, EventKind, State};
 use runyard_types::{Digest, NodeName, ProjectName, RunName, Uid};
 
 use crate::agent::SimAgent;
 use crate::checkpoints::FinalCheckpoints;
 use crate::clock::RATE_OFF_MAX;
-use crate::deployments::ServingEligibility;
+use crate::oracle::ReleaseOracle;
+use crate::releases::ADMIN;
+use crate::releases::repository::SimRepository;
 use crate::replace::is_relief;
 use crate::secrets::SecretHistory;
-use crate::state_machine::{AppliedEntry, first_state};
-use crate::summary::SimSummary;
-use crate::{aliases, invariants, sweeps};
+use crate::state_machine::{AppliedCommand, AppliedEntry, first_state};
+use crate::summary::{ReleaseCounts, SimSummary};
+use crate::{invariants, secrets, sweeps};
 
 /// Number of recent states kept for comparison with lagging peers.
 const STATES: usize = 500;
@@ -43,19 +45,26 @@ pub(crate) struct AppliedHistory {
     pub(crate) ended: FinalCheckpoints,
     /// Replies to applied commands, by idempotency key.
     answers: BTreeMap<Digest, CommandReply>,
-    rights: ServingEligibility,
+    /// The oracle after each entry, because a recovery may return to any of them. Indexes increase
+    /// across recoveries.
+    oracles: BTreeMap<u64, ReleaseOracle>,
     pub(crate) secrets: SecretHistory,
 }
 
 impl Default for AppliedHistory {
     fn default() -> Self {
-        let (states, applied, made) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        let (given_up, relieved, ended) =
-            (BTreeSet::new(), Vec::new(), FinalCheckpoints::default());
-        let (newest, rights, secrets) =
-            ((0, first_state()), ServingEligibility::default(), SecretHistory::default());
-        let answers = BTreeMap::new();
-        Self { newest, states, applied, made, given_up, relieved, ended, answers, rights, secrets }
+        Self {
+            newest: (0, first_state()),
+            states: BTreeMap::new(),
+            applied: BTreeMap::new(),
+            made: BTreeMap::new(),
+            given_up: BTreeSet::new(),
+            relieved: Vec::new(),
+            ended: FinalCheckpoints::default(),
+            answers: BTreeMap::new(),
+            oracles: BTreeMap::new(),
+            secrets: SecretHistory::default(),
+        }
     }
 }
 
@@ -76,10 +85,34 @@ impl AppliedHistory {
         self.states.clear();
         self.applied.clear();
         self.ended = FinalCheckpoints::default();
-        (self.rights, self.secrets) =
-            (ServingEligibility::of(&state), SecretHistory::of(index, &state));
+        self.secrets = SecretHistory::of(index, &state);
         self.states.insert(index, state.clone());
         self.newest = (index, state);
+    }
+
+    fn oracle_at(&self, index: u64) -> ReleaseOracle {
+        self.oracles
+            .range(..=index)
+            .next_back()
+            .map(|(_, oracle)| oracle.clone())
+            .unwrap_or_default()
+    }
+
+    /// Makes the oracle continue at `generation` from the state at `index`. `replayed` are the
+    /// entries that led a recovered peer there, of which the last may never have been committed.
+    pub(crate) fn rewind_oracle(
+        &mut self,
+        generation: u64,
+        index: u64,
+        replayed: &[AppliedEntry],
+        repository: &SimRepository,
+    ) -> Result<(), String> {
+        let mut oracle = self.oracle_at(replayed.first().map_or(index, |first| first.index - 1));
+        for command in replayed.iter().flat_map(AppliedEntry::accepted) {
+            oracle.check(command, repository, &mut ReleaseCounts::default())?;
+        }
+        self.oracles.insert(generation, oracle);
+        Ok(())
     }
 
     /// Records an entry that a peer applied. If another peer applied it first, checks that the
@@ -89,9 +122,11 @@ impl AppliedHistory {
         record: AppliedEntry,
         now: u64,
         hosts: &BTreeMap<NodeName, SimAgent>,
+        repository: &SimRepository,
         summary: &mut SimSummary,
     ) -> Result<(), String> {
-        let AppliedEntry { index, applied, moves, keys, state } = record;
+        let index = record.index;
+        let applied = Vec::from_iter(record.commands.iter().map(|applied| applied.result.clone()));
         if index <= self.newest.0 {
             return match self.applied.get(&index) {
                 Some(known) if *known == applied => Ok(()),
@@ -101,18 +136,29 @@ impl AppliedHistory {
                 None => Err(format!("entry {index} is applied here, and was none elsewhere")),
             };
         }
-        invariants::check_succession(&self.newest.1, &state)?;
-        aliases::check_moves(&self.newest.1, &moves, &state, &self.rights)?;
-        self.rights.check_moves(&self.newest.1, &moves, &state, summary)?;
+        invariants::check_succession(&self.newest.1, &record.state)?;
+
+        let mut oracle = self.oracle_at(index);
+        for command in record.accepted() {
+            oracle.check(command, repository, &mut summary.releases)?;
+        }
+        self.oracles.insert(index, oracle);
+
+        let changes = record.accepted().map(|applied| applied.change());
+        let moves = Vec::from_iter(changes.filter(|change| secrets::may_change(change)).cloned());
+        let AppliedEntry { commands, state, .. } = record;
         self.secrets.check_entry(index, (&self.newest.1, &state), &moves, &applied)?;
         sweeps::check_entry((&self.newest.1, &state), &applied, hosts, &mut summary.research)?;
         if state.clock.elapsed.0 * 1_000 > (now + 1_000) * (1_000 + RATE_OFF_MAX) {
             return Err(format!("after {now} ms the state's clock is at {}", state.clock.elapsed));
         }
-        for (one, key) in applied.iter().zip(keys) {
-            key.map_or(Ok(()), |key| self.check_once(key, one, summary))?;
-            invariants::check_touched(&state, hosts, one)?;
-            self.count(&state, one, summary)?;
+        for AppliedCommand { command, result, .. } in &commands {
+            summary.commands.count(command, result.outcome.is_ok());
+            if let Command::Once(once) = command {
+                self.check_once(once.key, result, summary)?;
+            }
+            invariants::check_touched(&state, hosts, result)?;
+            self.count(&state, result, summary)?;
         }
         if state.archives != self.newest.1.archives {
             summary.archived += (self.newest.1.runs.size() - state.runs.size()) as u64;
@@ -174,7 +220,7 @@ impl AppliedHistory {
                     self.relieved.push((*peer, known.and_then(|known| known.by)));
                 }
                 EventKind::AliasMoved { by, .. } if by.starts_with("gate") => summary.promoted += 1,
-                EventKind::AliasMoved { by, .. } if by.starts_with(aliases::PERSON) => {
+                EventKind::AliasMoved { by, .. } if by.starts_with(ADMIN) => {
                     summary.overridden += 1;
                 }
                 EventKind::AliasMoved { .. } => summary.moved_back += 1,
@@ -186,6 +232,7 @@ impl AppliedHistory {
                 }
                 EventKind::SecretSet { revision: 2.., .. } => summary.secrets_replaced += 1,
                 EventKind::SecretRemoved { .. } => summary.secrets_removed += 1,
+                EventKind::TriggerFired { .. } => summary.releases.count("started by new data"),
                 EventKind::AttemptKept { .. } => summary.kept += 1,
                 EventKind::AttemptPreempted { .. } => summary.preempted += 1,
                 EventKind::MaintenancePlanned { .. } => summary.maintained += 1,

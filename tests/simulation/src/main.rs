@@ -11,6 +11,7 @@ use runyard_simulation::{FaultKinds, SimOptions};
 
 const USAGE: &str = "usage: runyard-simulation [--seed N | --new] [--steps M] [--without KIND,…] [--fault-ms MS] [--trace]
        how many seeds: --seeds COUNT, --seconds S, or --total STEPS; on all cores, or on --jobs J
+       only the seeds whose histories have releases: --releases
        does it find a bug that is put in on purpose? --planted NAME, or --planted all";
 
 /// Parsed command-line arguments.
@@ -41,8 +42,7 @@ fn main() -> ExitCode {
 fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     use std::time::Instant;
 
-    use runyard_simulation::planted::{NAMES, plant, weed};
-    use runyard_simulation::run;
+    use runyard_simulation::planted::{NAMES, detect};
 
     let names = if name == "all" { NAMES.to_vec() } else { vec![name] };
     let time = campaign.time.min(Duration::from_secs(600));
@@ -50,15 +50,9 @@ fn planted(name: &str, campaign: &Campaign) -> ExitCode {
     let mut missed = 0;
     for name in names {
         let began = Instant::now();
-        let found = (first..).take_while(|_| began.elapsed() < time).find_map(|seed| {
-            let options = SimOptions { seed, ..campaign.options };
-            if !plant(name) {
-                return None;
-            }
-            let broken = run(options).err();
-            weed();
-            broken.filter(|_| run(options).is_ok())
-        });
+        let found = (first..)
+            .take_while(|_| NAMES.contains(&name) && began.elapsed() < time)
+            .find_map(|seed| detect(name, SimOptions { seed, ..campaign.options }));
         let seconds = began.elapsed().as_secs_f64();
         if let Some(broken) = found {
             let seed = broken.options.seed;
@@ -86,6 +80,7 @@ fn arguments() -> Option<Arguments> {
         time: Duration::MAX,
         steps: u64::MAX,
         jobs: cores(),
+        only_releases: false,
     };
     let (mut is_one, mut planted) = (true, None);
     let mut arguments = std::env::args().skip(1);
@@ -104,6 +99,7 @@ fn arguments() -> Option<Arguments> {
             "--without" => {
                 campaign.options.without = arguments.next()?.parse::<FaultKinds>().ok()?
             }
+            "--releases" => campaign.only_releases = true,
             "--trace" => campaign.options.trace = true,
             "--planted" => planted = Some(arguments.next()?),
             _ => return None,

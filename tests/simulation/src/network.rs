@@ -52,6 +52,17 @@ impl NetworkConditions {
             fault_ms: of(&[2_000, 10_000, 40_000]),
         }
     }
+
+    /// Returns these conditions without the extremes, in which few runs get through several stages.
+    pub(crate) fn moderated(self) -> Self {
+        Self {
+            loss: self.loss.min(20),
+            doubled: self.doubled.min(30),
+            late: self.late.min(30),
+            fault_ms: self.fault_ms.max(20_000),
+            ..self
+        }
+    }
 }
 
 /// A one-way partition that drops messages from one set of endpoints to another.

@@ -11,10 +11,10 @@ use runyard_state::{
 };
 use runyard_types::{DurationMs, Taint, TimestampMs};
 
-use crate::aliases;
 use crate::coordinator_host::CoordinatorHost;
 use crate::network::SimEndpoint;
 use crate::random::SimRng;
+use crate::releases::interventions;
 use crate::server::{self, ProposalContinuation};
 use crate::world::{SimEvent, World, leads};
 
@@ -101,7 +101,8 @@ impl World {
     /// Occasionally overrides the gates by moving the alias manually.
     fn move_alias(&mut self) -> Result<(), String> {
         let Some(leader) = self.seats.iter().position(leads) else { return Ok(()) };
-        let command = aliases::by_hand(self.history.state(), &mut self.random);
+        let command = interventions::move_alias(self.history.state(), &mut self.random)
+            .map(Command::SetAlias);
         let Some(command) = command.filter(|_| self.faults && self.random.chance(300)) else {
             return Ok(());
         };

@@ -1,7 +1,5 @@
 //! The pipelines that simulated users submit.
 
-use crate::random::SimRng;
-
 /// Pipelines that cover chains, gangs, matrices, retries, exclusive stages, a promoting gate, and
 /// priority classes with preemption. The command `true` usually finishes almost immediately, while
 /// `work` may run for a long time.
@@ -80,44 +78,8 @@ stages:
 ",
 ];
 
-/// Trains a candidate that is deployed, first as a canary, if its gate passes.
-const JUDGED: &str = r"
-version: 1
-name: judged
-stages:
-  train: { run: 'true', resources: { cpu: 0.1 }, outputs: { model: { path: out, type: model } } }
-  eval: { evaluates: { model: train.model }, run: 'true', resources: { cpu: 0.1 }, results: rows.csv }
-  gate:
-    gate:
-      results: eval
-      against: { model: digits@champion, if-none: absolute }
-      checks: { accuracy: { metric: correct, min: 0.85, margin: 2pt } }
-      promote: { model: train.model, to: digits@champion }
-  serve:
-    needs: gate
-    resources: { cpu: 0.1 }
-    deploy:
-      name: digits
-      model: digits@champion
-      run: serve
-      rollout: { strategy: canary, steps: [20%, 100%], hold: 5s }
-      keep-warm: 20s
-";
-
-/// Deploys without a gate of its own, uses a secret, and is too large for two revisions to run at
-/// once.
-const UNJUDGED: &str = r"
-version: 1
-name: unjudged
-secrets: [KEY]
-stages:
-  serve:
-    secrets: [KEY]
-    resources: { cpu: 0.1, memory: 40GB }
-    deploy: { name: digits, model: digits@champion, run: serve, replicas: 3, keep-warm: 20s }
-";
-
-const SECRETIVE: &str = r"
+/// Uses secrets in some of its stages.
+pub(crate) const SECRETIVE: &str = r"
 version: 1
 name: secretive
 secrets: [KEY, TOKEN]
@@ -126,14 +88,3 @@ stages:
   gang: { run: 'true', resources: { cpu: 0.1 }, nodes: 2, secrets: [KEY, TOKEN] }
   plain: { run: 'true', resources: { cpu: 0.1 } }
 ";
-
-/// Picks a pipeline that serves a model or uses secrets. `versions` is the number of model
-/// versions. Some pipelines name a version by number, which may not exist.
-pub(crate) fn of_people(versions: u64, random: &mut SimRng) -> String {
-    match random.below(10) {
-        0..5 => JUDGED.to_owned(),
-        5..7 => UNJUDGED.to_owned(),
-        7 => UNJUDGED.replace("@champion", &format!("@{}", random.between(1, versions + 1))),
-        _ => SECRETIVE.to_owned(),
-    }
-}

@@ -1,10 +1,14 @@
-//! Enables the bugs of `runyard-planted` by name.
+//! Enables the bugs of `runyard-planted` by name, and tells whether a history detects them.
 
 use std::cell::Cell;
 
 use runyard_planted::Bug;
 
-const BUGS: [(&str, Bug); 13] = [
+use crate::admin_actions::has_releases;
+use crate::summary::{InvariantViolation, SimOptions};
+use crate::world::run;
+
+const BUGS: [(&str, Bug); 19] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("stale-read", Bug::StaleRead),
     ("lost-fence", Bug::LostFence),
@@ -18,9 +22,15 @@ const BUGS: [(&str, Bug); 13] = [
     ("key-forgotten", Bug::KeyForgotten),
     ("ungated-change", Bug::UngatedChange),
     ("generation-forgotten", Bug::GenerationForgotten),
+    ("alias-resolved-late", Bug::AliasResolvedLate),
+    ("failed-release-stays-champion", Bug::FailedReleaseStaysChampion),
+    ("older-release-wins", Bug::OlderReleaseWins),
+    ("rollback-by-weights-only", Bug::RollbackByWeightsOnly),
+    ("waiting-release-blocks", Bug::WaitingReleaseBlocks),
+    ("unchanged-release-deploys", Bug::UnchangedReleaseDeploys),
 ];
 
-/// The names that [`plant`] accepts.
+/// The names that [`detect`] accepts.
 pub const NAMES: [&str; BUGS.len()] = {
     let mut names = [""; BUGS.len()];
     let mut at = 0;
@@ -35,22 +45,41 @@ std::thread_local! {
     static IS_UNGATED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Enables the named bug for all simulations on this thread. Returns `false` if the name is
-/// unknown.
-pub fn plant(name: &str) -> bool {
-    match BUGS.into_iter().find(|(known, _)| *known == name) {
-        // Only coordinators that run the next version have this bug.
-        Some((_, Bug::UngatedChange)) => IS_UNGATED.set(true),
-        Some((_, bug)) => runyard_planted::plant(Some(bug)),
-        None => return false,
+/// Returns the violation with which a history detects the named bug. It does not count if the
+/// history also fails without the bug, or if a bug of one release rule trips another check.
+pub fn detect(name: &str, options: SimOptions) -> Option<InvariantViolation> {
+    let (_, bug) = BUGS.into_iter().find(|(known, _)| *known == name)?;
+    let rule = release_rule(bug);
+    if rule.is_some() && !has_releases(options.seed) {
+        return None;
     }
-    true
-}
 
-/// Disables any planted bug.
-pub fn weed() {
+    match bug {
+        // Only coordinators that run the next version have this bug.
+        Bug::UngatedChange => IS_UNGATED.set(true),
+        bug => runyard_planted::plant(Some(bug)),
+    }
+    let result = run(options);
     runyard_planted::plant(None);
     IS_UNGATED.set(false);
+
+    let violation = result.err()?;
+    let is_expected =
+        rule.is_none_or(|rule| violation.what.starts_with(&format!("release rule {rule}:")));
+    (is_expected && run(options).is_ok()).then_some(violation)
+}
+
+/// Returns the number of the release rule that `bug` breaks.
+fn release_rule(bug: Bug) -> Option<u8> {
+    match bug {
+        Bug::AliasResolvedLate => Some(1),
+        Bug::FailedReleaseStaysChampion => Some(2),
+        Bug::OlderReleaseWins => Some(3),
+        Bug::RollbackByWeightsOnly => Some(4),
+        Bug::WaitingReleaseBlocks => Some(5),
+        Bug::UnchangedReleaseDeploys => Some(6),
+        _ => None,
+    }
 }
 
 /// Sets whether the coordinator that applies the next entries runs the next version.

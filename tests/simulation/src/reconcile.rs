@@ -3,20 +3,20 @@
 //! instead of computed.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use runyard_consensus::FatalError;
 use runyard_leader as leader;
+use runyard_leader::release::{changed_servers, gate_sources};
 use runyard_leader::{RetentionPolicy, TaskReadiness};
 use runyard_pipeline::{Inconclusive, Stage, StageKind};
 use runyard_replication::ArchiveWriteResult;
-use runyard_state::entity::{GateVerdict, Run, Task, TaskState};
-use runyard_state::{
-    ApproveGate, ArchiveRuns, Command, DecideGate, Deploy, Resolution, ResolveTasks, State,
-};
-use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs};
+use runyard_state::entity::{GateVerdict, OutputRoot, Run, Task, TaskResult, TaskState};
+use runyard_state::{ArchiveRuns, Command, DecideGate, FailTask, Resolution, ResolveTasks, State};
+use runyard_types::{Cause, Digest, DurationMs, TaskKey, TimestampMs, encode};
 
-use crate::random::SimRng;
+use crate::clock::START_MS;
+use crate::releases::poller;
+use crate::releases::repository::{SimRepository, TRAINING_FILES};
 use crate::server::{ProposalContinuation, SimServer, StepContext};
 
 /// Retention limits small enough to be reached within minutes.
@@ -32,13 +32,19 @@ impl SimServer {
         self.relieve(turn)?;
         self.monitor(turn)?;
         let view = self.view();
-        let items = resolutions(&view.state);
+        let items = resolutions(&view.state, turn.repository);
         if !items.is_empty() {
             let resolve = Command::ResolveTasks(ResolveTasks { items });
             self.propose(turn, vec![resolve], ProposalContinuation::Nothing)?;
         }
-        let gates = gates(&view.state, turn.random);
+        let gates = view
+            .state
+            .active
+            .iter()
+            .filter_map(|key| decide_gate(&view.state, key, turn))
+            .collect();
         self.propose(turn, gates, ProposalContinuation::Nothing)?;
+        self.poll(turn)?;
         self.advance_sweeps(turn)?;
         self.deploy(turn)?;
         self.place(turn)?;
@@ -65,6 +71,18 @@ impl SimServer {
         Ok(())
     }
 
+    /// Starts the runs of pushes and data triggers, unless an earlier proposal still has no reply.
+    fn poll(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
+        if self.is_polling() {
+            return Ok(());
+        }
+        let now = turn.wall.max(self.state().clock.wall.0).saturating_sub(START_MS);
+        for command in poller::poll(self.state(), turn.repository, now, turn.random) {
+            self.propose(turn, vec![command], ProposalContinuation::Poll)?;
+        }
+        Ok(())
+    }
+
     /// Starts sweeps, suggests and stops their trials, and ends them.
     fn advance_sweeps(&mut self, turn: &mut StepContext<'_>) -> Result<(), FatalError> {
         let view = self.view();
@@ -79,12 +97,8 @@ impl SimServer {
         let (view, now) = (self.view(), DurationMs(self.elapsed(turn.now)));
         let Some(leader) = &self.leader else { return Ok(()) };
         let read = |_: &Run, _, path: &str| Err(format!("no simulated run has {path}"));
-        let (commands, _) =
-            leader::deploy(&leader.live, &view.state, now, &read, &leader::deploy::NoSnapshots);
+        let (commands, _) = leader::deploy(&leader.live, &view.state, now, &read, turn.repository);
         for command in commands {
-            if let Command::Deploy(deploy) = &command {
-                turn.out.deploys.push((Arc::clone(&view), Deploy::clone(deploy)));
-            }
             self.propose(turn, vec![command], ProposalContinuation::Nothing)?;
         }
         Ok(())
@@ -127,15 +141,18 @@ impl SimServer {
     }
 }
 
-fn resolutions(state: &State) -> Vec<(TaskKey, Resolution)> {
+fn resolutions(state: &State, repository: &SimRepository) -> Vec<(TaskKey, Resolution)> {
     let mut items = Vec::new();
     for (project, name, stage_name) in state.resolvable.iter() {
         let Some(run) = state.run(project, name) else { continue };
+        if state.hold_on(run).is_some() || run.awaited_approver(stage_name).is_some() {
+            continue;
+        }
         let tasks = state.stage_tasks(project, name, stage_name);
         for task in tasks.filter(|task| task.state == TaskState::Waiting) {
             let stage = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()));
             let Some(stage) = stage else { continue };
-            let resolution = resolution(state, run, stage, task);
+            let resolution = resolution(state, repository, run, stage, task);
             let failed = |(cause, reason)| Resolution::Fail { cause, reason };
             items.push((task.key.clone(), resolution.unwrap_or_else(failed)));
         }
@@ -143,9 +160,9 @@ fn resolutions(state: &State) -> Vec<(TaskKey, Resolution)> {
     items
 }
 
-/// Resolves a task as if the cache were empty.
 fn resolution(
     state: &State,
+    repository: &SimRepository,
     run: &Run,
     stage: &Stage,
     task: &Task,
@@ -154,37 +171,67 @@ fn resolution(
         TaskReadiness::Is(resolution) => return Ok(resolution),
         TaskReadiness::Runs(inputs) => inputs,
     };
+    if let Some((content_key, result)) = cached_result(repository, run, stage) {
+        return Ok(Resolution::Restore { content_key, inputs, result, reason: String::new() });
+    }
     let env = leader::variables(state, run, stage, task)?;
     Ok(Resolution::Queue { content_key: None, inputs, env, reason: String::new() })
 }
 
-fn gates(state: &State, random: &mut SimRng) -> Vec<Command> {
-    let mut commands = Vec::new();
-    for key in state.active.iter() {
-        let Some(StageKind::Gate(gate)) = state.kind_of(key) else { continue };
-        let Some(run) = key.run().and_then(|run| state.run(&key.project, run)) else { continue };
-        let Ok(promote) = leader::promotion(state, run, gate) else { continue };
-        if state.tasks.get(key).is_some_and(|task| !state.is_undecided(task)) {
-            // The gate waits because its model was rolled back. An operator turns it down.
-            commands.push(Command::ApproveGate(ApproveGate {
-                task: key.clone(),
-                approve: false,
-                principal: crate::aliases::PERSON.to_owned(),
-                reason: "it was rolled back".to_owned(),
-                promote: None,
-            }));
-            continue;
-        }
-        let verdict = if random.chance(700) { GateVerdict::Pass } else { GateVerdict::Fail };
-        commands.push(Command::DecideGate(Box::new(DecideGate {
-            task: key.clone(),
-            verdict,
-            record: Digest::of(b"record"),
-            summary: String::new(),
-            inconclusive: Inconclusive::Block,
-            champion: state.champion_of(key),
-            promote,
-        })));
+/// Stands in for the stage cache, for the training and evaluation of the repository's code. The
+/// same training files and data give the same weights, whereas a worker's differ every time.
+fn cached_result(
+    repository: &SimRepository,
+    run: &Run,
+    stage: &Stage,
+) -> Option<(Digest, TaskResult)> {
+    if run.no_cache || !["train", "eval"].contains(&stage.name.as_str()) {
+        return None;
     }
-    commands
+
+    let files = repository.snapshot(run.code_root?)?;
+    let data = run.pinned.values().next()?.root;
+    let root = Digest::of(&encode(&(&stage.name, TRAINING_FILES.map(|path| files[path]), data)));
+    let output = OutputRoot { root, kind: "model".to_owned(), bytes: 1, files: 1 };
+    let outputs = stage.outputs.keys().map(|name| (name.to_string(), output.clone())).collect();
+    Some((root, TaskResult { outputs, ..TaskResult::default() }))
+}
+
+/// Draws a verdict if the task is a gate that needs one.
+fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Option<Command> {
+    let run = state.run(&key.project, key.run()?)?;
+    let stage = run.stage_of(key)?;
+    let StageKind::Gate(gate) = &stage.kind else { return None };
+    if !state.is_undecided(state.tasks.get(key)?) {
+        return None;
+    }
+
+    let mut promote = leader::promotion(state, run, gate).ok()?;
+    if let Some(promotion) = &mut promote {
+        if let Err(reason) = state.check_may_release(run) {
+            return Some(Command::FailTask(FailTask {
+                task: key.clone(),
+                cause: Cause::Failure,
+                reason,
+            }));
+        }
+        promotion.changed_servers = changed_servers(turn.repository, state, run, promotion.root);
+    }
+
+    let verdict = match turn.random.below(100) {
+        0..72 => GateVerdict::Pass,
+        72..80 => GateVerdict::Inconclusive,
+        _ => GateVerdict::Fail,
+    };
+    Some(Command::DecideGate(Box::new(DecideGate {
+        task: key.clone(),
+        verdict,
+        record: Digest::of(b"record"),
+        summary: String::new(),
+        // Only the histories with the repository's code have approvers.
+        inconclusive: if run.code_root.is_some() { Inconclusive::Ask } else { Inconclusive::Block },
+        champion: state.champion_of(key),
+        promote,
+        sources: gate_sources(turn.repository, state, run, stage),
+    })))
 }

@@ -51,7 +51,7 @@ impl World {
                 secrets::check_hidden("a backup", &encode(server.state()))?;
             }
             self.history.secrets.check_opens(server.index(), server.state())?;
-            self.backup = Some(server.state().clone());
+            self.backup = Some((server.index(), server.state().clone()));
         }
         Ok(())
     }
@@ -93,9 +93,11 @@ impl World {
         let known = remains.identity.generation.max(remains.term).max(remains.last_index);
         let generation = self.next_generation(known);
         renew(&mut remains.machine.state, Some(id))?;
+        let (index, replayed) = (remains.machine.index, remains.machine.journal.take());
         remains.machine.index = generation;
         let state = remains.machine.state.clone();
         remains.rebootstrap(generation).map_err(failed)?;
+        self.history.rewind_oracle(generation, index, &replayed, &self.repository)?;
         self.rebootstrap(generation, id, state);
         self.summary.recovered += 1;
         Ok(true)
@@ -107,7 +109,7 @@ impl World {
         if self.seats.len() >= SEATS_MAX {
             return Ok(false);
         }
-        let Some(mut state) = self.backup.clone() else { return Ok(false) };
+        let Some((index, mut state)) = self.backup.clone() else { return Ok(false) };
         let id = PeerId(self.seats.len() as u64 + 1);
         let seat = CoordinatorHost::new(id, true, &mut self.random);
         let generation = self.next_generation(0);
@@ -115,6 +117,7 @@ impl World {
         server::restore(&seat.disk, id, generation, &state)
             .map_err(|error| format!("the backup can't be restored: {error}"))?;
         self.seats.push(seat);
+        self.history.rewind_oracle(generation, index, &[], &self.repository)?;
         self.summary.secrets_restored += state.secrets.size() as u64;
         self.rebootstrap(generation, id, state);
         self.after(1_000, SimEvent::PeerUp(self.seats.len() - 1));

@@ -126,8 +126,10 @@ impl SecretsDelivery {
         match &key.task.parent {
             Parent::Stage { run, stage } => {
                 let run = state.run(&key.task.project, run)?;
-                let may =
-                    !state.records_retrying_user() || has_role(state, run.owner(), Role::Submitter);
+                let acts_for_repository = run.policy.trigger.is_some() && run.retried_by.is_none();
+                let may = acts_for_repository
+                    || !state.records_retrying_user()
+                    || has_role(state, run.owner(), Role::Submitter);
                 Some(run.pipeline.stage(stage.as_str()).filter(|_| may)?.secrets.iter().collect())
             }
             Parent::Revision { deployment, revision } => {

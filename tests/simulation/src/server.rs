@@ -15,7 +15,7 @@ use runyard_leader::releases;
 use runyard_proto::agent::Hello;
 use runyard_replication::StateView;
 use runyard_state::{
-    ApplyResult, ArchiveRuns, Command, CommandReply, Deploy, Entry, EntryTimestamp, SetPeer, State,
+    ApplyResult, ArchiveRuns, Command, CommandReply, Entry, EntryTimestamp, SetPeer, State,
 };
 use runyard_types::{AttemptKey, DurationMs, NodeName, TimestampMs, WorkerKey, encode};
 
@@ -23,6 +23,7 @@ use crate::clock::SimClock;
 use crate::coordinator_host::CoordinatorHost;
 use crate::leader::SimLeader;
 use crate::random::SimRng;
+use crate::releases::repository::SimRepository;
 use crate::secrets::{self, SecretsDelivery};
 use crate::state_machine::{self, ApplyJournal, SimStateMachine};
 use crate::wire::{ToAgent, ToPeer, UserOperation, UserRequest, UserResponse, UserResult};
@@ -37,12 +38,24 @@ pub(crate) struct StepContext<'a> {
     pub(crate) now: u64,
     pub(crate) wall: u64,
     pub(crate) random: &'a mut SimRng,
+    pub(crate) repository: &'a SimRepository,
     pub(crate) out: ServerOutput,
 }
 
 impl<'a> StepContext<'a> {
-    pub(crate) fn new(now: u64, clock: SimClock, random: &'a mut SimRng) -> Self {
-        Self { now: clock.ticks(now), wall: clock.wall(now), random, out: ServerOutput::default() }
+    pub(crate) fn new(
+        now: u64,
+        clock: SimClock,
+        random: &'a mut SimRng,
+        repository: &'a SimRepository,
+    ) -> Self {
+        Self {
+            now: clock.ticks(now),
+            wall: clock.wall(now),
+            random,
+            repository,
+            out: ServerOutput::default(),
+        }
     }
 }
 
@@ -65,8 +78,6 @@ pub(crate) struct ServerOutput {
     pub(crate) announcement: Option<(PeerId, SetPeer)>,
     /// Whether the coordinator is transferring leadership because its disk is too slow.
     pub(crate) hands_over: bool,
-    /// Proposed revisions, each with the state that the decision was based on.
-    pub(crate) deploys: Vec<(Arc<StateView>, Deploy)>,
     /// Responses to nodes' requests for secrets.
     pub(crate) given: Vec<SecretsDelivery>,
 }
@@ -75,6 +86,7 @@ pub(crate) struct ServerOutput {
 #[derive(Debug)]
 pub(crate) enum ProposalContinuation {
     Nothing,
+    Poll,
     Hello { node: NodeName, hello: Box<Hello> },
     Report { node: NodeName, finished: Vec<AttemptKey> },
     Seal { node: NodeName, life: u64, worker: WorkerKey, last: bool },
@@ -352,6 +364,11 @@ impl SimServer {
         self.step(turn, RaftInput::Propose { id: self.last_id, data })
     }
 
+    /// Returns whether a command of the last poll has no reply yet.
+    pub(crate) fn is_polling(&self) -> bool {
+        self.after.values().any(|after| matches!(after, ProposalContinuation::Poll))
+    }
+
     /// Requests a membership change. The outcome is visible only in the log.
     pub(crate) fn change(
         &mut self,
@@ -482,7 +499,7 @@ impl SimServer {
         applied: &[ApplyResult],
     ) -> Result<(), FatalError> {
         match after {
-            ProposalContinuation::Nothing => Ok(()),
+            ProposalContinuation::Nothing | ProposalContinuation::Poll => Ok(()),
             ProposalContinuation::Hello { node, hello } => {
                 let is_welcome = applied.iter().all(|one| one.outcome.is_ok());
                 if is_welcome { self.welcome(turn, node, *hello) } else { Ok(()) }

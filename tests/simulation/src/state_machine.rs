@@ -4,33 +4,55 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_consensus::{CannotApply, RestoreError, SnapshotSerializer, StateMachine};
 use runyard_state::{ApplyResult, Command, Entry, STATE_VERSION, State};
-use runyard_types::{Digest, DurationMs, decode, encode};
+use runyard_types::{DurationMs, decode, encode};
 
+use crate::command_coverage::variant_name;
+use crate::secrets;
 use crate::world::trace;
-use crate::{aliases, deployments, secrets};
 
 /// A log entry as applied by one peer.
 #[derive(Debug, Clone)]
 pub(crate) struct AppliedEntry {
     pub(crate) index: u64,
-    pub(crate) applied: Vec<ApplyResult>,
-    /// The entry's accepted commands that may change an alias, a deployment or a secret.
-    pub(crate) moves: Vec<Command>,
-    /// The idempotency key of each command, if any.
-    pub(crate) keys: Vec<Option<Digest>>,
+    pub(crate) commands: Vec<AppliedCommand>,
     /// The state after the entry.
     pub(crate) state: State,
 }
 
+/// One command of an entry, with its result and the states around it.
+#[derive(Debug, Clone)]
+pub(crate) struct AppliedCommand {
+    pub(crate) command: Command,
+    pub(crate) result: ApplyResult,
+    pub(crate) before: State,
+    pub(crate) after: State,
+}
+
 impl AppliedEntry {
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = &AppliedCommand> {
+        self.commands.iter().filter(|applied| applied.result.outcome.is_ok())
+    }
+
     /// Prints the entry's errors and events to the trace.
     pub(crate) fn tell(&self, now: u64) {
-        for one in &self.applied {
-            let refusal = one.outcome.as_ref().err();
-            let events: Vec<_> = one.events.iter().map(|event| &event.kind).collect();
-            if refusal.is_some() || !events.is_empty() {
-                trace(now, &(self.index, refusal, events));
+        for applied in &self.commands {
+            let (index, name) = (self.index, variant_name(applied.change()));
+            if let Err(refusal) = &applied.result.outcome {
+                trace(now, &format_args!("entry {index} {name} refused: {refusal}"));
             }
+            for event in &applied.result.events {
+                trace(now, &format_args!("entry {index} {name}: {:?}", event.kind));
+            }
+        }
+    }
+}
+
+impl AppliedCommand {
+    /// Returns the command without its idempotency key.
+    pub(crate) fn change(&self) -> &Command {
+        match &self.command {
+            Command::Once(once) => &once.command,
+            change => change,
         }
     }
 }
@@ -54,7 +76,7 @@ impl ApplyJournal {
 pub(crate) struct SimStateMachine {
     pub(crate) state: State,
     pub(crate) index: u64,
-    journal: ApplyJournal,
+    pub(crate) journal: ApplyJournal,
     /// The newest state version that the binary supports.
     knows: u32,
     /// The admitted entry that is applied next.
@@ -103,27 +125,19 @@ impl StateMachine for SimStateMachine {
         crate::planted::run_as(self.knows == STATE_VERSION);
         self.index = index;
         let Some(entry) = self.next.take() else { return Vec::new() };
-        let (mut at, mut moves, mut keys) = (entry.at, Vec::new(), Vec::new());
+        let mut at = entry.at;
         let apply = |command: Command| {
-            let (key, change) = match &command {
-                Command::Once(once) => (Some(once.key), &once.command),
-                change => (None, change),
-            };
-            keys.push(key);
-            let may_move = aliases::may_move(change)
-                || deployments::may_move(change)
-                || secrets::may_change(change);
-            let moving = may_move.then(|| change.clone());
-            let applied = self.state.apply(index, at, command);
-            moves.extend(moving.filter(|_| applied.outcome.is_ok()));
+            let before = self.state.clone();
+            let result = self.state.apply(index, at, command.clone());
             // The entry's time delta applies once, with its first command.
             at.delta = DurationMs::ZERO;
-            applied
+            AppliedCommand { command, result, before, after: self.state.clone() }
         };
-        let applied: Vec<ApplyResult> = entry.commands.into_iter().map(apply).collect();
-        let state = self.state.clone();
-        self.journal.add(AppliedEntry { index, applied: applied.clone(), moves, keys, state });
-        applied
+        let commands = Vec::from_iter(entry.commands.into_iter().map(apply));
+
+        let results = commands.iter().map(|applied| applied.result.clone()).collect();
+        self.journal.add(AppliedEntry { index, commands, state: self.state.clone() });
+        results
     }
 
     fn snapshot(&self) -> SnapshotSerializer {

@@ -1,5 +1,8 @@
 //! A simulation's options, statistics and failure report.
 
+use std::collections::BTreeMap;
+
+use crate::command_coverage::CommandCounts;
 use crate::fault_kind::FaultKinds;
 
 /// Selects a history and its length.
@@ -90,21 +93,13 @@ pub struct SimSummary {
     pub overridden: u64,
     /// Retries of commands that were already applied.
     pub answered_again: u64,
-    /// Revisions created by deploy stages.
-    pub deployed: u64,
-    /// Revisions created by following a manually moved alias.
-    pub followed: u64,
     /// Deploy stages that failed because the run's owner was not an operator.
     pub not_deployed: u64,
-    /// Manual rollbacks that were accepted.
-    pub rolled_back: u64,
     /// Manual rollbacks that were rejected because the target revision had never served.
     pub never_served: u64,
     /// Automatic rollbacks, by a gateway or after a canary failed.
     pub latched: u64,
-    /// Revisions that restarted an earlier revision.
-    pub started_anew: u64,
-    /// Alias moves caused by a deployment's rollback.
+    /// Alias moves caused by a rollback, a release that stopped short, or a stage.
     pub moved_back: u64,
     /// Secrets that were overwritten (`secrets_replaced`) or removed (`secrets_removed`).
     pub secrets_replaced: u64,
@@ -118,6 +113,8 @@ pub struct SimSummary {
     /// Secrets restored from a backup.
     pub secrets_restored: u64,
     pub research: ResearchCounts,
+    pub releases: ReleaseCounts,
+    pub commands: CommandCounts,
     /// Time from the last fault to quiescence.
     pub converged_ms: u64,
     /// Digest of the final state; equal for equal seeds.
@@ -165,13 +162,9 @@ impl SimSummary {
         self.promoted += other.promoted;
         self.overridden += other.overridden;
         self.answered_again += other.answered_again;
-        self.deployed += other.deployed;
-        self.followed += other.followed;
         self.not_deployed += other.not_deployed;
-        self.rolled_back += other.rolled_back;
         self.never_served += other.never_served;
         self.latched += other.latched;
-        self.started_anew += other.started_anew;
         self.moved_back += other.moved_back;
         self.secrets_replaced += other.secrets_replaced;
         self.secrets_removed += other.secrets_removed;
@@ -180,7 +173,30 @@ impl SimSummary {
         self.secrets_fetched += other.secrets_fetched;
         self.secrets_restored += other.secrets_restored;
         self.research.add(&other.research);
+        self.releases.add(&other.releases);
+        self.commands.add(&other.commands);
         self.converged_ms = self.converged_ms.max(other.converged_ms);
+    }
+}
+
+/// How often each case of the release rules occurred, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ReleaseCounts(BTreeMap<&'static str, u64>);
+
+impl ReleaseCounts {
+    /// Returns how often `case` occurred.
+    pub fn of(&self, case: &str) -> u64 {
+        self.0.get(case).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn count(&mut self, case: &'static str) {
+        *self.0.entry(case).or_default() += 1;
+    }
+
+    fn add(&mut self, other: &Self) {
+        for (case, count) in &other.0 {
+            *self.0.entry(case).or_default() += count;
+        }
     }
 }
 

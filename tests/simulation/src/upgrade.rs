@@ -4,7 +4,7 @@ use runyard_consensus::FatalError;
 use runyard_state::{Command, STATE_VERSION, SetVersion};
 
 use crate::server::ProposalContinuation;
-use crate::world::{World, leads};
+use crate::world::{SimEvent, World, leads};
 
 impl World {
     /// Randomly upgrades or downgrades the binary of a coordinator that is down.
@@ -16,6 +16,17 @@ impl World {
         } else {
             seat.is_next = self.random.chance(300);
         }
+    }
+
+    /// Takes the next step of a planned upgrade: restarts a coordinator with the new binary, or
+    /// finalizes. Upgrades by crashes alone would rarely end while releases are under way.
+    pub(crate) fn continue_upgrade(&mut self) -> Result<(), String> {
+        let outdated = self.seats.iter().position(|seat| !seat.is_over() && !seat.is_next);
+        let Some(peer) = outdated else { return self.finalize() };
+        self.server_down(peer);
+        self.seats[peer].is_next = true;
+        self.after(500, SimEvent::PeerUp(peer));
+        Ok(())
     }
 
     /// Occasionally finalizes the upgrade, usually once all coordinators are upgraded.

@@ -9,7 +9,7 @@ use runyard_state::{ArchiveRuns, Command, CreateToken, JoinNode, SetVersion, Sta
 use runyard_types::{Digest, NodeName, ProjectName, WorkerKey};
 
 use crate::agent::{HostEvent, SimAgent};
-use crate::client::{ClientView, SimClients};
+use crate::client::{CLIENT_USER, ClientView, SimClients};
 use crate::clock::SimClock;
 use crate::coordinator_host::CoordinatorHost;
 use crate::fault_kind::{FaultKind, FaultKinds};
@@ -18,6 +18,8 @@ use crate::history::AppliedHistory;
 use crate::network::{FAULT_MS_MIN, NetworkConditions, SimEndpoint, SimNetwork};
 use crate::raft_invariants::RaftInvariants;
 use crate::random::SimRng;
+use crate::releases::pipelines::TeamHabits;
+use crate::releases::repository::SimRepository;
 use crate::replace::{PeerReplacement, check_strangers};
 use crate::server::{self, ProposalContinuation, SimServer};
 use crate::summary::{InvariantViolation, SimOptions, SimSummary};
@@ -96,6 +98,7 @@ pub(crate) struct World {
     pub(crate) people: Option<SimRng>,
     /// The RNG of the researchers who run sweeps and share GPUs, if this history has them.
     pub(crate) researchers: Option<SimRng>,
+    pub(crate) repository: SimRepository,
     pub(crate) network: SimNetwork,
     pub(crate) seats: Vec<CoordinatorHost>,
     /// The cluster's generation; raised by each recovery.
@@ -104,8 +107,8 @@ pub(crate) struct World {
     pub(crate) anew: u64,
     /// The initial members at the last bootstrap.
     pub(crate) founders: Vec<PeerId>,
-    /// The last saved backup of the state.
-    pub(crate) backup: Option<State>,
+    /// The last saved backup of the state, with its log index.
+    pub(crate) backup: Option<(u64, State)>,
     /// Interval between consensus ticks.
     pub(crate) tick_ms: u64,
     pub(crate) laws: RaftInvariants,
@@ -145,6 +148,12 @@ impl World {
     fn new(options: SimOptions) -> Self {
         let mut random = SimRng::new(options.seed);
         let mut weather = NetworkConditions::draw(&mut random);
+        let mut people = admin_actions::draw(options.seed);
+        // The release rules concern sequences of releases, which need time between the faults.
+        let is_moderate = people.as_mut().is_some_and(|people| people.chance(800));
+        if is_moderate {
+            weather = weather.moderated();
+        }
         weather.fault_ms = options.fault_ms.unwrap_or(weather.fault_ms).max(FAULT_MS_MIN);
         let network = SimNetwork::new(weather);
         let peers = *random.pick(&[1, 3, 3, 3, 5]).unwrap_or(&3);
@@ -160,7 +169,7 @@ impl World {
             )
         });
         let mut hosts: BTreeMap<NodeName, SimAgent> = hosts.collect();
-        let people = admin_actions::draw(options.seed);
+        let habits = people.as_mut().map(TeamHabits::draw).unwrap_or_default();
         for host in hosts.values_mut().filter(|_| people.is_some()) {
             host.gateway = GATEWAYS.contains(&host.name.as_str()).then(SimGateway::default);
         }
@@ -175,12 +184,13 @@ impl World {
             random,
             researchers: researchers::draw(options.seed).filter(|_| people.is_none()),
             people,
+            repository: SimRepository::new(habits),
             founders: seats.iter().map(|seat| seat.id).collect(),
             seats,
             generation: 1,
             anew: 0,
             backup: None,
-            tick_ms,
+            tick_ms: if is_moderate { 500 } else { tick_ms },
             laws: RaftInvariants::default(),
             goal: None,
             replacing: None,
@@ -497,7 +507,12 @@ impl World {
         let wait = self.random.between(50, 2_000);
         self.after(wait, SimEvent::Client);
         let runs = || self.history.state().runs.values();
-        let live = runs().filter(|run| !run.state.is_final()).count();
+        let mut live = runs().filter(|run| !run.state.is_final());
+        // A full cluster would let few releases through.
+        let has_room = match self.people {
+            Some(_) => live.all(|run| run.principal != CLIENT_USER),
+            None => live.count() < LIVE_MAX,
+        };
         let has_failed = |run: &&Arc<Run>| run.state.is_final() && run.state != RunState::Succeeded;
         let is_own = |run: &&Arc<Run>| run.project == ProjectName::default_project();
         let sight = ClientView {
@@ -505,7 +520,7 @@ impl World {
             peers: self.in_use(),
             known: self.history.index(),
             failed: runs().filter(is_own).find(has_failed).map(|run| run.name.clone()),
-            new_work: self.faults && live < LIVE_MAX,
+            new_work: self.faults && has_room,
         };
         let read = self.random.chance(400).then(|| self.client.read(&sight, &mut self.random));
         let act = self.client.act(sight, &mut self.random);

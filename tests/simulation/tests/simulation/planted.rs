@@ -1,7 +1,7 @@
 //! Tests that each planted bug is detected by a seed that passes without the bug.
 
-use runyard_simulation::planted::{NAMES, plant, weed};
-use runyard_simulation::{SimOptions, run};
+use runyard_simulation::SimOptions;
+use runyard_simulation::planted::{NAMES, detect};
 
 /// Seeds to try per bug. Most bugs are found within the first ten.
 const SEEDS_MAX: u64 = 100;
@@ -12,11 +12,7 @@ const RARE: [&str; 4] = ["stale-read", "double-placement", "suffix-kept", "ungat
 /// Returns whether some seed detects the bug, which is planted for the calling thread only.
 fn is_found(name: &str) -> bool {
     (0..SEEDS_MAX).any(|seed| {
-        let options = SimOptions { seed, steps: 15_000, ..SimOptions::default() };
-        assert!(plant(name), "{name} can be planted");
-        let broken = run(options).is_err();
-        weed();
-        broken && run(options).is_ok()
+        detect(name, SimOptions { seed, steps: 15_000, ..SimOptions::default() }).is_some()
     })
 }
 

@@ -1,13 +1,40 @@
 //! Runs the simulation with fixed seeds. For a wider search, use
 //! `cargo run --profile simulation -p runyard-simulation -- --seconds 600`.
 
-use runyard_simulation::{FaultKind, FaultKinds, SimOptions, SimSummary, run};
+use runyard_simulation::{
+    FaultKind, FaultKinds, NOT_GENERATED, SimOptions, SimSummary, has_releases, run,
+};
 
 const STEPS: u64 = 15_000;
 /// Number of seeds that always run, regardless of coverage.
 const SEEDS: u64 = 30;
-/// Every kind of event in `met` must have occurred within this many seeds.
+/// Every event, release case and command must have occurred within this many seeds.
 const SEEDS_MAX: u64 = 300;
+
+/// The cases of the release rules that must occur, or the oracle has checked little.
+const RELEASE_CASES: [&str; 21] = [
+    "older release asked for",
+    "older gate left the alias",
+    "older version not latest",
+    "reached production",
+    "alias returned",
+    "upgraded in mid-release",
+    "fix went out unasked",
+    "approved despite a rollback",
+    "deployed by a stage",
+    "gate approved",
+    "stage's move not made",
+    "alias followed",
+    "alias followed after an approval",
+    "rollout step approved",
+    "rolled back by a person",
+    "rolled back by an alarm",
+    "revision restarted",
+    "no change",
+    "superseded",
+    "revert asked for approval",
+    "started by new data",
+];
 
 fn scale() -> u64 {
     std::env::var("RUNYARD_TEST_SCALE").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
@@ -15,7 +42,7 @@ fn scale() -> u64 {
 
 /// Returns the coverage counters. Each must be nonzero across all histories, or the test proves
 /// little.
-fn met(total: &SimSummary) -> [(&'static str, u64); 55] {
+fn met(total: &SimSummary) -> [(&'static str, u64); 51] {
     [
         ("coordinators crashed", total.coordinator_crashes),
         ("elections", total.elections),
@@ -32,13 +59,9 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 55] {
         ("models promoted", total.promoted),
         ("aliases moved by hand", total.overridden),
         ("changes that came again", total.answered_again),
-        ("revisions deployed", total.deployed),
-        ("revisions that followed an override", total.followed),
         ("deploy stages without the role", total.not_deployed),
-        ("rollbacks by people", total.rolled_back),
         ("rollbacks to what never served", total.never_served),
         ("rollbacks by gateways", total.latched),
-        ("revisions started anew", total.started_anew),
         ("aliases moved back", total.moved_back),
         ("secrets replaced", total.secrets_replaced),
         ("secrets removed", total.secrets_removed),
@@ -75,12 +98,40 @@ fn met(total: &SimSummary) -> [(&'static str, u64); 55] {
     ]
 }
 
+/// Describes what the histories have not covered.
+fn gaps(total: &SimSummary) -> Vec<String> {
+    let cases = RELEASE_CASES.map(|case| (case, total.releases.of(case)));
+    let missing = met(total).into_iter().chain(cases).filter(|(_, times)| *times == 0);
+    missing
+        .map(|(name, _)| format!("never happened: {name}"))
+        .chain(total.commands.gaps())
+        .collect()
+}
+
 #[test]
 fn invariants_hold_under_faults_for_one_seed() {
     let options = SimOptions { seed: 0, steps: STEPS / 3, ..SimOptions::default() };
     let met = run(options).unwrap_or_else(|broken| panic!("{broken}")).research;
     // Only what this history has many of, so that a change to the product does not remove it.
     assert!(met.trials_complete > 0 && met.won > 0 && met.shared > 0, "{met:?}");
+}
+
+#[test]
+fn release_rules_hold_until_a_release_reaches_production() {
+    let is_reached = (0..SEEDS_MAX).filter(|seed| has_releases(*seed)).any(|seed| {
+        let options = SimOptions { seed, steps: STEPS / 3, ..SimOptions::default() };
+        let summary = run(options).unwrap_or_else(|broken| panic!("{broken}"));
+        summary.releases.of("reached production") > 0
+    });
+    assert!(is_reached);
+}
+
+#[test]
+fn docs_list_the_commands_that_are_not_generated() {
+    let rows = NOT_GENERATED.map(|(names, why)| format!("| `{}` | {why} |\n", names.join("`, `")));
+    let table = format!("|---|---|\n{}\n", rows.concat());
+    let docs = include_str!("../../../../docs/design/testing.md");
+    assert!(docs.contains(&table), "docs/design/testing.md lacks this table:\n{table}");
 }
 
 #[test]
@@ -95,7 +146,7 @@ fn one_short_history_replays_identically() {
 fn invariants_hold_under_faults_and_cluster_converges_for_many_seeds() {
     let mut total = SimSummary::default();
     for seed in 0..SEEDS_MAX * scale() {
-        if seed >= SEEDS * scale() && met(&total).iter().all(|(_, times)| *times > 0) {
+        if seed >= SEEDS * scale() && gaps(&total).is_empty() {
             return;
         }
         match run(SimOptions { seed, steps: STEPS, ..SimOptions::default() }) {
@@ -103,7 +154,7 @@ fn invariants_hold_under_faults_and_cluster_converges_for_many_seeds() {
             Err(broken) => panic!("{broken}"),
         }
     }
-    panic!("something never happened: {:?}", met(&total));
+    panic!("the histories leave gaps: {:#?}", gaps(&total));
 }
 
 /// The only faults here are disks that are slow or stall for minutes, never on a majority. A

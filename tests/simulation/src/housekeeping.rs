@@ -1,0 +1,206 @@
+//! Generates collection, and the administrative commands that no other workload needs. All peers
+//! must apply them alike, restore them from snapshots, and keep the state's invariants.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_state::entity::{
+    JoinBinding, RetainedData, RetentionPeriod, Role, SubmittedFile, TokenKind, TriggerDeclaration,
+};
+use runyard_state::{
+    ApiKeyChange, BindToken, ChangeApiKeys, Command, CreateToken, DataTriggerChange, DeleteRun,
+    ExpireData, Grant, IssueToken, LabelNode, ModelNotes, PackList, RaiseTokenAlarm, RecordBackup,
+    RecordBlobMove, RecordStorageUsage, RemoveDataTrigger, RemoveDataset, RemoveUser, RevokeToken,
+    RewriteArchive, SetDatasetAlias, SetDevices, SetHealth, SetRetention, SetSettings,
+    SetTrackingRoot, SetUnreachableNodes, SetUser, State, UpdateModelVersion,
+};
+use runyard_types::{ByteSize, Digest, DurationMs, ProjectName};
+
+use crate::client::submission_of;
+use crate::random::SimRng;
+use crate::releases::developers::add_data;
+use crate::releases::repository::SimRepository;
+use crate::releases::{ADMIN, DATASET, MODEL, PRODUCTION, name};
+
+/// Watches the champion.
+const MONITOR: &str = r"
+version: 2
+name: monitor
+triggers: { model: [digits@champion] }
+stages:
+  report: { run: 'true', resources: { cpu: 0.1 } }
+";
+
+/// Builds a random step of expiring, deleting and collecting data. A pack is one code snapshot.
+pub(crate) fn collect(
+    state: &State,
+    repository: &SimRepository,
+    random: &mut SimRng,
+) -> Option<Command> {
+    let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
+    Some(match random.below(7) {
+        0 => {
+            let period = Some(RetentionPeriod::For(DurationMs(random.between(1, 60) * 1_000)));
+            let periods = RetainedData::ALL.map(|data| (data, period)).into();
+            Command::SetRetention(SetRetention { project: Some(project), periods, principal })
+        }
+        1 | 2 => Command::ExpireData(ExpireData { project }),
+        3 => {
+            let mut unused = BTreeSet::from_iter(repository.commits.iter().map(|it| it.root));
+            state.for_each_blob_ref(|blob| _ = unused.remove(&blob.digest));
+            let packs = unused.iter().map(|root| root.short()).collect();
+            Command::CondemnPacks(PackList { project, packs })
+        }
+        4 => {
+            let packs = state.condemned_packs.get(&project)?.iter().cloned().collect();
+            Command::ForgetPacks(PackList { project, packs })
+        }
+        5 => {
+            let runs = Vec::from_iter(state.runs.values().filter(|run| run.code_root.is_some()));
+            let (run, created_at) =
+                random.pick(&runs).map(|it| (it.name.clone(), it.created_at))?;
+            Command::DeleteRun(DeleteRun { project, run, created_at, principal })
+        }
+        _ => {
+            let archive = state.archives.get(&project)?;
+            let (from, deleted) = (archive.manifest?, archive.deleted?);
+            let to = Digest::of(from.as_bytes());
+            Command::RewriteArchive(RewriteArchive { project, from, to, deleted })
+        }
+    })
+}
+
+/// Builds a random administrative command.
+pub(crate) fn administer(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
+    match random.below(4) {
+        0 => Some(change_access(now, random)),
+        1 => change_registry(state, now, random),
+        2 => change_node(state, random),
+        _ => Some(change_cluster(state, random)),
+    }
+}
+
+fn change_access(now: u64, random: &mut SimRng) -> Command {
+    let (principal, user) = (ADMIN.to_owned(), "guest".to_owned());
+    let (id, hash) = ("spare".to_owned(), Digest::of(&now.to_le_bytes()));
+    match random.below(8) {
+        0 => {
+            let grant = Some(Grant { project: None, role: Some(Role::Submitter) });
+            Command::SetUser(SetUser { name: user, grant, disabled: None, principal })
+        }
+        1 => {
+            let (id, role, project, ttl) = (format!("token-{now}"), None, None, None);
+            Command::IssueToken(IssueToken { id, user, hash, role, project, ttl, principal })
+        }
+        2 => Command::RemoveUser(RemoveUser { name: user, principal }),
+        3 => {
+            let (kind, name) = (TokenKind::AgentJoin, String::new());
+            Command::CreateToken(CreateToken { id, kind, name, hash, ttl: None, principal })
+        }
+        4 => {
+            let binding = JoinBinding { devices: Some(1), ..JoinBinding::default() };
+            Command::BindToken(BindToken { id, binding })
+        }
+        5 => Command::RevokeToken(RevokeToken { id, principal }),
+        6 => Command::RaiseTokenAlarm(RaiseTokenAlarm {
+            id: "join-n1".to_owned(),
+            secret_hash: Digest::of(b"n1"),
+            asked: Some(name("n6")),
+            address: "n6".to_owned(),
+            times: 1,
+        }),
+        _ => {
+            let change = match random.below(3) {
+                0 => ApiKeyChange::Add { name: name("web"), hash, rate: None, before_deploy: true },
+                1 => ApiKeyChange::Remove { name: name("web") },
+                _ => ApiKeyChange::Disable,
+            };
+            let (project, deployment) = (ProjectName::default_project(), name(PRODUCTION));
+            Command::ChangeApiKeys(ChangeApiKeys { project, deployment, change, principal })
+        }
+    }
+}
+
+fn change_registry(state: &State, now: u64, random: &mut SimRng) -> Option<Command> {
+    let (project, principal) = (ProjectName::default_project(), ADMIN.to_owned());
+    Some(match random.below(7) {
+        0 => add_data("scratch", now),
+        1 => {
+            let dataset = name("scratch");
+            Command::RemoveDataset(RemoveDataset { project, dataset, version: None, principal })
+        }
+        2 => Command::SetDatasetAlias(SetDatasetAlias {
+            project,
+            dataset: name(DATASET),
+            alias: name("checked"),
+            version: random.chance(700).then_some(1),
+            principal,
+        }),
+        3 => Command::UpdateModelVersion(UpdateModelVersion {
+            project,
+            model: name(MODEL),
+            version: random.between(1, 3),
+            notes: ModelNotes { description: Some(now.to_string()), tags: BTreeMap::new() },
+            principal,
+        }),
+        4 => {
+            let mut submission = submission_of(MONITOR, ADMIN, now, random.below(1 << 60));
+            let (name, text) = ("monitor.yaml".to_owned(), MONITOR.to_owned());
+            let file = SubmittedFile { name, text, params: BTreeMap::new() };
+            let declaration = TriggerDeclaration::of(&submission.pipeline)?;
+            submission.data_trigger = Some(DataTriggerChange::Declare(declaration, file));
+            Command::SubmitRun(Box::new(submission))
+        }
+        5 => {
+            let pipeline = name("monitor");
+            Command::RemoveDataTrigger(RemoveDataTrigger { project, pipeline, principal })
+        }
+        _ => {
+            let from = state.tracking_roots.get(&project).copied();
+            let to = Digest::of(&now.to_le_bytes());
+            Command::SetTrackingRoot(SetTrackingRoot { project, from, to })
+        }
+    })
+}
+
+/// Only `n5` gets a health problem. It has no GPU, so every run can finish without it.
+fn change_node(state: &State, random: &mut SimRng) -> Option<Command> {
+    let entity = *random.pick(&Vec::from_iter(state.nodes.values()))?;
+    let node = entity.name.clone();
+    let trouble = random.chance(400).then(|| "a probe failed".to_owned());
+    Some(match random.below(4) {
+        0 => {
+            let add = [("rack".to_owned(), random.below(3).to_string())].into();
+            let (remove, principal) = (BTreeSet::new(), ADMIN.to_owned());
+            Command::LabelNode(LabelNode { node, add, remove, principal })
+        }
+        1 => Command::SetDevices(SetDevices { node, devices: entity.devices.clone() }),
+        2 => Command::SetHealth(SetHealth { node: name("n5"), trouble }),
+        _ => {
+            let apart = trouble.into_iter().map(|reason| (String::new(), reason)).collect();
+            Command::SetApart(SetUnreachableNodes { node: name("n5"), apart })
+        }
+    })
+}
+
+fn change_cluster(state: &State, random: &mut SimRng) -> Command {
+    let reason = "the store is down".to_owned();
+    match random.below(4) {
+        0 => {
+            let mut settings = state.settings;
+            settings.backups.keep = random.between(1, 9) as u32;
+            Command::SetSettings(SetSettings {
+                backups: settings.backups,
+                oldest_agent: settings.oldest_agent,
+                allows_two: settings.allows_two,
+                expected_revision: settings.revision,
+                principal: ADMIN.to_owned(),
+            })
+        }
+        1 => Command::NoteBackup(RecordBackup::Failed { reason }),
+        2 => Command::RecordBlobMove(RecordBlobMove::SetFailure(Some(reason))),
+        _ => Command::NoteStored(RecordStorageUsage {
+            project: ProjectName::default_project(),
+            stored: ByteSize(random.below(1 << 30)),
+        }),
+    }
+}

@@ -1,0 +1,58 @@
+//! Checks the six rules of docs/reference/releases.md after every command.
+//!
+//! Invariant: nothing below this module calls the release policy or reads its records. The oracle
+//! knows the workload's commits, and sees commands, events, alias versions, revisions and tasks.
+
+mod age;
+mod champion;
+mod holds;
+mod ledger;
+mod observation;
+mod passed;
+mod revisions;
+mod sources;
+mod unchanged;
+mod waiting;
+
+use self::champion::ChampionCheck;
+use self::holds::HoldCheck;
+use self::ledger::Ledger;
+use self::observation::Observation;
+use self::passed::PassedCheck;
+use crate::releases::repository::SimRepository;
+use crate::state_machine::AppliedCommand;
+use crate::summary::ReleaseCounts;
+
+/// What the oracle remembers of the log so far.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReleaseOracle {
+    ledger: Ledger,
+    passed: PassedCheck,
+    champion: ChampionCheck,
+    holds: HoldCheck,
+}
+
+impl ReleaseOracle {
+    /// Checks and records the next command of the log.
+    pub(crate) fn check(
+        &mut self,
+        applied: &AppliedCommand,
+        repository: &SimRepository,
+        counts: &mut ReleaseCounts,
+    ) -> Result<(), String> {
+        let Self { ledger, passed, champion, holds } = self;
+        let seen = &Observation::of(applied, repository);
+        let rule = |number: u8| move |fault: String| format!("release rule {number}: {fault}");
+
+        ledger.record_runs(seen);
+        passed.check(seen, ledger, champion, counts).map_err(rule(1))?;
+        age::check(seen, ledger, champion, counts).map_err(rule(3))?;
+        holds.check(seen, ledger, counts).map_err(rule(4))?;
+        waiting::check(seen, ledger, champion, holds, counts).map_err(rule(5))?;
+        unchanged::check(seen, ledger, counts).map_err(rule(6))?;
+        revisions::check(seen, ledger, counts)?;
+
+        ledger.record_results(seen);
+        champion.check(seen, ledger, counts).map_err(rule(2))
+    }
+}

@@ -1,0 +1,272 @@
+//! Rule 4: a rollback holds, by the sources of what was rolled back.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use runyard_state::Command;
+use runyard_state::entity::Revision;
+use runyard_types::{DeploymentName, Digest, RunName};
+
+use super::ledger::{Ledger, approval};
+use super::observation::{Observation, RevisionChange, champion_in, incumbent};
+use super::sources::{self, Sources, changes_suspect};
+use crate::releases::repository::SERVER_FILES;
+use crate::summary::ReleaseCounts;
+
+/// A model and its server.
+#[derive(Debug, Clone, Default)]
+struct ReleaseContent {
+    weights: Option<Digest>,
+    model: Sources,
+    server: Sources,
+}
+
+/// A rollback that no person has lifted.
+#[derive(Debug, Clone)]
+struct Hold {
+    bad: ReleaseContent,
+    /// Empty if there was nothing to return to.
+    good: ReleaseContent,
+    /// Whether both come from gated runs after the upgrade, whose sources the cluster must know.
+    has_known_sources: bool,
+    /// The runs whose approver was shown this rollback. The first to go live lifts it.
+    approved_runs: BTreeSet<RunName>,
+}
+
+type RevisionKey = (DeploymentName, u32);
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct HoldCheck {
+    holds: BTreeMap<RevisionKey, Hold>,
+    /// The sources of every model that was ever rolled back, or whose rollout was paused.
+    pub(super) doubted: BTreeSet<Sources>,
+}
+
+impl HoldCheck {
+    pub(super) fn check(
+        &mut self,
+        seen: &Observation<'_>,
+        ledger: &Ledger,
+        counts: &mut ReleaseCounts,
+    ) -> Result<(), String> {
+        self.lift(seen, ledger, counts);
+        if seen.has_rules() {
+            self.check_releases(seen, ledger, counts)?;
+        }
+
+        for change in seen.revisions.iter().copied() {
+            let is_rolled_back = seen.is_rolled_back(change);
+            if is_rolled_back {
+                self.check_target(seen, ledger, change)?;
+                self.add(seen, ledger, change);
+            }
+            if is_rolled_back || change.new.progress.paused_by.is_some() {
+                self.doubted.insert(ledger.recipe(change.new.spec.model_root));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks each release that takes the alias, starts a revision or gains traffic.
+    fn check_releases(
+        &self,
+        seen: &Observation<'_>,
+        ledger: &Ledger,
+        counts: &mut ReleaseCounts,
+    ) -> Result<(), String> {
+        let mut advancing = Vec::new();
+        if let Some((name, run)) = ledger.just_passed()
+            && run.deploys
+            && seen.has_champion_changed()
+            && champion_in(seen.after) == run.weights
+        {
+            advancing.extend(ReleaseContent::of_run(seen, ledger, name).map(|it| (name, it, None)));
+        }
+        for change in &seen.revisions {
+            if let Some(run) = change.run()
+                && change.has_new_state()
+                && change.old.is_none_or(|old| old.state.is_rolling())
+                && change.new.state.wants_replicas()
+            {
+                // A run without a gate has no staging, so only its own deployment's rollbacks count.
+                let only = (!ledger.runs[run].has_gate).then_some(&change.deployment.name);
+                advancing.push((run, ReleaseContent::of_revision(seen, ledger, change.new), only));
+            }
+        }
+
+        for (run, content, only) in advancing {
+            for ((deployment, number), hold) in &self.holds {
+                if only.is_none_or(|only| only == deployment)
+                    && !hold.approved_runs.contains(run)
+                    && hold.keeps_out(&content)
+                {
+                    return Err(format!(
+                        "{run} goes out unasked with {content:?}, although revision {number} of \
+                         {deployment} was rolled back: {hold:?}"
+                    ));
+                }
+            }
+            if !self.holds.is_empty() {
+                counts.count("fix went out unasked");
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a plain `rollback` does not stop at the same sources if an earlier release differs.
+    fn check_target(
+        &self,
+        seen: &Observation<'_>,
+        ledger: &Ledger,
+        change: RevisionChange<'_>,
+    ) -> Result<(), String> {
+        let (Command::Rollback(rollback), Some(old), Some(good)) =
+            (seen.command, change.old_deployment, seen.restored(change))
+        else {
+            return Ok(());
+        };
+        let mut earlier = old.current().iter().filter(|other| other.number <= change.new.number);
+        if rollback.to.is_some()
+            || old.rolling().is_some()
+            || earlier.clone().any(|other| ledger.revision(old, other).predates_rules)
+        {
+            return Ok(());
+        }
+
+        let bad = ReleaseContent::of_revision(seen, ledger, change.new);
+        let differs = |other: &Revision| {
+            !ReleaseContent::of_revision(seen, ledger, other).has_sources_of(&bad)
+        };
+        let better = earlier.find(|other| {
+            let is_doubted = self.doubted.contains(&ledger.recipe(other.spec.model_root));
+            other.state.has_served() && !is_doubted && differs(other)
+        });
+        match better {
+            Some(Revision { number, .. }) if !differs(good) => {
+                Err(format!("{change} was rolled back to the same sources, but {number} differs"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn add(&mut self, seen: &Observation<'_>, ledger: &Ledger, change: RevisionChange<'_>) {
+        let RevisionChange { deployment, new: bad, .. } = change;
+        let mut earlier = deployment.revisions.iter().filter(|other| other.number < bad.number);
+        let good =
+            seen.restored(change).or_else(|| earlier.rfind(|other| other.state.has_served()));
+
+        let has_known_sources = [Some(bad), good].iter().all(|revision| {
+            let run = revision.and_then(|revision| ledger.runs.get(revision.task.as_ref()?.run()?));
+            run.is_some_and(|run| run.has_gate && !run.predates_rules)
+        });
+        let content = |revision| ReleaseContent::of_revision(seen, ledger, revision);
+        let (key, good) = ((deployment.name.clone(), bad.number), good.map(content));
+        let hold = Hold {
+            bad: content(bad),
+            good: good.unwrap_or_default(),
+            has_known_sources,
+            approved_runs: BTreeSet::new(),
+        };
+
+        // A rollback between equal sources suspects nothing, until its target is rolled back too.
+        self.holds.retain(|(name, _), earlier| {
+            *name != deployment.name
+                || earlier.good.weights != hold.bad.weights
+                || !earlier.bad.has_sources_of(&earlier.good)
+                || !earlier.bad.has_sources_of(&hold.bad)
+        });
+        self.holds.insert(key, hold);
+    }
+
+    /// Forgets the rollbacks that a person has overruled with this command.
+    fn lift(&mut self, seen: &Observation<'_>, ledger: &Ledger, counts: &mut ReleaseCounts) {
+        if let Some((run, _)) = approval(seen.command) {
+            for (key, hold) in &mut self.holds {
+                if names_rollback(&ledger.runs[run].request, key) {
+                    hold.approved_runs.insert(run.clone());
+                    counts.count("approved despite a rollback");
+                }
+            }
+        }
+        let final_gate = ledger.just_passed().filter(|(_, run)| !run.deploys).map(|(name, _)| name);
+        if let Some(run) = seen.succeeded("production").or(final_gate) {
+            self.holds.retain(|_, hold| !hold.approved_runs.contains(run));
+        }
+
+        if let Some(request) = seen.alias_request().filter(|request| request.is_override) {
+            self.holds.retain(|_, hold| hold.bad.weights != request.weights);
+        }
+
+        if let Command::Rollback(rollback) = seen.command
+            && let Some(old) = seen.before.deployment(&rollback.project, &rollback.deployment)
+            && let Some(new) = seen.after.deployment(&rollback.project, &rollback.deployment)
+        {
+            let named = rollback.to.and_then(|to| old.revision(to));
+            let allowed = if rollback.reason.is_empty() { None } else { named };
+            let undone = old.leaving.and_then(|left| old.revision(left)).filter(|left| {
+                incumbent(new).is_some_and(|now| now.spec.for_restart() == left.spec.for_restart())
+            });
+            for revision in allowed.into_iter().chain(undone) {
+                self.holds.retain(|_, hold| hold.bad.weights != Some(revision.spec.model_root));
+            }
+        }
+
+        // Before the upgrade, a rollback lasts only until the next release.
+        if !seen.has_rules() && (seen.deployed().is_some() || ledger.just_passed().is_some()) {
+            self.holds.clear();
+        }
+    }
+
+    /// Returns a rollback for which the run's gate waits, although the run changes the only part,
+    /// model or server, that was new in the rolled-back release.
+    pub(super) fn needless_objection(
+        &self,
+        seen: &Observation<'_>,
+        ledger: &Ledger,
+        run: &RunName,
+    ) -> Option<&RevisionKey> {
+        let content = ReleaseContent::of_run(seen, ledger, run)?;
+        let needless = self.holds.iter().find(|(key, hold)| {
+            hold.has_known_sources
+                && (hold.bad.weights == hold.good.weights || hold.bad.server == hold.good.server)
+                && hold.bad.weights != content.weights
+                && names_rollback(&ledger.runs[run].request, key)
+                && !hold.keeps_out(&content)
+        });
+        needless.map(|(key, _)| key)
+    }
+}
+
+impl Hold {
+    fn keeps_out(&self, candidate: &ReleaseContent) -> bool {
+        let Self { bad, good, .. } = self;
+        let is_restored = candidate.weights == good.weights
+            && bad.weights != good.weights
+            && bad.server == good.server;
+        !is_restored
+            && !changes_suspect(&bad.model, &good.model, &candidate.model)
+            && !changes_suspect(&bad.server, &good.server, &candidate.server)
+    }
+}
+
+impl ReleaseContent {
+    fn has_sources_of(&self, other: &Self) -> bool {
+        (&self.model, &self.server) == (&other.model, &other.server)
+    }
+
+    fn of_revision(seen: &Observation<'_>, ledger: &Ledger, revision: &Revision) -> Self {
+        let weights = revision.spec.model_root;
+        let server = sources::of_server(&revision.spec, seen.repository);
+        Self { weights: Some(weights), model: ledger.recipe(weights), server }
+    }
+
+    fn of_run(seen: &Observation<'_>, ledger: &Ledger, run: &RunName) -> Option<Self> {
+        let run = ledger.runs.get(run).filter(|run| run.deploys)?;
+        let server = sources::of_files(&seen.repository.commits[run.commit?].files, &SERVER_FILES);
+        Some(Self { weights: run.weights, model: ledger.recipe(run.weights?), server })
+    }
+}
+
+/// Returns whether the text that an approver sees names the rollback of this revision.
+fn names_rollback(request: &str, (deployment, number): &RevisionKey) -> bool {
+    request.contains(&format!("(deployment {deployment}, revision {number})"))
+}

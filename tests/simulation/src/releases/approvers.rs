@@ -1,0 +1,85 @@
+//! Answers whatever waits for a person: gates, stages, rollouts, followed aliases and forks.
+
+use runyard_pipeline::StageKind;
+use runyard_state::entity::{Approval, Deployment, GateDecision, Role, Run};
+use runyard_state::{
+    ApproveGate, ApproveGateChanges, ApproveRun, Command, ControlRollout, DecideStage,
+    RolloutAction, State,
+};
+
+use super::ADMIN;
+use super::poller::repository_ref;
+use crate::random::SimRng;
+
+const REASON: &str = "checked";
+
+/// Answers a random open request, usually with an approval.
+pub(crate) fn answer(state: &State, random: &mut SimRng) -> Option<Command> {
+    let approve = random.chance(800);
+    let mut answers = Vec::new();
+    for run in state.runs.values().filter(|run| !run.state.is_final()) {
+        answers.extend(answer_gate(state, run, approve));
+        answers.extend(answer_stage(run, approve));
+        answers.extend(answer_fork(run, random));
+    }
+
+    for deployment in state.deployments.values() {
+        let progress = deployment.rolling().map(|rolling| &rolling.progress);
+        if progress.is_some_and(|progress| progress.paused_by.is_some()) {
+            answers.push(control_rollout(deployment, RolloutAction::Resume));
+        } else if progress.is_some_and(|progress| progress.awaits_approval)
+            || state.awaited_follow_request(deployment).is_some()
+        {
+            answers.push(control_rollout(deployment, RolloutAction::Promote));
+        }
+    }
+    random.pick(&answers).cloned()
+}
+
+fn answer_gate(state: &State, run: &Run, approve: bool) -> Option<Command> {
+    let task = state.tasks_of(run).find(|task| {
+        task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
+    })?;
+    let StageKind::Gate(gate) = state.kind_of(&task.key)? else { return None };
+    Some(Command::ApproveGate(ApproveGate {
+        task: task.key.clone(),
+        approve,
+        principal: ADMIN.to_owned(),
+        reason: REASON.to_owned(),
+        promote: runyard_leader::promotion(state, run, gate).ok()?,
+    }))
+}
+
+fn answer_stage(run: &Run, approve: bool) -> Option<Command> {
+    Some(Command::DecideStage(DecideStage {
+        stage: run.stages_awaiting_approval().next()?.clone(),
+        project: run.project.clone(),
+        run: run.name.clone(),
+        approve,
+        principal: ADMIN.to_owned(),
+        reason: REASON.to_owned(),
+    }))
+}
+
+fn answer_fork(run: &Run, random: &mut SimRng) -> Option<Command> {
+    let pull = run.policy.pull_request().filter(|pull| pull.approval == Approval::Pending)?;
+    let (project, run, principal) = (run.project.clone(), run.name.clone(), ADMIN.to_owned());
+    Some(if random.chance(300) {
+        let (repository, pull_request) = (repository_ref(), pull.number);
+        Command::ApproveGateChanges(ApproveGateChanges { repository, pull_request, run, principal })
+    } else {
+        Command::ApproveRun(ApproveRun { project, run, principal })
+    })
+}
+
+pub(crate) fn control_rollout(deployment: &Deployment, action: RolloutAction) -> Command {
+    Command::ControlRollout(ControlRollout {
+        project: deployment.project.clone(),
+        deployment: deployment.name.clone(),
+        action,
+        expected: deployment.rolling().map(|rolling| (rolling.number, rolling.progress.step)),
+        principal: ADMIN.to_owned(),
+        role: Role::Admin,
+        reason: REASON.to_owned(),
+    })
+}

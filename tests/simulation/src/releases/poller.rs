@@ -1,0 +1,121 @@
+//! Stands in for the leader's loops that need git or a forge: starts the runs of pushes and data
+//! triggers, and empties the outbox. A new leader repeats whatever is not recorded in the state.
+
+use runyard_leader::run_policy::concurrency_groups;
+use runyard_state::entity::{
+    ForgeKind, RepositoryRef, RepositorySettings, RunTrigger, TriggerDeclaration, TriggerEvent,
+    TriggerOwner,
+};
+use runyard_state::{
+    ChangeRepository, ClearOutbox, Command, DataTriggerChange, PollUpdate, RecordPoll,
+    RefuseFiring, RepositoryChange, SetRepositoryTriggers, State, SubmitRun,
+};
+use runyard_types::{DurationMs, ProjectName};
+
+use super::pipelines::ReleasePipeline;
+use super::repository::{PIPELINE_FILE, SimRepository};
+use super::{ADMIN, name};
+use crate::random::SimRng;
+
+const RELEASE_REF: &str = "refs/heads/main";
+
+pub(crate) fn repository_ref() -> RepositoryRef {
+    (ProjectName::default_project(), name("ml"))
+}
+
+/// Builds the command that connects the repository.
+pub(crate) fn connect() -> Command {
+    let settings = RepositorySettings {
+        url: "https://git.example/team/ml.git".to_owned(),
+        forge: Some(ForgeKind::Gitea),
+        api: "https://git.example/api/v1".to_owned(),
+        credential: None,
+        ssh_key: None,
+        webhook_secret: None,
+        poll: DurationMs(30_000),
+        files: vec![PIPELINE_FILE.to_owned()],
+        release: Vec::new(),
+        branch_secrets: Default::default(),
+        link: String::new(),
+    };
+    Command::ChangeRepository(Box::new(ChangeRepository {
+        repository: repository_ref(),
+        change: RepositoryChange::Add(settings),
+        principal: ADMIN.to_owned(),
+    }))
+}
+
+/// Returns the commands that are due. Each is proposed separately, so a fault can come between them.
+pub(crate) fn poll(
+    state: &State,
+    repository: &SimRepository,
+    now: u64,
+    random: &mut SimRng,
+) -> Vec<Command> {
+    let Some(connected) = state.ci.repositories.values().next() else { return Vec::new() };
+    let mut commands = Vec::new();
+    if !state.ci.outbox.is_empty() && random.chance(30) {
+        let items = state.ci.outbox.iter().map(|(key, item)| (key.clone(), item.revision));
+        commands.push(Command::ClearOutbox(ClearOutbox { items: items.collect() }));
+    }
+
+    let head = &repository.commits[repository.head].id;
+    let mut run_of_head =
+        || repository.submission(state, ReleasePipeline::Ship, repository.head, now, random);
+    if connected.heads.get(RELEASE_REF) != Some(head) {
+        commands.extend(handle_push(run_of_head()));
+    }
+
+    for (key @ (project, owner), trigger) in &state.data_triggers.triggers {
+        let Some(firing) = trigger.pending.front() else { continue };
+        commands.push(match owner {
+            TriggerOwner::Repository { .. } => {
+                let mut submission = run_of_head();
+                submission.pinned = state.pins_of_firing(project, firing);
+                submission.policy.firing = Some(Box::new(firing.clone()));
+                submission.data_trigger = Some(DataTriggerChange::Fire(owner.clone()));
+                triggered(submission, RELEASE_REF, TriggerEvent::Data(firing.clone()))
+            }
+            TriggerOwner::Submitted(_) => Command::RefuseFiring(RefuseFiring {
+                trigger: key.clone(),
+                firing: firing.number,
+                reason: "its file is no longer valid".to_owned(),
+                is_temporary: false,
+            }),
+        });
+    }
+    commands
+}
+
+fn handle_push(submission: SubmitRun) -> [Command; 3] {
+    let declaration = TriggerDeclaration::of(&submission.pipeline);
+    let files = declaration.into_iter().map(|found| (PIPELINE_FILE.to_owned(), found)).collect();
+    let commit = Some(submission.git.commit.clone());
+    let updates = vec![PollUpdate::Head { git_ref: RELEASE_REF.to_owned(), commit }];
+
+    let repository = repository_ref();
+    [
+        triggered(submission, RELEASE_REF, TriggerEvent::Push),
+        Command::SetRepositoryTriggers(SetRepositoryTriggers { repository, files }),
+        Command::RecordPoll(RecordPoll { repository: repository_ref(), updates }),
+    ]
+}
+
+/// Turns a submission into the repository's own run for `event`.
+pub(crate) fn triggered(mut submission: SubmitRun, git_ref: &str, event: TriggerEvent) -> Command {
+    submission.idempotency.principal = "repo:ml".to_owned();
+    submission.policy.no_promote = (git_ref != RELEASE_REF).then(|| "not a release ref".to_owned());
+    submission.policy.trigger = Some(Box::new(RunTrigger {
+        repository: repository_ref().1,
+        file: PIPELINE_FILE.to_owned(),
+        git_ref: git_ref.to_owned(),
+        commit: submission.git.commit.clone(),
+        event,
+        context: "runyard/ship".to_owned(),
+        withheld_secrets: Default::default(),
+        warnings: Vec::new(),
+    }));
+    submission.policy.groups =
+        concurrency_groups(&submission).expect("our own files have no `concurrency:`");
+    Command::SubmitRun(Box::new(submission))
+}
