@@ -61,6 +61,7 @@ fn commands_say_what_waits_and_how_each_release_ended() {
         &call("models get tiny").stdout,
         "production, protected, owned by pipeline tiny",
     );
+    assert_contains(&call("why tiny-1").stdout, "it would deploy tiny@1");
     call("approve tiny-1 --reason ok").exits(0);
     call("watch tiny-1").exits(0);
 
@@ -87,8 +88,12 @@ fn commands_say_what_waits_and_how_each_release_ended() {
     assert_contains(&call("releases tiny -o csv").stdout, ",tiny@1,tiny-1,,,pass,admin,live,");
     assert_contains(&call("releases tiny -n 1").stderr, "the newest 1 of 4 releases");
 
-    call("models alias tiny@champion 2 --override-reason test").exits(0);
+    assert_contains(&call("gate show tiny-3").exits(0).stdout, "its release was then rejected");
+
+    let moved = call("models alias tiny@champion 2 --override-reason test").exits(0);
+    assert_contains(&moved.stderr, "runyard releases tiny");
     wait_for_output("deploy get tiny", "tiny@2 is waiting for approval by the operator role");
+    assert_contains(&call("deploy get tiny").stderr, "alias tiny@champion 1 --override-reason");
     assert_contains(&call("deploy promote tiny --reason ok").exits(0).stderr, "approved tiny@2;");
     wait_for_output("deploy get tiny -o template={serving_revision}", "2");
     assert_contains(&call("rollback tiny").exits(0).stderr, "model tiny@1");
@@ -116,4 +121,57 @@ http.urlopen(http.Request(url, body, {"Content-Type": "application/json"}))
     let warning = "tiny@champion was not moved";
     assert_contains(&cluster.cli(&folder, &["run"]).exits(0).stderr, warning);
     assert_contains(&cluster.cli(&folder, &["describe", "tiny-1"]).exits(0).stdout, warning);
+}
+
+#[test]
+fn commands_say_why_a_model_did_not_reach_production() {
+    let cluster = Cluster::builder(BINARY).agents(1).gateway().start();
+    let folder = cluster.folder("repository");
+    let call = |line: &str| cluster.cli(&folder, &Vec::from_iter(line.split(' ')));
+    let write = |text: &str| write_files(&folder, &[("runyard.yaml", text)]);
+
+    // The second run overtakes the first.
+    let wait = "inputs: { hold: { from: 'mount:HOLD', at: hold } }\n    \
+        run: until [ -e hold/go ]; do sleep 0.1; done; mkdir";
+    let slow = PIPELINE.replace("weights", "slow").replace("run: mkdir", wait);
+    write(&cluster.hold().named_in(&slow));
+    call("run --detach").exits(0);
+    write(PIPELINE);
+    assert!(!call("run").exits(0).stderr.contains("leaves out"));
+    cluster.hold().release();
+    call("watch tiny-1").exits(0);
+    assert_contains(&call("why tiny-1").stdout, "it was skipped: superseded");
+    assert_contains(&call("why tiny-1/gate").stdout, "not promoted: tiny@champion stays");
+    assert_eq!(
+        call("ps -a -o template={state}:{outcome}").stdout,
+        "succeeded:\nsucceeded:superseded\n"
+    );
+
+    call("run").exits(0);
+    assert_contains(&call("why tiny-3").stdout, "no change");
+
+    write(&PIPELINE.replace("weights", "partial"));
+    assert!(!call("run --stage gate --no-promote").exits(0).stderr.contains("leaves out"));
+    assert!(!call("deploy get tiny").stderr.contains("warning"));
+    assert_contains(&call("run --stage gate").exits(0).stderr, "afterwards with `--from serve`");
+    assert_contains(&call("deploy get tiny").stderr, "is version 3, but tiny serves version 1");
+    call("run --from serve").exits(0);
+    assert!(!call("deploy get tiny").stderr.contains("warning"));
+
+    let production = "  smoke: { needs: serve, run: 'false' }\n  \
+        production: { needs: smoke, deploy: { name: live, model: tiny@champion, run: serve } }\n";
+    write(&(PIPELINE.replace("weights", "staged") + production));
+    assert_contains(&call("plan --stage serve").stderr, "`--from smoke`");
+    call("run").exits(1);
+    assert_contains(&call("models get tiny").stdout, "– stopped");
+    assert_contains(&call("models get tiny@4 -o json").stdout, "\"status\": \"served\"");
+
+    // Another pipeline's gate waits, because it does not compare with the alias.
+    let unchecked = PIPELINE.replace("against:", "# against:").replace(", margin: 10pt", "");
+    write(&unchecked.replacen("name: tiny", "name: other", 1));
+    call("run --detach --stage gate").exits(0);
+    wait_for("the gate command", TIMEOUT, || {
+        let refusal = call("reject other-1 --reason no").stderr;
+        if refusal.contains("runyard gate reject other-1/gate") { Ok(()) } else { Err(refusal) }
+    });
 }

@@ -10,7 +10,7 @@ pub mod event_filter;
 pub mod lookup;
 pub mod read_model;
 pub mod read_model_updater;
-mod run_outcome;
+pub mod run_outcome;
 pub mod run_summary;
 pub mod run_trigger;
 pub mod run_values;

@@ -1,14 +1,14 @@
 //! Tells a run that a decision ended from one that crashed or that a user cancelled.
 
 use runyard_pipeline::StageKind;
-use runyard_state::entity::{GateDecision, Run, RunState, Task};
+use runyard_state::entity::{GateDecision, Run, RunState, Task, TaskState};
 use runyard_types::StageName;
 
-/// Returns `rejected` or `superseded` if that alone is why the run did not succeed, and otherwise
-/// an empty string. `gate_task` returns the task of a gate stage.
+/// Returns `rejected` or `superseded` if that alone is why the run did not succeed or did not
+/// release, and otherwise an empty string. `first_task` returns the first task of a stage.
 pub(crate) fn run_outcome<'a>(
     run: &Run,
-    gate_task: impl Fn(&StageName) -> Option<&'a Task>,
+    first_task: impl Fn(&StageName) -> Option<&'a Task>,
 ) -> &'static str {
     // `was_superseded` outlasts a retry, after which a user may cancel the run.
     let is_superseded = run.policy.was_superseded
@@ -18,17 +18,28 @@ pub(crate) fn run_outcome<'a>(
         let approval = run.approvals.get(name).and_then(|request| request.decision.as_ref());
         let stage = run.pipeline.stage(name.as_str());
         let gate = stage.filter(|stage| matches!(stage.kind, StageKind::Gate(_)));
-        let decision = gate.and_then(|_| Some(gate_task(name)?.gate.as_ref()?.decision));
+        let decision = gate.and_then(|_| Some(first_task(name)?.gate.as_ref()?.decision));
         approval.is_some_and(|approval| !approval.approved)
             || matches!(decision, Some(GateDecision::Rejected | GateDecision::Refused))
     };
     let mut failed = failed_stages(run).peekable();
 
+    let mut release_tasks = (run.pipeline.stages.iter())
+        .filter(|stage| matches!(stage.kind, StageKind::Gate(_) | StageKind::Deploy(_)))
+        .filter_map(|stage| first_task(&stage.name));
+
     match run.state {
+        RunState::Succeeded if release_tasks.any(is_overtaken) => "superseded",
         RunState::Cancelled if is_superseded => "superseded",
         RunState::Failed if failed.peek().is_some() && failed.all(is_rejected) => "rejected",
         _ => "",
     }
+}
+
+/// Returns whether a newer release made this deploy task skip, or kept this gate's alias.
+pub fn is_overtaken(task: &Task) -> bool {
+    task.state == TaskState::Skipped && task.reason.starts_with("superseded: ")
+        || task.gate.as_ref().is_some_and(|gate| gate.not_promoted.is_some())
 }
 
 /// Returns the stages whose failure makes the run fail.

@@ -46,13 +46,13 @@ pub fn run_summary(state: &State, run: &Run) -> v1::Run {
 
 /// Returns the summary of a run that has left the state with its `tasks`.
 pub(crate) fn archived_run_summary(run: &Run, tasks: &[Arc<Task>]) -> v1::Run {
-    let gate_task = |stage: &StageName| {
+    let first_task = |stage: &StageName| {
         tasks.iter().find(|task| task.stage.as_ref() == Some(stage)).map(Arc::as_ref)
     };
 
     // Only the outcome needs a task: a finished run's cost is recorded in its stages.
     let summary = run_summary(&State::default(), run);
-    v1::Run { outcome: run_outcome(run, gate_task).to_owned(), ..summary }
+    v1::Run { outcome: run_outcome(run, first_task).to_owned(), ..summary }
 }
 
 /// Describes the wait if `stage` is a gate that is waiting for manual approval.
@@ -95,7 +95,7 @@ fn describe_queued_tasks(count: u32) -> String {
 
 /// Returns the fields that a run's summary and its detailed view share.
 pub fn base(state: &State, run: &Run) -> v1::Run {
-    let gate_task = |stage: &StageName| {
+    let first_task = |stage: &StageName| {
         state.stage_tasks(&run.project, &run.name, stage).next().map(Arc::as_ref)
     };
     let git = &run.git;
@@ -109,7 +109,7 @@ pub fn base(state: &State, run: &Run) -> v1::Run {
         started_ms: run.started_at.map_or(0, |at| at.0),
         ended_ms: run.ended_at.map_or(0, |at| at.0),
         alias_warnings: run.alias_moves.values().filter_map(|it| it.warning.clone()).collect(),
-        outcome: run_outcome(run, gate_task).to_owned(),
+        outcome: run_outcome(run, first_task).to_owned(),
         git: Some(v1::Git {
             commit: git.commit.clone(),
             branch: git.branch.clone(),

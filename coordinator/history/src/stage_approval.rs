@@ -1,6 +1,8 @@
 //! Describes the approval of a stage for clients.
 
+use runyard_pipeline::StageKind;
 use runyard_proto::v1;
+use runyard_state::State;
 use runyard_state::entity::{Objection, Run};
 use runyard_types::StageName;
 
@@ -36,6 +38,20 @@ pub fn describe_awaited_approval(run: &Run, stage: &StageName) -> Option<String>
     let reason = Objection::describe_all(&run.approvals.get(stage)?.objections);
     let separator = if reason.is_empty() { "" } else { ": " };
     Some(format!("waiting for approval by the {role} role{separator}{reason}"))
+}
+
+/// Names the model version and the commit that a deploy stage would serve.
+pub fn describe_candidate(state: &State, run: &Run, stage: &StageName) -> Option<String> {
+    let stage = run.pipeline.stage(stage.as_str())?;
+    let StageKind::Deploy(deploy) = &stage.kind else { return None };
+    let version = state.stage_model(run, stage, &deploy.model).ok()?.version.number;
+
+    let code = match run.git.commit.as_str() {
+        "" => String::new(),
+        commit if run.git.dirty => format!(" with commit {commit:.8} and uncommitted changes"),
+        commit => format!(" with commit {commit:.8}"),
+    };
+    Some(format!("it would deploy {}@{version}{code} to {}", deploy.model.name, deploy.name))
 }
 
 /// Returns the command line that approves a stage.

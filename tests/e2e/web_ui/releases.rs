@@ -45,7 +45,7 @@ fn model_and_deployment_show_their_releases_and_what_waits() {
 
     cli(&["models", "alias", "served@champion", "2", "--override-reason", "after all"]);
     let command = ui.perform("Approve release", Some("ok"));
-    assert_eq!(command, "runyard deploy promote served --reason=ok");
+    assert_eq!(command, "runyard deploy promote served --model-version=2 --reason=ok");
     ui.wait_for_texts(&column(8), &["live", "rejected", "replaced"]);
 
     cli(&["rollback", "served", "--reason", EVIL]);

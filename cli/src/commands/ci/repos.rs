@@ -5,6 +5,7 @@ mod settings;
 mod tests;
 mod view;
 
+use std::path::Path;
 use std::time::Duration;
 
 use runyard_client::{Client, CommandContext, retry};
@@ -132,12 +133,29 @@ async fn add(
     env.printer.note(&format!("added repository {}", plain(&name)));
     let repository = wait_for_poll(&client, env, repository).await?;
     env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })?;
+    if let Some(warning) = working_copy_warning(&repository) {
+        env.printer.warn(&plain(&warning));
+    }
     env.printer.note(&format!("\n{}", webhook_advice(&repository)));
     match repository.decisions.iter().find(|decision| !decision.run.is_empty()) {
         Some(decision) => env.printer.next(&format!("runyard watch {}", plain(&decision.run))),
         None => env.printer.next(&format!("runyard repos get {}", plain(&name))),
     }
     Ok(())
+}
+
+/// Warns if the release branch is whichever one a working copy on this host has checked out.
+fn working_copy_warning(repository: &v1::Repository) -> Option<String> {
+    let settings = repository.settings.as_ref().filter(|settings| settings.release.is_empty())?;
+    let path = Path::new(settings.url.strip_prefix("file://").unwrap_or(&settings.url));
+
+    (path.is_absolute() && (path.ends_with(".git") || path.join(".git").exists())).then(|| {
+        format!(
+            "warning: this repository is a working copy, so whichever branch is checked out there \
+             promotes and deploys; name the release branch with `runyard repos set {} --release BRANCH`",
+            repository.name
+        )
+    })
 }
 
 /// Explains how to make the forge report changes at once.

@@ -57,22 +57,28 @@ impl StageDecision {
                 .iter()
                 .any(|it| it.name == named && it.kind == "gate" && it.state == "running")
         };
+        let gate_help = |stage: &str| {
+            format!(
+                "to decide on its model, use `runyard gate {verb} {name}/{stage} --reason TEXT`"
+            )
+        };
+
         match (target.stage(), waiting.as_slice()) {
             (Some(stage), _) if stage != target.rest => {
                 Err(CliError::usage("one decision covers all tasks of a stage")
                     .help(format!("use `runyard {verb} {name}/{stage} --reason TEXT`")))
             }
-            (Some(stage), _) if is_active_gate(stage) => Err(CliError::usage(format!(
-                "gate {name}/{stage} has already started"
-            ))
-            .help(format!(
-                "to decide on its model, use `runyard gate {verb} {name}/{stage} --reason TEXT`"
-            ))),
+            (Some(stage), _) if is_active_gate(stage) => {
+                Err(CliError::usage(format!("gate {name}/{stage} has already started"))
+                    .help(gate_help(stage)))
+            }
             (Some(stage), _) | (None, &[stage]) => Ok(stage.to_owned()),
             (None, []) => {
                 let message = format!("no stage of {name} is waiting for approval");
-                let help = match &run.trigger {
-                    Some(it) if it.awaits_approval || it.awaits_gate_approval => format!(
+                let gate = run.stages.iter().find(|stage| is_active_gate(&stage.name));
+                let help = match (gate, &run.trigger) {
+                    (Some(gate), _) => gate_help(&gate.name),
+                    (_, Some(it)) if it.awaits_approval || it.awaits_gate_approval => format!(
                         "to approve its pull request, use `runyard approve {name}` without `--reason`"
                     ),
                     _ => format!("`runyard why {name}` shows its state"),

@@ -2,10 +2,11 @@
 
 mod keys;
 mod rollout;
+mod unserved_alias;
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
-use runyard_output::{Cell, Column, RenderOptions, Table};
+use runyard_output::{Cell, Column, RenderOptions, Table, plain};
 use runyard_proto::v1;
 use serde_json::json;
 
@@ -61,7 +62,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         DeployCommand::Ls => env.printer.show(&list(&client).await?)?,
         DeployCommand::Get { name } => {
-            env.printer.show(&DeploymentView(get(&client, &name).await?))?
+            let view = DeploymentView(get(&client, &name).await?);
+            env.printer.show(&view)?;
+            if !env.printer.is_machine_readable()
+                && let Some(note) = unserved_alias::describe(&client, &view.0).await
+            {
+                env.printer.note(&format!("\n{}", plain(&note)));
+            }
         }
         DeployCommand::Promote { target, full } => {
             let action = if full { "promote-full" } else { "promote" };

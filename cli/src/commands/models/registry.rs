@@ -8,6 +8,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table};
 use runyard_pipeline::{ModelAt, ModelRef};
 use runyard_proto::v1;
 
+use super::{deploy, releases};
 use crate::commands::data::pull::{PullArgs, PulledVersion, pull};
 use crate::commands::inspect::describe::{ModelVersionView, ModelView, pending_mark};
 use crate::commands::list::{IndexedList, ListItem};
@@ -97,12 +98,24 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 None => format!("removed {model}@{alias}"),
             });
             if env.printer.is_structured_format() {
-                env.printer.show(&ModelView(moved))?;
+                env.printer.show(&ModelView(moved, Vec::new()))?;
             }
-            env.printer.next(&format!("runyard models get {model}"));
+
+            if version.is_some() && is_followed(&client, model, alias).await {
+                env.printer.note("a deployment follows this alias, after approval if it needs one");
+                env.printer.next(&format!("runyard releases {model}"));
+            } else {
+                env.printer.next(&format!("runyard models get {model}"));
+            }
         }
     }
     Ok(ExitOutcome::OK)
+}
+
+async fn is_followed(client: &Client, model: &str, alias: &str) -> bool {
+    let follows =
+        |deployment: &v1::Deployment| deployment.model == model && deployment.alias == alias;
+    deploy::list(client).await.is_ok_and(|deployments| deployments.items.iter().any(follows))
 }
 
 async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::Model> {
@@ -133,7 +146,9 @@ pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printabl
     if text.contains('@') {
         let reference =
             text.parse::<ModelRef>().map_err(|error| CliError::usage(error.to_string()))?;
-        return Ok(Box::new(ModelVersionView(ModelView(get_version(client, &reference).await?))));
+        let model = get_version(client, &reference).await?;
+        let releases = releases::of_model(client, &model.name).await;
+        return Ok(Box::new(ModelVersionView(ModelView(model, releases))));
     }
     let name = text.strip_prefix("model://").unwrap_or(text);
     let mut model = page(client, name, "", 0).await?;
@@ -142,7 +157,7 @@ pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printabl
         older.versions.append(&mut model.versions);
         (model.versions, model.next_before) = (older.versions, older.next_before);
     }
-    Ok(Box::new(ModelView(model)))
+    Ok(Box::new(ModelView(model, releases::of_model(client, name).await)))
 }
 
 /// Fetches a model with exactly the one version that `reference` selects.
@@ -169,7 +184,12 @@ fn selector(reference: &ModelRef) -> String {
     }
 }
 
-async fn page(client: &Client, name: &str, selector: &str, before: u64) -> Result<v1::Model> {
+pub(super) async fn page(
+    client: &Client,
+    name: &str,
+    selector: &str,
+    before: u64,
+) -> Result<v1::Model> {
     client
         .read(|client| {
             let mut models = client.models();
@@ -235,7 +255,7 @@ mod tests {
 
         let list = v1::Model::table(std::slice::from_ref(&model), &look).csv();
         assert!(list.contains("\nchurn,2,1,"), "{list}");
-        let details = ModelView(model).table(&look);
+        let details = ModelView(model, Vec::new()).table(&look);
         assert!(details.render(&look).contains("2 (outdated)"));
         assert!(!details.csv().contains("outdated"));
     }

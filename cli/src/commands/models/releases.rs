@@ -1,6 +1,6 @@
 //! `runyard releases`: shows the release history of a model or a deployment.
 
-use runyard_client::CommandContext;
+use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{Cell, Column, Printable, RenderOptions, Table, json_of};
 use runyard_proto::v1;
@@ -28,11 +28,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         kind: args.kind.unwrap_or_default(),
         limit: args.limit,
     };
-    let listing = client.read(|client| {
-        let (mut models, request) = (client.models(), request.clone());
-        async move { models.list_releases(request).await }
-    });
-    let history = listing.await?;
+    let history = list(&client, request).await?;
 
     let (shown, total) = (history.items.len() as u64, history.total);
     env.printer.show(&ReleaseHistory(history))?;
@@ -40,6 +36,25 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.note(&format!("showing the newest {shown} of {total} releases; see --limit"));
     }
     Ok(ExitOutcome::OK)
+}
+
+/// Fetches a model's releases, newest first, to annotate other output. Returns none on an error,
+/// which a cluster before state version 5 always gives.
+pub(super) async fn of_model(client: &Client, name: &str) -> Vec<v1::Release> {
+    let (project, name, kind) = (client.project.clone(), name.to_owned(), "model".to_owned());
+    let history = list(client, v1::ListReleasesRequest { project, name, kind, limit: 0 }).await;
+    history.map(|history| history.items).unwrap_or_default()
+}
+
+async fn list(
+    client: &Client,
+    request: v1::ListReleasesRequest,
+) -> Result<v1::ListReleasesResponse> {
+    let listing = client.read(|client| {
+        let (mut models, request) = (client.models(), request.clone());
+        async move { models.list_releases(request).await }
+    });
+    listing.await
 }
 
 /// Printable releases, newest first.

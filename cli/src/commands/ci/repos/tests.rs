@@ -106,3 +106,18 @@ fn details_show_problems_and_decisions_without_control_characters() {
     }
     assert_eq!(text(0).matches("no trigger matches").count(), 3);
 }
+
+#[test]
+fn working_copy_without_a_release_branch_gets_a_warning() {
+    let folder = tempfile::tempdir().expect("a directory");
+    let warns = |release: Vec<String>| {
+        let url = folder.path().display().to_string();
+        let settings = Some(v1::RepositorySettings { url, release, ..old() });
+        working_copy_warning(&v1::Repository { settings, ..Default::default() }).is_some()
+    };
+    assert!(!warns(Vec::new()));
+
+    std::fs::create_dir(folder.path().join(".git")).expect("a directory");
+    assert!(warns(Vec::new()));
+    assert!(!warns(vec!["main".into()]));
+}

@@ -50,7 +50,7 @@ impl Printable for ModelVersionView {
     }
 
     fn text(&self, _look: &RenderOptions) -> Option<String> {
-        let ModelView(model) = &self.0;
+        let ModelView(model, _) = &self.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
         let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_mark(alias)));
@@ -59,7 +59,7 @@ impl Printable for ModelVersionView {
         Some(fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
             ("aliases", aliases.collect::<Vec<_>>().join(",")),
-            ("status", version.status.clone()),
+            ("status", self.0.status_label(version).to_owned()),
             outdated_field(version.outdated),
             ("description", join_lines(&version.description)),
             ("tags", key_values(&version.tags)),

@@ -3,6 +3,7 @@
 use runyard_errors::Result;
 use runyard_output::{
     Cell, Column, Printable, RenderOptions, Table, age, glyph, join_lines, json_of, plain, shorten,
+    tone,
 };
 use runyard_proto::v1;
 use serde_json::Value;
@@ -10,9 +11,26 @@ use serde_json::Value;
 use super::model_version::{key_values, version_cell};
 use super::{fields, rollout};
 
-/// Printable details of a model and its versions.
+/// Printable details of a model and its versions, given its releases, newest first.
 #[derive(Debug)]
-pub(crate) struct ModelView(pub(crate) v1::Model);
+pub(crate) struct ModelView(pub(crate) v1::Model, pub(crate) Vec<v1::Release>);
+
+impl ModelView {
+    /// Returns a version's status as people read it. The recorded one is `served` even if only
+    /// staging served the version, or still does after a rollback in production.
+    pub(super) fn status_label<'a>(&'a self, version: &'a v1::ModelVersion) -> &'a str {
+        let releases = self.1.iter().filter(|release| release.model_version == version.version);
+        let decisive = releases.map(|release| &*release.state).min_by_key(|state| match *state {
+            "live" => 0,
+            "replaced" | "rolled_back" => 1,
+            _ => 2,
+        });
+
+        decisive
+            .filter(|state| version.status == "served" && !matches!(*state, "live" | "replaced"))
+            .unwrap_or(&version.status)
+    }
+}
 
 impl Printable for ModelView {
     fn json(&self) -> Result<Value> {
@@ -48,10 +66,12 @@ impl Printable for ModelView {
                 .filter(|alias| alias.version == version.version)
                 .map(|alias| alias.name.as_str())
                 .collect();
+            let status = self.status_label(version);
             table.row([
                 version_cell(version.version, version.outdated),
                 Cell::new(aliases.join(",")),
-                Cell::state(&version.status),
+                Cell::with_raw(format!("{} {status}", glyph(status)), &version.status)
+                    .with_tone(tone(status)),
                 Cell::new(&version.run),
                 Cell::new(version.commit.chars().take(8).collect::<String>()),
                 Cell::age(look, version.created_ms),
@@ -83,11 +103,18 @@ fn describe_alias(alias: &v1::Alias, look: &RenderOptions) -> String {
     format!("{} → {} ({})", alias.name, alias.version, facts.join(", "))
 }
 
-/// Describes the latest revision created by a run, if it failed or was rolled back. The serving
+/// Describes the latest rollout, if it failed or was rolled back. The serving
 /// revision does not show this, because it may have been restarted since.
 pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<String> {
+    let has_failed = |revision: &v1::Revision| matches!(&*revision.state, "rolled_back" | "failed");
+    let is_restart = |revision: &v1::Revision| {
+        let mut earlier = deployment.revisions.iter().take_while(|it| it.number < revision.number);
+        revision.run.is_empty()
+            && earlier.any(|it| it.model_version == revision.model_version && !has_failed(it))
+    };
+
     let mut newest_first = deployment.revisions.iter().rev();
-    let newest = newest_first.find(|revision| !revision.run.is_empty())?;
+    let newest = newest_first.find(|revision| has_failed(revision) || !is_restart(revision))?;
     let word = match newest.state.as_str() {
         "rolled_back" => "was rolled back",
         "failed" => "failed",
@@ -159,13 +186,13 @@ impl Printable for DeploymentView {
         let alias = if deployment.alias.is_empty() {
             String::new()
         } else {
-            format!("@{}", deployment.alias)
+            format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
         let head = fields(&[
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
-            ("follows", format!("{}{alias}", deployment.model)),
+            ("follows", alias),
             (
                 "serving",
                 match deployment.serving_revision {
@@ -218,6 +245,7 @@ mod tests {
         };
         let mut shown = v1::Deployment {
             name: "shop".into(),
+            model: "churn".into(),
             state: "serving".into(),
             serving_revision: 3,
             revisions: vec![
@@ -233,6 +261,13 @@ mod tests {
         assert!(text.contains("serving:      revision 3"), "{text}");
         shown.revisions.push(revision(4, "serving", "shop-3"));
         assert_eq!(describe_failed_rollout(&shown), None);
+        assert!(!text.contains("follows"), "{text}");
+
+        shown.revisions.push(revision(5, "rolled_back", ""));
+        assert_eq!(describe_failed_rollout(&shown).as_deref(), Some("revision 5 was rolled back"));
+        shown.revisions.push(v1::Revision { model_version: 2, ..revision(6, "serving", "") });
+        assert_eq!(describe_failed_rollout(&shown), None);
+
         shown.serving_revision = 0;
         let text = DeploymentView(shown).text(&look).expect("text");
         assert!(text.contains("nothing"), "{text}");

@@ -1,6 +1,6 @@
 //! `runyard deploy promote`, `pause` and `resume`.
 
-use std::num::NonZeroU32;
+use std::num::{NonZeroU32, NonZeroU64};
 
 use runyard_client::{Client, CommandContext};
 use runyard_errors::Result;
@@ -21,17 +21,22 @@ pub(super) struct Target {
     /// Act only if it is at this step, counted from 1
     #[arg(long, value_name = "N", requires = "revision")]
     step: Option<NonZeroU32>,
+    /// Act only if a moved alias waits for approval with this version
+    #[arg(long, value_name = "N", conflicts_with = "revision")]
+    model_version: Option<NonZeroU64>,
 }
 
 pub(super) async fn control(
     env: &CommandContext,
     client: &Client,
-    Target { name, reason, revision, step }: Target,
+    Target { name, reason, revision, step, model_version }: Target,
     action: &str,
 ) -> Result<()> {
     // Without a rollout, the only request that succeeds is the approval of a waiting release.
     let v1::Deployment { waiting_release, rollout, model, .. } = super::get(client, &name).await?;
     let approved = waiting_release.filter(|_| rollout.is_none());
+    let model_version =
+        model_version.map(u64::from).or(approved.as_ref().map(|release| release.model_version));
 
     let deployment = client
         .write(|client| {
@@ -43,6 +48,7 @@ pub(super) async fn control(
                 reason: reason.clone().unwrap_or_default(),
                 revision: revision.map_or(0, u32::from),
                 step: step.map_or(0, u32::from),
+                model_version: model_version.unwrap_or(0),
             };
             async move { models.control_rollout(request).await }
         })

@@ -57,6 +57,7 @@ pub(super) async fn control(
         action,
         expected: (request.revision != 0)
             .then(|| (request.revision, request.step.saturating_sub(1))),
+        expected_version: (request.model_version != 0).then_some(request.model_version),
         principal: principal.name,
         role,
         reason: request.reason.clone(),

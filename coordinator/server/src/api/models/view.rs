@@ -3,8 +3,8 @@
 use prost::Message as _;
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_proto::v1;
-use runyard_state::State;
-use runyard_state::entity::{GateDecision, Model, ModelVersion, Task};
+use runyard_state::entity::{GateDecision, Model, ModelVersion, Task, TaskState, promoted_alias};
+use runyard_state::{ReleaseStatus, State};
 
 use runyard_types::ProjectName;
 
@@ -125,5 +125,27 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
             view.markdown = record.render_markdown();
         }
     }
+    if let Some(ending) = describe_undone_release(state, task) {
+        view.text = format!("{ending}\n\n{}", view.text);
+    }
     view
+}
+
+/// Says how the release of a gate that passed has ended, if it did not go live or was taken back.
+fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
+    let stage = task.stage.as_ref().filter(|_| task.state == TaskState::Succeeded)?;
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    let model = promoted_alias(run.pipeline.stage(stage.as_str())?)?.name;
+    let release = state.releases_of(&run.project, &model).find(|release| {
+        release.run.as_ref() == Some(&run.name)
+            && release.gate.as_ref().is_some_and(|(gate, _)| gate == stage)
+    })?;
+
+    let ReleaseStatus { state: outcome, detail, .. } = state.release_status(release, None);
+    let outcome = match outcome {
+        "rolled_back" => "rolled back",
+        "rejected" | "superseded" | "stopped" => outcome,
+        _ => return None,
+    };
+    Some(format!("its release was then {outcome} ({detail}); see `runyard releases {model}`"))
 }

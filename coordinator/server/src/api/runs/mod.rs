@@ -11,6 +11,7 @@ mod expiry;
 mod list;
 pub(crate) mod logs;
 mod metrics;
+mod omitted_deploys;
 mod param_usage;
 mod plan;
 pub(crate) mod reproduce;

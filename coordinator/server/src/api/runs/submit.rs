@@ -16,6 +16,7 @@ use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
 use super::data_trigger;
+use super::omitted_deploys::omitted_deploy_warnings;
 use super::param_usage::{ParamUsage, param_usage};
 use super::plan::predict::predict;
 use crate::admission::storage_quota;
@@ -282,6 +283,9 @@ pub(crate) fn validate(
         None => request.code_files.clone(),
     };
     warnings.extend(git_requirements::version_1_warning(&ctx.store, &project, &listed, &pipeline));
+    if !request.no_promote {
+        warnings.extend(omitted_deploy_warnings(&pipeline, &whole));
+    }
     let readers = param_usage(&ctx.store, &project, &listed, &whole);
     stage_spec::retain_params_of(&pipeline, &whole, &readers, &mut params);
     let code_files = listed;

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use runyard_forge::{escape_slack, send_signed, send_slack};
+use runyard_history::stage_approval::describe_candidate;
 use runyard_pipeline::{NotifyFormat, NotifyOn};
 use runyard_state::entity::{OutboxKey, OutboxMessage};
 use runyard_state::{Event, EventKind, State};
@@ -33,6 +34,7 @@ pub(super) async fn send(
     let page = configured_page(&ctx.replicated.local_view().state, &project, run.as_ref());
     let links = PageLinks::new(&page, &ctx.group.page, &project);
     let link = run.as_ref().map_or_else(|| links.deployments(), |run| links.run(run));
+    let event = &with_candidate(&ctx.replicated.local_view().state, event);
     match &target.format {
         NotifyFormat::Slack => send_slack(&url, &slack_text(*on, event, &link)).await?,
         NotifyFormat::Json { signing_key } => {
@@ -45,6 +47,18 @@ pub(super) async fn send(
         }
     }
     Ok(())
+}
+
+/// Returns the event, adding to a deploy stage's request for approval what the stage would serve.
+fn with_candidate(state: &State, event: &Event) -> Event {
+    let (project, mut event) = (event.home(), event.clone());
+    if let EventKind::StageApprovalRequested { run, stage, reason, .. } = &mut event.kind
+        && let Some(run) = state.run(&project, run)
+        && let Some(candidate) = describe_candidate(state, run, stage)
+    {
+        *reason = if reason.is_empty() { candidate } else { format!("{reason}; {candidate}") };
+    }
+    event
 }
 
 /// Returns the web UI's address as set for the run's repository, or else for any repository of

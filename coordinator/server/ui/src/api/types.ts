@@ -431,6 +431,7 @@ export interface ControlRolloutRequest {
   reason: string;
   revision: number;
   step: number;
+  model_version: number;
 }
 
 export interface CreateLoginCodeRequest {

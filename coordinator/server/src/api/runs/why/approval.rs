@@ -1,6 +1,8 @@
 //! Explains a task whose stage waits for an approval, or for another rollout.
 
-use runyard_history::stage_approval::{approve_command, describe_awaited_approval};
+use runyard_history::stage_approval::{
+    approve_command, describe_awaited_approval, describe_candidate,
+};
 use runyard_pipeline::StageKind;
 use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
@@ -9,7 +11,10 @@ use runyard_state::entity::{Task, TaskState};
 pub(super) fn awaited(state: &State, task: &Task) -> Option<(String, String)> {
     let stage = task.stage.as_ref().filter(|_| task.state == TaskState::Waiting)?;
     let run = state.run(&task.key.project, task.key.run()?)?;
-    Some((format!("it is {}", describe_awaited_approval(run, stage)?), approve_command(run, stage)))
+
+    let mut lines = vec![format!("it is {}", describe_awaited_approval(run, stage)?)];
+    lines.extend(describe_candidate(state, run, stage));
+    Some((lines.join("\n"), approve_command(run, stage)))
 }
 
 /// Returns the explanation and the next command, if a deploy task waits for an earlier rollout.

@@ -1,5 +1,6 @@
 //! Explains a finished task: the reason for its outcome, its exit status, and where to look next.
 
+use runyard_history::run_outcome::is_overtaken;
 use runyard_proto::v1::WhyResponse;
 use runyard_state::State;
 use runyard_state::entity::{Attempt, GateDecision, Task, TaskState};
@@ -8,7 +9,8 @@ use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 use super::wedged;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
-/// the first to be cancelled, else the last. A trial never determines it, unless there are only trials.
+/// the first to be cancelled, else the one that tells why nothing was deployed, else the
+/// last. A trial never determines it, unless there are only trials.
 pub(super) fn decisive<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
     let deciding = || tasks.iter().filter(|task| task.trial().is_none());
     let first = |wanted: &[TaskState]| {
@@ -18,6 +20,11 @@ pub(super) fn decisive<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
     };
     first(&[TaskState::Failed, TaskState::Error])
         .or_else(|| first(&[TaskState::Cancelled]))
+        .or_else(|| deciding().rfind(|task| is_overtaken(task)))
+        .or_else(|| {
+            let last = deciding().rfind(|task| task.revision.is_some() || task.gate.is_some());
+            last.filter(|task| task.gate.is_some() || task.reason.starts_with("no change: "))
+        })
         .or_else(|| deciding().next_back())
         .or_else(|| tasks.last())
 }
@@ -28,6 +35,15 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
         Parent::Revision { .. } => None,
     };
     answer.sentence = sentence(state, task);
+    if let Some(reason) = unmoved_alias(state, task) {
+        answer.sentence.push_str(&format!("\nnot promoted: {reason}"));
+    }
+    if is_overtaken(task) {
+        answer.sentence.push_str(
+            "\na newer commit goes out as usual; to release this one, run it by hand, which asks for \
+             an approval if its commit or data is older",
+        );
+    }
     // The task finished without waiting for its wedged worker, whose resources remain unavailable.
     if let Some(stuck) = task.attempts.iter().find_map(|attempt| wedged(state, task, attempt)) {
         answer.sentence.push_str(&format!("\n{stuck}"));
@@ -42,7 +58,9 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
         TaskState::Failed | TaskState::Error => format!("runyard logs {}", task.key),
         _ if task.is_stopped_early() => format!("runyard logs {}", task.key),
         TaskState::Cancelled => again(&run),
-        TaskState::Skipped => run.map(|run| format!("runyard why {run}")).unwrap_or_default(),
+        TaskState::Skipped if !is_overtaken(task) => {
+            run.map(|run| format!("runyard why {run}")).unwrap_or_default()
+        }
         _ => run.map(|run| format!("runyard describe {run}")).unwrap_or_default(),
     };
     let failed = matches!(task.state, TaskState::Failed | TaskState::Error);
@@ -57,6 +75,13 @@ pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
         answer.log = decisive_worker(told, attempt).to_string();
         answer.next = format!("runyard logs {}", task.key);
     }
+}
+
+/// Returns why a gate that passed did not move its alias.
+fn unmoved_alias<'a>(state: &'a State, task: &'a Task) -> Option<&'a String> {
+    let gate = task.gate.as_ref().filter(|_| task.state == TaskState::Succeeded)?;
+    let run = state.run(&task.key.project, task.key.run()?)?;
+    gate.not_promoted.as_ref().or(run.policy.no_promote.as_ref())
 }
 
 /// Returns the worker whose log explains the outcome. Defaults to the first if the decisive worker

@@ -21,8 +21,8 @@ export function WaitingRelease({ deployment: { name, model, rollout, waiting_rel
           role={release.role as Role}
           kind="primary"
           reason="required"
-          cli={(reason) => ["deploy", "promote", name, `--reason=${reason || "TEXT"}`]}
-          perform={(reason) => rpc("Models/ControlRollout", { deployment: name, action: "promote", reason })}
+          cli={(reason) => ["deploy", "promote", name, `--model-version=${release.model_version}`, `--reason=${reason || "TEXT"}`]}
+          perform={(reason) => rpc("Models/ControlRollout", { deployment: name, action: "promote", model_version: release.model_version, reason })}
         >
           Its rollout starts. Your name and reason are recorded.
         </ActionButton>

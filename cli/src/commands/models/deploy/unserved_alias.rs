@@ -1,0 +1,41 @@
+//! Explains a deployment whose alias points to another model than the one that it serves.
+
+use runyard_client::Client;
+use runyard_proto::v1;
+
+use crate::commands::models::{registry, releases};
+
+/// Says how to withdraw a move that waits, or that no release will close the gap.
+pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Option<String> {
+    let v1::Deployment { name, model, alias, revisions, serving_revision, .. } = deployment;
+    if alias.is_empty() || deployment.rollout.is_some() {
+        return None;
+    }
+
+    let serving = revisions.iter().find(|revision| revision.number == *serving_revision)?;
+    let served = serving.model_version;
+    let registered = registry::page(client, model, alias, 0).await.ok()?;
+    let target = registered.aliases.iter().find(|it| it.name == *alias && !it.pending)?;
+    let version = registered.versions.iter().find(|it| it.version == target.version)?;
+    if version.root == serving.model_root {
+        return None;
+    }
+
+    if deployment.waiting_release.is_some() {
+        let reason = if target.protected { " --override-reason TEXT" } else { "" };
+        return Some(format!(
+            "to withdraw the waiting move: `runyard models alias {model}@{alias} {served}{reason}`"
+        ));
+    }
+
+    let is_on_its_way = releases::of_model(client, model).await.iter().any(|release| {
+        release.model_root == version.root && matches!(&*release.state, "waiting" | "pending")
+    });
+    (!is_on_its_way).then(|| {
+        format!(
+            "warning: {model}@{alias} is version {}, but {name} serves version {served} and no \
+             rollout is under way; see `runyard releases {model}`",
+            target.version
+        )
+    })
+}
