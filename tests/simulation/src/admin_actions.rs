@@ -117,7 +117,10 @@ fn action(
     let command = match random.below(100) {
         0..25 => developers::start_run(state, repository, now, random),
         25..55 => approvers::answer(state, random),
-        55..70 => interventions::intervene(state, now, random),
+        55..70 if random.chance(repository.habits.intervention_permille) => {
+            interventions::intervene(state, now, random)
+        }
+        55..70 => None,
         70..75 => housekeeping::collect(state, repository, random),
         75..83 => housekeeping::administer(state, now, random),
         83..85 => Some(set_user(DEVELOPER, *random.pick(&Role::ALL[..3])?, random.chance(200))),

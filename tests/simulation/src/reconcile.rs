@@ -218,7 +218,10 @@ fn decide_gate(state: &State, key: &TaskKey, turn: &mut StepContext<'_>) -> Opti
         promotion.changed_servers = changed_servers(turn.repository, state, run, promotion.root);
     }
 
+    // An earlier model tends to score lower than the champion.
+    let is_revert = run.code_root.is_some_and(|root| turn.repository.is_reverted_to(root));
     let verdict = match turn.random.below(100) {
+        0..40 if is_revert => GateVerdict::Fail,
         0..72 => GateVerdict::Pass,
         72..80 => GateVerdict::Inconclusive,
         _ => GateVerdict::Fail,

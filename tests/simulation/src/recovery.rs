@@ -179,14 +179,23 @@ impl World {
     /// Expires orphaned workers. Agents keep an orphan's log for a day, which is taken to have
     /// passed at the end of a history.
     pub(crate) fn let_go_of_orphans(&mut self, name: &NodeName) -> Result<(), String> {
-        if self.faults || self.anew == 0 {
+        if self.faults {
             return Ok(());
         }
         let state = self.history.state();
         let folders = self.hosts[name].disk.folders.keys();
         let is_forgotten =
             |key: &&WorkerKey| state.worker(key).is_none_or(|(_, worker)| worker.node != *name);
-        let forgotten: Vec<WorkerKey> = folders.filter(is_forgotten).cloned().collect();
+        // Without a re-bootstrap, only the deletion of its run can make a worker an orphan.
+        let may_be_orphan = |key: &&WorkerKey| {
+            let (project, run) = (&key.attempt.task.project, key.attempt.task.run());
+            self.anew > 0
+                || run.is_some_and(|run| {
+                    state.run(project, run).is_none() && !state.is_archived(project, run)
+                })
+        };
+        let forgotten: Vec<WorkerKey> =
+            folders.filter(is_forgotten).filter(may_be_orphan).cloned().collect();
         for key in forgotten {
             let expired = HostEvent::Input(CoreInput::Expired { key });
             self.host(name, |host, now, random| host.local(expired, now, random))?;

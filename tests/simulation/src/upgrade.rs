@@ -23,9 +23,10 @@ impl World {
     pub(crate) fn continue_upgrade(&mut self) -> Result<(), String> {
         let outdated = self.seats.iter().position(|seat| !seat.is_over() && !seat.is_next);
         let Some(peer) = outdated else { return self.finalize() };
-        self.server_down(peer);
+        if self.server_down(peer) {
+            self.after(500, SimEvent::PeerUp(peer));
+        }
         self.seats[peer].is_next = true;
-        self.after(500, SimEvent::PeerUp(peer));
         Ok(())
     }
 

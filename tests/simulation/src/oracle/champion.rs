@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use runyard_state::State;
 use runyard_state::entity::{Deployment, Revision, RevisionState};
-use runyard_state::{EventKind, State};
 use runyard_types::{Digest, RunName};
 
 use super::ledger::Ledger;
@@ -100,7 +100,7 @@ impl ChampionCheck {
         let by = if request.run.is_none() {
             self.manual_moves.push((ledger.now, request.weights));
             Claimant::Person
-        } else if seen.events.iter().any(|event| matches!(event, EventKind::AliasMoved { .. })) {
+        } else if seen.has_alias_moved() {
             Claimant::Unknown
         } else {
             return Ok(());
@@ -123,7 +123,10 @@ impl ChampionCheck {
 
         let is_newest = (self.finals.iter().chain(&pending(seen.before, ledger)))
             .all(|claim| claim.yields_to(seen, ledger, name) == Some(true));
-        if is_newest && champion_in(seen.after) != run.weights {
+        // Superseding a paused rollout with the same sources takes the move back at once.
+        let is_held = seen.has_alias_moved()
+            && seen.revisions.iter().any(|change| change.is_superseded_while_paused());
+        if is_newest && !is_held && champion_in(seen.after) != run.weights {
             return Err(format!("the gate of {name} passed, and the alias did not move"));
         }
 
@@ -139,7 +142,9 @@ impl ChampionCheck {
         let has_moved = self.manual_moves.last().map(|(at, _)| *at) > run.passed_at;
         for claim in std::mem::take(&mut self.finals) {
             let yields = if has_moved {
-                (claim.by == Claimant::Person && claim.weights != run.weights).then_some(false)
+                // A deploy stage creates an alias again that a person has removed.
+                let is_other = claim.weights.is_some() && claim.weights != run.weights;
+                (claim.by == Claimant::Person && is_other).then_some(false)
             } else {
                 claim.yields_to(seen, ledger, name)
             };
@@ -239,8 +244,8 @@ impl Claim {
                     .runs
                     .iter()
                     .filter(|(_, other)| other.passed_at.is_some() || !other.has_gate);
-                let is_newest =
-                    passed.all(|(other, _)| ledger.is_older(seen, run, other) == Some(false));
+                let is_newest = ledger.runs[run].submitted_at > ledger.last_stage_move
+                    && passed.all(|(other, _)| ledger.is_older(seen, run, other) == Some(false));
                 (is_newest || self.weights.is_none()).then_some(true)
             }
             Claimant::Unknown => None,

@@ -58,6 +58,8 @@ impl HoldCheck {
             if is_rolled_back {
                 self.check_target(seen, ledger, change)?;
                 self.add(seen, ledger, change);
+            } else if change.is_superseded_while_paused() && change.run().is_some() {
+                self.add(seen, ledger, change);
             }
             if is_rolled_back || change.new.progress.paused_by.is_some() {
                 self.doubted.insert(ledger.recipe(change.new.spec.model_root));
@@ -87,8 +89,9 @@ impl HoldCheck {
                 && change.old.is_none_or(|old| old.state.is_rolling())
                 && change.new.state.wants_replicas()
             {
-                // A run without a gate has no staging, so only its own deployment's rollbacks count.
-                let only = (!ledger.runs[run].has_gate).then_some(&change.deployment.name);
+                // Another deployment's rollback counts if the cluster knows the run's server for it.
+                let has_all_servers = ledger.runs[run].has_gate && !ledger.runs[run].predates_rules;
+                let only = (!has_all_servers).then_some(&change.deployment.name);
                 advancing.push((run, ReleaseContent::of_revision(seen, ledger, change.new), only));
             }
         }
@@ -151,8 +154,14 @@ impl HoldCheck {
     fn add(&mut self, seen: &Observation<'_>, ledger: &Ledger, change: RevisionChange<'_>) {
         let RevisionChange { deployment, new: bad, .. } = change;
         let mut earlier = deployment.revisions.iter().filter(|other| other.number < bad.number);
-        let good =
-            seen.restored(change).or_else(|| earlier.rfind(|other| other.state.has_served()));
+        let beside = change
+            .old_deployment
+            .and_then(|old| old.revision(old.serving.or(old.made_room)?))
+            .filter(|serving| serving.number != bad.number);
+        let good = seen
+            .restored(change)
+            .or(beside)
+            .or_else(|| earlier.rfind(|other| other.state.has_served()));
 
         let has_known_sources = [Some(bad), good].iter().all(|revision| {
             let run = revision.and_then(|revision| ledger.runs.get(revision.task.as_ref()?.run()?));
@@ -210,8 +219,11 @@ impl HoldCheck {
             }
         }
 
-        // Before the upgrade, a rollback lasts only until the next release.
-        if !seen.has_rules() && (seen.deployed().is_some() || ledger.just_passed().is_some()) {
+        // Before the upgrade, a rollback lasts only until the next release or removal.
+        let is_removal = matches!(seen.command, Command::RemoveDeployment(_));
+        if !seen.has_rules()
+            && (is_removal || seen.deployed().is_some() || ledger.just_passed().is_some())
+        {
             self.holds.clear();
         }
     }

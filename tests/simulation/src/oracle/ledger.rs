@@ -17,6 +17,8 @@ pub(super) struct Ledger {
     pub(super) now: u64,
     /// The runs that have a gate or a deploy stage.
     pub(super) runs: BTreeMap<RunName, RunRecord>,
+    /// When a stage last moved the alias, which gave it the age of that stage's run.
+    pub(super) last_stage_move: u64,
     recipes: BTreeMap<Digest, Sources>,
     revisions: BTreeMap<(DeploymentName, u32), RevisionRecord>,
 }
@@ -90,6 +92,9 @@ impl Ledger {
             (EventKind::RunSubmitted { run, .. }, Command::SubmitRun(submission)) => {
                 let record = RunRecord::of(seen, run, submission, self.now)?;
                 self.runs.insert(run.clone(), record);
+            }
+            (EventKind::AliasMoved { .. }, _) if seen.alias_request()?.run.is_some() => {
+                self.last_stage_move = self.now;
             }
             (EventKind::GateDecided { task, summary, .. }, _) => {
                 self.runs.get_mut(task.run()?)?.request.clone_from(summary);

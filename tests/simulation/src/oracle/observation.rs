@@ -137,6 +137,10 @@ impl<'a> Observation<'a> {
         }
     }
 
+    pub(super) fn has_alias_moved(&self) -> bool {
+        self.events.iter().any(|event| matches!(event, EventKind::AliasMoved { .. }))
+    }
+
     pub(super) fn has_champion_changed(&self) -> bool {
         champion_in(self.before) != champion_in(self.after)
     }
@@ -146,6 +150,12 @@ impl<'a> RevisionChange<'a> {
     /// Returns the run whose deploy stage created the revision.
     pub(super) fn run(self) -> Option<&'a RunName> {
         self.new.task.as_ref()?.run()
+    }
+
+    pub(super) fn is_superseded_while_paused(self) -> bool {
+        self.has_new_state()
+            && self.new.progress.paused_by.is_some()
+            && self.new.reason.starts_with("superseded")
     }
 
     pub(super) fn has_new_state(self) -> bool {

@@ -2,7 +2,7 @@
 
 use runyard_pipeline::{ModelAt, StageKind};
 use runyard_state::entity::{GateVerdict, Revision, RevisionState, Role};
-use runyard_state::{Command, RolloutAction};
+use runyard_state::{Command, EventKind, RolloutAction};
 use runyard_types::{PipelineName, ProjectName, RunName};
 
 use super::champion::ChampionCheck;
@@ -19,7 +19,9 @@ pub(super) struct PassedCheck {
     is_protected: bool,
     /// The pipeline of the first such gate, unless that was before the upgrade.
     owner: Option<PipelineName>,
-    /// Whether a stage with `approval:` has deployed to production since that was created.
+    /// The last run whose stage with `approval:` has deployed to production since that was created.
+    approved_deployer: Option<RunName>,
+    /// Whether that approval binds the other causes.
     needs_approval: bool,
     /// Whether a person has allowed production to follow the last move of the alias.
     may_follow: bool,
@@ -58,9 +60,24 @@ impl PassedCheck {
         if champion_in(seen.after).is_none() {
             (self.is_protected, self.owner) = (false, None);
         }
+
+        // The upgrade cannot read an archived run's `approval:`. The next run that asks restores it.
+        if let Some(deployer) = &self.approved_deployer {
+            let is_current =
+                |run: &RunName| run.pipeline == deployer.pipeline && run.number >= deployer.number;
+            if seen.starts_rules() {
+                self.needs_approval = seen
+                    .after
+                    .runs
+                    .values()
+                    .any(|run| is_current(&run.name) && run.policy.no_promote.is_none());
+            }
+            self.needs_approval |= seen.events.iter().any(|event| matches!(event, EventKind::StageApprovalRequested { run, reason, .. } if is_current(run) && reason.is_empty()));
+        }
+
         match seen.command {
             Command::RemoveDeployment(removal) if removal.deployment.as_str() == PRODUCTION => {
-                self.needs_approval = false;
+                (self.needs_approval, self.approved_deployer) = (false, None);
             }
             Command::ControlRollout(control) if control.deployment.as_str() == PRODUCTION => {
                 self.may_follow |=
@@ -148,7 +165,9 @@ impl PassedCheck {
 
         if change.deployment.name.as_str() == PRODUCTION {
             let has_approval = run.has_gate && seen.repository.habits.has_approval;
-            self.needs_approval |= has_approval;
+            if has_approval {
+                (self.needs_approval, self.approved_deployer) = (true, Some(name.clone()));
+            }
             if (has_approval || self.needs_approval && seen.has_rules())
                 && !run.approved.contains("production")
             {

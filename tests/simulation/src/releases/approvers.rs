@@ -78,6 +78,7 @@ pub(crate) fn control_rollout(deployment: &Deployment, action: RolloutAction) ->
         deployment: deployment.name.clone(),
         action,
         expected: deployment.rolling().map(|rolling| (rolling.number, rolling.progress.step)),
+        expected_version: None,
         principal: ADMIN.to_owned(),
         role: Role::Admin,
         reason: REASON.to_owned(),

@@ -31,6 +31,8 @@ pub(crate) struct TeamHabits {
     rollout: &'static str,
     /// How many of 1000 runs train without the cache, which gives other weights every time.
     uncached_permille: u64,
+    /// How many of 1000 opportunities to interfere with a release are taken.
+    pub(crate) intervention_permille: u64,
 }
 
 /// A pipeline file in the repository.
@@ -52,6 +54,7 @@ impl TeamHabits {
             has_approval: random.chance(500),
             lists_server_code: random.chance(700),
             rollout: ROLLOUTS[random.below(4) as usize],
+            intervention_permille: [150, 500, 1_000][random.below(3) as usize],
             uncached_permille: [100, 300, 900][random.below(3) as usize],
         }
     }

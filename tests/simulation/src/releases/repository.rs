@@ -84,6 +84,11 @@ impl SimRepository {
         self.log(of).skip(1).any(|commit| commit == ancestor)
     }
 
+    /// Returns whether a later commit has returned to this snapshot.
+    pub(crate) fn is_reverted_to(&self, root: Digest) -> bool {
+        self.commits.iter().filter(|commit| commit.root == root).count() > 1
+    }
+
     pub(crate) fn snapshot(&self, root: Digest) -> Option<&FileVersions> {
         self.commits.iter().find(|commit| commit.root == root).map(|commit| &commit.files)
     }
