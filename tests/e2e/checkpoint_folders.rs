@@ -139,7 +139,6 @@ fn stages_resume_from_checkpoints_written_in_place() {
         };
         stages.iter().all(|(name, ..)| has_saved(name)).then_some(()).ok_or(now.to_string())
     });
-    hold.release();
 
     // Version 1 saves none of this, and says so while the stage runs.
     wait_for("a warning", OVER, || {
@@ -148,6 +147,7 @@ fn stages_resume_from_checkpoints_written_in_place() {
         is_warned.then_some(()).ok_or(said)
     });
 
+    hold.release();
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "{over}");
     let trainer = |step: u32, more: &str| {
