@@ -142,7 +142,7 @@ fn failing_promoted_revision_is_rolled_back_with_and_without_coordinator() {
 }
 
 #[test]
-fn rolled_back_model_stays_out_until_its_server_changes_or_an_operator_gives_a_reason() {
+fn rolled_back_model_stays_out_until_an_operator_gives_a_reason() {
     let mut cluster = Cluster::builder(BINARY).agents(1).gateway().start();
     let gateway = cluster.gateway().expect("it has one");
     let folder = cluster.folder("repository");
@@ -175,7 +175,7 @@ fn rolled_back_model_stays_out_until_its_server_changes_or_an_operator_gives_a_r
         if said.stdout.contains("rolled back") { Ok(said.json()) } else { Err(said.to_string()) }
     });
     assert_eq!(waiting["decision"], "waiting", "{waiting}");
-    for part in ["as alone@2", "odd answers", "runyard gate approve alone-3/gate"] {
+    for part in ["alone@2", "odd answers", "runyard gate approve alone-3/gate"] {
         assert!(waiting["reason"].to_string().contains(part), "{waiting}");
     }
     let refused = cli(&["models", "alias", "alone@staging", "2"]);
@@ -194,11 +194,17 @@ fn rolled_back_model_stays_out_until_its_server_changes_or_an_operator_gives_a_r
         if shown["state"] == "serving" { Ok(()) } else { Err(shown.to_string()) }
     });
     serves("good");
+
+    // The server was the same in both releases, so a change to it is no fix.
     write_files(
         &folder,
         &[("serve.py", &server.replace("kind.encode()", "kind.upper().encode()"))],
     );
-    deploy(&cluster, &folder, "odd");
+    cli(&["run", "--detach", "-p", "kind=odd"]).exits(0);
+    wait_for("the gate to wait", PATIENCE, || {
+        let approval = cli(&["gate", "approve", "alone-4", "--reason", "the server copes now"]);
+        if approval.code == Some(0) { Ok(()) } else { Err(approval.to_string()) }
+    });
     serves("ODD");
     cluster.stop();
 }

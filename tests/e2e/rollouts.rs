@@ -12,14 +12,14 @@ use serde_json::Value;
 const BINARY: &str = env!("CARGO_BIN_EXE_runyard");
 const PATIENCE: Duration = Duration::from_secs(180);
 
-/// The server of the second registered version never starts.
+/// The server of the second revision never starts.
 const SERVED: &str = r#"  serve:
     needs: gate
     resources: { gpu: 1 }
     deploy:
       name: shop
       model: shop@champion
-      run: echo "version $RUNYARD_MODEL_VERSION begins"; test "$RUNYARD_MODEL_VERSION" != 2 && exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
+      run: echo "version $RUNYARD_MODEL_VERSION begins"; test "${RUNYARD_TASK%/*}" != shop@2 && exec python3 -u -m http.server --bind "$HOST" "$PORT" --directory "$RUNYARD_MODEL"
       ready: { path: /kind, within: 1m }
       drain: 1s
 "#;
@@ -99,7 +99,7 @@ fn rollouts_with_capacity_for_one_revision_replace_roll_back_and_retry() {
     shop.says(&["retry", "shop-2"]).exits(0);
     let run = shop.cluster.wait_over("shop-2", PATIENCE);
     assert_eq!(run["state"], "succeeded", "{run}");
-    shop.serves(3);
+    shop.serves(2);
     let why = shop.says(&["why", "shop@champion"]).exits(0);
     assert!(why.stdout.contains("kind=two"), "{why}");
 

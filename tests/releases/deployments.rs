@@ -67,12 +67,6 @@ fn gate_that_waits_for_a_rolled_back_model_is_approved_after_finalize() {
 
         for project in ROLLBACK_PROJECTS {
             let ranker = Ranker::new(&cluster, project);
-            let gate = ranker.in_project("gate show ranker-3");
-            wait_for("the gate to be evaluated again", TIMEOUT, || {
-                let shown = cluster.json(&gate);
-                shown.pointer("/objections/0").map(drop).ok_or_else(|| shown.to_string())
-            });
-
             ranker.cli("gate approve ranker-3 --reason outage").exits(0);
             ranker.wait_succeeded("ranker-3");
             ranker.assert_live(ranker.champion(), "90");

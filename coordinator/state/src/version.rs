@@ -114,6 +114,7 @@ impl Command {
         match self {
             Self::DecideGate(gate) if gate.sources.is_some() => V5,
             Self::Deploy(deploy) if deploy.sources.is_some() => V5,
+            Self::ControlRollout(control) if control.expected_version.is_some() => V5,
             Self::SetAlias(set) if set.task.is_some() => V5,
             Self::SubmitRun(run)
                 if run.policy.is_partial || run.git.ancestry != Default::default() =>

@@ -63,7 +63,11 @@ fn production_gets_only_what_passed_the_smoke_test_and_was_approved() {
 
     // The moved alias does not go round the approval either.
     shop.assert_prints(&["deploy", "get", "shop"], "runyard deploy promote shop");
-    shop.cli(&["deploy", "promote", "shop", "--reason", "tested by hand"]).exits(0);
+    let promote = |version| {
+        shop.cli(&["deploy", "promote", "shop", "--model-version", version, "--reason", "tested"])
+    };
+    assert!(promote("2").stderr.contains("version 2 is not waiting"));
+    promote("3").exits(0);
     shop.wait_until("the moved alias", |deployment| deployment["serving_revision"] == 2);
     shop.stop();
 }

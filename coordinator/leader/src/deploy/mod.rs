@@ -133,7 +133,8 @@ fn begin(
         return None;
     }
 
-    let command = spec(read, state, run, stage, deploy, task).and_then(|spec| {
+    let command = state.check_may_release(run).and_then(|()| {
+        let spec = spec(read, state, run, stage, deploy, task)?;
         if !state.has_release_policy() {
             state.check_deploy_stage(run, stage, deploy)?;
         }

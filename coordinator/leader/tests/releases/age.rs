@@ -74,3 +74,13 @@ fn revert_on_other_data_waits_but_a_worse_retraining_is_rejected() {
     cluster.fail("m-5/gate").train("first").says("m-5/gate", "restores m@1");
     cluster.fail("m-6/gate").run_commit(0, |_| {}).approve("m-6/gate").has_live(4);
 }
+
+#[test]
+fn rollback_over_a_retraining_holds_the_code_and_the_next_one_goes_further_back() {
+    let mut cluster = with_two_dataset_versions();
+    cluster.train("good").train("faulty").edit_pipeline("rows@2", "rows@1").push();
+    cluster.roll_back_to(Some(2)).has_history("replaced live rolled_back rolled_back");
+
+    cluster.edit_pipeline("rows@1", "rows@2").push().says("m-5/gate", "file layers.py");
+    cluster.has_live(2).roll_back().has_live(1);
+}

@@ -108,6 +108,15 @@ fn first_approval_already_binds_another_pipeline() {
     cluster.require_approval().train("b");
 
     cluster.ship("m@2").says("ship-1/serve", "need approval").serves(1);
+    cluster.reject("m-2/serve").override_champion(2).serves(1);
+}
+
+#[test]
+fn retried_approval_is_superseded_too() {
+    let mut cluster = Cluster::live();
+    cluster.require_approval().push().reject("m-2/serve").retry("m-2");
+
+    cluster.train("b").says("m-2/serve", "superseded by m-3");
 }
 
 #[test]
@@ -146,4 +155,20 @@ fn run_without_the_gate_does_not_pair_its_server_with_the_previous_model() {
     });
 
     cluster.says("m-3/serve", "run the whole pipeline").has_revisions(1);
+}
+
+#[test]
+fn failure_on_staging_never_returns_the_alias_to_a_model_that_stopped_there() {
+    let mut cluster = with_staging();
+    cluster.train("b").ship("m@2").fail("m-3/smoke").train("c");
+
+    cluster.fail("staging@3").override_champion(1).has_live(2);
+}
+
+#[test]
+fn rolled_back_release_that_is_still_on_staging_blocks_no_older_commit() {
+    let mut cluster = Cluster { is_training_repeatable: false, ..with_staging() };
+    cluster.train("b").train("branch").roll_back().has_live(2);
+
+    cluster.run_commit(1, |_| {}).has_live(4);
 }

@@ -146,3 +146,12 @@ fn other_weights_do_not_free_a_model_whose_sources_are_unknown() {
 
     cluster.push_readme().says("m-3/gate", "rolled back").has_live(1);
 }
+
+#[test]
+fn second_rollback_of_a_server_keeps_the_first_hold() {
+    let mut cluster = Cluster::live();
+    cluster.edit("codec.py", "broken").push().roll_back().edit("codec.py", "first").train("b");
+    cluster.stall("m@4").edit("codec.py", "broken").train("first").approve("m-4/gate").roll_back();
+
+    cluster.train("c").says("m-5/gate", "file codec.py").has_live(2);
+}

@@ -182,6 +182,7 @@ impl Cluster {
             deployment: name("m"),
             action,
             expected: None,
+            expected_version: None,
             principal: "ada".into(),
             role: Role::Operator,
             reason: "checked".into(),
@@ -205,11 +206,15 @@ impl Cluster {
     }
 
     pub(crate) fn roll_back(&mut self) -> &mut Self {
+        self.roll_back_to(None)
+    }
+
+    pub(crate) fn roll_back_to(&mut self, to: Option<u32>) -> &mut Self {
         let (principal, reason) = ("ann".into(), "errors".into());
         self.apply(Command::Rollback(Rollback {
             project: project(),
             deployment: name("m"),
-            to: None,
+            to,
             principal,
             reason,
         }))

@@ -49,7 +49,7 @@ fn waiting_gate_needs_one_approval() {
     let mut cluster = Cluster::live_at_version_4();
     cluster.train("b").roll_back().push_readme().finalize();
 
-    cluster.approve("m-3/gate").has_live(3);
+    cluster.has_history("live rolled_back waiting").approve("m-3/gate").has_live(3);
 }
 
 #[test]

@@ -23,6 +23,7 @@ mod rolled_back_model;
 mod rollout;
 mod scale;
 mod settle;
+mod skipped_revisions;
 mod stage_model;
 mod stage_release;
 mod status;

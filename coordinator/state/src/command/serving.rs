@@ -37,6 +37,9 @@ pub struct ControlRollout {
     pub action: RolloutAction,
     /// The revision and the step index that the user saw. The command fails if they have changed.
     pub expected: Option<(u32, u32)>,
+    /// The model version of the waiting release that the user saw, with the same effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expected_version: Option<u64>,
     pub principal: String,
     /// The role that the user's token has in the project.
     pub role: Role,

@@ -62,6 +62,7 @@ fn control(action: RolloutAction, role: Role, reason: &str) -> Command {
         deployment: "digits".parse().expect("a name"),
         action,
         expected: None,
+        expected_version: None,
         principal: "ann".into(),
         role,
         reason: reason.into(),

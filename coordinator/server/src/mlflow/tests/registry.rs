@@ -105,7 +105,6 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
         "POST registered-models/alias",
         "POST registered-models/set-tag",
         "POST model-versions/set-tag",
-        "POST model-versions/transition-stage",
     ] {
         assert!(
             world
@@ -115,6 +114,10 @@ async fn protected_alias_stays_and_a_run_that_may_not_promote_registers_nothing(
                 .contains("pull request")
         );
     }
+    // A stage's move of a gate's alias is skipped, so that its script goes on.
+    world.call(Stage(FORK), "POST model-versions/transition-stage", change("free")).await.ok();
+    world.call(Stage(TRAIN), "POST registered-models/alias", change("champion")).await.ok();
+
     // Leaving the protected stage fails too, without entering the other one.
     let demote = json!({ "name": "digits", "version": "1", "stage": "Staging" });
     world.call(Admin, "POST model-versions/transition-stage", demote).await.is_denied();

@@ -7,7 +7,7 @@ use runyard_pipeline::RegisterAs;
 use runyard_planted::{Bug, planted};
 use runyard_types::{DatasetName, ProjectName};
 
-use crate::entity::{Ancestor, Deployment, Release, Run, RunOrigin};
+use crate::entity::{Ancestor, Deployment, Run, RunOrigin};
 use crate::state::State;
 
 impl State {
@@ -50,15 +50,17 @@ impl State {
     }
 
     /// Returns the runs whose releases the deployment serves or is rolling out. A release that has
-    /// stopped on staging keeps no other run from there.
+    /// stopped on staging, or was rolled back elsewhere, keeps no other run from there.
     pub(super) fn origins_in<'a>(
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
         let standing = deployment.standing().filter(|standing| {
             let release = self.release_of(&deployment.project, standing);
-            let has_stopped =
-                standing.is_staging() && release.is_some_and(Release::has_stopped_short);
+            let has_stopped = standing.is_staging()
+                && release.is_some_and(|release| {
+                    release.has_stopped_short() || !release.rollbacks.is_empty()
+                });
             deployment.leaving != Some(standing.number) && !has_stopped
         });
         let revisions = standing.into_iter().chain(deployment.rolling());

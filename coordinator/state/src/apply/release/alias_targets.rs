@@ -6,7 +6,8 @@ use runyard_pipeline::{Deploy, ModelAt};
 use runyard_types::{AliasName, DeploymentName, ModelName, PipelineName, ProjectName};
 
 use crate::entity::{
-    Alias, AliasMove, AliasTarget, AliasTargets, Release, Revision, Run, WatchedData,
+    Alias, AliasMove, AliasTarget, AliasTargets, Release, ReleaseOutcome, Revision, Run,
+    WatchedData,
 };
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
@@ -229,8 +230,7 @@ impl State {
                 && production.is_none_or(|serving| serving.spec.model_root != bad.spec.model_root)
         });
         if points_to_bad {
-            targets.settled =
-                Some(AliasTarget::of_revision(production.unwrap_or(good), self.clock.wall));
+            targets.settled = self.restored_target(project, bad, production.unwrap_or(good));
         }
 
         if points_to_bad || targets.pending.len() != pending_count {
@@ -241,6 +241,35 @@ impl State {
                 AliasWrite { targets, by, is_explicit: false, causes: None },
             );
         }
+    }
+
+    /// Returns the target for the model of `good`. If that got no further than staging, returns the
+    /// last one that was released under the alias of `bad`, if any.
+    fn restored_target(
+        &self,
+        project: &ProjectName,
+        bad: &Revision,
+        good: &Revision,
+    ) -> Option<AliasTarget> {
+        let is_released = |release: &Release| release.outcome == ReleaseOutcome::Released;
+        if !good.is_staging() || self.release_of(project, good).is_none_or(is_released) {
+            return Some(AliasTarget::of_revision(good, self.clock.wall));
+        }
+
+        let release = self.releases_of(project, &bad.spec.model).find(|release| {
+            is_released(release)
+                && release.model == bad.spec.reference()
+                && release.root != bad.spec.model_root
+                && release.rollbacks.is_empty()
+                && self.open_rollbacks(project, release.root).next().is_none()
+        })?;
+        Some(AliasTarget {
+            version: release.version?,
+            at: self.clock.wall,
+            by_hand: false,
+            release: Some(release.number),
+            origin: self.earlier_origin(release),
+        })
     }
 
     /// If `deployment` only stages models, returns what production serves under the alias of `bad`.

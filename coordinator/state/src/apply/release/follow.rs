@@ -63,7 +63,8 @@ impl State {
         deployment.describe_rollout().or_else(|| {
             let FollowRequest { version, role, .. } = self.awaited_follow_request(deployment)?;
             Some(format!(
-                "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} --reason TEXT`",
+                "{}@{version} is waiting for approval by the {} role: `runyard deploy promote {} \
+                 --model-version {version} --reason TEXT`",
                 deployment.standing()?.spec.model,
                 role.as_str(),
                 deployment.name

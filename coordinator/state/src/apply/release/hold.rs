@@ -7,10 +7,10 @@ use runyard_planted::{Bug, planted};
 use runyard_types::{DeploymentName, Digest, ModelName, ProjectName};
 
 use crate::entity::{
-    Deployment, ModelRollback, Objection, ObjectionKind, ReleaseSources, Revision, RevisionState,
-    RollbackHold, SourceSet, SuspectSources,
+    Deployment, ModelRollback, Objection, ObjectionKind, ReleaseSources, Revision, RollbackHold,
+    SourceSet, SuspectSources,
 };
-use crate::state::{ApplyContext, State};
+use crate::state::State;
 
 /// Maximum number of sources that a message names.
 const NAMES_SHOWN_MAX: usize = 5;
@@ -57,7 +57,7 @@ impl RollbackHold {
         let likeness = match suspects.len() {
             0 if candidate.root == self.root => "has the same weights".to_owned(),
             0 => "does not differ from it in any known source".to_owned(),
-            ..=NAMES_SHOWN_MAX => format!("changes none of the suspected sources: {shown}"),
+            1..=NAMES_SHOWN_MAX => format!("changes none of the suspected sources: {shown}"),
             count => {
                 format!(
                     "changes none of the suspected sources: {shown} and {} more",
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Returns the sources of a revision's model and of its server.
-    fn revision_sources(
+    pub(super) fn revision_sources(
         &self,
         deployment: &Deployment,
         revision: &Revision,
@@ -157,6 +157,8 @@ impl State {
         let replaced = self.holds_in(&deployment.project).filter(|hold| {
             let revision = deployment.revision(hold.rollback.revision);
             (&hold.rollback.deployment, hold.restored_root) == (&deployment.name, Some(root))
+                && hold.model_suspects.is_empty()
+                && hold.server_suspects.is_empty()
                 && sources.is_some()
                 && revision.and_then(|revision| self.revision_sources(deployment, revision))
                     == sources
@@ -260,55 +262,6 @@ impl State {
                 && hold.is_server_changed(candidate)
                 && !hold.is_model_changed(candidate)
         });
-    }
-
-    /// Rolls back the revisions just before the serving one that have its sources, so that the
-    /// rollback that follows lands on the last release that differs. Does nothing without one.
-    pub(super) fn skip_alike_revisions(
-        &mut self,
-        ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
-        (by, reason): (&str, &str),
-    ) {
-        let Some(deployment) = self.deployment(project, name).cloned() else { return };
-        let (Some(bad), None) = (deployment.standing(), deployment.rolling()) else { return };
-        let Some((bad_model, bad_server)) = self.revision_sources(&deployment, bad) else { return };
-
-        let earlier: Vec<&Revision> = (deployment.current().iter().rev())
-            .filter(|other| other.number < bad.number && other.state.has_served())
-            .filter(|other| !self.has_rolled_back_model(&deployment, other))
-            .collect();
-        let differs = |other: &&Revision| {
-            other.spec.for_restart() != bad.spec.for_restart()
-                && self.revision_sources(&deployment, other).is_none_or(|(model, server)| {
-                    server != bad_server
-                        || other.spec.model_root != bad.spec.model_root && model != bad_model
-                })
-        };
-        let Some(position) = earlier.iter().position(differs) else { return };
-
-        for alike in earlier.iter().take(position) {
-            let cause = rollback_cause(by, reason);
-            self.record_rolled_back_weights(
-                &deployment,
-                (alike, earlier.get(position).copied()),
-                &cause,
-            );
-            self.mark_release_rolled_back(&deployment, alike, Some(&cause));
-            if alike.state == RevisionState::Warm {
-                let why =
-                    format!("it has the sources of revision {}, which was rolled back", bad.number);
-                self.set_revision_state(
-                    ctx,
-                    project,
-                    name,
-                    alike.number,
-                    RevisionState::Retired,
-                    &why,
-                );
-                self.stop_replicas(ctx, project, name, alike.number, &why);
-            }
-        }
     }
 }
 

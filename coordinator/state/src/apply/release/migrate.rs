@@ -2,14 +2,15 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_types::{AliasName, RunName, TimestampMs};
 
 use super::alias_targets::AliasWrite;
 use super::rolled_back_model::predecessor;
 use crate::entity::{
-    AliasTarget, Deployment, Model, ModelRollback, Release, ReleaseOutcome, Revision,
-    RevisionRelease, RevisionState, Run, RunOrigin, TaskState, promoted_alias,
+    AliasTarget, Deployment, Model, ModelRollback, Objection, ObjectionKind, Release,
+    ReleaseOutcome, Revision, RevisionRelease, RevisionState, Run, RunOrigin, TaskState,
+    promoted_alias,
 };
 use crate::state::{ApplyContext, State};
 
@@ -33,16 +34,21 @@ impl State {
             }
         }
 
-        let runs = self.runs.clone();
-        let unfinished =
-            runs.values().filter(|run| !run.state.is_final() && run.policy.no_promote.is_none());
-        for run in unfinished {
+        for run in self.runs.clone().values().filter(|run| run.policy.no_promote.is_none()) {
+            self.record_new_approvals(run);
+            if run.state.is_final() {
+                continue;
+            }
+
             self.migrate_run(ctx, run);
+            for stage in &run.pipeline.stages {
+                self.migrate_waiting_gate(run, stage);
+            }
         }
     }
 
     /// Returns the origin of a run that may have been archived.
-    fn earlier_origin(&self, release: &Release) -> Option<Arc<RunOrigin>> {
+    pub(super) fn earlier_origin(&self, release: &Release) -> Option<Arc<RunOrigin>> {
         let archived = |run: &RunName| RunOrigin {
             run: run.clone(),
             submission: 0,
@@ -145,6 +151,7 @@ impl State {
                 later.number > bad.number
                     && !deployment.is_restart(later)
                     && (later.state.has_served() || later.state.is_rolling())
+                    && (later.state.wants_replicas() || later.since > bad.since)
             });
             if was_allowed || has_successor {
                 self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
@@ -204,6 +211,28 @@ impl State {
             self.releases.open.insert_mut(release.key());
             self.store_release(release);
         }
+    }
+
+    /// Opens the release of a gate that waits, with the rollback that its message has named.
+    fn migrate_waiting_gate(&mut self, run: &Run, stage: &Stage) -> Option<()> {
+        let StageKind::Gate(gate) = &stage.kind else { return None };
+        let task =
+            self.result_task(run, &stage.name).filter(|task| task.state == TaskState::Active)?;
+        let (key, summary) = (task.key.clone(), &task.gate.as_ref()?.summary);
+        let root = self.gate_candidate(run, stage)?;
+        let producer = self.result_task(run, &gate.promote.as_ref()?.stage)?;
+        let candidate = self.model_version_of(&producer.key, root);
+
+        let objections =
+            Vec::from_iter(self.open_rollbacks(&run.project, root).filter_map(|rollback| {
+                let message = self.describe_model_rollback(&run.project, rollback)?;
+                let kind = ObjectionKind::RolledBack(rollback.revision_ref());
+                summary.starts_with(&message).then_some(Objection { kind, message })
+            }));
+
+        self.task_mut(&key).ok()?.gate.as_mut()?.objections = objections;
+        self.put_forward(run, &promoted_alias(stage)?, Some(stage), &candidate, None);
+        Some(())
     }
 
     /// Turns the final move of an open release into a pending one, which returns to what production serves.

@@ -324,7 +324,10 @@ fn no_rollback_target_error(
     target: Option<u32>,
     to: Option<u32>,
 ) -> CommandError {
-    let can = target.map_or_else(|| "none".to_owned(), |target| format!("revision {target}"));
+    let can = target.map_or_else(
+        || format!("a retired revision in `runyard deploy get {name}`"),
+        |target| format!("revision {target}"),
+    );
     CommandError::precondition(match to {
         Some(to) => format!(
             "cannot roll back to revision {to} of {name}: it never served, or was rolled back; available \

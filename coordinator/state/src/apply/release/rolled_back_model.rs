@@ -128,6 +128,9 @@ impl State {
         self.record_rolled_back_weights(&deployment, revisions, &cause);
         if self.has_release_policy() {
             let rollback = ModelRollback::new(name.clone(), bad.number, self.clock.wall, cause);
+            if let Some(good) = good {
+                self.hold_skipped_revisions(&deployment, (bad, good), &rollback.cause);
+            }
             self.add_hold(&deployment, revisions, rollback);
         }
     }

@@ -97,9 +97,20 @@ impl State {
         let ControlRollout { project, deployment: name, action, principal, reason, .. } = command;
         let known = self.deployment(project, name).filter(|known| !known.is_removed());
         let deployment = known.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
-        if let (None, Some(request)) =
-            (deployment.rolling(), self.awaited_follow_request(&deployment))
+
+        let waiting = if deployment.rolling().is_none() {
+            self.awaited_follow_request(&deployment)
+        } else {
+            None
+        };
+        if let Some(version) = command.expected_version
+            && waiting.is_none_or(|request| request.version != version)
         {
+            return Err(CommandError::precondition(format!(
+                "version {version} is not waiting for approval; see `runyard deploy get {name}`"
+            )));
+        }
+        if let Some(request) = waiting {
             return self.approve_follow(ctx, (&deployment, request), command);
         }
 

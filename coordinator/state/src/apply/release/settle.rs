@@ -2,6 +2,7 @@
 
 use runyard_pipeline::Stage;
 use runyard_planted::{Bug, planted};
+use runyard_types::DeploymentName;
 
 use super::hold::Candidate;
 use crate::entity::{
@@ -33,25 +34,30 @@ impl State {
 
     /// Stops the releases under way that a rollback in this command keeps out.
     fn stop_held_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
-        let describe_new_holds = |state: &Self, release: &Release| {
-            let Release { project, root, model, sources, .. } = release;
-            let candidate =
-                Candidate { project, model: &model.name, root: *root, sources: sources.as_deref() };
-            let mut objections = state.rollback_objections(candidate, None);
-            objections.retain(|objection| {
-                let ObjectionKind::RolledBack(revision) = &objection.kind else { return false };
-                let key = (project.clone(), revision.clone());
-                state.releases.holds.contains_key(&key) && !before.holds.contains_key(&key)
-            });
-            (!objections.is_empty()).then(|| Objection::describe_all(&objections))
-        };
+        let describe_new_holds =
+            |state: &Self, release: &Release, deployment: Option<&DeploymentName>| {
+                let Release { project, root, model, sources, .. } = release;
+                let candidate = Candidate {
+                    project,
+                    model: &model.name,
+                    root: *root,
+                    sources: sources.as_deref(),
+                };
+                let mut objections = state.rollback_objections(candidate, deployment);
+                objections.retain(|objection| {
+                    let ObjectionKind::RolledBack(revision) = &objection.kind else { return false };
+                    let key = (project.clone(), revision.clone());
+                    state.releases.holds.contains_key(&key) && !before.holds.contains_key(&key)
+                });
+                (!objections.is_empty()).then(|| Objection::describe_all(&objections))
+            };
 
         for deployment in self.deployments.clone().values() {
             if let Some(rolling) = deployment.rolling()
                 // The revision that a rollback restarts is exempt.
                 && (rolling.task.is_some() || deployment.leaving.is_none())
                 && let Some(release) = self.release_of(&deployment.project, rolling)
-                && let Some(reason) = describe_new_holds(self, release)
+                && let Some(reason) = describe_new_holds(self, release, Some(&deployment.name))
             {
                 let names = (&deployment.project, &deployment.name);
                 // Cannot fail: the deployment exists.
@@ -61,7 +67,7 @@ impl State {
         }
 
         for release in self.open_releases().cloned().collect::<Vec<_>>() {
-            if describe_new_holds(self, &release).is_some() {
+            if describe_new_holds(self, &release, None).is_some() {
                 self.withdraw_move(
                     ctx,
                     &release,

@@ -41,6 +41,13 @@ impl State {
         }
 
         let code = sources.as_ref().and_then(|sources| sources.servers.get(name)?.code);
+        let release = RevisionRelease {
+            number: key.2,
+            origin: Some(Arc::new(run.origin())),
+            code,
+            is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
+        };
+
         let is_rolling = self.deployment(project, name).is_some_and(|it| it.rolling().is_some());
         let unchanged = self.identical_serving_revision(names, &spec, code);
         let cause = ServeCause::DeployStage { run: &run, stage, deploy, sources: sources.as_ref() };
@@ -50,7 +57,16 @@ impl State {
                 self.transition_task(ctx, task, TaskState::Failed, &reason);
                 return Ok(CommandReply::Done);
             }
-            (Ruling::Ask(_) | Ruling::Skip(_), Some(number)) if !is_rolling => {
+            (Ruling::Ask(objections), Some(number)) if !is_rolling => {
+                let is_older = objections
+                    .iter()
+                    .any(|objection| matches!(objection.kind, ObjectionKind::Older(_)));
+                if !is_older && (gate.is_some() || self.is_from_pipeline_of(&run, (name, number))) {
+                    self.confirm_revision(&run, (name, number), release, sources)?;
+                }
+                return self.finish_unchanged(ctx, task, name, number);
+            }
+            (Ruling::Skip(_), Some(number)) if !is_rolling => {
                 return self.finish_unchanged(ctx, task, name, number);
             }
             (Ruling::Ask(objections), _) => {
@@ -92,12 +108,6 @@ impl State {
             self.add_pending_move(ctx, &run, &release);
         }
 
-        let release = RevisionRelease {
-            number: key.2,
-            origin: Some(Arc::new(run.origin())),
-            code,
-            is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
-        };
         let reply = if let Some(number) = unchanged {
             self.confirm_revision(&run, (name, number), release, sources)?;
             self.finish_unchanged(ctx, task, name, number)?
@@ -142,6 +152,25 @@ impl State {
             *required = own;
         }
         Ok(())
+    }
+
+    /// Records an `approval:` that a deployment's own pipeline has gained, even if `run` never deploys.
+    pub(super) fn record_new_approvals(&mut self, run: &Run) {
+        for (stage, deploy) in run.deploy_stages() {
+            let is_new = self.deployment(&run.project, &deploy.name).is_some_and(|deployment| {
+                let mut deployers = deployment
+                    .current()
+                    .iter()
+                    .rev()
+                    .filter_map(|revision| revision.task.as_ref()?.run());
+                let last = deployers.find(|other| other.pipeline == run.name.pipeline);
+                deployment.approval.is_none()
+                    && last.is_some_and(|last| last.number < run.name.number)
+            });
+            if is_new && let Ok(deployment) = self.deployment_mut(&run.project, &deploy.name) {
+                deployment.approval = run.approval_before(stage);
+            }
+        }
     }
 
     /// Records that a newer run wants just what the revision serves, so that no run between the two

@@ -61,13 +61,14 @@ impl State {
 
     /// Records that the run of `task` waits for a person, if it may go on to release something.
     pub(in crate::apply) fn record_asking_run(&mut self, task: &TaskKey) {
-        let Ok(run) = self.run_of(task) else { return };
+        let Ok(run) = self.run_of(task).cloned() else { return };
         if self.has_release_policy()
             && run.policy.no_promote.is_none()
-            && !targets(run, |_| true).is_empty()
+            && !targets(&run, |_| true).is_empty()
         {
             let key = (run.project.clone(), run.name.clone());
             self.releases.asking_runs.insert_mut(key);
+            self.record_new_approvals(&run);
         }
     }
 
@@ -124,7 +125,9 @@ impl State {
         let mut open = self.open_releases();
         open.any(|release| release.belongs_to(run))
             || run.pipeline.stages.iter().all(|stage| {
-                promoted_alias(stage).is_none() || run.awaited_approver(&stage.name).is_some()
+                promoted_alias(stage).is_none()
+                    || run.stage_state(stage) == TaskState::Succeeded
+                    || run.awaited_approver(&stage.name).is_some()
             })
     }
 
