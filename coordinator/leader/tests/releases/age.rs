@@ -84,3 +84,14 @@ fn rollback_over_a_retraining_holds_the_code_and_the_next_one_goes_further_back(
     cluster.edit_pipeline("rows@1", "rows@2").push().says("m-5/gate", "file layers.py");
     cluster.has_live(2).roll_back().has_live(1);
 }
+
+#[test]
+fn unchanged_release_overtakes_older_runs_while_a_rollback_holds() {
+    let mut cluster = Cluster::live();
+    cluster.edit_pipeline("[10%]", "[20%]").push().roll_back();
+    cluster.stall("m-3/smoke").edit("codec.py", "faster").push();
+
+    cluster.edit_pipeline("[20%]", "[10%]").edit("codec.py", "first").push();
+
+    cluster.says("m-4/serve", "no change").resume("m-3/smoke").says("m-3/serve", "superseded");
+}

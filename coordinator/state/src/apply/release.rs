@@ -16,6 +16,7 @@ mod hold;
 mod migrate;
 mod policy;
 mod promote;
+mod required_approval;
 mod revision;
 mod rollback;
 mod rollback_target;

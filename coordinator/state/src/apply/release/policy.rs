@@ -6,6 +6,7 @@ use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, St
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
 
 use super::hold::Candidate;
+use super::required_approval::meets;
 use crate::entity::{
     GateDecision, GateVerdict, Objection, ObjectionKind, ReleaseOutcome, ReleaseSources,
     RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet, promoted_alias,
@@ -256,31 +257,6 @@ impl State {
         kinds
     }
 
-    /// Returns the approvals that a release of `run`, or a moved alias, needs for a deployment. Those
-    /// of runs on their way there count too, or naming such a run's model would go round them.
-    pub(super) fn required_approvals(
-        &self,
-        (project, name): (&ProjectName, &DeploymentName),
-        run: Option<&Run>,
-    ) -> Vec<RequiredApproval> {
-        // A whole run of the same pipeline shows what its file requires now.
-        let own_pipeline = run.filter(|run| !run.policy.is_partial).map(|run| &run.name.pipeline);
-        let runs = self.releasing_runs();
-        let others = runs.iter().filter(|other| {
-            other.project == *project && Some(&other.name.pipeline) != own_pipeline
-        });
-
-        let upcoming = others.flat_map(|other| {
-            let stages = other.deploy_stages().filter(|(_, deploy)| deploy.name == *name);
-            stages.filter_map(|(stage, _)| other.approval_before(stage))
-        });
-        upcoming
-            .chain(
-                self.deployment(project, name).and_then(|deployment| deployment.approval.clone()),
-            )
-            .collect()
-    }
-
     /// Returns the objection with which a gate waits instead of rejecting, if its commit goes back
     /// from the champion to the model of an earlier release.
     pub(super) fn restored_release(
@@ -395,15 +371,6 @@ fn compares_with(gate: &Gate, alias: &ModelRef) -> bool {
             .checks
             .values()
             .any(|check| check.margin.is_some() && check.on_fail == OnFail::Reject)
-}
-
-/// Returns whether a deploy stage has had the required approval, or its file has dropped it.
-pub(super) fn meets(run: &Run, stage: &Stage, required: &RequiredApproval) -> bool {
-    run.upstream(stage).into_iter().chain([stage]).any(|stage| {
-        let is_approving_stage =
-            (&run.name.pipeline, &stage.name) == (&required.pipeline, &required.stage);
-        is_approving_stage || stage.approval >= Some(required.role) && !run.is_turned_off(stage)
-    })
 }
 
 fn unapproved(deployment: &DeploymentName, required: &RequiredApproval) -> Objection {

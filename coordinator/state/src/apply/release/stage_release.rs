@@ -2,17 +2,41 @@
 
 use std::sync::Arc;
 
-use runyard_pipeline::{Stage, StageKind};
-use runyard_types::{DeploymentName, TaskKey};
+use runyard_pipeline::{Deploy, Stage, StageKind};
+use runyard_types::TaskKey;
 
-use super::policy::{Ruling, ServeCause, approver_role, meets};
+use super::policy::{Ruling, ServeCause, approver_role};
 use crate::entity::{
-    Objection, ObjectionKind, ReleaseOutcome, ReleaseSources, RevisionRelease, RevisionSpec, Run,
-    StageApproval, TaskState,
+    Objection, ObjectionKind, ReleaseKey, ReleaseOutcome, ReleaseSources, RevisionRelease,
+    RevisionSpec, Run, StageApproval, TaskState,
 };
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+
+/// A deploy stage, and the release that it has put forward.
+struct StageRelease<'a> {
+    run: &'a Run,
+    stage: &'a Stage,
+    deploy: &'a Deploy,
+    task: &'a TaskKey,
+    key: ReleaseKey,
+    has_gate: bool,
+    spec: RevisionSpec,
+    sources: Option<ReleaseSources>,
+}
+
+impl StageRelease<'_> {
+    fn revision_record(&self) -> RevisionRelease {
+        let Self { run, stage, deploy, key, sources, .. } = self;
+        RevisionRelease {
+            number: key.2,
+            origin: Some(Arc::new(run.origin())),
+            code: sources.as_ref().and_then(|sources| sources.servers.get(&deploy.name)?.code),
+            is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
+        }
+    }
+}
 
 impl State {
     pub(super) fn release_by_stage(
@@ -26,7 +50,6 @@ impl State {
         let Some(stage @ Stage { kind: StageKind::Deploy(deploy), .. }) = run.stage_of(task) else {
             return Err(CommandError::precondition(format!("{task} is not a deploy stage")));
         };
-        let names @ (project, name) = (&run.project, &deploy.name);
         let model =
             self.stage_model(&run, stage, &deploy.model).map_err(CommandError::precondition)?;
         if model.version.root != spec.model_root {
@@ -40,148 +63,110 @@ impl State {
             self.add_approver(Some(key.clone()), approver);
         }
 
-        let code = sources.as_ref().and_then(|sources| sources.servers.get(name)?.code);
-        let release = RevisionRelease {
-            number: key.2,
-            origin: Some(Arc::new(run.origin())),
-            code,
-            is_staging: !run.release_stages(&deploy.model, Some(stage)).is_empty(),
-        };
+        let has_gate = gate.is_some();
+        self.apply_ruling(
+            ctx,
+            StageRelease { run: &run, stage, deploy, task, key, has_gate, spec, sources },
+        )
+    }
 
-        let is_rolling = self.deployment(project, name).is_some_and(|it| it.rolling().is_some());
-        let unchanged = self.identical_serving_revision(names, &spec, code);
-        let cause = ServeCause::DeployStage { run: &run, stage, deploy, sources: sources.as_ref() };
-        match (self.may_serve(names, &spec, cause), unchanged) {
-            (Ruling::Allow, _) => {}
-            (Ruling::Refuse(reason), _) => {
-                self.transition_task(ctx, task, TaskState::Failed, &reason);
-                return Ok(CommandReply::Done);
+    fn apply_ruling(
+        &mut self,
+        ctx: &mut ApplyContext,
+        release: StageRelease<'_>,
+    ) -> Result<CommandReply, CommandError> {
+        let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
+        let names @ (project, name) = (&run.project, &deploy.name);
+        let is_rolling =
+            self.deployment(project, name).is_some_and(|deployment| deployment.rolling().is_some());
+        let unchanged =
+            self.identical_serving_revision(names, spec, release.revision_record().code);
+        let cause =
+            ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
+
+        match (self.may_serve(names, spec, cause), unchanged) {
+            (Ruling::Allow, Some(number)) if !self.may_confirm(&release, number) => {
+                self.record_required_approval(run, stage, name)?;
+                self.finish_unchanged(ctx, task, name, number)
             }
+            (Ruling::Allow, _) => self.serve_release(ctx, release, unchanged),
             (Ruling::Ask(objections), Some(number)) if !is_rolling => {
-                let is_older = objections
-                    .iter()
-                    .any(|objection| matches!(objection.kind, ObjectionKind::Older(_)));
-                if !is_older && (gate.is_some() || self.is_from_pipeline_of(&run, (name, number))) {
-                    self.confirm_revision(&run, (name, number), release, sources)?;
+                let mut kinds = objections.iter().map(|objection| &objection.kind);
+                let is_older = kinds.any(|kind| matches!(kind, ObjectionKind::Older(_)));
+                if !is_older && self.may_confirm(&release, number) {
+                    self.confirm_revision(release, number)?;
                 }
-                return self.finish_unchanged(ctx, task, name, number);
+                self.finish_unchanged(ctx, task, name, number)
             }
+            (Ruling::Ask(objections), _) => self.hold_stage(ctx, &release, objections),
             (Ruling::Skip(_), Some(number)) if !is_rolling => {
-                return self.finish_unchanged(ctx, task, name, number);
-            }
-            (Ruling::Ask(objections), _) => {
-                if objections
-                    .iter()
-                    .any(|objection| matches!(objection.kind, ObjectionKind::RolledBack(_)))
-                {
-                    self.withdraw_stage_move(ctx, &run, deploy);
-                }
-                return self.hold_stage(ctx, (&run, stage), task, objections);
+                self.finish_unchanged(ctx, task, name, number)
             }
             (Ruling::Skip(reason), _) => {
-                self.transition_task(
-                    ctx,
-                    task,
-                    TaskState::Skipped,
-                    &format!("superseded: {reason}"),
-                );
-                self.end_release(ctx, &key, ReleaseOutcome::Superseded(reason));
-                return Ok(CommandReply::Done);
+                let message = format!("superseded: {reason}");
+                self.transition_task(ctx, task, TaskState::Skipped, &message);
+                self.end_release(ctx, &release.key, ReleaseOutcome::Superseded(reason));
+                Ok(CommandReply::Done)
+            }
+            (Ruling::Refuse(reason), _) => {
+                self.transition_task(ctx, task, TaskState::Failed, &reason);
+                Ok(CommandReply::Done)
             }
         }
+    }
 
-        // A run that only finds another pipeline's release in place must not overtake the next one.
-        if let Some(number) = unchanged
-            && gate.is_none()
-            && !self.is_from_pipeline_of(&run, (name, number))
-        {
-            self.record_required_approval(&run, stage, name)?;
-            return self.finish_unchanged(ctx, task, name, number);
-        }
-
+    /// Starts a revision for a release that the policy allows, or confirms the `unchanged` one.
+    fn serve_release(
+        &mut self,
+        ctx: &mut ApplyContext,
+        release: StageRelease<'_>,
+        unchanged: Option<u32>,
+    ) -> Result<CommandReply, CommandError> {
+        let StageRelease { run, stage, deploy, task, .. } = release;
+        let names = (&run.project, &deploy.name);
         if self.supersede_rollout(ctx, names, &run.name.to_string())? {
             // That may have changed what the policy says. The leader proposes the stage again.
             return Ok(CommandReply::Done);
         }
+
         // A rollback or a failed attempt may have taken the gate's move back.
-        if let Some(release) = self.release(&key).cloned() {
-            self.add_pending_move(ctx, &run, &release);
+        if let Some(recorded) = self.release(&release.key).cloned() {
+            self.add_pending_move(ctx, run, &recorded);
         }
 
         let reply = if let Some(number) = unchanged {
-            self.confirm_revision(&run, (name, number), release, sources)?;
-            self.finish_unchanged(ctx, task, name, number)?
+            self.confirm_revision(release, number)?;
+            self.finish_unchanged(ctx, task, &deploy.name, number)?
         } else {
-            CommandReply::Revision(self.new_revision(
-                ctx,
-                names,
-                spec,
-                Some(task.clone()),
-                Some(release),
-            )?)
+            let (task, record) = (Some(task.clone()), Some(release.revision_record()));
+            CommandReply::Revision(self.new_revision(ctx, names, release.spec, task, record)?)
         };
 
-        self.record_required_approval(&run, stage, name)?;
+        self.record_required_approval(run, stage, &deploy.name)?;
         Ok(reply)
     }
 
-    /// Returns whether `run` is a whole run of the pipeline that deployed the revision.
-    fn is_from_pipeline_of(&self, run: &Run, (name, number): (&DeploymentName, u32)) -> bool {
-        let revision =
-            self.deployment(&run.project, name).and_then(|deployment| deployment.revision(number));
-        let origin = revision.and_then(|revision| revision.release.as_ref()?.origin.as_ref());
-        !run.policy.is_partial
-            && origin.is_none_or(|origin| origin.run.pipeline == run.name.pipeline)
-    }
+    /// Returns whether the release has a gate, or is a whole run of the pipeline that deployed the
+    /// revision. A run that only finds another one's release in place must not overtake the next.
+    fn may_confirm(&self, release: &StageRelease<'_>, number: u32) -> bool {
+        let StageRelease { run, deploy, has_gate, .. } = *release;
+        let deployment = self.deployment(&run.project, &deploy.name);
+        let origin = deployment
+            .and_then(|deployment| deployment.revision(number)?.release.as_ref()?.origin.as_ref());
 
-    /// Records the approval on the way to a deploy stage. Another pipeline can raise the
-    /// requirement, but not drop it.
-    pub(super) fn record_required_approval(
-        &mut self,
-        run: &Run,
-        stage: &Stage,
-        name: &DeploymentName,
-    ) -> Result<(), CommandError> {
-        let required = &mut self.deployment_mut(&run.project, name)?.approval;
-        let own = run.approval_before(stage);
-        if required.as_ref().is_none_or(|required| {
-            let is_owner = required.pipeline == run.name.pipeline;
-            is_owner && (!run.policy.is_partial || meets(run, stage, required))
-                || own.as_ref().is_some_and(|own| own.role > required.role)
-        }) {
-            *required = own;
-        }
-        Ok(())
-    }
-
-    /// Records an `approval:` that a deployment's own pipeline has gained, even if `run` never deploys.
-    pub(super) fn record_new_approvals(&mut self, run: &Run) {
-        for (stage, deploy) in run.deploy_stages() {
-            let is_new = self.deployment(&run.project, &deploy.name).is_some_and(|deployment| {
-                let mut deployers = deployment
-                    .current()
-                    .iter()
-                    .rev()
-                    .filter_map(|revision| revision.task.as_ref()?.run());
-                let last = deployers.find(|other| other.pipeline == run.name.pipeline);
-                deployment.approval.is_none()
-                    && last.is_some_and(|last| last.number < run.name.number)
-            });
-            if is_new && let Ok(deployment) = self.deployment_mut(&run.project, &deploy.name) {
-                deployment.approval = run.approval_before(stage);
-            }
-        }
+        let is_own = origin.is_none_or(|origin| origin.run.pipeline == run.name.pipeline);
+        has_gate || is_own && !run.policy.is_partial
     }
 
     /// Records that a newer run wants just what the revision serves, so that no run between the two
     /// replaces it. A revision from before state version 5 gets its sources this way.
     fn confirm_revision(
         &mut self,
-        run: &Run,
-        (name, number): (&DeploymentName, u32),
-        newer: RevisionRelease,
-        sources: Option<ReleaseSources>,
+        confirming: StageRelease<'_>,
+        number: u32,
     ) -> Result<(), CommandError> {
+        let newer = confirming.revision_record();
+        let StageRelease { run, deploy: Deploy { name, .. }, sources, .. } = confirming;
         let revision = self.deployment(&run.project, name).and_then(|it| it.revision(number));
         let key = revision.and_then(|revision| revision.release_key(&run.project));
         let release = key.and_then(|key| self.release_mut(&key));
@@ -203,10 +188,15 @@ impl State {
     fn hold_stage(
         &mut self,
         ctx: &mut ApplyContext,
-        (run, stage): (&Run, &Stage),
-        task: &TaskKey,
+        release: &StageRelease<'_>,
         mut objections: Vec<Objection>,
     ) -> Result<CommandReply, CommandError> {
+        let StageRelease { run, stage, deploy, task, .. } = *release;
+        if objections.iter().any(|objection| matches!(objection.kind, ObjectionKind::RolledBack(_)))
+        {
+            self.withdraw_stage_move(ctx, run, deploy);
+        }
+
         // The request replaces the last one, so it repeats what that one's approver had accepted.
         objections.extend_from_slice(run.approved_objections(stage));
         let role = approver_role(&objections);
