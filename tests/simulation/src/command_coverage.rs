@@ -8,9 +8,10 @@ use serde::Deserialize as _;
 use serde::de::value::StrDeserializer;
 
 /// The commands that no history generates, with the reason. docs/design/testing.md has this table too.
-pub const NOT_GENERATED: [(&[&str], &str); 6] = [
+pub const NOT_GENERATED: [(&[&str], &str); 7] = [
     (&["AddReferenceTask"], "Verdicts are drawn at random, so no gate evaluates the champion"),
     (&["RemoveNode"], "The checks assume five fixed hosts, which cannot join again"),
+    (&["LoseCheckpoint"], "The simulated store never loses a checkpoint that it has verified"),
     (&["HaltPeer"], "A coordinator that diverges fails the history"),
     (
         &["BeginUpgrade", "SteerUpgrade", "StepUpgrade"],

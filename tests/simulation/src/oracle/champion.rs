@@ -250,6 +250,7 @@ impl Claim {
             }
             Claimant::Unknown => None,
             Claimant::Run(holder) if !ledger.is_older(seen, run, holder)? => Some(true),
+            Claimant::Run(holder) if ledger.is_in_age_cycle(seen, run, holder) => None,
             Claimant::Run(holder) => (!ledger.was_asked_for(run, holder)).then_some(false),
         }
     }

@@ -44,7 +44,7 @@ pub(super) struct RunRecord {
     pub(super) approved: BTreeSet<String>,
     /// Whether a person has approved it despite an objection.
     pub(super) was_allowed: bool,
-    /// Whether it has ever stopped short of production.
+    /// Whether it has ever stopped short of production, or its model was rolled back there.
     has_stopped: bool,
 }
 
@@ -115,6 +115,17 @@ impl Ledger {
                 self.revisions.remove(&key).unwrap_or_else(|| self.new_record(seen, *change));
             record.has_served |= change.new.state == RevisionState::Serving;
             self.revisions.insert(key, record);
+        }
+
+        for change in &seen.revisions {
+            let Some(old) = change.old_deployment else { continue };
+            if old.name.as_str() != PRODUCTION || !seen.is_rolled_back(*change) {
+                continue;
+            }
+            let weights = Some(change.new.spec.model_root);
+            for run in self.runs.values_mut().filter(|run| run.weights == weights) {
+                run.has_stopped = true;
+            }
         }
 
         if let Some((run, deployment, revision)) = seen.confirmed() {
@@ -189,6 +200,21 @@ impl Ledger {
             (Some((own, theirs)), _) if seen.repository.is_ancestor(theirs, own) => false,
             (_, Some(((own, _), (theirs, _)))) if own != theirs => own < theirs,
             _ => run.submitted_at < other.submitted_at,
+        })
+    }
+
+    /// Returns whether a third release is newer than `newer` and yet older than `run`. Ancestry,
+    /// data and submission together are not a transitive order.
+    pub(super) fn is_in_age_cycle(
+        &self,
+        seen: &Observation<'_>,
+        run: &RunName,
+        newer: &RunName,
+    ) -> bool {
+        self.runs.iter().any(|(name, third)| {
+            third.passed_at.is_some()
+                && self.is_older(seen, newer, name) == Some(true)
+                && self.is_older(seen, name, run) == Some(true)
         })
     }
 
