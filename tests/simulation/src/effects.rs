@@ -211,8 +211,11 @@ impl World {
                 "{key} runs on {name} though a tombstone names it, beyond its grace"
             ));
         }
-        for key in &wishes.stopped {
-            invariants::check_stopped(state, &self.history.given_up, name, key)?;
+        // A recovery may have lost the tombstones that an earlier cluster generation sent.
+        if seen.generation >= self.anew {
+            for key in &wishes.stopped {
+                invariants::check_stopped(state, &self.history.given_up, name, key)?;
+            }
         }
         for (ms, local) in wishes.later {
             self.after(ms, SimEvent::Local(name.clone(), life, local));

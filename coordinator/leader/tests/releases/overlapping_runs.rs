@@ -172,3 +172,21 @@ fn rolled_back_release_that_is_still_on_staging_blocks_no_older_commit() {
 
     cluster.run_commit(1, |_| {}).has_live(4);
 }
+
+#[test]
+fn alias_that_moves_under_a_waiting_stage_does_not_mix_up_the_sources_of_two_models() {
+    let mut cluster = Cluster::live();
+    cluster.require_approval().train("b").approve("m-2/serve");
+    let sources_of_version_2 = |cluster: &Cluster| {
+        let model = cluster.model();
+        let sources =
+            cluster.env.state.known_sources(&model.project, &model.name, model.versions[1].root);
+        sources.expect("sources").model.clone()
+    };
+    let before = sources_of_version_2(&cluster);
+
+    cluster.edit("codec.py", "faster").ship("m@champion").override_champion(1);
+    cluster.approve("ship-1/serve").says("ship-1/serve", "has moved");
+
+    assert_eq!(sources_of_version_2(&cluster), before);
+}

@@ -116,13 +116,18 @@ impl State {
         version: &ModelVersion,
         sources: Option<ReleaseSources>,
     ) -> ReleaseKey {
-        let open = self.open_release(run, model, gate.map(|gate| &gate.name)).cloned();
-        let mut release = open.unwrap_or_else(|| Release {
+        let new = Release {
             run: Some(run.name.clone()),
             commit: run.git.commit.clone(),
             outcome: ReleaseOutcome::Open,
             ..self.next_release(&run.project, model.clone(), version, run.owner())
-        });
+        };
+        let mut release = match self.open_release(run, model, gate.map(|gate| &gate.name)) {
+            Some(open) if open.root == version.root => open.clone(),
+            // The alias has moved while the stage waited. The sources are those of another model.
+            Some(open) => Release { number: open.number, ..new },
+            None => new,
+        };
 
         let stages = run.release_stages(model, gate);
         release.deployments.extend(stages.iter().map(|(_, deploy)| deploy.name.clone()));
