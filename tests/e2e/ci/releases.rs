@@ -51,8 +51,9 @@ fn rollback_holds_through_collection_and_a_restart_until_the_fix_is_pushed() {
     }
     let mut cluster = Cluster::builder(env!("CARGO_BIN_EXE_runyard")).agents(1).gateway().start();
     let repo = GitRepo::new(&cluster, "app");
-    let files =
-        [("runyard.yaml", PIPELINE), ("train.py", TRAIN), ("eval.sh", EVAL), ("layers.py", "")];
+    let files = [("runyard.yaml", PIPELINE), ("eval.sh", EVAL), ("layers.py", "")];
+    let script = [b"# coding: latin-1\n# caf\xe9\r\n", TRAIN.as_bytes()].concat();
+    fs_err::write(repo.work.join("train.py"), script).expect("a script");
     let good_commit = repo.commit("first", &files);
     repo.push("main");
     ended(&cluster, &repo.add(&cluster, &[]).run(), "succeeded");

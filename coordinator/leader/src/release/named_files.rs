@@ -149,7 +149,11 @@ impl FileSearch<'_> {
 
 /// Returns the lines of `text` without their comments.
 fn code_lines(text: &str) -> impl Iterator<Item = &str> {
-    let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
+    let lines = text
+        .split(['\n', '\r'])
+        .map(str::trim)
+        .filter(|line| !line.is_empty())
+        .filter(|line| !line.starts_with('#'));
     lines.map(|line| line.split(" #").next().unwrap_or_default())
 }
 
@@ -204,7 +208,7 @@ mod tests {
         ("limits.json", "{}"),
         ("train.py", "from shared import (\n    text,\n)\n"),
         ("continued.py", "from shared import other, \\\n    text\n"),
-        ("windows.py", "\u{feff}import shared.text\r\n"),
+        ("windows.py", "\u{feff}import os\rimport shared.text\r\n"),
         ("run.sh", "# python app/serve.py\npython train.py\n"),
         ("src/tool/__main__.py", ""),
         ("conf/big.yaml", "base: common.yaml\n"),

@@ -18,7 +18,7 @@ pub trait CodeSnapshots {
     fn reader<'a>(&'a self, project: &'a ProjectName, root: Digest) -> SnapshotReader<'a>;
 }
 
-/// Returns the text of a snapshot's file, or `None` if it is too large or not text.
+/// Returns the text of a snapshot's file, or `None` if it is too large.
 pub type SnapshotReader<'a> = Box<dyn Fn(&str) -> Option<String> + 'a>;
 
 /// Stands in for the store where no snapshot can be read.
@@ -45,7 +45,8 @@ impl CodeSnapshots for BlobStore {
         Box::new(move |path| {
             let (source, path) = (self.source(project), RelPath::parse(path).ok()?);
             let bytes = tree.as_ref()?.read(&source, &path, SOURCE_BYTES_MAX).ok()??;
-            String::from_utf8(bytes).ok()
+            // A script in a legacy encoding still has its imports in ASCII.
+            Some(String::from_utf8_lossy(&bytes).into_owned())
         })
     }
 }
