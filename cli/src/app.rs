@@ -172,5 +172,4 @@ mod examples_tests;
 #[path = "app_reference_tests.rs"]
 mod reference_tests;
 #[cfg(test)]
-#[path = "app_tests.rs"]
 mod tests;

@@ -238,5 +238,4 @@ pub fn split_addresses(text: &str) -> Result<Vec<String>> {
 }
 
 #[cfg(test)]
-#[path = "connection_tests.rs"]
 mod tests;

@@ -456,5 +456,4 @@ fn word_value(word: &str) -> PyValue {
 }
 
 #[cfg(test)]
-#[path = "python_tests.rs"]
 mod tests;

@@ -215,5 +215,4 @@ fn keep_extremes(values: &mut Vec<(String, f64)>) {
 }
 
 #[cfg(test)]
-#[path = "run_values_tests.rs"]
 mod tests;

@@ -176,5 +176,4 @@ pub fn firing(schedule: &Schedule, handled_ms: u64, now_ms: u64) -> Option<Firin
 }
 
 #[cfg(test)]
-#[path = "triggers_tests.rs"]
 mod tests;

@@ -194,5 +194,4 @@ impl<T: Clone + Default> TailScreen<T> {
 }
 
 #[cfg(test)]
-#[path = "redraws_tests.rs"]
 mod tests;

@@ -1,10 +1,10 @@
 //! Measures the time and memory that a check takes:
 //! `cargo run --release --example long -p runyard-linearizability -- [SECONDS [CALLS_PER_SECOND [CLIENTS]]]`.
 
-#[path = "../tests/linearizability/dice/mod.rs"]
+#[path = "../tests/linearizability/dice.rs"]
 #[expect(dead_code, reason = "tests use the rest")]
 mod dice;
-#[path = "../tests/linearizability/workload/mod.rs"]
+#[path = "../tests/linearizability/workload.rs"]
 mod workload;
 
 use std::time::Instant;

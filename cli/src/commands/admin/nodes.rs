@@ -500,5 +500,4 @@ fn gpus(devices: &[v1::Device]) -> String {
 }
 
 #[cfg(test)]
-#[path = "nodes_tests.rs"]
 mod tests;

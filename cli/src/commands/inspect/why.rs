@@ -285,5 +285,4 @@ fn describe_holder(holder: &v1::ResourceHolder) -> String {
 }
 
 #[cfg(test)]
-#[path = "why_tests.rs"]
 mod tests;

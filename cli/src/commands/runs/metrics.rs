@@ -267,5 +267,4 @@ impl Printable for DeviceMetricsView {
 }
 
 #[cfg(test)]
-#[path = "metrics_tests.rs"]
 mod tests;

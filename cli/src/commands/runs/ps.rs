@@ -158,5 +158,4 @@ fn reason(run: &v1::Run) -> String {
 }
 
 #[cfg(test)]
-#[path = "ps_tests.rs"]
 mod tests;

@@ -182,5 +182,4 @@ fn resource_share(own: ResourceShare, all: ResourceShare) -> v1::ResourceShare {
 }
 
 #[cfg(test)]
-#[path = "queue_tests.rs"]
 mod tests;

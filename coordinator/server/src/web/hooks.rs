@@ -135,5 +135,4 @@ impl WebhookLimits {
 }
 
 #[cfg(test)]
-#[path = "hooks_tests.rs"]
 mod tests;

@@ -339,5 +339,4 @@ impl Printable for RunView {
 }
 
 #[cfg(test)]
-#[path = "run_view_tests.rs"]
 mod tests;

@@ -346,5 +346,4 @@ impl Printable for FleetSnapshot {
 }
 
 #[cfg(test)]
-#[path = "fleet_tests.rs"]
 mod tests;

@@ -177,5 +177,4 @@ fn build_sarif_report(name: &str, found: &[Diagnostic]) -> Value {
 }
 
 #[cfg(test)]
-#[path = "diagnostics_tests.rs"]
 mod tests;

@@ -260,5 +260,4 @@ fn label(worker: &str) -> String {
 }
 
 #[cfg(test)]
-#[path = "lines_tests.rs"]
 mod tests;

@@ -243,5 +243,4 @@ impl Printable for RunReport {
 }
 
 #[cfg(test)]
-#[path = "report_tests.rs"]
 mod tests;

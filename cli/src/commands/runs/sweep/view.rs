@@ -247,5 +247,4 @@ pub(super) fn gpu_hours(ms: u64) -> String {
 }
 
 #[cfg(test)]
-#[path = "view_tests.rs"]
 mod tests;

@@ -295,5 +295,4 @@ fn differing<'a, 'k>(
 }
 
 #[cfg(test)]
-#[path = "tracker_tests.rs"]
 mod tests;

@@ -1,0 +1,60 @@
+//! Starts a worker's ranks through Accelerate, DeepSpeed or Open MPI.
+//!
+//! The Python program in this directory does the work. It runs inside the worker, where the
+//! launcher and its configuration are, and where a container has no `runyard` binary.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use runyard_proto::agent::WorkerSpec;
+use runyard_runtime::LAUNCHER_MARK;
+use runyard_runtime::workspace::Workspace;
+
+use super::ranks::{default_threads, processes};
+use super::shell_words::shell_script;
+
+const MODULES: [(&str, &str); 6] = [
+    ("__main__.py", include_str!("launcher/__main__.py")),
+    ("launch_accelerate.py", include_str!("launcher/launch_accelerate.py")),
+    ("launch_deepspeed.py", include_str!("launcher/launch_deepspeed.py")),
+    ("launch_mpi.py", include_str!("launcher/launch_mpi.py")),
+    ("local_ranks.py", include_str!("launcher/local_ranks.py")),
+    ("mpi_handover.py", include_str!("launcher/mpi_handover.py")),
+];
+
+/// Runs the program `$1` for the launcher `$2` with the stage's Python.
+const RUN_PROGRAM: &str = r#"
+for python in python3 python; do
+  command -v "$python" >/dev/null && exec "$python" -B "$@"
+done
+echo "runyard: \`launch: $2\` needs python3, which was not found (PATH=$PATH); set \`python:\`, or use an \`image:\` that includes it" >&2
+exit 127
+"#;
+
+/// Writes the program into the workspace.
+pub(super) fn install(space: &Workspace) -> io::Result<()> {
+    let directory = program_directory(space);
+    fs_err::create_dir_all(&directory)?;
+    MODULES.iter().try_for_each(|(name, text)| fs_err::write(directory.join(name), text))
+}
+
+/// Returns the command line that runs `rank` once per device through the worker's launcher.
+pub(super) fn wrap(
+    spec: &WorkerSpec,
+    space: &Workspace,
+    save_marker: &Path,
+    rank: Vec<OsString>,
+) -> Vec<OsString> {
+    // Accelerate would give even a single rank only one thread.
+    let sets_threads = processes(spec) > 1 || spec.launcher == "accelerate";
+    let threads = if sets_threads { default_threads(spec) } else { String::new() };
+    let script = format!("{threads}\nexport {LAUNCHER_MARK}{RUN_PROGRAM}");
+    let own: [OsString; 3] =
+        [program_directory(space).into(), spec.launcher.as_str().into(), save_marker.into()];
+    shell_script(&script, own.into_iter().chain(rank))
+}
+
+fn program_directory(space: &Workspace) -> PathBuf {
+    space.script().with_file_name("launcher")
+}

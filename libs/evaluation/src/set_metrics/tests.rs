@@ -1,0 +1,107 @@
+//! Tests of the set metrics, and the predictions that they share.
+
+mod error_rows;
+mod inputs;
+mod reference;
+mod uncertainty;
+
+use std::collections::BTreeMap;
+
+use runyard_types::SetMetric;
+use serde::Deserialize;
+
+use super::{SetMetricError, SetScore, score};
+use crate::results::{Labels, Predictions};
+use crate::stats::test_random::Random;
+
+/// One model's results with one row per example, and scikit-learn's values for them.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+struct Case {
+    name: String,
+    classes: Vec<String>,
+    multi_label: bool,
+    truth: Vec<Vec<u32>>,
+    predicted: Vec<Vec<u32>>,
+    scores: Vec<(u32, Vec<f64>)>,
+    numbers: Option<(Vec<f64>, Vec<f64>)>,
+    error_rows: Vec<usize>,
+    weights: Vec<f64>,
+    values: BTreeMap<String, f64>,
+    weighted_values: BTreeMap<String, f64>,
+}
+
+impl Case {
+    /// Returns a case with one character per row, which is a class's index and its name.
+    fn of(truth: &str, predicted: &str) -> Self {
+        let rows = |text: &str| text.bytes().map(|digit| vec![u32::from(digit - b'0')]).collect();
+        let last = truth.chars().chain(predicted.chars()).fold('1', char::max);
+        let classes = ('0'..=last).map(String::from).collect();
+        Self { classes, truth: rows(truth), predicted: rows(predicted), ..Self::default() }
+    }
+
+    /// Returns a case with scores for the class 1.
+    fn scored(truth: &str, scores: &[f64]) -> Self {
+        Self { scores: vec![(1, scores.to_vec())], ..Self::of(truth, "") }
+    }
+
+    fn numeric(truth: &[f64], predicted: &[f64]) -> Self {
+        Self { numbers: Some((truth.to_vec(), predicted.to_vec())), ..Self::default() }
+    }
+
+    fn predictions(&self) -> Predictions {
+        let count = self.numbers.as_ref().map_or(self.truth.len(), |(truth, _)| truth.len());
+        let labels = |rows: &[Vec<u32>]| {
+            let mut labels = Labels::default();
+            rows.iter().for_each(|row| labels.push(Some(row)));
+            (!rows.is_empty()).then_some(labels)
+        };
+        Predictions {
+            starts: (0..=count as u32).collect(),
+            errors: (0..count).map(|row| self.error_rows.contains(&row)).collect(),
+            classes: self.classes.clone(),
+            multi_label: self.multi_label,
+            truth: labels(&self.truth),
+            predicted: labels(&self.predicted),
+            scores: self.scores.clone(),
+            numbers: self.numbers.clone(),
+        }
+    }
+
+    fn score(&self, name: &str) -> Result<SetScore, SetMetricError> {
+        score_all(name, &self.predictions(), None)
+    }
+
+    #[track_caller]
+    fn value(&self, name: &str) -> f64 {
+        self.score(name).expect("a value").value
+    }
+}
+
+fn reference_cases() -> Vec<Case> {
+    #[derive(Deserialize)]
+    struct File {
+        cases: Vec<Case>,
+    }
+    let text = include_str!("../../tests/reference/set_metrics.json");
+    serde_json::from_str::<File>(text).expect("json").cases
+}
+
+fn metric(name: &str) -> SetMetric {
+    SetMetric::parse(name).expect("a set metric")
+}
+
+fn score_all(
+    name: &str,
+    predictions: &Predictions,
+    weights: Option<&[f64]>,
+) -> Result<SetScore, SetMetricError> {
+    let examples: Vec<usize> = (0..predictions.starts.len() - 1).collect();
+    score(&metric(name), predictions, &examples, weights)
+}
+
+#[track_caller]
+fn assert_close(got: f64, expected: f64, tolerance: f64, what: &str) {
+    let error = (got - expected).abs();
+    assert!(error <= tolerance * expected.abs().max(1.0), "{what}: {got}, not {expected}");
+}
