@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use runyard_blobs::store::{BlobLocation, StoreFiles};
 use runyard_datadir::blob_dir::parse_location;
-use runyard_support::replace;
+use runyard_support::write_atomically;
 
 use crate::error::BackupError;
 use crate::format::BackupReader;
@@ -128,7 +128,9 @@ impl BackupDir {
             fs_err::File::open(top)?.sync_all()?;
         }
         let aside = folder.join(format!("{ASIDE}{name}.{}", ulid::Ulid::generate()));
-        replace(&folder.join(name), &aside, |file| fill(&mut io::BufWriter::new(file)))
+        write_atomically(&folder.join(name), &aside, 0o600, |file| {
+            fill(&mut io::BufWriter::new(file))
+        })
     }
 
     /// Removes the files of interrupted writes, if `is_abandoned` accepts the backup's name.

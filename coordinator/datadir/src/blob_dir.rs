@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use runyard_blobs::StoreError;
 use runyard_blobs::store::{BlobLocation, StoreFiles};
 use runyard_state::State;
-use runyard_support::{error_chain, replace};
+use runyard_support::{error_chain, write_atomically};
 use serde::{Deserialize, Serialize};
 
 use crate::directory;
@@ -120,7 +120,7 @@ fn write_prepared(home: &Path, setting: &BlobDirSetting) -> Result<(), InitError
     // Serialization fails if the path is not valid UTF-8.
     let text = serde_json::to_string(setting)
         .map_err(|error| InitError::io(&setting.dir)(error.into()))?;
-    replace(&path, &path.with_extension("tmp"), |file| writeln!(file, "{text}"))
+    write_atomically(&path, &path.with_extension("tmp"), 0o600, |file| writeln!(file, "{text}"))
         .map_err(InitError::io(&path))
 }
 

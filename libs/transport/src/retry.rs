@@ -67,11 +67,20 @@ impl Default for Backoff {
 }
 
 impl Backoff {
+    /// Returns a policy without a time budget, for callers that decide themselves when to give up.
+    pub const fn new(base: Duration, max: Duration) -> Self {
+        Self { base, max, budget: Duration::MAX }
+    }
+
+    /// Returns the delay after attempt number `attempt`, counted from 0, without jitter.
+    pub fn ceiling(&self, attempt: u32) -> Duration {
+        self.base.saturating_mul(2_u32.saturating_pow(attempt)).min(self.max)
+    }
+
     /// Returns the delay after attempt number `attempt`, counted from 0. `unit` is uniform in
     /// `[0, 1)`.
     pub fn delay(&self, attempt: u32, unit: f64) -> Duration {
-        let doubled = self.base.saturating_mul(2_u32.saturating_pow(attempt.min(31)));
-        doubled.min(self.max).mul_f64(0.5 + 0.5 * unit.clamp(0.0, 1.0))
+        self.ceiling(attempt).mul_f64(0.5 + 0.5 * unit.clamp(0.0, 1.0))
     }
 
     /// Returns a random delay after attempt number `attempt`, counted from 0. If the server `asked`
@@ -160,7 +169,7 @@ where
     F: FnMut() -> Fut,
     Fut: Future<Output = Result<T, Status>>,
 {
-    let end = Instant::now() + backoff.budget;
+    let started = Instant::now();
     let mut attempt = 0;
     loop {
         let status = match call().await {
@@ -171,7 +180,7 @@ where
             return Err(status);
         };
         let delay = backoff.draw(attempt, after);
-        if Instant::now() + delay > end {
+        if started.elapsed() + delay > backoff.budget {
             return Err(status);
         }
         tracing::debug!(attempt, code = ?status.code(), ?delay, "request failed; retrying");

@@ -1,6 +1,8 @@
 //! Helpers through which all tasks are spawned. Each task gets a name, a tracing span and defined
 //! behaviour on failure.
 
+mod blocking;
+
 use std::fmt::Display;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, resume_unwind};
@@ -8,6 +10,8 @@ use std::panic::{AssertUnwindSafe, resume_unwind};
 use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tracing::Instrument;
+
+pub use self::blocking::{BlockingError, BlockingTask, blocking};
 
 /// Exit status of a process whose essential task has failed (`EX_SOFTWARE` in `sysexits.h`).
 pub const EXIT_TASK_FAILED: i32 = 70;

@@ -8,7 +8,7 @@ use runyard_pki::identity::ClusterIdentity;
 use runyard_replication::ReplicatedState;
 use runyard_state::entity::{ClusterSettings, ReleaseVersion};
 use runyard_state::{Command, STATE_VERSION, SetSettings, SetVersion, State};
-use runyard_support::{VERSION, replace};
+use runyard_support::{VERSION, write_atomically};
 use tonic::Status;
 
 use crate::grpc_status::status;
@@ -53,7 +53,7 @@ pub(crate) fn pre_upgrade_backup(
             "runyard version changed; saved a backup of the previous state"
         );
     }
-    replace(&ran, &ran.with_extension("new"), |file| {
+    write_atomically(&ran, &ran.with_extension("new"), 0o600, |file| {
         std::io::Write::write_all(file, VERSION.as_bytes())
     })
     .map_err(PreUpgradeBackupError)
@@ -68,7 +68,7 @@ fn save(
     fs_err::create_dir_all(folder)?;
     let path = folder.join(format!("before-{VERSION}.backup"));
     let view = replicated.local_view();
-    replace(&path, &path.with_extension("new"), |file| {
+    write_atomically(&path, &path.with_extension("new"), 0o600, |file| {
         let out = std::io::BufWriter::new(file);
         runyard_backup::write(store, group, &view, replicated.age_ms(), out)
     })?;

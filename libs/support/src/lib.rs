@@ -1,4 +1,4 @@
-//! Small helpers that several coordinator crates share: the wall clock, atomic file writes, text formatting and the version.
+//! Small helpers that the coordinator, the agent and the CLI share: the wall clock, atomic file writes, text formatting and the version.
 
 mod atomic_file;
 mod clock;
@@ -7,7 +7,7 @@ mod text;
 mod time_format;
 mod version;
 
-pub use atomic_file::replace;
+pub use atomic_file::write_atomically;
 pub use clock::wall_ms;
 pub use error_chain::error_chain;
 pub use text::shortened;
