@@ -23,7 +23,7 @@ pub enum BlobLifetime<'a> {
 
 /// A version that a run made or promoted.
 #[derive(Debug, Clone)]
-struct MadeVersion {
+struct ProducedVersion {
     /// Such as `model digits@3`.
     label: String,
     /// The task that produced the version, or its gate.
@@ -35,19 +35,20 @@ struct MadeVersion {
 pub struct RetentionRules {
     project: ProjectName,
     retention: ClusterRetention,
-    made: BTreeMap<RunName, Vec<MadeVersion>>,
+    versions_by_run: BTreeMap<RunName, Vec<ProducedVersion>>,
 }
 
 impl RetentionRules {
     /// Collects the rules. Takes time in proportion to the project's versions.
     pub fn new(state: &State, project: &ProjectName) -> Self {
-        let mut made: BTreeMap<RunName, Vec<MadeVersion>> = BTreeMap::new();
+        let mut versions_by_run: BTreeMap<RunName, Vec<ProducedVersion>> = BTreeMap::new();
         let mut add = |label: String, task: &Option<TaskKey>| {
             if let Some((task, run)) = task.as_ref().and_then(|task| Some((task, task.run()?))) {
-                let version = MadeVersion { label, task: task.clone() };
-                made.entry(run.clone()).or_default().push(version);
+                let version = ProducedVersion { label, task: task.clone() };
+                versions_by_run.entry(run.clone()).or_default().push(version);
             }
         };
+
         for model in state.models.values().filter(|model| model.project == *project) {
             for version in &model.versions {
                 // The gate may be in a later run, which produced the same content again.
@@ -61,7 +62,8 @@ impl RetentionRules {
                 add(format!("dataset {}@{}", dataset.name, version.number), &version.task);
             }
         }
-        Self { project: project.clone(), retention: state.retention.clone(), made }
+
+        Self { project: project.clone(), retention: state.retention.clone(), versions_by_run }
     }
 
     pub fn project(&self) -> &ProjectName {
@@ -70,7 +72,7 @@ impl RetentionRules {
 
     /// Names a version that `run` made or promoted and that still exists, such as `model digits@3`.
     pub fn version_made_by(&self, run: &RunName) -> Option<&str> {
-        self.made.get(run)?.first().map(|version| version.label.as_str())
+        self.versions_by_run.get(run)?.first().map(|version| version.label.as_str())
     }
 
     /// Returns the lifetime of the data of work that ended at `ended`, if it has ended.
@@ -83,8 +85,12 @@ impl RetentionRules {
         if self.retention.has_expired(&self.project, data, ended) {
             return BlobLifetime::Expired(data);
         }
+
         let period = self.retention.period(&self.project, data).duration();
-        BlobLifetime::Retained(data, period.map(|it| TimestampMs(ended.0.saturating_add(it.0))))
+        BlobLifetime::Retained(
+            data,
+            period.map(|period| TimestampMs(ended.0.saturating_add(period.0))),
+        )
     }
 
     /// Returns the lifetime of an attempt's logs and metrics. `run` is `None` for a replica.
@@ -93,29 +99,34 @@ impl RetentionRules {
         run: Option<&Run>,
         attempt: &Attempt,
     ) -> BlobLifetime<'static> {
-        match has_log_expired(&self.retention, &self.project, run, attempt) {
-            true => BlobLifetime::Expired(RetainedData::Logs),
-            false => self.lifetime(RetainedData::Logs, run.map_or(attempt.ended_at, ended_at)),
+        if has_log_expired(&self.retention, &self.project, run, attempt) {
+            BlobLifetime::Expired(RetainedData::Logs)
+        } else {
+            self.lifetime(RetainedData::Logs, run.map_or(attempt.ended_at, ended_at))
         }
     }
 
     /// Applies the rules to one run.
     pub fn for_run<'a>(&'a self, run: &'a Run) -> RunRetention<'a> {
-        let made = self.made.get(&run.name).map_or(&[][..], Vec::as_slice);
+        let versions = self.versions_by_run.get(&run.name).map_or(&[][..], Vec::as_slice);
         let mut upstream = BTreeMap::new();
-        for version in made {
-            let mut open: Vec<&StageName> = stage_of(&version.task).into_iter().collect();
+        for version in versions {
+            let mut to_visit: Vec<&StageName> = stage_of(&version.task).into_iter().collect();
             let mut seen = BTreeSet::new();
-            while let Some(name) = open.pop() {
+            while let Some(name) = to_visit.pop() {
                 if seen.insert(name) {
                     upstream.entry(name).or_insert(version.label.as_str());
-                    open.extend(
-                        run.pipeline.stage(name.as_str()).into_iter().flat_map(|it| &it.needs),
+                    to_visit.extend(
+                        run.pipeline
+                            .stage(name.as_str())
+                            .into_iter()
+                            .flat_map(|stage| &stage.needs),
                     );
                 }
             }
         }
-        RunRetention { rules: self, run, made, upstream }
+
+        RunRetention { rules: self, run, versions, upstream }
     }
 }
 
@@ -124,30 +135,33 @@ impl RetentionRules {
 pub struct RunRetention<'a> {
     pub(crate) rules: &'a RetentionRules,
     pub(crate) run: &'a Run,
-    made: &'a [MadeVersion],
+    versions: &'a [ProducedVersion],
     /// The stages that made or judged a version, and all that they need, each with that version.
     upstream: BTreeMap<&'a StageName, &'a str>,
 }
 
 impl<'a> RunRetention<'a> {
     /// Returns the lifetime of data that no version needs.
-    pub(crate) fn ordinary(&self, data: RetainedData) -> BlobLifetime<'a> {
+    pub(crate) fn lifetime_by_retention(&self, data: RetainedData) -> BlobLifetime<'a> {
         self.rules.lifetime(data, ended_at(self.run))
     }
 
-    fn unless_needed(&self, version: Option<&'a str>) -> BlobLifetime<'a> {
-        version.map_or_else(|| self.ordinary(RetainedData::Outputs), BlobLifetime::WithVersion)
+    fn with_version_or_retained(&self, version: Option<&'a str>) -> BlobLifetime<'a> {
+        version.map_or_else(
+            || self.lifetime_by_retention(RetainedData::Outputs),
+            BlobLifetime::WithVersion,
+        )
     }
 
     /// Returns the lifetime of the run's code and `file:` inputs.
     pub fn code(&self) -> BlobLifetime<'a> {
-        self.unless_needed(self.made.first().map(|version| version.label.as_str()))
+        self.with_version_or_retained(self.versions.first().map(|version| version.label.as_str()))
     }
 
     /// Returns the lifetime of a task's inputs. A reference task counts as its evaluation stage.
     pub(crate) fn inputs(&self, task: &Task) -> BlobLifetime<'a> {
         let stage = task.stage.as_ref().or_else(|| stage_of(&task.key));
-        self.unless_needed(stage.and_then(|stage| self.upstream.get(stage).copied()))
+        self.with_version_or_retained(stage.and_then(|stage| self.upstream.get(stage).copied()))
     }
 
     /// Returns the lifetime of a task's outputs. A sweep has many trials, so a version keeps only the
@@ -156,8 +170,8 @@ impl<'a> RunRetention<'a> {
         if task.trial().is_none() {
             return self.inputs(task);
         }
-        let made = self.made.iter().find(|version| version.task == task.key);
-        self.unless_needed(made.map(|version| version.label.as_str()))
+        let produced = self.versions.iter().find(|version| version.task == task.key);
+        self.with_version_or_retained(produced.map(|version| version.label.as_str()))
     }
 }
 
@@ -169,7 +183,7 @@ fn stage_of(task: &TaskKey) -> Option<&StageName> {
 }
 
 fn ended_at(run: &Run) -> Option<TimestampMs> {
-    run.ended_at.filter(|_| run.state.is_final())
+    if run.state.is_final() { run.ended_at } else { None }
 }
 
 fn has_log_expired(

@@ -28,11 +28,18 @@ impl<'a> BlobRef<'a> {
         kind: StorageKind,
         digest: Digest,
     ) -> Self {
-        let (shape, part, lifetime) = (BlobKind::Tree, BlobPart::Content, BlobLifetime::WithOwner);
-        Self { project, digest, shape, owner, part, kind, lifetime }
+        Self {
+            project,
+            digest,
+            shape: BlobKind::Tree,
+            owner,
+            part: BlobPart::Content,
+            kind,
+            lifetime: BlobLifetime::WithOwner,
+        }
     }
 
-    pub(crate) fn lasting(self, lifetime: BlobLifetime<'a>) -> Self {
+    pub(crate) fn with_lifetime(self, lifetime: BlobLifetime<'a>) -> Self {
         let is_provenance = matches!(lifetime, BlobLifetime::WithVersion(_));
         Self {
             lifetime,

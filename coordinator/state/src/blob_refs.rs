@@ -20,9 +20,9 @@ impl State {
     /// of which only the newest manifest is visited.
     pub fn for_each_blob_ref(&self, mut visit: impl FnMut(BlobRef<'_>)) {
         for project in self.projects_with_blobs() {
-            self.for_each_project_blob_ref(&RetentionRules::new(self, project), &mut |held| {
-                if !held.is_expired() {
-                    visit(held);
+            self.for_each_project_blob_ref(&RetentionRules::new(self, project), &mut |blob| {
+                if !blob.is_expired() {
+                    visit(blob);
                 }
             });
         }
@@ -30,14 +30,14 @@ impl State {
 
     /// Returns the projects that may reference blobs.
     pub fn projects_with_blobs(&self) -> BTreeSet<&ProjectName> {
-        let mut all: BTreeSet<&ProjectName> = self.archives.keys().collect();
-        all.extend(self.tracking_roots.keys());
-        all.extend(self.runs.keys().map(|key| &key.0));
-        all.extend(self.models.keys().map(|key| &key.0));
-        all.extend(self.datasets.keys().map(|key| &key.0));
-        all.extend(self.deployments.keys().map(|key| &key.0));
-        all.extend(self.data_triggers.triggers.keys().map(|key| &key.0));
-        all
+        let mut projects: BTreeSet<&ProjectName> = self.archives.keys().collect();
+        projects.extend(self.tracking_roots.keys());
+        projects.extend(self.runs.keys().map(|key| &key.0));
+        projects.extend(self.models.keys().map(|key| &key.0));
+        projects.extend(self.datasets.keys().map(|key| &key.0));
+        projects.extend(self.deployments.keys().map(|key| &key.0));
+        projects.extend(self.data_triggers.triggers.keys().map(|key| &key.0));
+        projects
     }
 
     /// Visits the references of the project of `rules`, including the expired ones.
@@ -49,6 +49,7 @@ impl State {
         let project = rules.project();
         self.visit_versions(project, visit);
         self.visit_deployments_and_triggers(project, visit);
+
         for run in self.runs.values().filter(|run| run.project == *project) {
             rules.visit_run(run, self.tasks_of(run).map(|task| &**task), visit);
         }
@@ -56,12 +57,13 @@ impl State {
         for task in self.tasks.values().filter(|task| is_replica(task)) {
             rules.visit_replica(task, visit);
         }
+
         if let Some(root) = self.tracking_roots.get(project) {
             visit(BlobRef::new(project, BlobOwner::Tracking, StorageKind::Tracking, *root));
         }
         if let Some(manifest) = self.archives.get(project).and_then(|archive| archive.manifest) {
-            let held = BlobRef::new(project, BlobOwner::Archive, StorageKind::History, manifest);
-            visit(BlobRef { shape: BlobKind::Manifest, ..held });
+            let blob = BlobRef::new(project, BlobOwner::Archive, StorageKind::History, manifest);
+            visit(BlobRef { shape: BlobKind::Manifest, ..blob });
         }
     }
 
@@ -69,25 +71,26 @@ impl State {
         for model in self.models.values().filter(|model| model.project == *project) {
             for version in &model.versions {
                 let owner = BlobOwner::Model(&model.name, version.number);
-                let held = BlobRef::new(project, owner, StorageKind::Models, version.root);
-                visit(held);
+                let blob = BlobRef::new(project, owner, StorageKind::Models, version.root);
+                visit(blob);
                 if let Some(digest) = version.gate_record {
                     visit(BlobRef {
                         digest,
                         shape: BlobKind::Blob,
                         part: BlobPart::GateRecord,
-                        ..held
+                        ..blob
                     });
                 }
-                visit_ancestors(held, &version.made_from, visit);
+                visit_ancestors(blob, &version.made_from, visit);
             }
         }
+
         for dataset in self.datasets.values().filter(|dataset| dataset.project == *project) {
             for version in dataset.live_versions() {
                 let owner = BlobOwner::Dataset(&dataset.name, version.number);
-                let held = BlobRef::new(project, owner, StorageKind::Datasets, version.root);
-                visit(held);
-                visit_ancestors(held, &version.made_from, visit);
+                let blob = BlobRef::new(project, owner, StorageKind::Datasets, version.root);
+                visit(blob);
+                visit_ancestors(blob, &version.made_from, visit);
             }
         }
     }
@@ -99,21 +102,24 @@ impl State {
     ) {
         // The revisions of a removed deployment count too: the server of a rolled-back model is
         // compared with their code.
-        for deployment in self.deployments.values().filter(|own| own.project == *project) {
+        for deployment in
+            self.deployments.values().filter(|deployment| deployment.project == *project)
+        {
             for revision in &deployment.revisions {
                 let owner = BlobOwner::Deployment(&deployment.name, revision.number);
-                let held = BlobRef::new(
+                let blob = BlobRef::new(
                     project,
                     owner,
                     StorageKind::Deployments,
                     revision.spec.model_root,
                 );
-                visit(held);
+                visit(blob);
                 if let Some(digest) = revision.spec.code_root {
-                    visit(BlobRef { digest, part: BlobPart::Code, ..held });
+                    visit(BlobRef { digest, part: BlobPart::Code, ..blob });
                 }
             }
         }
+
         for (_, trigger) in self.data_triggers_of(project) {
             let Some(template) = &trigger.template else { continue };
             let owner = BlobOwner::Trigger(&trigger.declaration.pipeline);
@@ -128,10 +134,10 @@ impl State {
 
 fn visit_ancestors<'a>(
     version: BlobRef<'a>,
-    all: &'a [Ancestor],
+    ancestors: &'a [Ancestor],
     visit: &mut dyn FnMut(BlobRef<'_>),
 ) {
-    for ancestor in all {
+    for ancestor in ancestors {
         let (part, digest) = match ancestor {
             Ancestor::File { path, root } => (BlobPart::File(path), *root),
             Ancestor::Remote { source, root: Some(root), .. } => (BlobPart::Input(source), *root),
@@ -162,13 +168,14 @@ impl RetentionRules {
         // it. Such a run cannot be retried then.
         let keeps_pins =
             matches!(lifetime, BlobLifetime::Unfinished | BlobLifetime::WithVersion(_));
-        let pins = run.pinned.iter().filter(|_| keeps_pins);
+        let pins = keeps_pins.then_some(&run.pinned).into_iter().flatten();
         let pins = pins.map(|(source, pin)| (BlobPart::Input(source), pin.root));
         for (part, digest) in code.into_iter().chain(files).chain(pins) {
-            let held =
+            let blob =
                 BlobRef::new(self.project(), BlobOwner::Run(&run.name), StorageKind::Code, digest);
-            visit(BlobRef { part, ..held.lasting(lifetime) });
+            visit(BlobRef { part, ..blob.with_lifetime(lifetime) });
         }
+
         for task in tasks {
             visit_task(&retention, task, visit);
             self.visit_logs(Some(run), task, visit);
@@ -186,13 +193,20 @@ impl RetentionRules {
             let lifetime = self.log_lifetime(run, attempt);
             for (worker, rank) in attempt.workers.iter().zip(0..) {
                 let attempt = attempt.number;
-                let log = worker.log.manifest.map(|it| (BlobPart::Log { attempt, rank }, it));
-                let metrics =
-                    worker.metrics.manifest.map(|it| (BlobPart::Metrics { attempt, rank }, it));
+                let log =
+                    worker.log.manifest.map(|manifest| (BlobPart::Log { attempt, rank }, manifest));
+                let metrics = worker
+                    .metrics
+                    .manifest
+                    .map(|manifest| (BlobPart::Metrics { attempt, rank }, manifest));
                 for (part, digest) in log.into_iter().chain(metrics) {
                     let owner = BlobOwner::Task(&task.key);
-                    let held = BlobRef::new(self.project(), owner, StorageKind::Logs, digest);
-                    visit(BlobRef { part, shape: BlobKind::Manifest, ..held.lasting(lifetime) });
+                    let blob = BlobRef::new(self.project(), owner, StorageKind::Logs, digest);
+                    visit(BlobRef {
+                        part,
+                        shape: BlobKind::Manifest,
+                        ..blob.with_lifetime(lifetime)
+                    });
                 }
             }
         }
@@ -200,8 +214,9 @@ impl RetentionRules {
 }
 
 fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(BlobRef<'_>)) {
-    let new =
+    let task_blob =
         |kind, digest| BlobRef::new(&task.key.project, BlobOwner::Task(&task.key), kind, digest);
+
     let is_pinned = |root: &Digest| retention.run.pinned.values().any(|pin| pin.root == *root);
     let trees = task.inputs.iter().filter_map(|input| match &input.source {
         ResolvedSource::Tree(root) => Some((&input.name, *root)),
@@ -211,25 +226,29 @@ fn visit_task(retention: &RunRetention<'_>, task: &Task, visit: &mut dyn FnMut(B
     });
     let variant = task.variant.as_deref().map(|(name, root)| (name, *root));
     for (name, root) in trees.chain(variant).filter(|(_, root)| !is_pinned(root)) {
-        let held = new(StorageKind::Outputs, root).lasting(retention.inputs(task));
-        visit(BlobRef { part: BlobPart::Input(name), ..held });
+        let blob = task_blob(StorageKind::Outputs, root).with_lifetime(retention.inputs(task));
+        visit(BlobRef { part: BlobPart::Input(name), ..blob });
     }
+
     for (name, output) in &task.result.outputs {
-        let held = new(StorageKind::Outputs, output.root).lasting(retention.outputs(task));
-        visit(BlobRef { part: BlobPart::Output(name), ..held });
+        let blob =
+            task_blob(StorageKind::Outputs, output.root).with_lifetime(retention.outputs(task));
+        visit(BlobRef { part: BlobPart::Output(name), ..blob });
     }
+
     // The results that the record names are outputs of this run, or of the run that made the
     // champion or the anchor.
     if let Some(gate) = &task.gate {
-        let held = new(StorageKind::History, gate.record);
-        visit(BlobRef { part: BlobPart::GateRecord, shape: BlobKind::Blob, ..held });
+        let blob = task_blob(StorageKind::History, gate.record);
+        visit(BlobRef { part: BlobPart::GateRecord, shape: BlobKind::Blob, ..blob });
     }
-    let lifetime = retention.ordinary(RetainedData::Checkpoints);
+
+    let lifetime = retention.lifetime_by_retention(RetainedData::Checkpoints);
     let progress = task.attempts.iter().filter_map(|attempt| attempt.progress.as_ref());
     for checkpoint in progress.flat_map(|progress| &progress.saved) {
         for part in checkpoint.parts.values() {
-            let held = new(StorageKind::Checkpoints, part.root).lasting(lifetime);
-            visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..held });
+            let blob = task_blob(StorageKind::Checkpoints, part.root).with_lifetime(lifetime);
+            visit(BlobRef { part: BlobPart::Checkpoint(&checkpoint.step), ..blob });
         }
     }
 }

@@ -29,45 +29,58 @@ pub(crate) mod tasks {
     #[derive(Serialize, Deserialize)]
     enum TaskRow<T, L, V> {
         #[serde(rename = "t")]
-        Whole(T),
+        Full(T),
         /// Equal to the previous task except for its index, label, matrix values and content key.
         #[serde(rename = "l")]
-        Like(Option<u32>, L, V, Option<Digest>),
+        Delta(Option<u32>, L, V, Option<Digest>),
     }
 
-    /// Returns a copy of `before` with the given index, label, matrix values and content key.
+    /// Returns a copy of `previous` with the given index, label, matrix values and content key.
     fn copy_task_with(
-        before: &Task,
+        previous: &Task,
         index: Option<u32>,
         label: String,
         values_in: CompactMap,
         content_key: Option<Digest>,
     ) -> Task {
-        let key = TaskKey { index, ..before.key.clone() };
-        Task { key, label, values_in, content_key, ..before.clone() }
+        let key = TaskKey { index, ..previous.key.clone() };
+        Task { key, label, values_in, content_key, ..previous.clone() }
     }
 
-    pub(crate) fn serialize<S: Serializer>(tasks: &Tasks, to: S) -> Result<S::Ok, S::Error> {
-        let mut before = None::<&Task>;
-        to.collect_seq(tasks.values().map(|task| {
+    pub(crate) fn serialize<S: Serializer>(
+        tasks: &Tasks,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        let mut previous = None::<&Task>;
+        serializer.collect_seq(tasks.values().map(|task| {
             let Task { key, label, values_in, content_key, .. } = &**task;
+
             // Only tasks that have not started are commonly identical, so skip the comparison for
             // the others.
-            let is_plain = task.attempts.is_empty() && is_default(&task.result);
-            let before = before.replace(task).filter(|_| is_plain);
-            let is_like = before.is_some_and(|before| {
-                copy_task_with(before, key.index, label.clone(), values_in.clone(), *content_key)
-                    == **task
+            let is_unstarted = task.attempts.is_empty() && is_default(&task.result);
+            let is_delta = previous.replace(task).is_some_and(|base| {
+                is_unstarted
+                    && copy_task_with(
+                        base,
+                        key.index,
+                        label.clone(),
+                        values_in.clone(),
+                        *content_key,
+                    ) == **task
             });
-            match is_like {
-                true => TaskRow::Like(key.index, label, values_in, *content_key),
-                false => TaskRow::Whole(task),
+
+            if is_delta {
+                TaskRow::Delta(key.index, label, values_in, *content_key)
+            } else {
+                TaskRow::Full(task)
             }
         }))
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Tasks, D::Error> {
-        from.deserialize_seq(TasksVisitor)
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Tasks, D::Error> {
+        deserializer.deserialize_seq(TasksVisitor)
     }
 
     struct TasksVisitor;
@@ -79,35 +92,39 @@ pub(crate) mod tasks {
             f.write_str("tasks")
         }
 
-        fn visit_seq<A: SeqAccess<'de>>(self, mut from: A) -> Result<Tasks, A::Error> {
-            let (mut tasks, mut before) = (Tasks::new_sync(), None::<Arc<Task>>);
-            while let Some(row) = from.next_element::<TaskRow<Task, String, CompactMap>>()? {
-                let task = match (row, &before) {
-                    (TaskRow::Whole(mut task), Some(before)) => {
+        fn visit_seq<A: SeqAccess<'de>>(self, mut rows: A) -> Result<Tasks, A::Error> {
+            let mut tasks = Tasks::new_sync();
+            let mut previous = None::<Arc<Task>>;
+
+            while let Some(row) = rows.next_element::<TaskRow<Task, String, CompactMap>>()? {
+                let task = match (row, &previous) {
+                    (TaskRow::Full(mut task), Some(previous)) => {
                         // Share the names that most tasks have in common, as they were shared when
                         // the tasks were created.
-                        if before.key.project == task.key.project {
-                            task.key.project = before.key.project.clone();
+                        if previous.key.project == task.key.project {
+                            task.key.project = previous.key.project.clone();
                         }
-                        if before.key.parent == task.key.parent {
-                            task.key.parent = before.key.parent.clone();
+                        if previous.key.parent == task.key.parent {
+                            task.key.parent = previous.key.parent.clone();
                         }
                         task
                     }
-                    (TaskRow::Whole(task), None) => task,
-                    (TaskRow::Like(index, label, values, content_key), Some(before)) => {
-                        copy_task_with(before, index, label, values, content_key)
+                    (TaskRow::Full(task), None) => task,
+                    (TaskRow::Delta(index, label, values, content_key), Some(previous)) => {
+                        copy_task_with(previous, index, label, values, content_key)
                     }
-                    (TaskRow::Like(..), None) => {
+                    (TaskRow::Delta(..), None) => {
                         return Err(A::Error::custom(
                             "the first task row refers to a previous row",
                         ));
                     }
                 };
+
                 let task = Arc::new(task);
-                before = Some(Arc::clone(&task));
+                previous = Some(Arc::clone(&task));
                 tasks.insert_mut(task.key.clone(), task);
             }
+
             Ok(tasks)
         }
     }
@@ -120,7 +137,7 @@ pub(crate) mod keys {
     type Keys = RedBlackTreeSetSync<TaskKey>;
     type Group = (ProjectName, Parent, Vec<Option<u32>>);
 
-    pub(crate) fn serialize<S: Serializer>(keys: &Keys, to: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(keys: &Keys, serializer: S) -> Result<S::Ok, S::Error> {
         let mut groups: Vec<Group> = Vec::new();
         for TaskKey { project, parent, index } in keys.iter() {
             match groups.last_mut() {
@@ -128,11 +145,14 @@ pub(crate) mod keys {
                 _ => groups.push((project.clone(), parent.clone(), vec![*index])),
             }
         }
-        groups.serialize(to)
+
+        groups.serialize(serializer)
     }
 
-    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Keys, D::Error> {
-        let groups = Vec::<Group>::deserialize(from)?;
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
+        deserializer: D,
+    ) -> Result<Keys, D::Error> {
+        let groups = Vec::<Group>::deserialize(deserializer)?;
         let keys = groups.into_iter().flat_map(|(project, parent, indexes)| {
             let key =
                 move |index| TaskKey { project: project.clone(), parent: parent.clone(), index };

@@ -11,18 +11,18 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 /// A type whose default value can be borrowed for `'static`.
 pub trait DefaultRef: Default + PartialEq + 'static {
     /// Returns a reference to a value equal to `Default::default()`.
-    fn plain() -> &'static Self;
+    fn default_ref() -> &'static Self;
 }
 
 impl DefaultRef for String {
-    fn plain() -> &'static Self {
+    fn default_ref() -> &'static Self {
         static EMPTY: String = String::new();
         &EMPTY
     }
 }
 
 impl DefaultRef for BTreeMap<String, String> {
-    fn plain() -> &'static Self {
+    fn default_ref() -> &'static Self {
         static EMPTY: BTreeMap<String, String> = BTreeMap::new();
         &EMPTY
     }
@@ -41,7 +41,7 @@ impl<T> Default for BoxedDefault<T> {
 
 impl<T: DefaultRef> From<T> for BoxedDefault<T> {
     fn from(value: T) -> Self {
-        Self((value != *T::plain()).then(|| Box::new(value)))
+        Self((value != *T::default_ref()).then(|| Box::new(value)))
     }
 }
 
@@ -51,7 +51,7 @@ impl<T: DefaultRef> Deref for BoxedDefault<T> {
     fn deref(&self) -> &T {
         match &self.0 {
             Some(value) => value,
-            None => T::plain(),
+            None => T::default_ref(),
         }
     }
 }
@@ -72,14 +72,14 @@ impl<T: DefaultRef> PartialEq for BoxedDefault<T> {
 }
 
 impl<T: DefaultRef + Serialize> Serialize for BoxedDefault<T> {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        (**self).serialize(to)
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (**self).serialize(serializer)
     }
 }
 
 impl<'de, T: DefaultRef + Deserialize<'de>> Deserialize<'de> for BoxedDefault<T> {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        T::deserialize(from).map(Self::from)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        T::deserialize(deserializer).map(Self::from)
     }
 }
 
@@ -90,7 +90,7 @@ pub struct CompactMap(Box<[(Box<str>, Box<str>)]>);
 impl CompactMap {
     /// Returns the value for `name`.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(known, _)| *known == name).map(|(_, value)| value)
+        self.iter().find(|(key, _)| *key == name).map(|(_, value)| value)
     }
 
     /// Iterates over the names and values in name order.
@@ -101,13 +101,13 @@ impl CompactMap {
 
 impl<N: Into<Box<str>>, V: Into<Box<str>>> FromIterator<(N, V)> for CompactMap {
     /// Builds the map. If a name occurs more than once, its last value wins.
-    fn from_iter<I: IntoIterator<Item = (N, V)>>(all: I) -> Self {
-        let mut all: Vec<(Box<str>, Box<str>)> =
-            all.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
-        all.reverse();
-        all.sort_by(|one, other| one.0.cmp(&other.0));
-        all.dedup_by(|one, other| one.0 == other.0);
-        Self(all.into())
+    fn from_iter<I: IntoIterator<Item = (N, V)>>(entries: I) -> Self {
+        let mut entries: Vec<(Box<str>, Box<str>)> =
+            entries.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        entries.reverse();
+        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        entries.dedup_by(|a, b| a.0 == b.0);
+        Self(entries.into())
     }
 }
 
@@ -118,14 +118,14 @@ impl fmt::Debug for CompactMap {
 }
 
 impl Serialize for CompactMap {
-    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        to.collect_map(self.iter())
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_map(self.iter())
     }
 }
 
 impl<'de> Deserialize<'de> for CompactMap {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_map(CompactMapVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_map(CompactMapVisitor)
     }
 }
 
@@ -138,12 +138,12 @@ impl<'de> Visitor<'de> for CompactMapVisitor {
         f.write_str("a map of strings")
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut from: A) -> Result<CompactMap, A::Error> {
-        let mut all: Vec<(Box<str>, Box<str>)> = Vec::new();
-        while let Some(next) = from.next_entry()? {
-            all.push(next);
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<CompactMap, A::Error> {
+        let mut entries: Vec<(Box<str>, Box<str>)> = Vec::new();
+        while let Some(entry) = map.next_entry()? {
+            entries.push(entry);
         }
-        Ok(all.into_iter().collect())
+        Ok(entries.into_iter().collect())
     }
 }
 

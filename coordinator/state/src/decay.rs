@@ -30,14 +30,18 @@ fn remaining_fraction(age: DurationMs) -> u64 {
     if halvings > u64::from(FRACTION_BITS) {
         return 0;
     }
+
     // The Taylor series of e^-x. With x below ln 2 the terms shrink, so all sums stay within 0..=1.
     let x = age.0 % USAGE_HALF_LIFE.0 * RATE;
-    let (mut sum, mut term, mut n) = (ONE, x, 1_u64);
+    let mut sum = ONE;
+    let mut term = x;
+    let mut n = 1_u64;
     while term > 0 {
         sum = if n % 2 == 1 { sum - term } else { sum + term };
         n += 1;
         term = multiply(term, x) / n;
     }
+
     sum >> halvings
 }
 

@@ -3,7 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Why the state rejected a command.
+/// Why the state rejected a command. `what` is the message for the user, except in `NotFound`,
+/// where it is the kind of entity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum CommandError {
     #[error("{what} `{name}` not found")]
@@ -24,13 +25,15 @@ pub enum CommandError {
 }
 
 impl CommandError {
-    pub(crate) fn not_found(what: &str, name: impl std::fmt::Display) -> Self {
-        Self::NotFound { what: what.into(), name: name.to_string() }
+    pub(crate) fn not_found(kind: &str, name: impl std::fmt::Display) -> Self {
+        Self::NotFound { what: kind.into(), name: name.to_string() }
     }
-    pub(crate) fn precondition(what: impl Into<String>) -> Self {
-        Self::Precondition { what: what.into() }
+
+    pub(crate) fn precondition(message: impl Into<String>) -> Self {
+        Self::Precondition { what: message.into() }
     }
-    pub(crate) fn conflict(what: impl Into<String>) -> Self {
-        Self::Conflict { what: what.into() }
+
+    pub(crate) fn conflict(message: impl Into<String>) -> Self {
+        Self::Conflict { what: message.into() }
     }
 }

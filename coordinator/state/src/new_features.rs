@@ -22,6 +22,7 @@ pub fn stage_uses_new_features(pipeline: &Pipeline, stage: &Stage) -> bool {
     let is_new_input = |input: &Input| {
         matches!(input.source, Source::Dataset(_) | Source::Remote(_)) || !input.include.is_empty()
     };
+
     pipeline.version > 1
         || stage.preparation.is_some()
         || stage.inputs.values().any(is_new_input)
@@ -41,8 +42,11 @@ pub fn needs_new_agent(state: &State, task: &Task) -> bool {
     let project = &task.key.project;
     match &task.key.parent {
         Parent::Stage { run, .. } => state.run(project, run).is_some_and(|run| {
-            let uses = |stage| stage_uses_new_features(&run.pipeline, stage);
-            task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str())).is_some_and(uses)
+            let uses_new_features = |stage| stage_uses_new_features(&run.pipeline, stage);
+            task.stage
+                .as_ref()
+                .and_then(|name| run.pipeline.stage(name.as_str()))
+                .is_some_and(uses_new_features)
         }),
         Parent::Revision { deployment, revision } => state
             .deployment(project, deployment)

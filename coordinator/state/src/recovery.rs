@@ -20,36 +20,39 @@ const REVISIONS_LOST_MAX: u32 = 10_000;
 
 impl State {
     /// Turns this state into the initial state of a single-coordinator cluster. That coordinator is
-    /// `own`, or a new one if `None`.
+    /// `survivor`, or a new one if `None`.
     ///
     /// All other coordinators are removed permanently, because they may have continued without this
-    /// one; they must rejoin as new members. `own` stays even if the others had agreed to remove
+    /// one; they must rejoin as new members. `survivor` stays even if the others had agreed to remove
     /// it. Unused join tokens are revoked, because they may have been used after the state was
     /// saved.
-    pub fn rebootstrap(&mut self, own: Option<u64>) {
-        let is_other = |peer: &u64| Some(*peer) != own;
-        let others: Vec<u64> = self.peers.keys().copied().filter(is_other).collect();
-        for peer in others {
+    pub fn rebootstrap(&mut self, survivor: Option<u64>) {
+        let is_other = |peer: &u64| Some(*peer) != survivor;
+        let other_peers: Vec<u64> = self.peers.keys().copied().filter(is_other).collect();
+        for peer in other_peers {
             self.peers.insert_mut(peer, Peer { removed: true, ..Peer::default() });
         }
-        if let Some(known) = own.and_then(|own| self.peers.get_mut(&own)) {
-            known.removed = false;
-            known.replacement = None;
+        if let Some(record) = survivor.and_then(|survivor| self.peers.get_mut(&survivor)) {
+            record.removed = false;
+            record.replacement = None;
         }
-        let joins: Vec<String> = self
+
+        let unused_join_tokens: Vec<String> = self
             .tokens
             .values()
             .filter(|token| token.kind != TokenKind::User && !token.used)
             .map(|token| token.id.clone())
             .collect();
-        for id in joins {
+        for id in unused_join_tokens {
             self.invalidate_token(&id, |token| token.revoked = true);
         }
+
         let numbers: Vec<_> = self.numbers.iter().map(|(key, last)| (key.clone(), *last)).collect();
         for (key, last) in numbers {
             self.numbers.insert_mut(key, last.saturating_add(RUNS_LOST_MAX));
         }
         self.numbers_floor = self.numbers_floor.saturating_add(RUNS_LOST_MAX);
+
         // Gated on the state version: a follower with an older binary would drop the floor and
         // assign different numbers after its upgrade.
         if self.skips_forgotten_numbers() {
@@ -57,6 +60,7 @@ impl State {
             let newest = newest.unwrap_or(0).max(self.revisions_floor);
             self.revisions_floor = newest.saturating_add(REVISIONS_LOST_MAX);
         }
+
         self.delay_exclusive_tasks();
         self.mark_ready_nodes_unreachable();
         // Backups from before the re-bootstrap are not copies of this state.
@@ -69,12 +73,15 @@ impl State {
     /// Marks all ready nodes as unreachable, so that nothing is placed on a node until it has
     /// reported its workers.
     fn mark_ready_nodes_unreachable(&mut self) {
-        let (now, has_leases) = (self.clock.elapsed, self.has_leases());
-        let is_heard = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
-        let heard: Vec<NodeName> = self.nodes.keys().filter(is_heard).cloned().collect();
-        for name in heard {
+        let now = self.clock.elapsed;
+        let has_leases = self.has_leases();
+        let is_ready = |name: &&NodeName| self.nodes[*name].liveness == Liveness::Ready;
+        let ready_nodes: Vec<NodeName> = self.nodes.keys().filter(is_ready).cloned().collect();
+
+        for name in ready_nodes {
             if let Ok(node) = self.node_mut(&name) {
-                (node.liveness, node.liveness_since) = (Liveness::Unreachable, now);
+                node.liveness = Liveness::Unreachable;
+                node.liveness_since = now;
                 node.silent_since = has_leases.then_some(now);
             }
         }

@@ -19,21 +19,25 @@ fn check_versions(state: &State, violation: &mut impl FnMut(String)) {
         if dataset.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
             violation(format!("the versions of dataset {name} are not numbered in order"));
         }
+
         let aliased = dataset
             .aliases
             .values()
-            .map(|to| Ancestor::Dataset { name: name.clone(), version: to.version });
+            .map(|alias| Ancestor::Dataset { name: name.clone(), version: alias.version });
         let sources = dataset.live_versions().flat_map(|version| version.made_from.iter().cloned());
-        for needed in aliased.chain(sources).filter(|it| state.is_removed(project, it)) {
+        for needed in aliased.chain(sources).filter(|ancestor| state.is_removed(project, ancestor))
+        {
             violation(format!("dataset {name} needs {needed}, which is removed"));
         }
     }
+
     for ((project, name), model) in state.models.iter() {
         if model.versions.iter().zip(1..).any(|(version, number)| version.number != number) {
             violation(format!("the versions of model {name} are not numbered in order"));
         }
+
         let sources = model.versions.iter().flat_map(|version| &version.made_from);
-        for needed in sources.filter(|it| state.is_removed(project, it)) {
+        for needed in sources.filter(|ancestor| state.is_removed(project, ancestor)) {
             violation(format!("model {name} needs {needed}, which is removed"));
         }
     }
@@ -45,10 +49,11 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
     for run in state.runs.values() {
         let name = &run.name;
         if run.policy.no_promote.is_some()
-            && run.registered.values().any(|it| it.version().is_some())
+            && run.registered.values().any(|registration| registration.version().is_some())
         {
             violation(format!("{name} may not promote, but has registered a version"));
         }
+
         if run.state.is_final() {
             continue;
         }
@@ -59,8 +64,12 @@ fn check_runs(state: &State, violation: &mut impl FnMut(String)) {
                 violation(format!("{name} has not pinned {}", input.source));
             }
         }
-        for used in run.dataset_versions().iter().filter(|it| state.is_removed(&run.project, it)) {
-            violation(format!("{name} uses {used}, which is removed"));
+        for version in run
+            .dataset_versions()
+            .iter()
+            .filter(|ancestor| state.is_removed(&run.project, ancestor))
+        {
+            violation(format!("{name} uses {version}, which is removed"));
         }
     }
 }
@@ -74,6 +83,7 @@ fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
     let pending = state.data_triggers.triggers.values().flat_map(|trigger| {
         trigger.pending.iter().map(|firing| (&trigger.declaration.pipeline, firing))
     });
+
     let mut seen = BTreeSet::new();
     for (pipeline, firing) in started.chain(pending) {
         if !seen.insert(firing.number) || firing.number > state.data_triggers.firings {
@@ -83,9 +93,10 @@ fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
             violation(format!("{pipeline} triggers itself through {firing}"));
         }
     }
+
     for ((project, owner), trigger) in state.data_triggers.triggers.iter() {
         let pipeline = &trigger.declaration.pipeline;
-        let is_sound = match owner {
+        let fits_owner = match owner {
             TriggerOwner::Submitted(_) => {
                 trigger.template.is_some()
                     && state.repository_with_trigger(project, pipeline).is_none()
@@ -94,7 +105,7 @@ fn check_triggers(state: &State, violation: &mut impl FnMut(String)) {
                 trigger.template.is_none() && state.repository(project, repository).is_some()
             }
         };
-        if !is_sound {
+        if !fits_owner {
             violation(format!("the data trigger of {pipeline} does not fit its owner {owner:?}"));
         }
     }

@@ -40,7 +40,7 @@ pub struct StateLimits {
     /// not archived yet.
     pub events: u32,
     /// Number of recent events that remain in the state for watchers after being archived.
-    #[serde(default = "events_kept")]
+    #[serde(default = "default_events_kept")]
     pub events_kept: u32,
     /// How long an idempotency key is remembered.
     pub idempotency: DurationMs,
@@ -54,22 +54,24 @@ impl Default for StateLimits {
             live_runs: 10_000,
             open_tasks: 200_000,
             events: 100_000,
-            events_kept: events_kept(),
+            events_kept: default_events_kept(),
             idempotency: DurationMs(7 * 86_400_000),
             key_age: DurationMs(86_400_000),
         }
     }
 }
 
-fn events_kept() -> u32 {
+fn default_events_kept() -> u32 {
     10_000
 }
 
 /// The run that a submission with an idempotency key created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SubmissionRecord {
+    /// The digest of the request.
     pub(crate) request: Digest,
     pub(crate) run: RunName,
+    /// When the record expires, on the elapsed clock.
     pub(crate) until: DurationMs,
 }
 
@@ -178,6 +180,7 @@ pub struct State {
     /// re-bootstrapped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
+    /// The submissions by principal and idempotency key.
     pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
     /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
     /// already have been used.
@@ -307,7 +310,7 @@ pub struct ApplyResult {
 #[derive(Debug, Clone)]
 pub(crate) struct ApplyContext {
     pub(crate) index: u64,
-    next: u32,
+    next_event: u32,
     events: Vec<Arc<Event>>,
 }
 
@@ -317,14 +320,16 @@ impl State {
     pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
         self.clock.advance(at);
         self.backfill_task_counts();
+
         // Find the newest event number assigned, even if that event has since been removed.
         let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
-        let next = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
-        let mut ctx = ApplyContext { index, next, events: Vec::new() };
-        let releases = self.has_release_policy().then(|| self.releases.clone());
+        let next_event = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
+        let mut ctx = ApplyContext { index, next_event, events: Vec::new() };
+
+        let releases_before = self.has_release_policy().then(|| self.releases.clone());
         let outcome = self.dispatch(&mut ctx, command);
         // Whatever starts, ends or holds up a stage or a rollout emits an event.
-        if let Some(before) = releases
+        if let Some(before) = releases_before
             && !ctx.events.is_empty()
         {
             self.settle_releases(&mut ctx, &before);
@@ -333,20 +338,23 @@ impl State {
             outcome.is_ok() || ctx.events.is_empty(),
             "a rejected command must not emit events"
         );
+
         for event in &ctx.events {
             self.events.insert_mut(event.number, Arc::clone(event));
             // Does nothing before version 4, which brings triggers and webhooks.
             self.report_event(event);
         }
+
         while self.events.size() > self.limits.events as usize {
-            let Some((first, event)) = self.events.first() else { break };
-            let (first, is_kept) = (*first, self.has_archived(event));
-            if !is_kept {
-                self.events_lost = first;
+            let Some((oldest, event)) = self.events.first() else { break };
+            let oldest = *oldest;
+            if !self.has_archived(event) {
+                self.events_lost = oldest;
             }
-            self.events.remove_mut(&first);
-            self.events_floor = first;
+            self.events.remove_mut(&oldest);
+            self.events_floor = oldest;
         }
+
         ApplyResult { outcome, events: ctx.events }
     }
 
@@ -357,12 +365,12 @@ impl State {
         kind: EventKind,
     ) {
         let event = Event {
-            number: (ctx.index, ctx.next),
+            number: (ctx.index, ctx.next_event),
             at: self.clock.wall,
             project: project.cloned(),
             kind,
         };
-        ctx.next += 1;
+        ctx.next_event += 1;
         ctx.events.push(Arc::new(event));
     }
 
@@ -373,9 +381,12 @@ impl State {
         ctx: &mut ApplyContext,
         steps: impl FnOnce(&mut Self, &mut ApplyContext) -> Result<T, CommandError>,
     ) -> Result<T, CommandError> {
-        let (mut state, mut context) = (self.clone(), ctx.clone());
+        let mut state = self.clone();
+        let mut context = ctx.clone();
         let reply = steps(&mut state, &mut context)?;
-        (*self, *ctx) = (state, context);
+
+        *self = state;
+        *ctx = context;
         Ok(reply)
     }
 
@@ -384,7 +395,7 @@ impl State {
     /// # Errors
     /// Returns the refusal.
     pub fn try_out(&self, command: Command) -> Result<(), CommandError> {
-        let mut ctx = ApplyContext { index: 0, next: 0, events: Vec::new() };
+        let mut ctx = ApplyContext { index: 0, next_event: 0, events: Vec::new() };
         self.clone().dispatch(&mut ctx, command).map(drop)
     }
 
@@ -472,7 +483,7 @@ impl State {
     pub(crate) fn holds(&self, worker: &Worker) -> bool {
         worker.phase != WorkerPhase::Released
             && worker.wedged.is_none()
-            && self.nodes.get(&worker.node).is_some_and(|n| n.liveness != Liveness::Lost)
+            && self.nodes.get(&worker.node).is_some_and(|node| node.liveness != Liveness::Lost)
     }
 
     /// Returns the tasks of a stage in index order.

@@ -13,28 +13,31 @@ pub(crate) fn check_sweeps(state: &State, mut violated: impl FnMut(String)) {
         if is_tuned != has_role {
             violated(format!("task {} has the wrong role in its stage", task.key));
         }
-        if let Some(fault) = task.sweep().and_then(|sweep| fault(state, task, sweep)) {
+        if let Some(fault) = task.sweep().and_then(|sweep| find_fault(state, task, sweep)) {
             violated(format!("sweep {} {fault}", task.key));
         }
     }
 }
 
-fn fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str> {
+fn find_fault(state: &State, task: &Task, sweep: &Sweep) -> Option<&'static str> {
     let Parent::Stage { stage, .. } = &task.key.parent else { return None };
     let (run, tune) = state.tune_of(task)?;
+
     let trials = || state.stage_tasks(&run.project, &run.name, stage).skip(1);
     let confirmations = (Trial::FIRST_CONFIRMATION..).take(sweep.confirmations_created as usize);
     let numbers = (0..sweep.trials_created).chain(confirmations);
-    let open = || trials().filter(|trial| !trial.state.is_final());
-    let is_stopping = |trial: &Task| trial.attempts.last().is_some_and(|it| it.stop.is_some());
+    let open_trials = || trials().filter(|trial| !trial.state.is_final());
+    let is_stopping =
+        |trial: &Task| trial.attempts.last().is_some_and(|attempt| attempt.stop.is_some());
     let best = state.result_task(run, stage);
+
     if !trials().filter_map(|trial| trial.key.index).eq(numbers) {
         Some("has lost or doubled a trial")
     } else if sweep.trials_created > sweep.trials {
         Some("has more trials than its limit")
-    } else if open().count() > tune.parallel as usize {
+    } else if open_trials().count() > tune.parallel as usize {
         Some("has more open trials than `parallel`")
-    } else if task.state.is_final() && open().any(|trial| !is_stopping(trial)) {
+    } else if task.state.is_final() && open_trials().any(|trial| !is_stopping(trial)) {
         Some("has ended, but a trial goes on")
     } else if (task.state == TaskState::Succeeded) != best.is_some() {
         Some("must have a best trial if and only if it has succeeded")

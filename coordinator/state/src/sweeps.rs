@@ -58,7 +58,8 @@ impl Task {
 
     pub(crate) fn is_being_cancelled(&self) -> bool {
         let live = self.attempts.last().filter(|attempt| attempt.outcome.is_none());
-        live.and_then(|it| it.stop.as_ref()).is_some_and(|stop| stop.cause == Cause::Cancelled)
+        live.and_then(|attempt| attempt.stop.as_ref())
+            .is_some_and(|stop| stop.cause == Cause::Cancelled)
     }
 
     /// Returns a trial's hyperparameter values. Empty for any other task.
@@ -70,10 +71,14 @@ impl Task {
     /// Returns a trial's value of `metric` at the rung `step`, as reported while it ran or else
     /// with its result.
     pub fn rung_value(&self, metric: &str, step: u64) -> Option<f64> {
-        let at_end = || -> Option<&RungValues> {
-            self.result.rungs.as_ref().filter(|it| it.metric == metric).map(|it| &it.values)
+        let result_rungs = || -> Option<&RungValues> {
+            self.result
+                .rungs
+                .as_ref()
+                .filter(|rungs| rungs.metric == metric)
+                .map(|rungs| &rungs.values)
         };
-        self.trial()?.rungs.get(&step).or_else(|| at_end()?.get(&step)).copied()
+        self.trial()?.rungs.get(&step).or_else(|| result_rungs()?.get(&step)).copied()
     }
 }
 
@@ -101,7 +106,8 @@ impl State {
     /// Returns how many more tasks the cluster's limit and the project's quota allow.
     pub fn task_headroom(&self, project: &ProjectName) -> u32 {
         let quota = self.quotas.get(project).and_then(|quota| quota.tasks);
-        let by_quota = quota.map_or(u32::MAX, |most| most.saturating_sub(self.held_by(project).1));
+        let by_quota =
+            quota.map_or(u32::MAX, |limit| limit.saturating_sub(self.held_by(project).1));
         by_quota.min(self.limits.open_tasks.saturating_sub(self.open_tasks))
     }
 

@@ -130,7 +130,7 @@ impl Command {
                 if hello
                     .devices
                     .iter()
-                    .any(|one| one.busy.is_some() || !one.versions.is_unknown()) =>
+                    .any(|device| device.busy.is_some() || !device.versions.is_unknown()) =>
             {
                 V3
             }
@@ -151,8 +151,8 @@ impl Command {
             }
             Self::SubmitRun(run) if run.again.is_some() => V3,
             Self::SubmitRun(run) => {
-                let needs = run.pipeline.stages.iter().map(|stage| {
-                    let deploys = matches!(stage.kind, StageKind::Deploy(_));
+                let stage_versions = run.pipeline.stages.iter().map(|stage| {
+                    let is_deploy = matches!(stage.kind, StageKind::Deploy(_));
                     match (stage.lease, stage.secrets.is_empty()) {
                         _ if stage.launch == Launch::Torchrun
                             || stage.image.is_some()
@@ -164,16 +164,19 @@ impl Command {
                         }
                         (Some(_), _) => V3,
                         (None, true) => V1,
-                        (None, false) if deploys => V3,
+                        (None, false) if is_deploy => V3,
                         (None, false) => V2,
                     }
                 });
-                needs.max().unwrap_or(V1)
+                stage_versions.max().unwrap_or(V1)
             }
-            Self::FinishAttempt(end) if end.result.rank_error.is_some() => V4,
-            Self::FinishAttempt(end) if !end.used.is_empty() => V3,
+            Self::FinishAttempt(finish) if finish.result.rank_error.is_some() => V4,
+            Self::FinishAttempt(finish) if !finish.used.is_empty() => V3,
             Self::DecideGate(gate)
-                if gate.promote.as_ref().is_some_and(|it| !it.changed_servers.is_empty()) =>
+                if gate
+                    .promote
+                    .as_ref()
+                    .is_some_and(|promotion| !promotion.changed_servers.is_empty()) =>
             {
                 V4
             }
@@ -201,6 +204,7 @@ fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
         StageKind::Gate(gate) => Some(gate),
         _ => None,
     });
+
     results.any(|results| !results.columns.is_empty() || results.error_rows_max.is_some())
         || gates.any(|gate| {
             let evaluation = pipeline.stage(gate.results.as_str());
@@ -220,7 +224,9 @@ fn has_v4_stage(pipeline: &Pipeline) -> bool {
 /// Returns whether the submission pins or registers versions, or changes a data trigger.
 fn uses_registry(run: &SubmitRun) -> bool {
     let mut outputs = run.pipeline.stages.iter().flat_map(|stage| stage.outputs.values());
-    !run.pinned.is_empty() || run.data_trigger.is_some() || outputs.any(|it| it.register.is_some())
+    !run.pinned.is_empty()
+        || run.data_trigger.is_some()
+        || outputs.any(|output| output.register.is_some())
 }
 
 fn is_idle(step: &WorkerStep) -> bool {
@@ -237,8 +243,11 @@ impl State {
         if command.since() <= self.version {
             return Ok(());
         }
-        let what = match command {
-            Command::SubmitRun(run) if run.pipeline.stages.iter().any(|it| it.tune.is_some()) => {
+
+        let feature = match command {
+            Command::SubmitRun(run)
+                if run.pipeline.stages.iter().any(|stage| stage.tune.is_some()) =>
+            {
                 "a stage with `tune:`"
             }
             Command::SubmitRun(run) if uses_registry(run) => {
@@ -264,8 +273,9 @@ impl State {
             Command::SetTrackingRoot(_) => "MLflow tracking",
             _ => "this",
         };
+
         Err(CommandError::precondition(format!(
-            "{what} needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
+            "{feature} needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
             command.since(),
             self.version
         )))

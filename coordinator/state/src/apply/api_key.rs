@@ -20,28 +20,37 @@ impl State {
         let ChangeApiKeys { project, deployment: target, change, principal } = command;
         let mut deployment = self.deployment(&project, &target).map_or_else(
             || Deployment::empty(project.clone(), target.clone()),
-            |known| Deployment::clone(known),
+            |existing| Deployment::clone(existing),
         );
         let is_unknown = deployment.is_removed() && deployment.keys.is_none();
         if is_unknown && !matches!(change, ApiKeyChange::Add { before_deploy: true, .. }) {
             return Err(CommandError::not_found("deployment", target));
         }
+
         let change = match change {
             ApiKeyChange::Add { name, hash, rate, .. } => {
                 let keys = deployment.keys.get_or_insert_default();
-                let remove = format!("`runyard deploy keys rm {target} KEY`");
-                if let Some((known, _)) = keys.iter().find(|it| *it.0 == name || it.1.hash == hash)
+                let remove_command = format!("`runyard deploy keys rm {target} KEY`");
+                if let Some((existing, _)) =
+                    keys.iter().find(|(existing, key)| **existing == name || key.hash == hash)
                 {
                     return Err(CommandError::precondition(format!(
-                        "{target} already has the key {known}; choose another, or remove it with {remove}"
+                        "{target} already has the key {existing}; choose another, or remove it with {remove_command}"
                     )));
                 }
                 if keys.len() >= KEYS_MAX {
-                    let what = format!("{target} has {KEYS_MAX} keys; remove one with {remove}");
-                    return Err(CommandError::Exhausted { what });
+                    let message =
+                        format!("{target} has {KEYS_MAX} keys; remove one with {remove_command}");
+                    return Err(CommandError::Exhausted { what: message });
                 }
-                let (principal, created_at) = (principal.clone(), self.clock.wall);
-                keys.insert(name.clone(), ApiKey { hash, rate, principal, created_at });
+
+                let key = ApiKey {
+                    hash,
+                    rate,
+                    principal: principal.clone(),
+                    created_at: self.clock.wall,
+                };
+                keys.insert(name.clone(), key);
                 format!("key {name} added")
             }
             ApiKeyChange::Remove { name } => {
@@ -54,6 +63,7 @@ impl State {
                 "opened to requests without a key".to_owned()
             }
         };
+
         self.deployments.insert_mut((project.clone(), target.clone()), Arc::new(deployment));
         let kind = EventKind::ApiKeysChanged { deployment: target, change, principal };
         self.emit(ctx, Some(&project), kind);

@@ -27,11 +27,21 @@ impl State {
         &mut self,
         command: ArchiveRuns,
     ) -> Result<CommandReply, CommandError> {
-        let ArchiveRuns { project, runs, copies, events_to, from, to, manifest, replicas, behind } =
-            command;
-        let known = self.archives.get(&project);
-        let mut archive = known.map_or_else(Archive::default, |known| Archive::clone(known));
-        if behind.is_some() && behind != archive.manifest {
+        let ArchiveRuns {
+            project,
+            runs,
+            copies: copied_digest,
+            events_to,
+            from,
+            to,
+            manifest,
+            replicas,
+            behind: base_manifest,
+        } = command;
+        let existing = self.archives.get(&project);
+        let mut archive =
+            existing.map_or_else(Archive::default, |existing| Archive::clone(existing));
+        if base_manifest.is_some() && base_manifest != archive.manifest {
             return Err(CommandError::precondition(format!(
                 "the archive of {project} was rewritten concurrently"
             )));
@@ -42,6 +52,7 @@ impl State {
                 archive.end
             )));
         }
+
         for name in &runs {
             let run =
                 self.run(&project, name).ok_or_else(|| CommandError::not_found("run", name))?;
@@ -51,7 +62,9 @@ impl State {
                 )));
             }
         }
-        if self.archived_runs_digest(&project, &runs) != copies && !planted(Bug::ArchiveDropsLive) {
+        if self.archived_runs_digest(&project, &runs) != copied_digest
+            && !planted(Bug::ArchiveDropsLive)
+        {
             return Err(CommandError::precondition(
                 "a run was retried or received more metrics after it was copied to the archive",
             ));
@@ -59,6 +72,7 @@ impl State {
         for replica in &replicas {
             self.check_replica_archivable(&project, replica)?;
         }
+
         for name in &runs {
             self.let_go(&project, name, &mut archive);
         }
@@ -68,10 +82,12 @@ impl State {
         for replica in replicas {
             self.remove_archived_replica(replica);
         }
+
         archive.manifest = Some(manifest);
         archive.end = to;
         archive.events_to = archive.events_to.max(events_to);
         self.archives.insert_mut(project, Arc::new(archive));
+
         self.drop_archived_events();
         self.defragment_events();
         Ok(CommandReply::Done)
@@ -82,25 +98,30 @@ impl State {
     pub fn may_leave(&self, run: &Run) -> bool {
         let mut tasks = self.tasks_of(run);
         run.state.is_final()
-            && tasks.all(|task| task.attempts.iter().all(|a| self.is_past(task, a)))
+            && tasks.all(|task| task.attempts.iter().all(|attempt| self.is_past(task, attempt)))
     }
 
     /// Returns whether `attempt` can be archived: it has ended and is released, and its logs and
     /// metrics are sealed.
     pub(super) fn is_past(&self, task: &Task, attempt: &Attempt) -> bool {
         // Attempts stored before the settle time was recorded fall back to their end time.
-        let by_wall = attempt.settled_at.or(attempt.ended_at);
-        let since = match attempt.settled {
+        let settled_at = attempt.settled_at.or(attempt.ended_at);
+        let age = match attempt.settled {
             Some(at) => Some(DurationMs(self.clock.elapsed.0.saturating_sub(at.0))),
-            None => by_wall.map(|at| self.clock.wall.since(at)),
+            None => settled_at.map(|at| self.clock.wall.since(at)),
         };
-        let late = since.is_some_and(|since| since > METRICS_SEAL_TIMEOUT);
+        let has_timed_out = age.is_some_and(|age| age > METRICS_SEAL_TIMEOUT);
+
         // A metrics stream that was never written is never sealed.
-        let has_none = |sealed: &SealProgress| sealed.to == 0 && task.result.metrics.is_empty();
-        let metrics = |sealed: &SealProgress| sealed.complete || late || has_none(sealed);
+        let is_unwritten = |sealed: &SealProgress| sealed.to == 0 && task.result.metrics.is_empty();
+        let are_metrics_done =
+            |sealed: &SealProgress| sealed.complete || has_timed_out || is_unwritten(sealed);
         attempt.outcome.is_some()
             && attempt.is_released()
-            && attempt.workers.iter().all(|w| w.log.complete && metrics(&w.metrics))
+            && attempt
+                .workers
+                .iter()
+                .all(|worker| worker.log.complete && are_metrics_done(&worker.metrics))
     }
 
     /// Returns a digest that detects whether finished runs have changed since they were copied to
@@ -110,12 +131,12 @@ impl State {
     /// else in a finished run changes. It covers only those fields, because all peers must compute
     /// the same value whichever fields their binaries know.
     pub fn archived_runs_digest(&self, project: &ProjectName, runs: &[RunName]) -> Digest {
-        let mut known = Vec::new();
+        let mut bytes = Vec::new();
         for run in runs.iter().filter_map(|name| self.run(project, name)) {
-            known.extend(encode(&(run.uid, run.retries)));
-            self.tasks_of(run).for_each(|task| append_seal_progress(&mut known, &task.attempts));
+            bytes.extend(encode(&(run.uid, run.retries)));
+            self.tasks_of(run).for_each(|task| append_seal_progress(&mut bytes, &task.attempts));
         }
-        Digest::of(&known)
+        Digest::of(&bytes)
     }
 
     /// Returns the tasks of `run` in key order.
@@ -143,25 +164,29 @@ impl State {
     /// Returns the error for a command on a run that is not in the state, because it is archived or
     /// does not exist.
     pub(super) fn missing(&self, project: &ProjectName, run: &RunName) -> CommandError {
-        match self.is_archived(project, run) {
-            true => CommandError::precondition(format!(
+        if self.is_archived(project, run) {
+            CommandError::precondition(format!(
                 "run {run} is archived and cannot be changed; `runyard retry {run}` resubmits it as a new run"
-            )),
-            false => CommandError::not_found("run", run),
+            ))
+        } else {
+            CommandError::not_found("run", run)
         }
     }
 
+    /// Removes a run and its tasks from the state, and records its number and verdicts in `archive`.
     pub(super) fn let_go(&mut self, project: &ProjectName, name: &RunName, archive: &mut Archive) {
         let Some(run) = self.run(project, name).cloned() else { return };
-        let past = archive.pipelines.entry(name.pipeline.clone()).or_default();
+        let archived = archive.pipelines.entry(name.pipeline.clone()).or_default();
+
         let tasks: Vec<Arc<Task>> = self.tasks_of(&run).cloned().collect();
         for task in tasks {
             if let (Some(_), Some(stage)) = (&task.gate, &task.stage) {
-                *past.judged.entry(stage.clone()).or_default() += 1;
+                *archived.judged.entry(stage.clone()).or_default() += 1;
             }
             self.tasks.remove_mut(&task.key);
         }
-        past.add(name.number);
+
+        archived.add(name.number);
         self.runs.remove_mut(&(project.clone(), name.clone()));
     }
 
@@ -182,30 +207,32 @@ impl State {
     /// Reallocates the remaining events to defragment the heap. They were allocated among tasks
     /// that have now been freed, and a few events on each page would keep all those pages resident.
     fn defragment_events(&mut self) {
-        let anew = |(number, event): (&_, &Arc<Event>)| (*number, Arc::new(Event::clone(event)));
-        self.events = self.events.iter().map(anew).collect();
+        let reallocate =
+            |(number, event): (&_, &Arc<Event>)| (*number, Arc::new(Event::clone(event)));
+        self.events = self.events.iter().map(reallocate).collect();
     }
 
     /// Reallocates the tasks of the project's remaining finished runs to defragment the heap, since
     /// they lie between freed tasks.
     fn defragment_tasks(&mut self, project: &ProjectName) {
-        let over = self.runs.values().filter(|run| run.project == *project && run.state.is_final());
-        let anew: Vec<Arc<Task>> = over
+        let finished =
+            self.runs.values().filter(|run| run.project == *project && run.state.is_final());
+        let copies: Vec<Arc<Task>> = finished
             .flat_map(|run| self.tasks_of(run))
             .take(REALLOCATED_TASKS_MAX)
             .map(|task| Arc::new(Task::clone(task)))
             .collect();
-        for task in anew {
+        for task in copies {
             self.tasks.insert_mut(task.key.clone(), task);
         }
     }
 }
 
-/// Appends the seal progress of every worker's log and metrics to the digest input `known`.
-pub(super) fn append_seal_progress(known: &mut Vec<u8>, attempts: &[Attempt]) {
+/// Appends the seal progress of every worker's log and metrics to the digest input `bytes`.
+pub(super) fn append_seal_progress(bytes: &mut Vec<u8>, attempts: &[Attempt]) {
     for worker in attempts.iter().flat_map(|attempt| &attempt.workers) {
         for sealed in [&worker.log, &worker.metrics] {
-            known.extend(encode(&(sealed.to, sealed.manifest, sealed.complete)));
+            bytes.extend(encode(&(sealed.to, sealed.manifest, sealed.complete)));
         }
     }
 }

@@ -13,12 +13,13 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetCaBundle { authorities, key, principal } = command;
         self.check_current_encryption_key(key)?;
-        let known = self.authorities.as_ref().map_or(0, |known| known.revision);
-        if authorities.revision != known + 1 {
+        let current_revision = self.authorities.as_ref().map_or(0, |bundle| bundle.revision);
+        if authorities.revision != current_revision + 1 {
             return Err(CommandError::conflict(
                 "the cluster's CAs were changed concurrently; check them with `runyard cert ls` and try again",
             ));
         }
+
         let change = match (&authorities.next, &authorities.last) {
             (Some(_), _) => "another one is to follow it, and both are trusted",
             (None, Some(_)) => "coordinators show certificates of the new one",

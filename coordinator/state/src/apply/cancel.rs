@@ -24,6 +24,7 @@ impl State {
                 run.state.as_str()
             )));
         }
+
         let reason = match command.reason.as_str() {
             "" => format!("{} by {}", self.cancelled_word(), command.principal),
             reason => format!("{} by {}: {reason}", self.cancelled_word(), command.principal),
@@ -39,6 +40,7 @@ impl State {
                 reason: command.reason.clone(),
             },
         );
+
         let stopped = self.cancel_tasks(ctx, &command.project, &command.run, None, &reason);
         Ok(CommandReply::Tasks(stopped))
     }
@@ -54,20 +56,26 @@ impl State {
         reason: &str,
     ) -> Vec<TaskKey> {
         let Some(entity) = self.run(project, run).cloned() else { return Vec::new() };
+
         let mut stopping = Vec::new();
-        for name in entity.stages.keys().filter(|name| stage.is_none_or(|only| only == *name)) {
-            let open: Vec<_> = self
+        for name in
+            entity.stages.keys().filter(|name| stage.is_none_or(|selected| selected == *name))
+        {
+            let open_tasks: Vec<_> = self
                 .stage_tasks(project, run, name)
                 .filter(|task| !task.state.is_final())
                 .map(|task| {
                     (
                         task.key.clone(),
                         task.state,
-                        task.attempts.last().map(|a| (a.number, a.outcome.is_none())),
+                        task.attempts
+                            .last()
+                            .map(|attempt| (attempt.number, attempt.outcome.is_none())),
                     )
                 })
                 .collect();
-            for (key, state, attempt) in open {
+
+            for (key, state, attempt) in open_tasks {
                 match (state, attempt) {
                     (TaskState::Active, Some((number, true))) => {
                         let attempt = AttemptKey { task: key.clone(), number };
@@ -81,6 +89,7 @@ impl State {
                 }
             }
         }
+
         stopping
     }
 }

@@ -19,20 +19,21 @@ use crate::state::{ApplyContext, State};
 pub const CHAIN_MAX: usize = 16;
 
 impl State {
-    /// Checks that `placement` may wait for the allocation of `before`. The caller has already
+    /// Checks that `placement` may wait for the allocation of `predecessor`. The caller has already
     /// checked the node and devices.
     pub(super) fn check_prefetch_placement(
         &self,
         task: &Task,
         placement: &Placement,
-        before: &AttemptKey,
+        predecessor: &AttemptKey,
     ) -> Result<(), CommandError> {
         let key = &task.key;
-        let refuse = |why: String| {
+        let refuse = |reason: String| {
             Err(CommandError::precondition(format!(
-                "task {key} cannot wait for the allocation of {before}: {why}"
+                "task {key} cannot wait for the allocation of {predecessor}: {reason}"
             )))
         };
+
         // The new attempt would supersede the lost one, which may still be running, without having
         // an allocation itself.
         if self.replaceable.contains_key(key) {
@@ -43,39 +44,47 @@ impl State {
         let [worker] = placement.workers.as_slice() else {
             return refuse("the task is a gang".to_owned());
         };
-        let (other, ahead) =
-            self.attempt(before).ok_or_else(|| CommandError::not_found("attempt", before))?;
+
+        let (predecessor_task, predecessor_attempt) = self
+            .attempt(predecessor)
+            .ok_or_else(|| CommandError::not_found("attempt", predecessor))?;
         let Some(node) = self.nodes.get(&worker.node).filter(|node| node.chains) else {
             return refuse(format!("the agent on {} does not support prefetching", worker.node));
         };
-        let [room] = ahead.workers.as_slice() else {
+        let [predecessor_worker] = predecessor_attempt.workers.as_slice() else {
             return refuse("that attempt is a gang".to_owned());
         };
-        if room.node != worker.node {
-            return refuse(format!("that attempt is on {}", room.node));
+        if predecessor_worker.node != worker.node {
+            return refuse(format!("that attempt is on {}", predecessor_worker.node));
         }
-        if before.task.parent != key.parent || key.run().is_none() {
+        if predecessor.task.parent != key.parent || key.run().is_none() {
             return refuse("that attempt belongs to another stage".to_owned());
         }
-        if other.resources != task.resources || task.resources.gpu.count > 0 {
+        if predecessor_task.resources != task.resources || task.resources.gpu.count > 0 {
             return refuse("their resources differ or include devices".to_owned());
         }
-        if let Some(next) = node.next.get(before) {
+        if let Some(next) = node.next.get(predecessor) {
             return refuse(format!("{next} is already waiting for it"));
         }
-        let mut waits = 1;
-        let mut at = ahead;
+
+        let mut chain_length = 1;
+        let mut current = predecessor_attempt;
         loop {
-            let wedged = at.workers.iter().any(|worker| worker.wedged.is_some());
-            if at.is_released() || at.outcome.is_some() || at.stop.is_some() || wedged {
+            let is_wedged = current.workers.iter().any(|worker| worker.wedged.is_some());
+            if current.is_released()
+                || current.outcome.is_some()
+                || current.stop.is_some()
+                || is_wedged
+            {
                 return refuse("that attempt is stopping or has ended".to_owned());
             }
-            let Some(earlier) = &at.after else { return Ok(()) };
-            waits += 1;
-            if waits > CHAIN_MAX {
+
+            let Some(earlier) = &current.after else { return Ok(()) };
+            chain_length += 1;
+            if chain_length > CHAIN_MAX {
                 return refuse(format!("{CHAIN_MAX} attempts are already waiting for it"));
             }
-            (_, at) =
+            (_, current) =
                 self.attempt(earlier).ok_or_else(|| CommandError::not_found("attempt", earlier))?;
         }
     }
@@ -84,25 +93,30 @@ impl State {
     /// successor. Returns `true` if the caller has nothing to free, because the successor took the
     /// allocation or the attempt never had one.
     pub(super) fn hand_over(&mut self, node: &NodeName, released: &AttemptKey) -> bool {
-        let after = self.attempt(released).and_then(|(_, attempt)| attempt.after.clone());
+        let predecessor = self.attempt(released).and_then(|(_, attempt)| attempt.after.clone());
         let Ok(entity) = self.node_mut(node) else { return false };
-        let next = entity.next.remove(released);
-        if let Some(before) = &after {
-            entity.next.remove(before);
-            if let Some(next) = &next {
-                entity.next.insert(before.clone(), next.clone());
+        let successor = entity.next.remove(released);
+        if let Some(predecessor) = &predecessor {
+            entity.next.remove(predecessor);
+            if let Some(successor) = &successor {
+                entity.next.insert(predecessor.clone(), successor.clone());
             }
         }
-        let Some(next) = next else { return after.is_some() };
-        let (wall, steady, gets_room) = (self.clock.wall, self.steady(), after.is_none());
-        let Ok(task) = self.task_mut(&next.task) else { return true };
-        let Some(attempt) = task.attempt_mut(next.number) else {
+
+        let Some(successor) = successor else { return predecessor.is_some() };
+        let wall = self.clock.wall;
+        let elapsed = self.steady();
+        let inherits_allocation = predecessor.is_none();
+        let Ok(task) = self.task_mut(&successor.task) else { return true };
+        let Some(attempt) = task.attempt_mut(successor.number) else {
             return true;
         };
-        attempt.after = after;
-        if gets_room && attempt.outcome.is_none() {
+
+        attempt.after = predecessor;
+        if inherits_allocation && attempt.outcome.is_none() {
             attempt.go = true;
-            (attempt.placed_at, attempt.placed) = (wall, steady);
+            attempt.placed_at = wall;
+            attempt.placed = elapsed;
         }
         true
     }
@@ -112,12 +126,12 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         node: &NodeName,
-        why: &str,
+        reason: &str,
     ) {
         let Some(entity) = self.nodes.get(node) else { return };
-        let behind: Vec<AttemptKey> = entity.next.values().cloned().collect();
-        for key in behind {
-            self.give_back(ctx, &key, why);
+        let waiting: Vec<AttemptKey> = entity.next.values().cloned().collect();
+        for key in waiting {
+            self.give_back(ctx, &key, reason);
         }
     }
 
@@ -127,23 +141,25 @@ impl State {
         ctx: &mut ApplyContext,
         node: &NodeName,
         first: &AttemptKey,
-        why: &str,
+        reason: &str,
     ) {
-        let next = |state: &Self, key: &AttemptKey| state.nodes.get(node)?.next.get(key).cloned();
-        let mut behind = next(self, first);
-        while let Some(key) = behind {
-            self.give_back(ctx, &key, why);
-            behind = next(self, &key);
+        let successor_of =
+            |state: &Self, key: &AttemptKey| state.nodes.get(node)?.next.get(key).cloned();
+        let mut waiting = successor_of(self, first);
+        while let Some(key) = waiting {
+            self.give_back(ctx, &key, reason);
+            waiting = successor_of(self, &key);
         }
     }
 
     /// Asks a prefetched attempt that is still waiting to stop, so that its task is requeued.
-    pub(super) fn give_back(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, why: &str) {
-        let waits = |(_, attempt): (_, &Attempt)| attempt.is_behind() && attempt.stop.is_none();
-        if !self.attempt(key).is_some_and(waits) {
+    pub(super) fn give_back(&mut self, ctx: &mut ApplyContext, key: &AttemptKey, reason: &str) {
+        let is_waiting =
+            |(_, attempt): (_, &Attempt)| attempt.is_behind() && attempt.stop.is_none();
+        if !self.attempt(key).is_some_and(is_waiting) {
             return;
         }
-        self.record_stop_request(ctx, key, Cause::Error, &format!("given back: {why}"), true);
+        self.record_stop_request(ctx, key, Cause::Error, &format!("given back: {reason}"), true);
     }
 
     /// Returns the progress counters of the task's stage, or `None` for a replica.

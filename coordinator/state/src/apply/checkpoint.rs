@@ -23,10 +23,10 @@ impl State {
         let SaveCheckpoint { worker, step, saved_at, root, bytes } = command;
         let key = &worker.attempt;
         self.check_current(key)?;
-        let rule = self.stage_checkpoint_config(&key.task).cloned().ok_or_else(|| {
+        let config = self.stage_checkpoint_config(&key.task).cloned().ok_or_else(|| {
             CommandError::precondition(format!("the stage of {key} has no `checkpoint`"))
         })?;
-        if rule.from == Collect::First && worker.rank != 0 {
+        if config.from == Collect::First && worker.rank != 0 {
             return Err(CommandError::precondition(format!(
                 "{worker} cannot save checkpoints: with `from: first`, only the first worker does"
             )));
@@ -36,6 +36,7 @@ impl State {
                 what: "a checkpoint name must be 1 to 255 bytes long".into(),
             });
         }
+
         let task = self.task_mut(&key.task)?;
         let Some(attempt) = task.attempt_mut(key.number) else {
             return Err(CommandError::not_found("attempt", key));
@@ -44,47 +45,54 @@ impl State {
         if worker.rank as usize >= ranks {
             return Err(CommandError::not_found("worker", &worker));
         }
-        let parts = parts(&rule, ranks);
-        let known = |one: &Checkpoint| {
-            let part = one.parts.get(&worker.rank);
-            one.step == step && part.is_some_and(|part| parts > 1 || part.root == root)
+
+        let parts = part_count(&config, ranks);
+        let is_recorded = |checkpoint: &Checkpoint| {
+            let part = checkpoint.parts.get(&worker.rank);
+            checkpoint.step == step && part.is_some_and(|part| parts > 1 || part.root == root)
         };
-        if attempt.progress.iter().flat_map(|progress| &progress.saved).any(known) {
+        if attempt.progress.iter().flat_map(|progress| &progress.saved).any(is_recorded) {
             return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is already recorded"
             )));
         }
+
         let progress = attempt.progress.get_or_insert_default();
         // The parts of a gang's checkpoint are matched by name. A single writer may save under the
         // same name repeatedly.
-        let begun = progress.saved.iter().position(|one| parts > 1 && one.step == step);
-        if parts > 1 && begun.is_none() && progress.is_crowded(saved_at) {
+        let existing =
+            progress.saved.iter().position(|checkpoint| parts > 1 && checkpoint.step == step);
+        if parts > 1 && existing.is_none() && progress.is_crowded(saved_at) {
             return Err(CommandError::precondition(format!(
                 "checkpoint {step} of {worker} is older than all checkpoints still waiting for other \
                  workers' parts"
             )));
         }
-        let in_turn = || progress.saved.partition_point(|one| one.saved_at <= saved_at);
-        let at = begun.unwrap_or_else(in_turn);
-        if begun.is_none() {
-            let new = Checkpoint {
+
+        let index_by_time =
+            || progress.saved.partition_point(|checkpoint| checkpoint.saved_at <= saved_at);
+        let index = existing.unwrap_or_else(index_by_time);
+        if existing.is_none() {
+            let empty = Checkpoint {
                 step: step.clone(),
                 saved_at,
                 parts: Default::default(),
                 whole: false,
             };
-            progress.saved.insert(at, new);
+            progress.saved.insert(index, empty);
         }
-        let checkpoint = &mut progress.saved[at];
+
+        let checkpoint = &mut progress.saved[index];
         checkpoint.parts.insert(worker.rank, CheckpointPart { root, bytes });
         checkpoint.saved_at = checkpoint.saved_at.max(saved_at);
         checkpoint.whole = checkpoint.parts.len() == parts;
-        let (attempt, saved_at) = (key.number, checkpoint.saved_at);
+        let saved_at = checkpoint.saved_at;
         if checkpoint.whole && progress.last.as_ref().is_none_or(|last| last.saved_at <= saved_at) {
-            progress.last = Some(CheckpointRef { attempt, step, saved_at });
+            progress.last = Some(CheckpointRef { attempt: key.number, step, saved_at });
         }
+
         progress.make_room();
-        prune_old_checkpoints(task, rule.keep as usize);
+        prune_old_checkpoints(task, config.keep as usize);
         Ok(CommandReply::Done)
     }
 
@@ -98,28 +106,34 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let LoseCheckpoint { attempt: key, reason } = command;
         self.check_current(key)?;
-        let began =
+        let resumed_from =
             self.attempt(key).and_then(|(_, attempt)| attempt.progress.as_ref()?.from.clone());
-        let Some(point) = began else {
+        let Some(reference) = resumed_from else {
             return Err(CommandError::precondition(format!(
                 "attempt {key} does not resume from a checkpoint"
             )));
         };
+
         let counts_loss = self.version >= V4;
         let task = self.task_mut(&key.task)?;
-        if let Some(saver) = task.attempt_mut(point.attempt)
-            && let Some(progress) = &mut saver.progress
+        if let Some(saving_attempt) = task.attempt_mut(reference.attempt)
+            && let Some(progress) = &mut saving_attempt.progress
         {
-            progress.saved.retain(|one| !is_at(one, &point));
+            progress.saved.retain(|checkpoint| !matches_reference(checkpoint, &reference));
             // The work that only this checkpoint held is lost too.
-            let previous = progress.saved.iter().rfind(|one| one.whole).map(|one| one.saved_at);
+            let previous = progress
+                .saved
+                .iter()
+                .rfind(|checkpoint| checkpoint.whole)
+                .map(|checkpoint| checkpoint.saved_at);
             if counts_loss
                 && let (Some(lost), Some(since)) =
-                    (&mut progress.lost, previous.or(saver.started_at))
+                    (&mut progress.lost, previous.or(saving_attempt.started_at))
             {
-                lost.0 = lost.0.saturating_add(point.saved_at.0.saturating_sub(since.0));
+                lost.0 = lost.0.saturating_add(reference.saved_at.0.saturating_sub(since.0));
             }
         }
+
         self.record_stop_request(ctx, key, Cause::Error, reason, true);
         Ok(CommandReply::Done)
     }
@@ -133,7 +147,8 @@ impl State {
     /// Returns the number of parts in each of the attempt's checkpoints, or 0 if its stage saves
     /// none.
     pub fn checkpoint_parts(&self, key: &TaskKey, attempt: &Attempt) -> usize {
-        self.stage_checkpoint_config(key).map_or(0, |rule| parts(rule, attempt.workers.len()))
+        self.stage_checkpoint_config(key)
+            .map_or(0, |config| part_count(config, attempt.workers.len()))
     }
 
     /// Records how much work is lost when an attempt ends, and drops partial checkpoints, which can
@@ -143,43 +158,49 @@ impl State {
             return;
         }
         let Some((_, attempt)) = self.attempt(key) else { return };
+
         // A silent node may have died as soon as it fell silent, so do not count the time since
         // then.
-        let silent = attempt.workers.iter().filter_map(|worker| self.silence(worker)).max();
-        let until = self.clock.wall.0.saturating_sub(silent.unwrap_or_default().0);
+        let silence = attempt.workers.iter().filter_map(|worker| self.silence(worker)).max();
+        let until = self.clock.wall.0.saturating_sub(silence.unwrap_or_default().0);
+
         let Ok(task) = self.task_mut(&key.task) else { return };
         let Some(attempt) = task.attempt_mut(key.number) else { return };
         if let Some(progress) = &mut attempt.progress {
-            progress.saved.retain(|one| one.whole);
+            progress.saved.retain(|checkpoint| checkpoint.whole);
         }
-        let Some(began) = attempt.started_at else { return };
+
+        let Some(started_at) = attempt.started_at else { return };
         let progress = attempt.progress.get_or_insert_default();
         if *outcome != Outcome::Succeeded {
-            let since = progress.last.as_ref().map_or(began, |last| last.saved_at);
+            let since = progress.last.as_ref().map_or(started_at, |last| last.saved_at);
             progress.lost = Some(DurationMs(until.saturating_sub(since.0)));
         }
     }
 }
 
 /// Returns the number of parts in a checkpoint: one for each worker that saves.
-fn parts(rule: &pipeline::Checkpoint, ranks: usize) -> usize {
-    match rule.from {
+fn part_count(config: &pipeline::Checkpoint, ranks: usize) -> usize {
+    match config.from {
         Collect::First => 1,
         Collect::All => ranks,
     }
 }
 
-fn is_at(checkpoint: &Checkpoint, point: &CheckpointRef) -> bool {
-    checkpoint.step == point.step && checkpoint.saved_at == point.saved_at
+fn matches_reference(checkpoint: &Checkpoint, reference: &CheckpointRef) -> bool {
+    checkpoint.step == reference.step && checkpoint.saved_at == reference.saved_at
 }
 
 /// Returns the newest complete checkpoint, from which the task's next attempt resumes.
 pub(super) fn newest_checkpoint(task: &Task) -> Option<CheckpointRef> {
     task.attempts.iter().rev().find_map(|attempt| {
         let saved = &attempt.progress.as_ref()?.saved;
-        let newest = saved.iter().rev().find(|one| one.whole)?;
-        let (step, saved_at) = (newest.step.clone(), newest.saved_at);
-        Some(CheckpointRef { attempt: attempt.number, step, saved_at })
+        let newest = saved.iter().rev().find(|checkpoint| checkpoint.whole)?;
+        Some(CheckpointRef {
+            attempt: attempt.number,
+            step: newest.step.clone(),
+            saved_at: newest.saved_at,
+        })
     })
 }
 
@@ -193,25 +214,25 @@ pub(super) fn discard_checkpoints(task: &mut Task) {
 
 /// Drops every checkpoint older than the newest `keep` complete ones, across all attempts.
 fn prune_old_checkpoints(task: &mut Task, keep: usize) {
-    let mut kept = 0;
+    let mut retained = 0;
     for attempt in task.attempts.iter_mut().rev() {
         let Some(progress) = &mut attempt.progress else { continue };
-        let mut at = progress.saved.len();
-        while at > 0 {
-            at -= 1;
-            if kept >= keep {
-                progress.saved.remove(at);
+        let mut index = progress.saved.len();
+        while index > 0 {
+            index -= 1;
+            if retained >= keep {
+                progress.saved.remove(index);
             } else {
-                kept += usize::from(progress.saved[at].whole);
+                retained += usize::from(progress.saved[index].whole);
             }
         }
     }
 }
 
 impl Task {
-    /// Returns the checkpoint that `point` refers to, if it is still retained.
-    pub fn checkpoint(&self, point: &CheckpointRef) -> Option<&Checkpoint> {
-        let progress = self.attempt(point.attempt)?.progress.as_ref()?;
-        progress.saved.iter().find(|one| is_at(one, point))
+    /// Returns the checkpoint that `reference` refers to, if it is still retained.
+    pub fn checkpoint(&self, reference: &CheckpointRef) -> Option<&Checkpoint> {
+        let progress = self.attempt(reference.attempt)?.progress.as_ref()?;
+        progress.saved.iter().find(|checkpoint| matches_reference(checkpoint, reference))
     }
 }

@@ -8,24 +8,25 @@ use crate::state::{CommandReply, State};
 impl State {
     /// Records that no leader may use these packs again, and that any may delete them.
     pub(crate) fn condemn_packs(&mut self, PackList { project, packs }: PackList) -> CommandReply {
-        let mut all = self.condemned_packs.get(&project).cloned().unwrap_or_default();
-        Arc::make_mut(&mut all).extend(packs);
-        if !all.is_empty() {
-            self.condemned_packs.insert_mut(project, all);
+        let mut condemned = self.condemned_packs.get(&project).cloned().unwrap_or_default();
+        Arc::make_mut(&mut condemned).extend(packs);
+        if !condemned.is_empty() {
+            self.condemned_packs.insert_mut(project, condemned);
         }
         CommandReply::Done
     }
 
     /// Forgets condemned packs that have been deleted.
     pub(crate) fn forget_packs(&mut self, PackList { project, packs }: PackList) -> CommandReply {
-        let mut all = self.condemned_packs.get(&project).cloned().unwrap_or_default();
+        let mut condemned = self.condemned_packs.get(&project).cloned().unwrap_or_default();
         for pack in &packs {
-            Arc::make_mut(&mut all).remove(pack);
+            Arc::make_mut(&mut condemned).remove(pack);
         }
-        if all.is_empty() {
+
+        if condemned.is_empty() {
             self.condemned_packs.remove_mut(&project);
         } else {
-            self.condemned_packs.insert_mut(project, all);
+            self.condemned_packs.insert_mut(project, condemned);
         }
         CommandReply::Done
     }

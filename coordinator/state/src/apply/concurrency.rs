@@ -14,7 +14,7 @@ impl State {
     ///
     /// A run that may promote and one that may not only ever queue behind each other. Otherwise a
     /// branch could cancel or skip a release by naming its group.
-    fn rivals(
+    fn competing_runs(
         &self,
         project: &ProjectName,
         policy: &RunPolicy,
@@ -36,7 +36,7 @@ impl State {
         project: &ProjectName,
         policy: &RunPolicy,
     ) -> Result<(), CommandError> {
-        match self.rivals(project, policy, IfRunning::Skip).first() {
+        match self.competing_runs(project, policy, IfRunning::Skip).first() {
             None => Ok(()),
             Some(running) => Err(CommandError::conflict(format!(
                 "skipped: {running} of the same concurrency group has not finished, and the file has \
@@ -47,10 +47,10 @@ impl State {
 
     /// Cancels the runs that `run` replaces. It still waits until they have stopped.
     pub(super) fn replace_runs(&mut self, ctx: &mut ApplyContext, run: &Run) {
-        for rival in self.rivals(&run.project, &run.policy, IfRunning::Replace) {
+        for replaced in self.competing_runs(&run.project, &run.policy, IfRunning::Replace) {
             let cancel = CancelRun {
                 project: run.project.clone(),
-                run: rival,
+                run: replaced,
                 reason: format!("replaced by {}", run.name),
                 principal: run.principal.clone(),
             };
@@ -75,12 +75,12 @@ impl State {
         for group in &run.policy.groups {
             let key = (project.clone(), group.name.clone());
             let members = self.ci.groups.get(&key).into_iter().flatten();
-            let rest: rpds::VectorSync<RunName> =
+            let remaining: rpds::VectorSync<RunName> =
                 members.filter(|member| *member != name).cloned().collect();
-            match rest.first().cloned() {
+            match remaining.first().cloned() {
                 None => drop(self.ci.groups.remove_mut(&key)),
                 Some(next) => {
-                    self.ci.groups.insert_mut(key, rest);
+                    self.ci.groups.insert_mut(key, remaining);
                     self.pin_models(project, &next);
                 }
             }
@@ -100,8 +100,9 @@ pub(crate) fn check_groups(state: &State, mut violation: impl FnMut(String)) {
             }
         }
     }
-    let found: usize = state.ci.groups.values().map(|members| members.len()).sum();
-    if found != expected {
-        violation(format!("concurrency groups have {found} members, but must have {expected}"));
+
+    let actual: usize = state.ci.groups.values().map(|members| members.len()).sum();
+    if actual != expected {
+        violation(format!("concurrency groups have {actual} members, but must have {expected}"));
     }
 }

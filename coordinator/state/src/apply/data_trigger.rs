@@ -32,10 +32,12 @@ impl State {
         version: u64,
         causes: &[PipelineName],
     ) {
-        let watching =
-            self.data_triggers_of(project).filter(|(_, it)| it.declaration.watched.contains(data));
+        let watching = self
+            .data_triggers_of(project)
+            .filter(|(_, trigger)| trigger.declaration.watched.contains(data));
         let keys: Vec<DataTriggerKey> =
             watching.map(|(owner, _)| (project.clone(), owner.clone())).collect();
+
         for key in keys {
             self.data_triggers.firings += 1;
             let number = self.data_triggers.firings;
@@ -43,6 +45,7 @@ impl State {
             let firing =
                 DataFiring { number, data: data.clone(), version, causes: causes.to_vec() };
             trigger.pending.push_back(firing);
+
             let pipeline = &trigger.declaration.pipeline;
             if let Some(first) = causes.iter().position(|cause| cause == pipeline) {
                 let cycle = causes.iter().skip(first).chain([pipeline]);
@@ -69,19 +72,23 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         project: &ProjectName,
-        (alias, version): (WatchedData, u64),
+        alias: WatchedData,
+        version: u64,
         causes: Option<Vec<PipelineName>>,
     ) {
         if !self.has_registry() {
             return;
         }
-        let (known, key) = (&mut self.data_triggers.alias_causes, (project.clone(), alias));
-        let causes = causes.or_else(|| known.get(&key).cloned()).unwrap_or_default();
+
+        let alias_causes = &mut self.data_triggers.alias_causes;
+        let key = (project.clone(), alias);
+        let causes = causes.or_else(|| alias_causes.get(&key).cloned()).unwrap_or_default();
         if causes.is_empty() {
-            known.remove_mut(&key);
+            alias_causes.remove_mut(&key);
         } else {
-            known.insert_mut(key.clone(), causes.clone());
+            alias_causes.insert_mut(key.clone(), causes.clone());
         }
+
         self.fire_data_triggers(ctx, project, &key.1, version, &causes);
     }
 
@@ -100,15 +107,18 @@ impl State {
         let at = self.clock.wall;
         let Some(trigger) = self.data_trigger_mut(key) else { return };
         let position = trigger.pending.iter().position(|firing| firing.number == number);
-        let Some(firing) = position.and_then(|at| trigger.pending.remove(at)) else { return };
+        let Some(firing) = position.and_then(|index| trigger.pending.remove(index)) else { return };
         if position == Some(0) {
             trigger.delay = None;
         }
-        let (pipeline, cause) = (trigger.declaration.pipeline.clone(), firing.to_string());
+
+        let pipeline = trigger.declaration.pipeline.clone();
+        let cause = firing.to_string();
         let kind = match outcome.clone() {
             Ok(run) => EventKind::TriggerFired { run, cause },
             Err(reason) => EventKind::TriggerRefused { pipeline, cause, reason },
         };
+
         trigger.recent.push_back(FiringRecord { firing, at, outcome });
         if trigger.recent.len() > RECENT_MAX {
             trigger.recent.pop_front();
@@ -118,7 +128,7 @@ impl State {
 
     fn check_pending(&self, key: &DataTriggerKey, number: Option<u64>) -> Result<(), CommandError> {
         let mut pending =
-            self.data_triggers.triggers.get(key).into_iter().flat_map(|it| &it.pending);
+            self.data_triggers.triggers.get(key).into_iter().flat_map(|trigger| &trigger.pending);
         if pending.any(|firing| Some(firing.number) == number) {
             return Ok(());
         }
@@ -132,6 +142,7 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RefuseFiring { trigger: key, firing, reason, is_temporary } = command;
         self.check_pending(&key, Some(firing))?;
+
         if !is_temporary {
             self.end_firing(ctx, &key, firing, Err(reason));
         } else if let Some(trigger) = self.data_trigger_mut(&key)
@@ -155,17 +166,19 @@ impl State {
                 self.check_pending(&(project.clone(), owner.clone()), number)
             }
             Some(DataTriggerChange::Declare(declaration, _)) => {
-                let others = self.data_triggers_of(project).filter(|(_, other)| {
-                    other.template.is_some() && other.declaration.pipeline != declaration.pipeline
+                let other_triggers = self.data_triggers_of(project).filter(|(_, trigger)| {
+                    trigger.template.is_some()
+                        && trigger.declaration.pipeline != declaration.pipeline
                 });
-                if others.count() < SUBMITTED_TRIGGERS_MAX {
+                if other_triggers.count() < SUBMITTED_TRIGGERS_MAX {
                     return Ok(());
                 }
-                let what = format!(
+
+                let message = format!(
                     "project {project} has reached its limit of {SUBMITTED_TRIGGERS_MAX} pipelines \
                      with data triggers; remove one with `runyard triggers rm PIPELINE`"
                 );
-                Err(CommandError::Exhausted { what })
+                Err(CommandError::Exhausted { what: message })
             }
             Some(DataTriggerChange::Withdraw) | None => Ok(()),
         }
@@ -179,16 +192,17 @@ impl State {
         change: DataTriggerChange,
     ) {
         let policy = &run.policy;
-        let own = (run.project.clone(), TriggerOwner::Submitted(run.name.pipeline.clone()));
+        let submitted_key =
+            (run.project.clone(), TriggerOwner::Submitted(run.name.pipeline.clone()));
         match change {
             DataTriggerChange::Fire(owner) => {
                 let number = policy.firing.as_ref().map_or(0, |firing| firing.number);
-                self.end_firing(ctx, &(own.0, owner), number, Ok(run.name.clone()));
+                self.end_firing(ctx, &(run.project.clone(), owner), number, Ok(run.name.clone()));
             }
             _ if policy.no_promote.is_some() || policy.trigger.is_some() => {}
             _ if self.repository_with_trigger(&run.project, &run.name.pipeline).is_some() => {}
             DataTriggerChange::Withdraw => {
-                self.remove_trigger(ctx, &own, &format!("run {}", run.name))
+                self.remove_trigger(ctx, &submitted_key, &format!("run {}", run.name))
             }
             DataTriggerChange::Declare(declaration, file) => {
                 let template = RunTemplate {
@@ -202,8 +216,9 @@ impl State {
                 };
                 self.set_trigger(
                     ctx,
-                    &own,
-                    (declaration, Some(template)),
+                    &submitted_key,
+                    declaration,
+                    Some(template),
                     &format!("run {}", run.name),
                 );
             }
@@ -214,7 +229,8 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         key: &DataTriggerKey,
-        (declaration, template): (TriggerDeclaration, Option<RunTemplate>),
+        declaration: TriggerDeclaration,
+        template: Option<RunTemplate>,
         by: &str,
     ) {
         let is_dropped = |firing: &DataFiring| !declaration.watched.contains(&firing.data);
@@ -222,14 +238,24 @@ impl State {
         // A repository's file can give its pipeline another name.
         let is_loop = |firing: &DataFiring| firing.causes.contains(&declaration.pipeline);
         self.refuse_pending(ctx, key, is_loop, "a pipeline does not trigger itself");
-        let before = self.data_triggers.triggers.get(key).cloned();
-        if before.as_ref().is_none_or(|before| before.declaration.watched != declaration.watched) {
+
+        let previous = self.data_triggers.triggers.get(key).cloned();
+        if previous
+            .as_ref()
+            .is_none_or(|previous| previous.declaration.watched != declaration.watched)
+        {
             let watched = declaration.watched.iter().map(ToString::to_string).collect();
-            let (pipeline, by) = (declaration.pipeline.clone(), by.to_owned());
-            self.emit(ctx, Some(&key.0), EventKind::TriggerChanged { pipeline, watched, by });
+            let pipeline = declaration.pipeline.clone();
+            self.emit(
+                ctx,
+                Some(&key.0),
+                EventKind::TriggerChanged { pipeline, watched, by: by.to_owned() },
+            );
         }
-        let (pending, recent) =
-            before.map(|it| (it.pending.clone(), it.recent.clone())).unwrap_or_default();
+
+        let (pending, recent) = previous
+            .map(|previous| (previous.pending.clone(), previous.recent.clone()))
+            .unwrap_or_default();
         let template = template.map(Arc::new);
         let trigger = DataTrigger { declaration, template, pending, delay: None, recent };
         self.data_triggers.triggers.insert_mut(key.clone(), Arc::new(trigger));
@@ -239,11 +265,11 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         key: &DataTriggerKey,
-        pick: impl Fn(&DataFiring) -> bool,
+        is_selected: impl Fn(&DataFiring) -> bool,
         reason: &str,
     ) {
         let Some(trigger) = self.data_triggers.triggers.get(key).cloned() else { return };
-        for firing in trigger.pending.iter().filter(|firing| pick(firing)) {
+        for firing in trigger.pending.iter().filter(|firing| is_selected(firing)) {
             self.end_firing(ctx, key, firing.number, Err(reason.to_owned()));
         }
     }
@@ -251,13 +277,11 @@ impl State {
     fn remove_trigger(&mut self, ctx: &mut ApplyContext, key: &DataTriggerKey, by: &str) {
         self.refuse_pending(ctx, key, |_| true, "the trigger was removed");
         let Some(trigger) = self.data_triggers.triggers.get(key) else { return };
-        let (pipeline, by) = (trigger.declaration.pipeline.clone(), by.to_owned());
+        let pipeline = trigger.declaration.pipeline.clone();
+
         self.data_triggers.triggers.remove_mut(key);
-        self.emit(
-            ctx,
-            Some(&key.0),
-            EventKind::TriggerChanged { pipeline, watched: Vec::new(), by },
-        );
+        let event = EventKind::TriggerChanged { pipeline, watched: Vec::new(), by: by.to_owned() };
+        self.emit(ctx, Some(&key.0), event);
     }
 
     pub(crate) fn remove_data_trigger(
@@ -276,6 +300,7 @@ impl State {
         if !self.data_triggers.triggers.contains_key(&key) {
             return Err(CommandError::not_found("data trigger", pipeline));
         }
+
         self.remove_trigger(ctx, &key, &principal);
         Ok(CommandReply::Done)
     }
@@ -288,6 +313,7 @@ impl State {
         let SetRepositoryTriggers { repository: key, files } = command;
         self.repository_mut(&key)?;
         self.remove_repository_triggers(ctx, &key, |file| !files.contains_key(file));
+
         let (project, repository) = key;
         let by = format!("repository {repository}");
         for (file, declaration) in files {
@@ -296,27 +322,33 @@ impl State {
                 (project.clone(), TriggerOwner::Submitted(declaration.pipeline.clone()));
             self.remove_trigger(ctx, &submitted, &by);
             let owner = TriggerOwner::Repository { repository: repository.clone(), file };
-            self.set_trigger(ctx, &(project.clone(), owner), (declaration, None), &by);
+            self.set_trigger(ctx, &(project.clone(), owner), declaration, None, &by);
         }
         Ok(CommandReply::Done)
     }
 
-    /// Removes the triggers of those files of a repository that `pick` selects.
+    /// Removes the triggers of those files of a repository that `is_selected` selects.
     pub(super) fn remove_repository_triggers(
         &mut self,
         ctx: &mut ApplyContext,
         key: &RepositoryRef,
-        pick: impl Fn(&String) -> bool,
+        is_selected: impl Fn(&String) -> bool,
     ) {
         let files: Vec<String> = self
             .repository_triggers(key)
             .map(|(file, _)| file)
-            .filter(|file| pick(file))
+            .filter(|file| is_selected(file))
             .cloned()
             .collect();
+
+        let (project, repository) = key;
         for file in files {
-            let owner = TriggerOwner::Repository { repository: key.1.clone(), file };
-            self.remove_trigger(ctx, &(key.0.clone(), owner), &format!("repository {}", key.1));
+            let owner = TriggerOwner::Repository { repository: repository.clone(), file };
+            self.remove_trigger(
+                ctx,
+                &(project.clone(), owner),
+                &format!("repository {repository}"),
+            );
         }
     }
 }

@@ -21,13 +21,13 @@ const MESSAGE_BYTES_MAX: usize = 4 << 10;
 pub(super) const LOCATION_BYTES_MAX: usize = 2 << 10;
 
 /// Checks the length of a text that a user gave.
-pub(super) fn check_length(what: &str, text: &str, limit: usize) -> Result<(), CommandError> {
+pub(super) fn check_length(subject: &str, text: &str, limit: usize) -> Result<(), CommandError> {
     if text.len() <= limit {
         return Ok(());
     }
-    let what =
-        format!("{what} is {} bytes long, over the limit of {limit}; shorten it", text.len());
-    Err(CommandError::Invalid { what })
+    let message =
+        format!("{subject} is {} bytes long, over the limit of {limit}; shorten it", text.len());
+    Err(CommandError::Invalid { what: message })
 }
 
 impl State {
@@ -39,12 +39,14 @@ impl State {
         let AddDatasetVersion { project, dataset, content, in_place, message, principal } = command;
         check_length("the message", &message, MESSAGE_BYTES_MAX)?;
         check_length("the location", in_place.as_deref().unwrap_or(""), LOCATION_BYTES_MAX)?;
+
         let version = DatasetVersion {
             in_place,
             message,
             ..DatasetVersion::new(
                 content.root,
-                (content.bytes, content.files),
+                content.bytes,
+                content.files,
                 self.clock.wall,
                 principal,
             )
@@ -64,8 +66,8 @@ impl State {
         causes: &[PipelineName],
     ) -> Result<(u64, bool), CommandError> {
         let (project, name) = key.clone();
-        let known = self.dataset(&project, &name);
-        match known.and_then(Dataset::latest) {
+        let existing = self.dataset(&project, &name);
+        match existing.and_then(Dataset::latest) {
             Some(latest)
                 if (latest.root, &latest.in_place) == (version.root, &version.in_place) =>
             {
@@ -74,19 +76,21 @@ impl State {
             Some(_) => {}
             None => self.check_dataset_count(&project)?,
         }
-        let mut dataset = known.cloned().unwrap_or_else(|| Dataset {
+
+        let mut dataset = existing.cloned().unwrap_or_else(|| Dataset {
             project: project.clone(),
             name: name.clone(),
             versions: Default::default(),
             aliases: Default::default(),
         });
         if dataset.versions.len() >= VERSIONS_MAX {
-            let what = format!(
+            let message = format!(
                 "dataset `{name}` has reached the limit of {VERSIONS_MAX} versions; continue under \
                  another name"
             );
-            return Err(CommandError::Exhausted { what });
+            return Err(CommandError::Exhausted { what: message });
         }
+
         let number = dataset.versions.len() as u64 + 1;
         let kind = EventKind::DatasetVersionAdded {
             dataset: name.clone(),
@@ -97,6 +101,7 @@ impl State {
         let is_latest = !version.outdated;
         dataset.versions.push_back_mut(DatasetVersion { number, ..version });
         self.datasets.insert_mut(key, Arc::new(dataset));
+
         self.emit(ctx, Some(&project), kind);
         if is_latest {
             self.fire_data_triggers(ctx, &project, &WatchedData::Dataset(name), number, causes);
@@ -105,15 +110,16 @@ impl State {
     }
 
     fn check_dataset_count(&self, project: &ProjectName) -> Result<(), CommandError> {
-        let own = self.datasets.values().filter(|dataset| dataset.project == *project);
-        if own.filter(|dataset| dataset.latest().is_some()).count() < DATASETS_MAX {
+        let datasets = self.datasets.values().filter(|dataset| dataset.project == *project);
+        if datasets.filter(|dataset| dataset.latest().is_some()).count() < DATASETS_MAX {
             return Ok(());
         }
-        let what = format!(
+
+        let message = format!(
             "project {project} has reached its limit of {DATASETS_MAX} datasets; remove one with \
              `runyard datasets rm NAME`"
         );
-        Err(CommandError::Exhausted { what })
+        Err(CommandError::Exhausted { what: message })
     }
 
     /// Returns a copy of the dataset, if it has `version`.
@@ -139,33 +145,37 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetDatasetAlias { project, dataset: name, alias, version, principal } = command;
         if alias.as_str() == "latest" || alias.as_str().bytes().all(|byte| byte.is_ascii_digit()) {
-            let what = format!(
+            let message = format!(
                 "`{alias}` cannot be an alias: `latest` is always the newest version, and a number \
                  is a version; choose a name such as `train`"
             );
-            return Err(CommandError::Invalid { what });
+            return Err(CommandError::Invalid { what: message });
         }
+
         let mut dataset = self.dataset_to_change(&project, &name, version)?;
-        let from = dataset.aliases.get(&alias).map(|known| known.version);
+        let from = dataset.aliases.get(&alias).map(|target| target.version);
         match (from, version) {
             (None, None) => {
                 return Err(CommandError::not_found("alias", format!("{name}@{alias}")));
             }
             (None, Some(_)) if dataset.aliases.len() >= ALIASES_MAX => {
-                let what = format!(
+                let message = format!(
                     "dataset `{name}` has reached its limit of {ALIASES_MAX} aliases; remove one first"
                 );
-                return Err(CommandError::Exhausted { what });
+                return Err(CommandError::Exhausted { what: message });
             }
             (Some(from), Some(to)) if from == to => return Ok(CommandReply::Version(to)),
             (_, Some(version)) => {
-                let (moved_at, principal) = (self.clock.wall, principal.clone());
-                dataset
-                    .aliases
-                    .insert(alias.clone(), DatasetAlias { version, moved_at, principal });
+                let target = DatasetAlias {
+                    version,
+                    moved_at: self.clock.wall,
+                    principal: principal.clone(),
+                };
+                dataset.aliases.insert(alias.clone(), target);
             }
             (Some(_), None) => drop(dataset.aliases.remove(&alias)),
         }
+
         self.datasets.insert_mut((project.clone(), name.clone()), Arc::new(dataset));
         let alias = alias.to_string();
         let kind =
@@ -182,10 +192,11 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveDataset { project, dataset: name, version, principal } = command;
         let mut dataset = self.dataset_to_change(&project, &name, version)?;
-        if let Some((number, reason)) = self.why_versions_are_needed(&dataset, version) {
-            let what = format!("cannot remove dataset version {name}@{number}: {reason}");
-            return Err(CommandError::precondition(what));
+        if let Some((number, reason)) = self.find_needed_version(&dataset, version) {
+            let message = format!("cannot remove dataset version {name}@{number}: {reason}");
+            return Err(CommandError::precondition(message));
         }
+
         let numbers: Vec<u64> = match version {
             Some(number) => vec![number],
             None => dataset.live_versions().map(|version| version.number).collect(),
@@ -197,6 +208,7 @@ impl State {
             }
         }
         self.datasets.insert_mut((project.clone(), name.clone()), Arc::new(dataset));
+
         self.emit(
             ctx,
             Some(&project),
@@ -206,63 +218,72 @@ impl State {
     }
 
     /// Returns a version that must stay, with the reason and the remedy. It looks at the version
-    /// `only`, or else at all versions, which then do not keep each other.
-    fn why_versions_are_needed(
+    /// `selected`, or else at all versions, which then do not keep each other.
+    fn find_needed_version(
         &self,
         dataset: &Dataset,
-        only: Option<u64>,
+        selected: Option<u64>,
     ) -> Option<(u64, String)> {
         let Dataset { project, name, .. } = dataset;
-        let is_asked = |number: &u64| only.is_none_or(|only| only == *number);
+        let is_selected = |number: &u64| selected.is_none_or(|selected| selected == *number);
         let source_of = |made_from: &[Ancestor]| {
             made_from.iter().find_map(|ancestor| match ancestor {
-                Ancestor::Dataset { name: other, version }
-                    if other == name && is_asked(version) =>
+                Ancestor::Dataset { name: source, version }
+                    if source == name && is_selected(version) =>
                 {
                     Some(*version)
                 }
                 _ => None,
             })
         };
+
         // First the reason that nothing lifts, so that users do not remove aliases in vain.
         for model in self.models.values().filter(|model| model.project == *project) {
             let mut versions = model.versions.iter();
-            if let Some((used, by)) =
-                versions.find_map(|it| Some((source_of(&it.made_from)?, it.number)))
+            if let Some((needed, derived_number)) =
+                versions.find_map(|derived| Some((source_of(&derived.made_from)?, derived.number)))
             {
                 let model = &model.name;
-                let reason =
-                    format!("model {model}@{by} was made from it, and must stay reproducible");
-                return Some((used, reason));
+                let reason = format!(
+                    "model {model}@{derived_number} was made from it, and must stay reproducible"
+                );
+                return Some((needed, reason));
             }
         }
-        let others = self.datasets.values().filter(|other| other.project == *project);
-        for other in others.filter(|other| only.is_some() || other.name != *name) {
-            let mut versions = other.live_versions();
-            if let Some((used, by)) =
-                versions.find_map(|it| Some((source_of(&it.made_from)?, it.number)))
+
+        let datasets = self.datasets.values().filter(|dependant| dependant.project == *project);
+        for dependant in datasets.filter(|dependant| selected.is_some() || dependant.name != *name)
+        {
+            let mut versions = dependant.live_versions();
+            if let Some((needed, derived_number)) =
+                versions.find_map(|derived| Some((source_of(&derived.made_from)?, derived.number)))
             {
-                let other = &other.name;
+                let dependant = &dependant.name;
                 return Some((
-                    used,
-                    format!("dataset {other}@{by} was made from it; remove that first"),
+                    needed,
+                    format!(
+                        "dataset {dependant}@{derived_number} was made from it; remove that first"
+                    ),
                 ));
             }
         }
+
         let runs =
             self.runs.values().filter(|run| run.project == *project && !run.state.is_final());
         for run in runs {
-            if let Some(used) = source_of(&run.dataset_versions()) {
+            if let Some(needed) = source_of(&run.dataset_versions()) {
                 let run = &run.name;
                 let reason =
                     format!("run {run} uses it; wait for the run, or use `runyard cancel {run}`");
-                return Some((used, reason));
+                return Some((needed, reason));
             }
         }
-        let (alias, to) = dataset.aliases.iter().find(|(_, to)| is_asked(&to.version))?;
+
+        let (alias, target) =
+            dataset.aliases.iter().find(|(_, target)| is_selected(&target.version))?;
         let reason = format!(
             "the alias `{alias}` points to it; move or remove it with `runyard datasets alias`"
         );
-        Some((to.version, reason))
+        Some((target.version, reason))
     }
 }

@@ -20,8 +20,9 @@ impl State {
         command: DeleteRun,
     ) -> Result<CommandReply, CommandError> {
         let DeleteRun { project, run: name, created_at, principal } = command;
-        let known = self.archives.get(&project);
-        let mut archive = known.map_or_else(Archive::default, |known| Archive::clone(known));
+        let existing = self.archives.get(&project);
+        let mut archive =
+            existing.map_or_else(Archive::default, |existing| Archive::clone(existing));
         match self.run(&project, &name) {
             Some(run) if !run.state.is_final() => {
                 return Err(CommandError::precondition(format!(
@@ -38,6 +39,7 @@ impl State {
             None if !archive.has(&name) => return Err(self.missing(&project, &name)),
             Some(_) | None => {}
         }
+
         if self.supports_retention()
             && let Some(version) = RetentionRules::new(self, &project).version_made_by(&name)
         {
@@ -51,25 +53,28 @@ impl State {
                  reproduced; {remedy}"
             )));
         }
-        if let Some(what) = self.describe_run_dependant(&project, &name) {
+        if let Some(dependant) = self.describe_run_dependant(&project, &name) {
             return Err(CommandError::precondition(format!(
-                "cannot delete run {name}: it produced {what}, which would lose its lineage; move that to \
+                "cannot delete run {name}: it produced {dependant}, which would lose its lineage; move that to \
                  another version first"
             )));
         }
+
         self.let_go(&project, &name, &mut archive);
-        if let Some(past) = archive.pipelines.get_mut(&name.pipeline) {
-            past.remove(name.number);
+        if let Some(archived) = archive.pipelines.get_mut(&name.pipeline) {
+            archived.remove(name.number);
         }
+
         // Record the deletion even if there is no archive yet: the first segment may be in flight
         // and contain this run's events.
-        let known = archive.deleted;
+        let earlier = archive.deleted;
         archive.deleted = Some(DeletedRuns {
-            since: known.map_or(created_at, |known| known.since.min(created_at)),
+            since: earlier.map_or(created_at, |earlier| earlier.since.min(created_at)),
             at: self.clock.wall,
-            runs: known.map_or(0, |known| known.runs).saturating_add(1),
+            runs: earlier.map_or(0, |earlier| earlier.runs).saturating_add(1),
         });
         self.archives.insert_mut(project.clone(), Arc::new(archive));
+
         self.remove_events_of_run(&project, &name);
         // Event numbering continues after this event, so the numbers of the removed events are not
         // reused.
@@ -78,12 +83,12 @@ impl State {
     }
 
     fn remove_events_of_run(&mut self, project: &ProjectName, run: &RunName) {
-        let is_own = |event: &Event| {
+        let is_of_run = |event: &Event| {
             event.project.as_ref() == Some(project) && event.kind.run() == Some(run)
         };
-        let own = self.events.iter().filter(|(_, event)| is_own(event));
-        let own: Vec<EventNumber> = own.map(|(number, _)| *number).collect();
-        for number in own {
+        let events = self.events.iter().filter(|(_, event)| is_of_run(event));
+        let numbers: Vec<EventNumber> = events.map(|(number, _)| *number).collect();
+        for number in numbers {
             self.events.remove_mut(&number);
         }
     }
@@ -99,6 +104,7 @@ impl State {
                 "the archive of {project} grew while it was being rewritten"
             )));
         };
+
         archive.manifest = Some(to);
         // Runs deleted during the rewrite are still in the archive, so keep the marker in that
         // case.
@@ -115,23 +121,30 @@ impl State {
     /// Describes a model alias or serving deployment that depends on a model version produced by
     /// `run`, if there is one.
     fn describe_run_dependant(&self, project: &ProjectName, run: &RunName) -> Option<String> {
-        let made = |model, number| {
-            let version = self.model(project, model)?.version(number)?;
-            (version.task.as_ref()?.run() == Some(run)).then_some(())
+        let is_made_by_run = |model, number| {
+            let version = self.model(project, model).and_then(|model| model.version(number));
+            version.and_then(|version| version.task.as_ref()?.run()) == Some(run)
         };
+
         let mut models = self.models.values().filter(|model| model.project == *project);
         let alias = models.find_map(|model| {
             let mut aliases = model.aliases.iter();
-            let (alias, _) = aliases.find(|(_, to)| made(&model.name, to.version).is_some())?;
+            let (alias, _) =
+                aliases.find(|(_, target)| is_made_by_run(&model.name, target.version))?;
             Some(format!("{}@{alias}", model.name))
         });
+
         alias.or_else(|| {
-            let deployments = self.deployments.values().filter(|own| own.project == *project);
-            let serving = deployments.filter_map(|own| Some((own, own.standing()?)));
+            let deployments =
+                self.deployments.values().filter(|deployment| deployment.project == *project);
+            let serving =
+                deployments.filter_map(|deployment| Some((deployment, deployment.standing()?)));
             let mut serving = serving.filter(|(_, revision)| {
-                made(&revision.spec.model, revision.spec.model_version).is_some()
+                is_made_by_run(&revision.spec.model, revision.spec.model_version)
             });
-            serving.next().map(|(own, _)| format!("the model that deployment {} serves", own.name))
+            serving.next().map(|(deployment, _)| {
+                format!("the model that deployment {} serves", deployment.name)
+            })
         })
     }
 }

@@ -27,18 +27,23 @@ impl State {
         key: &AttemptKey,
     ) -> Result<bool, CommandError> {
         let Some(lease) = self.lease_of(&key.task) else { return Ok(false) };
-        let Some((_, attempt)) = self.attempt(key).filter(|_| self.is_on_lost_node(key)) else {
+        let Some((_, attempt)) = self.attempt(key) else { return Ok(false) };
+        if !self.is_on_lost_node(key) {
             return Ok(false);
-        };
+        }
+
         let has_ended = attempt.outcome.is_some();
-        let held = attempt.workers.iter().filter(|worker| worker.phase != WorkerPhase::Released);
-        let unheard = held.filter_map(|worker| self.silence(worker)).min().unwrap_or_default();
-        if unheard < lease {
+        let unreleased =
+            attempt.workers.iter().filter(|worker| worker.phase != WorkerPhase::Released);
+        let silence =
+            unreleased.filter_map(|worker| self.silence(worker)).min().unwrap_or_default();
+        if silence < lease {
             return Err(CommandError::precondition(format!(
                 "attempt {key} belongs to an exclusive stage with a lease of {lease}, but its node has been \
-                 silent for only {unheard}"
+                 silent for only {silence}"
             )));
         }
+
         let task = self.task_mut(&key.task)?;
         if let Some(attempt) = task.attempt_mut(key.number) {
             attempt.lease_over = true;

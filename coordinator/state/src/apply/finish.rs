@@ -25,7 +25,7 @@ pub(super) struct AttemptEnd {
     pub(super) reason: String,
     /// Whether the attempt was requeued through no fault of its own, so that it does not count as a
     /// try.
-    pub(super) given_back: bool,
+    pub(super) is_requeued: bool,
 }
 
 impl State {
@@ -46,14 +46,15 @@ impl State {
             && command.outcome == Outcome::Succeeded
             && !attempt.go
         {
-            let why = match &attempt.after {
-                Some(before) => format!("{before} has not been released"),
+            let reason = match &attempt.after {
+                Some(predecessor) => format!("{predecessor} has not been released"),
                 None => "its gang was never prepared".to_owned(),
             };
             return Err(CommandError::precondition(format!(
-                "attempt {key} cannot have succeeded: {why}"
+                "attempt {key} cannot have succeeded: {reason}"
             )));
         }
+
         let keeps_known_ends = self.keeps_known_ends();
         for (rank, end) in command.log_ends.iter().enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
@@ -74,6 +75,7 @@ impl State {
                 };
             })?;
         }
+
         if let Some(attempt) = self.task_mut(&key.task)?.attempts.last_mut() {
             attempt.used = command.used;
             attempt.decisive = command.decisive.filter(|rank| (*rank as usize) < ranks);
@@ -86,6 +88,7 @@ impl State {
             task.result =
                 crate::entity::TaskResult { outputs: Default::default(), ..command.result }.into();
         }
+
         self.end_attempt(ctx, &key, command.outcome, command.exit)?;
         self.settle(&key);
         Ok(CommandReply::Done)
@@ -101,6 +104,7 @@ impl State {
             self.request_stop(ctx, &command.attempt, command.cause, &command.reason);
             return Ok(CommandReply::Done);
         }
+
         // The attempt may have inherited its allocation in the meantime. In that case it keeps
         // running.
         if !self.attempt(&command.attempt).is_some_and(|(_, attempt)| attempt.is_behind()) {
@@ -109,6 +113,7 @@ impl State {
                 command.attempt
             )));
         }
+
         self.give_back(ctx, &command.attempt, &command.reason);
         Ok(CommandReply::Done)
     }
@@ -128,6 +133,7 @@ impl State {
     pub(super) fn check_current(&self, key: &AttemptKey) -> Result<(), CommandError> {
         let (task, attempt) =
             self.attempt(key).ok_or_else(|| CommandError::not_found("attempt", key))?;
+
         let current = task.newest();
         if key.number != current {
             return Err(CommandError::Stale {
@@ -155,7 +161,7 @@ impl State {
         self.record_stop_request(ctx, key, cause, reason, false);
     }
 
-    /// Records a stop request as `request_stop` does. If `given_back` is set, the task is not at
+    /// Records a stop request as `request_stop` does. If `is_requeued` is set, the task is not at
     /// fault: it is requeued and the attempt does not count as a try.
     pub(super) fn record_stop_request(
         &mut self,
@@ -163,23 +169,27 @@ impl State {
         key: &AttemptKey,
         cause: Cause,
         reason: &str,
-        given_back: bool,
+        is_requeued: bool,
     ) {
         let index = ctx.index;
         let Ok(task) = self.task_mut(&key.task) else { return };
         let Some(attempt) = task.attempt_mut(key.number) else {
             return;
         };
+
         // Cancellation overrides other causes, so that the task is not retried.
-        let asked = attempt.stop.as_ref().map(|stop| stop.cause);
-        if asked.is_some_and(|asked| asked == Cause::Cancelled || cause != Cause::Cancelled) {
+        let earlier_cause = attempt.stop.as_ref().map(|stop| stop.cause);
+        if earlier_cause.is_some_and(|earlier_cause| {
+            earlier_cause == Cause::Cancelled || cause != Cause::Cancelled
+        }) {
             return;
         }
+
         attempt.stop = Some(StopRequest {
             cause,
             reason: reason.to_owned(),
             index,
-            given_back,
+            given_back: is_requeued,
             preempted: false,
         });
         self.emit(
@@ -191,6 +201,7 @@ impl State {
                 reason: reason.to_owned(),
             },
         );
+
         if self.replaceable.contains_key(&key.task) {
             let outcome = Outcome::Ended { cause, reason: reason.to_owned() };
             // Cannot fail: the attempt was just looked up.
@@ -206,13 +217,14 @@ impl State {
         outcome: Outcome,
         exit: Option<ExitReport>,
     ) -> Result<(), CommandError> {
-        let AttemptEnd { outcome, reason, given_back } =
+        let AttemptEnd { outcome, reason, is_requeued } =
             self.close_attempt(ctx, key, outcome, exit)?;
-        let again =
-            if given_back { Some(DurationMs::ZERO) } else { self.retry_after(key, &outcome, 0) };
-        match again {
-            Some(wait) => {
-                let not_before = DurationMs(self.clock.elapsed.0.saturating_add(wait.0));
+        let backoff =
+            if is_requeued { Some(DurationMs::ZERO) } else { self.retry_after(key, &outcome, 0) };
+
+        match backoff {
+            Some(delay) => {
+                let not_before = DurationMs(self.clock.elapsed.0.saturating_add(delay.0));
                 let task = self.task_mut(&key.task)?;
                 // The existing value can only be later after a re-bootstrap.
                 task.not_before = task.not_before.max(not_before);
@@ -248,6 +260,7 @@ impl State {
         let Some(attempt) = task.attempt_mut(key.number) else {
             return Err(CommandError::not_found("attempt", key));
         };
+
         // If the attempt was cancelled, record any unsuccessful end as a cancellation, so that it
         // is not retried.
         let outcome = match (&attempt.stop, outcome) {
@@ -258,46 +271,51 @@ impl State {
             }
             (_, outcome) => outcome,
         };
+
         // An attempt that was requeued before it started, or was evicted or preempted, does not
         // count as a try.
-        let given_back = attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
+        let is_requeued = attempt.stop.as_ref().is_some_and(|stop| stop.given_back)
             && matches!(outcome, Outcome::Ended { cause: Cause::Error, .. });
-        let behind = attempt.after.is_some();
-        let had_room = attempt.had_room(clock, clock.elapsed);
+        let was_prefetched = attempt.after.is_some();
+        let allocation_time = attempt.had_room(clock, clock.elapsed);
+
         attempt.outcome = Some(outcome.clone());
         attempt.ended_at = Some(wall);
         attempt.exit = exit;
-        let spent = attempt.spent(wall);
-        let (word, reason) = match &outcome {
+        let usage = attempt.spent(wall);
+
+        let (outcome_name, reason) = match &outcome {
             Outcome::Succeeded => ("succeeded", String::new()),
             Outcome::Ended { cause: Cause::Failure, reason } => ("failure", reason.clone()),
             Outcome::Ended { cause: Cause::Error, reason } => ("error", reason.clone()),
             Outcome::Ended { cause: Cause::Cancelled, reason } => ("cancelled", reason.clone()),
         };
         // The other workers of a gang must be stopped.
-        let gang = attempt.workers.len() > 1 && !attempt.is_released();
+        let has_unreleased_gang = attempt.workers.len() > 1 && !attempt.is_released();
         self.emit(
             ctx,
             Some(&key.task.project),
             EventKind::AttemptFinished {
                 attempt: key.to_string(),
                 task: key.task.clone(),
-                outcome: word.to_owned(),
+                outcome: outcome_name.to_owned(),
                 reason: reason.clone(),
             },
         );
-        if gang && outcome != Outcome::Succeeded {
+        if has_unreleased_gang && outcome != Outcome::Succeeded {
             self.request_stop(ctx, key, Cause::Error, "another worker of the gang ended");
         }
-        let by_itself =
+
+        let has_result =
             matches!(outcome, Outcome::Succeeded | Outcome::Ended { cause: Cause::Failure, .. });
         if let Some(progress) = self.progress_mut(&key.task) {
-            progress.spent += spent;
-            if by_itself && !behind {
-                progress.took(had_room.0);
+            progress.spent += usage;
+            if has_result && !was_prefetched {
+                progress.took(allocation_time.0);
             }
         }
-        if !given_back {
+
+        if !is_requeued {
             let task = self.task_mut(&key.task)?;
             match &outcome {
                 Outcome::Ended { cause: Cause::Failure, .. } => task.failures += 1,
@@ -305,41 +323,46 @@ impl State {
                 Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. } => {}
             }
         }
+
         self.record_usage(key);
         self.record_lost_work(key, &outcome);
         self.settle(key);
-        Ok(AttemptEnd { outcome, reason, given_back })
+        Ok(AttemptEnd { outcome, reason, is_requeued })
     }
 
-    /// Returns the backoff before the next attempt, or `None` if the outcome is not retried. `more`
+    /// Returns the backoff before the next attempt, or `None` if the outcome is not retried. `uncounted`
     /// is the number of ends with this cause that the task has not counted yet.
     pub(super) fn retry_after(
         &self,
         key: &AttemptKey,
         outcome: &Outcome,
-        more: u32,
+        uncounted: u32,
     ) -> Option<DurationMs> {
         if let Parent::Revision { deployment, revision } = &key.task.parent {
             let revision = self.deployment(&key.task.project, deployment)?.revision(*revision)?;
-            let is_wanted = revision.wants(self.tasks.get(&key.task)?);
-            return replica_restart_backoff(revision.state, key.number, outcome)
-                .filter(|_| is_wanted);
+            if !revision.wants(self.tasks.get(&key.task)?) {
+                return None;
+            }
+            return replica_restart_backoff(revision.state, key.number, outcome);
         }
+
         let run = self.run(&key.task.project, key.task.run()?)?;
         if run.cancelled.is_some() {
             return None;
         }
+
         let task = self.tasks.get(&key.task)?;
         let policy = &run.pipeline.stage(task.stage.as_ref()?.as_str())?.retry;
-        let (on, counted) = match outcome {
+        let (retry_on, counted) = match outcome {
             Outcome::Ended { cause: Cause::Failure, .. } => (RetryOn::Failure, task.failures),
             Outcome::Ended { cause: Cause::Error, .. } => (RetryOn::Error, task.errors),
             Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. } => return None,
         };
-        let made = counted.saturating_add(more + u32::from(planted(Bug::UngatedChange)));
-        let doubled = policy.backoff.0.saturating_mul(1 << made.saturating_sub(1).min(20));
-        (policy.on.contains(&on) && made <= policy.max)
-            .then_some(DurationMs(doubled.min(BACKOFF_MS_MAX)))
+
+        let tries = counted.saturating_add(uncounted + u32::from(planted(Bug::UngatedChange)));
+        let backoff_ms = policy.backoff.0.saturating_mul(1 << tries.saturating_sub(1).min(20));
+        (policy.on.contains(&retry_on) && tries <= policy.max)
+            .then_some(DurationMs(backoff_ms.min(BACKOFF_MS_MAX)))
     }
 
     /// Cancels the remaining tasks of a matrix stage that sets `fail_fast`.
@@ -347,12 +370,13 @@ impl State {
         let Parent::Stage { run, stage } = &key.task.parent else { return };
         // A reference task is defined by another stage than the one in its key.
         let defined_by = self.tasks.get(&key.task).and_then(|task| task.stage.as_ref());
-        let wanted = self
+        let has_fail_fast = self
             .run(&key.task.project, run)
             .and_then(|run| run.pipeline.stage(defined_by?.as_str()))
             .and_then(|stage| stage.matrix.as_ref())
             .is_some_and(|matrix| matrix.fail_fast);
-        if wanted {
+
+        if has_fail_fast {
             self.cancel_tasks(
                 ctx,
                 &key.task.project,
@@ -370,7 +394,7 @@ fn replica_restart_backoff(
     attempts: u32,
     outcome: &Outcome,
 ) -> Option<DurationMs> {
-    let again = match (state, outcome) {
+    let should_restart = match (state, outcome) {
         (_, Outcome::Ended { cause: Cause::Cancelled, .. }) => false,
         // A replica must serve until it is stopped, so restart it even after a successful exit.
         (RevisionState::Serving | RevisionState::Warm, _) => true,
@@ -381,5 +405,6 @@ fn replica_restart_backoff(
         (RevisionState::Starting | RevisionState::Canary, Outcome::Succeeded)
         | (RevisionState::Retired | RevisionState::RolledBack | RevisionState::Failed, _) => false,
     };
-    again.then_some(DurationMs(1_000 << attempts.min(6)))
+
+    should_restart.then_some(DurationMs(1_000 << attempts.min(6)))
 }

@@ -20,10 +20,12 @@ impl State {
         if attempt.ongoing_hang().is_some() {
             return Err(CommandError::precondition(format!("attempt {key} is known to hang")));
         }
+
         let reason = diagnosis.summary.clone();
         let stop_reason = format!("it hung: {reason}");
         let status = if stop.is_some() { HangStatus::Stopped } else { HangStatus::Warned };
         attempt.hang = Some(Box::new(HangRecord { detected_at, status, diagnosis }));
+
         let kind =
             EventKind::AttemptHung { attempt: key.to_string(), task: key.task.clone(), reason };
         self.emit(ctx, Some(&key.task.project), kind);
@@ -42,6 +44,7 @@ impl State {
         let Some(hang) = hang.filter(|hang| hang.status == HangStatus::Warned) else {
             return Err(CommandError::precondition(format!("attempt {key} does not hang")));
         };
+
         hang.status = HangStatus::Resumed;
         let kind =
             EventKind::AttemptProgressing { attempt: key.to_string(), task: key.task.clone() };

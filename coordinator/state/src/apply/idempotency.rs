@@ -27,21 +27,23 @@ impl State {
     pub(crate) fn once(
         &mut self,
         ctx: &mut ApplyContext,
-        once: IdempotentCommand,
+        request: IdempotentCommand,
     ) -> Result<CommandReply, CommandError> {
-        if let Some(answered) = self.answers.get(&once.key) {
-            return Ok(answered.reply.clone());
+        if let Some(cached) = self.answers.get(&request.key) {
+            return Ok(cached.reply.clone());
         }
-        let is_join = matches!(once.command, Command::EnterPeer(_));
+
+        let is_join = matches!(request.command, Command::EnterPeer(_));
         // Errors are not cached: a rejected command changed nothing and may be retried.
-        let reply = self.dispatch(ctx, once.command)?;
-        self.evict_expired_replies(&once.key);
-        let mut answered = CachedReply { reply: reply.clone(), at: self.clock.elapsed, is_join };
-        if let CommandReply::Tasks(tasks) = &mut answered.reply {
+        let reply = self.dispatch(ctx, request.command)?;
+
+        self.evict_expired_replies(&request.key);
+        let mut cached = CachedReply { reply: reply.clone(), at: self.clock.elapsed, is_join };
+        if let CommandReply::Tasks(tasks) = &mut cached.reply {
             tasks.truncate(TASKS_MAX);
             tasks.shrink_to_fit();
         }
-        self.answers.insert_mut(once.key, answered);
+        self.answers.insert_mut(request.key, cached);
         Ok(reply)
     }
 
@@ -51,20 +53,23 @@ impl State {
         self.answers.contains_key(key)
     }
 
-    /// Evicts the expired replies among those that follow `new` in key order. Keys are random, so
+    /// Evicts the expired replies among those that follow `new_key` in key order. Keys are random, so
     /// this is a random sample: when many replies have expired, more are removed than added.
-    fn evict_expired_replies(&mut self, new: &Digest) {
+    fn evict_expired_replies(&mut self, new_key: &Digest) {
         let now = self.clock.elapsed;
-        let are_many = self.answers.size() >= REPLIES_SOFT_MAX;
-        let is_old = |answered: &CachedReply| {
-            let kept = if are_many && !answered.is_join { REPLY_TTL_UNDER_LOAD } else { REPLY_TTL };
-            now.0.saturating_sub(answered.at.0) >= kept.0
+        let is_under_load = self.answers.size() >= REPLIES_SOFT_MAX;
+        let is_expired = |cached: &CachedReply| {
+            let ttl =
+                if is_under_load && !cached.is_join { REPLY_TTL_UNDER_LOAD } else { REPLY_TTL };
+            now.0.saturating_sub(cached.at.0) >= ttl.0
         };
-        let behind = self.answers.range::<Digest, _>((Bound::Excluded(new), Bound::Unbounded));
-        let sample = behind.chain(self.answers.iter()).take(EXPIRY_SCAN_BATCH);
-        let old: Vec<Digest> =
-            sample.filter(|(_, answered)| is_old(answered)).map(|(key, _)| *key).collect();
-        for key in old {
+
+        let following =
+            self.answers.range::<Digest, _>((Bound::Excluded(new_key), Bound::Unbounded));
+        let sample = following.chain(self.answers.iter()).take(EXPIRY_SCAN_BATCH);
+        let expired: Vec<Digest> =
+            sample.filter(|(_, cached)| is_expired(cached)).map(|(key, _)| *key).collect();
+        for key in expired {
             self.answers.remove_mut(&key);
         }
     }

@@ -25,8 +25,8 @@ impl State {
     pub fn secrets_with_old_key(
         &self,
     ) -> impl Iterator<Item = (&(ProjectName, SecretName), &Arc<Secret>)> {
-        let now = self.sealing_key();
-        self.secrets.iter().filter(move |(_, secret)| secret.key < now)
+        let current_key = self.sealing_key();
+        self.secrets.iter().filter(move |(_, secret)| secret.key < current_key)
     }
 
     /// Returns a copy of the state for a backup, without the chain of wrapped keys. With the chain,
@@ -54,19 +54,21 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetEncryptionKey,
     ) -> Result<CommandReply, CommandError> {
-        let SetEncryptionKey { number, handed_on, authorities, principal } = command;
-        let revision = |known: Option<&CaBundle>| known.map(|known| known.revision);
+        let SetEncryptionKey { number, handed_on: wrapped_key, authorities, principal } = command;
+        let revision = |bundle: Option<&CaBundle>| bundle.map(|bundle| bundle.revision);
         let is_next = number == self.sealing_key() + 1;
         if !is_next || revision(authorities.as_ref()) != revision(self.authorities.as_deref()) {
             return Err(CommandError::conflict(
                 "the cluster's sealing key or CAs were changed concurrently; try again",
             ));
         }
+
         let mut keys = self.sealing.as_deref().cloned().unwrap_or_default();
         keys.number = number;
-        keys.handed_on.push(handed_on);
+        keys.handed_on.push(wrapped_key);
         let surplus = keys.handed_on.len().saturating_sub(WRAPPED_KEYS_MAX);
         keys.handed_on.drain(..surplus);
+
         self.sealing = Some(keys.into());
         self.authorities = authorities.map(Arc::new);
         self.emit(ctx, None, EventKind::SealingKeyReplaced { principal });
@@ -80,14 +82,17 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let ReencryptSecret { project, name, sealed, key } = command;
         self.check_current_encryption_key(key)?;
-        let known = self.secrets.get_mut(&(project, name.clone()));
+
+        let existing = self.secrets.get_mut(&(project, name.clone()));
         // A secret that was set in the meantime has the current key and a different value, which
         // must not be overwritten.
-        let secret = known.filter(|secret| secret.key < key);
+        let secret = existing.filter(|secret| secret.key < key);
         let secret = secret
             .ok_or_else(|| CommandError::not_found("secret awaiting re-encryption", &name))?;
+
         let secret = Arc::make_mut(secret);
-        (secret.sealed, secret.key) = (sealed, key);
+        secret.sealed = sealed;
+        secret.key = key;
         Ok(CommandReply::Done)
     }
 }

@@ -32,6 +32,7 @@ impl State {
                 )));
             }
         }
+
         let mut labels = node.given_labels.clone();
         labels.retain(|key, _| !remove.contains(key));
         labels.extend(add);
@@ -43,6 +44,7 @@ impl State {
                 what: format!("a node can have at most {LABELS_MAX} operator labels"),
             });
         }
+
         self.node_mut(&name)?.given_labels.clone_from(&labels);
         let labels = labels.into_iter().map(|(key, value)| format!("{key}={value}")).collect();
         self.emit(ctx, None, EventKind::NodeLabelled { node: name, labels, principal });

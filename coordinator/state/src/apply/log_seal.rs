@@ -17,6 +17,7 @@ impl State {
                 what: format!("worker {} is not on node {}", command.worker, command.node),
             });
         }
+
         let sealed = match command.channel {
             SealChannel::Log => &worker.log,
             SealChannel::Metrics => &worker.metrics,
@@ -35,28 +36,31 @@ impl State {
                 command.worker, sealed.to
             )));
         }
+
         // An empty, incomplete seal reopens the log. This covers a failed start that reported an
         // empty log, followed by a successful start that was not reported before the attempt was
         // abandoned. A released worker writes nothing more, even if others in its gang are still
         // running.
         let may_write = attempt.outcome.is_none() || worker.phase != WorkerPhase::Released;
-        let is_taken_back = command.from == command.to
+        let is_reopened = command.from == command.to
             && !command.complete
             && may_write
             && self.supports_log_reopening()
             && self.unsettled.contains(&command.worker.attempt);
+
         self.worker_mut(&command.worker, |worker| {
             let sealed = match command.channel {
                 SealChannel::Log => &mut worker.log,
                 SealChannel::Metrics => &mut worker.metrics,
             };
             sealed.complete =
-                command.complete || (sealed.complete && sealed.to == command.to && !is_taken_back);
+                command.complete || (sealed.complete && sealed.to == command.to && !is_reopened);
             sealed.to = command.to;
             if command.manifest.is_some() {
                 sealed.manifest = command.manifest;
             }
         })?;
+
         self.settle(&command.worker.attempt);
         Ok(CommandReply::Sealed(command.to))
     }

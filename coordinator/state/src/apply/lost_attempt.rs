@@ -29,12 +29,13 @@ impl State {
         if self.replaceable.contains_key(&key.task) {
             return Ok(CommandReply::Done);
         }
+
         // An attempt that was asked to stop, or that would not be retried, ends now instead of
         // waiting for a replacement.
         if self.would_retry_after_node_loss(&key, &reason) {
             self.replaceable.insert_mut(key.task.clone(), reason.clone());
-            let (attempt, task) = (key.to_string(), key.task.clone());
-            let kind = EventKind::AttemptLost { attempt, task, reason };
+            let kind =
+                EventKind::AttemptLost { attempt: key.to_string(), task: key.task.clone(), reason };
             self.emit(ctx, Some(&key.task.project), kind);
         } else {
             self.stop_abandoned_attempt(ctx, &key, &reason);
@@ -53,6 +54,7 @@ impl State {
         let Some(reason) = self.replaceable.get(task).cloned() else { return Ok(()) };
         let number = self.tasks.get(task).map_or(0, |task| task.newest());
         let key = AttemptKey { task: task.clone(), number };
+
         if !planted(Bug::LostFence) {
             self.stop_abandoned_attempt(ctx, &key, &reason);
         }
@@ -80,10 +82,12 @@ impl State {
     /// Keeps the attempts on a reconnected node that have not been replaced yet, unless another
     /// node of their gang is still lost.
     pub(super) fn retain_reconnected_attempts(&mut self, ctx: &mut ApplyContext, node: &NodeName) {
-        let Some(entity) = self.nodes.get(node).filter(|_| !self.replaceable.is_empty()) else {
+        if self.replaceable.is_empty() {
             return;
-        };
-        let back: Vec<AttemptKey> = entity
+        }
+        let Some(entity) = self.nodes.get(node) else { return };
+
+        let reconnected: Vec<AttemptKey> = entity
             .workers
             .iter()
             .map(|worker| &worker.attempt)
@@ -91,7 +95,8 @@ impl State {
             .filter(|key| self.check_current(key).is_ok() && !self.is_on_lost_node(key))
             .cloned()
             .collect();
-        for key in back {
+
+        for key in reconnected {
             self.replaceable.remove_mut(&key.task);
             if let Ok(task) = self.task_mut(&key.task)
                 && let Some(attempt) = task.attempts.last_mut()

@@ -15,7 +15,7 @@ use crate::state::{ApplyContext, CommandReply, State};
 /// Maximum duration of a maintenance window, and of the drain period before it.
 const DURATION_MAX: DurationMs = DurationMs(366 * 86_400_000);
 /// Maximum number of scheduled maintenance windows.
-const PLANNED_MAX: usize = 1_000;
+const WINDOWS_MAX: usize = 1_000;
 
 impl State {
     pub(crate) fn plan_maintenance(
@@ -23,58 +23,77 @@ impl State {
         ctx: &mut ApplyContext,
         command: PlanMaintenance,
     ) -> Result<CommandReply, CommandError> {
-        let PlanMaintenance { whom, from, lasts, lead, reason, principal, every } = command;
-        let invalid = |what: String| Err(CommandError::Invalid { what });
-        if lasts == DurationMs::ZERO || lasts > DURATION_MAX || lead > DURATION_MAX {
+        let PlanMaintenance {
+            whom: selector,
+            from,
+            lasts: duration,
+            lead: lead_time,
+            reason,
+            principal,
+            every: interval,
+        } = command;
+        let invalid = |message: String| Err(CommandError::Invalid { what: message });
+        if duration == DurationMs::ZERO || duration > DURATION_MAX || lead_time > DURATION_MAX {
             return invalid(format!(
                 "the maintenance duration must be above zero, and neither it nor the lead time may exceed \
                  {DURATION_MAX}"
             ));
         }
-        let takes = DurationMs(lasts.0.saturating_add(lead.0));
-        if let Some(every) = every.filter(|every| *every <= takes || *every > DURATION_MAX) {
+        let total_duration = DurationMs(duration.0.saturating_add(lead_time.0));
+        if let Some(interval) =
+            interval.filter(|interval| *interval <= total_duration || *interval > DURATION_MAX)
+        {
             return invalid(format!(
-                "cannot repeat maintenance every {every}: the interval must be longer than the duration \
+                "cannot repeat maintenance every {interval}: the interval must be longer than the duration \
                  plus the lead time, and at most {DURATION_MAX}"
             ));
         }
-        let until = TimestampMs(from.0.saturating_add(lasts.0));
-        let (closed, opened) = (None, BTreeSet::new());
-        let first =
-            Maintenance { whom, from, until, lead, reason, principal, closed, opened, every };
-        // The first occurrence of a recurring window may be far in the past.
-        let planned = match until > self.clock.wall {
-            true => Some(first),
-            false => first.next(self.clock.wall),
+
+        let until = TimestampMs(from.0.saturating_add(duration.0));
+        let first = Maintenance {
+            whom: selector,
+            from,
+            until,
+            lead: lead_time,
+            reason,
+            principal,
+            closed: None,
+            opened: BTreeSet::new(),
+            every: interval,
         };
-        let Some(planned) = planned else {
+        // The first occurrence of a recurring window may be far in the past.
+        let window =
+            if until > self.clock.wall { Some(first) } else { first.next(self.clock.wall) };
+        let Some(window) = window else {
             return invalid("this maintenance window is in the past".to_owned());
         };
-        let whom = &planned.whom;
-        if !self.nodes.values().any(|node| whom.is(node)) {
-            let what = match whom {
+
+        let selector = &window.whom;
+        if !self.nodes.values().any(|node| selector.is(node)) {
+            let kind = match selector {
                 NodeSelector::Node(_) => "node",
                 NodeSelector::Label(..) => "node with label",
             };
-            return Err(CommandError::not_found(what, whom));
+            return Err(CommandError::not_found(kind, selector));
         }
-        if self.maintenance.size() >= PLANNED_MAX {
-            let what =
-                format!("{PLANNED_MAX} maintenance windows are already planned; cancel some first");
-            return Err(CommandError::Exhausted { what });
+        if self.maintenance.size() >= WINDOWS_MAX {
+            let message =
+                format!("{WINDOWS_MAX} maintenance windows are already planned; cancel some first");
+            return Err(CommandError::Exhausted { what: message });
         }
+
         self.maintenance_number += 1;
         let number = self.maintenance_number;
-        let told = EventKind::MaintenancePlanned {
+        let event = EventKind::MaintenancePlanned {
             number,
-            whom: whom.to_string(),
-            ahead: planned.from.since(self.clock.wall),
-            lasts,
-            principal: planned.principal.clone(),
-            every,
+            whom: selector.to_string(),
+            ahead: window.from.since(self.clock.wall),
+            lasts: duration,
+            principal: window.principal.clone(),
+            every: interval,
         };
-        self.maintenance.insert_mut(number, Arc::new(planned));
-        self.emit(ctx, None, told);
+        self.maintenance.insert_mut(number, Arc::new(window));
+        self.emit(ctx, None, event);
         Ok(CommandReply::Maintenance(number))
     }
 
@@ -84,7 +103,7 @@ impl State {
         command: CancelMaintenance,
     ) -> Result<CommandReply, CommandError> {
         let CancelMaintenance { number, principal } = command;
-        self.planned(number)?;
+        self.maintenance_window(number)?;
         self.release_maintenance_nodes(ctx, number, None, &principal)?;
         self.emit(ctx, None, EventKind::MaintenanceCancelled { number, principal });
         Ok(CommandReply::Done)
@@ -97,19 +116,22 @@ impl State {
         ctx: &mut ApplyContext,
         number: u64,
     ) -> Result<CommandReply, CommandError> {
-        let planned = self.planned(number)?;
-        if self.clock.wall < planned.drains_at() {
+        let window = self.maintenance_window(number)?;
+        if self.clock.wall < window.drains_at() {
             return Err(CommandError::precondition(format!("maintenance {number} is not due yet")));
         }
-        let to_close: Vec<NodeName> =
-            self.to_close(&planned).map(|node| node.name.clone()).collect();
-        self.record_reopened_nodes(&to_close);
-        let mut closed = planned.closed.clone().unwrap_or_default();
-        closed.extend(to_close.iter().cloned());
-        let begun = Maintenance { closed: Some(closed), ..(*planned).clone() };
-        self.maintenance.insert_mut(number, Arc::new(begun));
-        for node in to_close {
-            self.apply_maintenance_windows(ctx, node, &planned.principal)?;
+
+        let nodes_to_drain: Vec<NodeName> =
+            self.nodes_to_drain(&window).map(|node| node.name.clone()).collect();
+        self.record_reopened_nodes(&nodes_to_drain);
+
+        let mut drained = window.closed.clone().unwrap_or_default();
+        drained.extend(nodes_to_drain.iter().cloned());
+        let updated = Maintenance { closed: Some(drained), ..(*window).clone() };
+        self.maintenance.insert_mut(number, Arc::new(updated));
+
+        for node in nodes_to_drain {
+            self.apply_maintenance_windows(ctx, node, &window.principal)?;
         }
         Ok(CommandReply::Done)
     }
@@ -121,32 +143,35 @@ impl State {
             self.nodes.get(*name).is_some_and(|node| node.eligibility == Eligibility::Open)
         };
         let open: Vec<&NodeName> = nodes.iter().filter(is_open).collect();
+
         let mut changed = Vec::new();
-        for (number, planned) in self.maintenance.iter() {
-            let opened = open.iter().copied().filter(|node| planned.holds(node)).cloned();
-            let opened: BTreeSet<NodeName> = planned.opened.iter().cloned().chain(opened).collect();
-            if opened.len() > planned.opened.len() {
-                changed.push((*number, Maintenance { opened, ..(**planned).clone() }));
+        for (number, window) in self.maintenance.iter() {
+            let reopened = open.iter().copied().filter(|node| window.holds(node)).cloned();
+            let reopened: BTreeSet<NodeName> =
+                window.opened.iter().cloned().chain(reopened).collect();
+            if reopened.len() > window.opened.len() {
+                changed.push((*number, Maintenance { opened: reopened, ..(**window).clone() }));
             }
         }
-        for (number, planned) in changed {
-            self.maintenance.insert_mut(number, Arc::new(planned));
+
+        for (number, window) in changed {
+            self.maintenance.insert_mut(number, Arc::new(window));
         }
     }
 
     /// Removes `node` from all windows' records, so that a later node with the same name is drained
     /// like any new node.
     pub(super) fn remove_node_from_windows(&mut self, node: &NodeName) {
-        let plans = self.maintenance.iter().filter(|(_, planned)| planned.has_drained_node(node));
-        let plans: Vec<u64> = plans.map(|(number, _)| *number).collect();
-        for number in plans {
-            let Some(planned) = self.maintenance.get_mut(&number).map(Arc::make_mut) else {
+        let affected = self.maintenance.iter().filter(|(_, window)| window.has_drained_node(node));
+        let affected: Vec<u64> = affected.map(|(number, _)| *number).collect();
+        for number in affected {
+            let Some(window) = self.maintenance.get_mut(&number).map(Arc::make_mut) else {
                 continue;
             };
-            if let Some(closed) = &mut planned.closed {
-                closed.remove(node);
+            if let Some(drained) = &mut window.closed {
+                drained.remove(node);
             }
-            planned.opened.remove(node);
+            window.opened.remove(node);
         }
     }
 
@@ -155,32 +180,33 @@ impl State {
         ctx: &mut ApplyContext,
         number: u64,
     ) -> Result<CommandReply, CommandError> {
-        let planned = self.planned(number)?;
+        let window = self.maintenance_window(number)?;
         let wall = self.clock.wall;
-        if wall < planned.until {
+        if wall < window.until {
             return Err(CommandError::precondition(format!(
                 "maintenance {number} has not ended yet"
             )));
         }
-        self.release_maintenance_nodes(ctx, number, planned.next(wall), &planned.principal)?;
+
+        self.release_maintenance_nodes(ctx, number, window.next(wall), &window.principal)?;
         Ok(CommandReply::Done)
     }
 
     /// Returns whether the window must begin, or has more nodes to drain, at time `wall`.
-    pub fn is_due(&self, planned: &Maintenance, wall: TimestampMs) -> bool {
-        let is_time = (planned.drains_at()..planned.until).contains(&wall);
-        is_time && (planned.closed.is_none() || self.to_close(planned).next().is_some())
+    pub fn is_due(&self, window: &Maintenance, wall: TimestampMs) -> bool {
+        let is_in_window = (window.drains_at()..window.until).contains(&wall);
+        is_in_window && (window.closed.is_none() || self.nodes_to_drain(window).next().is_some())
     }
 
     /// Returns the nodes that the window still has to drain: those that are open or drained for
     /// another window, excluding any that it has drained before.
-    fn to_close<'a>(
+    fn nodes_to_drain<'a>(
         &'a self,
-        planned: &'a Maintenance,
+        window: &'a Maintenance,
     ) -> impl Iterator<Item = &'a Arc<Node>> + use<'a> {
         self.nodes.values().filter(move |node| {
-            planned.whom.is(node)
-                && !planned.has_drained_node(&node.name)
+            window.whom.is(node)
+                && !window.has_drained_node(&node.name)
                 && (node.eligibility == Eligibility::Open || self.is_draining_for_maintenance(node))
         })
     }
@@ -188,37 +214,34 @@ impl State {
     /// Returns whether `node` is draining for a maintenance window and has not been cordoned or
     /// drained manually since.
     pub fn is_draining_for_maintenance(&self, node: &Node) -> bool {
-        let is_why = |planned: &Arc<Maintenance>| {
-            planned.holds(&node.name) && planned.words() == node.reason
-        };
-        node.eligibility == Eligibility::Draining && self.maintenance.values().any(is_why)
+        let is_drain_cause =
+            |window: &Arc<Maintenance>| window.holds(&node.name) && window.words() == node.reason;
+        node.eligibility == Eligibility::Draining && self.maintenance.values().any(is_drain_cause)
     }
 
     /// Returns when `node` must next be empty. Skips an occurrence that has already drained the
     /// node, even if an operator has reopened it.
     pub fn next_maintenance_deadline(&self, node: &Node) -> Option<TimestampMs> {
-        let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
-        let next = meant.filter_map(|planned| {
-            match (planned.has_drained_node(&node.name), planned.every) {
-                (false, _) => Some(planned.from),
-                (true, every) => Some(TimestampMs(planned.from.0.saturating_add(every?.0))),
+        let windows = self.maintenance.values().filter(|window| window.whom.is(node));
+        let starts = windows.filter_map(|window| {
+            match (window.has_drained_node(&node.name), window.every) {
+                (false, _) => Some(window.from),
+                (true, interval) => Some(TimestampMs(window.from.0.saturating_add(interval?.0))),
             }
         });
-        next.min()
+        starts.min()
     }
 
     /// Returns the start and end of the node's current or next maintenance window. If an operator
     /// has reopened the node, the current occurrence no longer counts.
     pub fn maintained(&self, node: &Node) -> Option<(TimestampMs, TimestampMs)> {
-        let meant = self.maintenance.values().filter(|planned| planned.whom.is(node));
-        let times = meant.filter_map(|planned| {
-            let is_closed = planned.holds(&node.name) && node.eligibility != Eligibility::Open;
-            let later = match planned.has_drained_node(&node.name) && !is_closed {
-                true => planned.every?.0,
-                false => 0,
-            };
-            let at = |time: TimestampMs| TimestampMs(time.0.saturating_add(later));
-            Some((at(planned.from), at(planned.until)))
+        let windows = self.maintenance.values().filter(|window| window.whom.is(node));
+        let times = windows.filter_map(|window| {
+            let is_closed = window.holds(&node.name) && node.eligibility != Eligibility::Open;
+            let is_reopened = window.has_drained_node(&node.name) && !is_closed;
+            let shift_ms = if is_reopened { window.every?.0 } else { 0 };
+            let shifted = |time: TimestampMs| TimestampMs(time.0.saturating_add(shift_ms));
+            Some((shifted(window.from), shifted(window.until)))
         });
         times.min()
     }
@@ -235,23 +258,26 @@ impl State {
     ) -> Result<(), CommandError> {
         // Begin the other due windows first, so that no node is briefly open in between.
         let wall = self.clock.wall;
-        let others = self.maintenance.iter().filter(|(other, _)| **other != number);
-        let due = others.filter(|(_, planned)| self.is_due(planned, wall));
-        let due: Vec<u64> = due.map(|(other, _)| *other).collect();
-        for other in due {
-            self.begin_maintenance(ctx, other)?;
+        let other_windows =
+            self.maintenance.iter().filter(|(other_number, _)| **other_number != number);
+        let due = other_windows.filter(|(_, window)| self.is_due(window, wall));
+        let due: Vec<u64> = due.map(|(other_number, _)| *other_number).collect();
+        for other_number in due {
+            self.begin_maintenance(ctx, other_number)?;
         }
-        let planned = self.planned(number)?;
-        let closed = planned.closed.iter().flatten();
-        let is_ours = |name: &&NodeName| {
+
+        let window = self.maintenance_window(number)?;
+        let drained = window.closed.iter().flatten();
+        let is_still_draining = |name: &&NodeName| {
             self.nodes.get(*name).is_some_and(|node| self.is_draining_for_maintenance(node))
         };
-        let closed: Vec<NodeName> = closed.filter(is_ours).cloned().collect();
+        let drained: Vec<NodeName> = drained.filter(is_still_draining).cloned().collect();
+
         self.maintenance.remove_mut(&number);
         if let Some(next) = next {
             self.maintenance.insert_mut(number, Arc::new(next));
         }
-        for node in closed {
+        for node in drained {
             self.apply_maintenance_windows(ctx, node, principal)?;
         }
         Ok(())
@@ -265,25 +291,33 @@ impl State {
         node: NodeName,
         principal: &str,
     ) -> Result<(), CommandError> {
-        let closing = self.maintenance.values().filter(|planned| planned.holds(&node));
-        let first = closing.min_by_key(|planned| planned.from).cloned();
-        match first {
-            Some(planned) => {
-                let patience = Some(planned.from.since(self.clock.wall));
-                let (reason, principal) = (planned.words(), planned.principal.clone());
-                self.drain_node(ctx, DrainNode { node, patience, reason, principal })?;
+        let windows = self.maintenance.values().filter(|window| window.holds(&node));
+        let earliest = windows.min_by_key(|window| window.from).cloned();
+        match earliest {
+            Some(window) => {
+                let drain = DrainNode {
+                    node,
+                    patience: Some(window.from.since(self.clock.wall)),
+                    reason: window.words(),
+                    principal: window.principal.clone(),
+                };
+                self.drain_node(ctx, drain)?;
             }
             None => {
-                let (eligibility, reason) = (Eligibility::Open, String::new());
-                let principal = principal.to_owned();
-                self.set_eligibility(ctx, SetEligibility { node, eligibility, reason, principal })?;
+                let reopen = SetEligibility {
+                    node,
+                    eligibility: Eligibility::Open,
+                    reason: String::new(),
+                    principal: principal.to_owned(),
+                };
+                self.set_eligibility(ctx, reopen)?;
             }
         }
         Ok(())
     }
 
-    fn planned(&self, number: u64) -> Result<Arc<Maintenance>, CommandError> {
-        let known = self.maintenance.get(&number).cloned();
-        known.ok_or_else(|| CommandError::not_found("maintenance window", number))
+    fn maintenance_window(&self, number: u64) -> Result<Arc<Maintenance>, CommandError> {
+        let window = self.maintenance.get(&number).cloned();
+        window.ok_or_else(|| CommandError::not_found("maintenance window", number))
     }
 }

@@ -28,13 +28,14 @@ impl State {
         let AddModelVersion { project, model, content, source, notes, alias, principal, task } =
             command;
         check_length("the source", &source, LOCATION_BYTES_MAX)?;
+
         let target = RegisterAs::Model(model.clone());
         let run = task.as_ref().and_then(|task| self.run(&project, task.run()?)).cloned();
-        let origin = match &task {
+        let base = match &task {
             Some(task) => {
                 let run = run.as_ref().ok_or_else(|| CommandError::not_found("task", task))?;
                 self.check_may_register(run, &target)
-                    .map_err(|what| CommandError::Denied { what })?;
+                    .map_err(|message| CommandError::Denied { what: message })?;
                 let outdated = self.newer_registrar(run, &target).is_some();
                 ModelVersion { outdated, ..self.model_version_of(task, content.root) }
             }
@@ -45,8 +46,9 @@ impl State {
             principal: principal.clone(),
             bytes: content.bytes,
             files: content.files,
-            ..origin
+            ..base
         };
+
         // The alias or a tag can be refused after the version was added.
         self.all_or_nothing(ctx, |state, ctx| {
             let key = (project.clone(), model.clone());
@@ -55,10 +57,13 @@ impl State {
             if let Some(run) = &run {
                 state.record_registrar(run, &target);
             }
+
             let aliases = state.model_or_new(&key).aliases;
-            let alias = alias.filter(|it| aliases.get(it).is_none_or(|to| to.version != version));
+            let alias = alias.filter(|alias| {
+                aliases.get(alias).is_none_or(|current| current.version != version)
+            });
             if let Some(alias) = alias {
-                let set = SetAlias {
+                let set_alias = SetAlias {
                     project,
                     model,
                     alias,
@@ -68,7 +73,7 @@ impl State {
                     expected_revision: None,
                     task: None,
                 };
-                state.set_alias(ctx, &set)?;
+                state.set_alias(ctx, &set_alias)?;
             }
             Ok(CommandReply::Registered { version, existed })
         })
@@ -84,11 +89,12 @@ impl State {
     ) -> Result<(u64, bool), CommandError> {
         let (project, name) = key.clone();
         let mut model = self.model_or_new(&key);
-        let count = || self.models.keys().filter(|(other, _)| *other == project).count();
+        let model_count = || self.models.keys().filter(|(owner, _)| *owner == project).count();
+
         // A client's retry of an outdated version adds nothing either.
         let repeated =
             model.versions.last().filter(|last| version.outdated && last.root == version.root);
-        let full = match repeated.or(model.latest()) {
+        let limit_error = match repeated.or(model.latest()) {
             Some(latest) if latest.root == version.root => return Ok((latest.number, true)),
             Some(_) => (model.versions.len() >= VERSIONS_MAX).then(|| {
                 format!(
@@ -96,16 +102,17 @@ impl State {
                      another name"
                 )
             }),
-            None => (count() >= MODELS_MAX).then(|| {
+            None => (model_count() >= MODELS_MAX).then(|| {
                 format!(
                     "project {project} has reached its limit of {MODELS_MAX} models; add a version \
                      to one of them, or use another project"
                 )
             }),
         };
-        if let Some(what) = full {
-            return Err(CommandError::Exhausted { what });
+        if let Some(message) = limit_error {
+            return Err(CommandError::Exhausted { what: message });
         }
+
         let number = model.versions.len() as u64 + 1;
         let kind = EventKind::ModelVersionAdded {
             model: name,
@@ -122,9 +129,9 @@ impl State {
     /// Returns a copy of the model, which shares its versions, or a model without versions.
     pub(super) fn model_or_new(&self, key: &(ProjectName, ModelName)) -> Model {
         let (project, name) = key.clone();
-        let new =
+        let empty =
             || Model { project, name, versions: Default::default(), aliases: Default::default() };
-        self.models.get(key).map_or_else(new, |model| Model::clone(model))
+        self.models.get(key).map_or_else(empty, |model| Model::clone(model))
     }
 
     pub(crate) fn update_model_version(
@@ -151,10 +158,12 @@ impl State {
         let mut model = self.model_or_new(key);
         let missing = || CommandError::not_found("model version", format!("{}@{number}", key.1));
         let version = model.version_mut(number).ok_or_else(missing)?;
+
         if let Some(description) = notes.description {
             check_length("the description", &description, DESCRIPTION_BYTES_MAX)?;
             version.description = description;
         }
+
         for (tag, value) in notes.tags {
             check_tag(&tag, value.as_deref().unwrap_or(""))?;
             match value {
@@ -164,9 +173,10 @@ impl State {
             }
         }
         if version.tags.len() > TAGS_MAX {
-            let what = format!("a model version can have at most {TAGS_MAX} tags; remove some");
-            return Err(CommandError::Invalid { what });
+            let message = format!("a model version can have at most {TAGS_MAX} tags; remove some");
+            return Err(CommandError::Invalid { what: message });
         }
+
         self.models.insert_mut(key.clone(), Arc::new(model));
         Ok(())
     }
@@ -175,8 +185,9 @@ impl State {
 fn check_tag(key: &str, value: &str) -> Result<(), CommandError> {
     check_length("a tag's key", key, TAG_KEY_BYTES_MAX)?;
     if key.is_empty() || !key.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c)) {
-        let what = format!("invalid tag {key:?}; use ASCII letters, digits, `-`, `_`, `.` and `/`");
-        return Err(CommandError::Invalid { what });
+        let message =
+            format!("invalid tag {key:?}; use ASCII letters, digits, `-`, `_`, `.` and `/`");
+        return Err(CommandError::Invalid { what: message });
     }
     check_length(&format!("the value of tag `{key}`"), value, TAG_VALUE_BYTES_MAX)
 }

@@ -30,8 +30,10 @@ impl State {
                 node.liveness.as_str()
             )));
         }
+
         let binding = self.tokens.get(&token).map(|token| token.binding.clone());
         self.mark_join_token_used(&token, JoinedMember::Node(name.clone()));
+
         let node = Node {
             name: name.clone(),
             fingerprint,
@@ -74,6 +76,7 @@ impl State {
             orphans: Default::default(),
             forgotten: Default::default(),
         };
+
         self.nodes.insert_mut(name.clone(), Arc::new(node));
         self.emit(ctx, None, EventKind::NodeJoined { node: name });
         Ok(CommandReply::Done)
@@ -93,18 +96,20 @@ impl State {
                 command.session_counter, command.name, node.session_counter
             )));
         }
-        let changed = node.liveness != Liveness::Ready;
+
+        let has_reconnected = node.liveness != Liveness::Ready;
         node.liveness = Liveness::Ready;
         node.silent_since = None;
-        if changed {
+        if has_reconnected {
             node.liveness_since = elapsed;
         }
+
         node.session_counter = command.session_counter;
         node.boot_id = command.boot_id;
         node.version = command.version;
         node.cpu = command.cpu;
         node.memory = command.memory;
-        let before = std::mem::replace(&mut node.devices, command.devices);
+        let previous = std::mem::replace(&mut node.devices, command.devices);
         node.labels = command.labels;
         node.networks = command.networks;
         node.isolation = command.isolation;
@@ -120,16 +125,17 @@ impl State {
         node.chains = command.chains;
         node.forgotten = forgotten;
         node.apply_join_binding();
-        if changed {
-            let (node, liveness) = (command.name.clone(), Liveness::Ready.as_str().to_owned());
-            self.emit(ctx, None, EventKind::NodeLiveness { node, liveness });
+
+        if has_reconnected {
+            let liveness = Liveness::Ready.as_str().to_owned();
+            self.emit(ctx, None, EventKind::NodeLiveness { node: command.name.clone(), liveness });
             self.retain_reconnected_attempts(ctx, &command.name);
         }
         if self.records_device_updates() {
-            self.emit_device_health_events(ctx, &command.name, &before);
+            self.emit_device_health_events(ctx, &command.name, &previous);
         }
         self.enforce_minimum_agent_version(ctx, &command.name);
-        self.note_health(ctx, command.name, command.trouble);
+        self.record_health(ctx, command.name, command.trouble);
         Ok(CommandReply::Done)
     }
 
@@ -139,7 +145,7 @@ impl State {
         command: SetHealth,
     ) -> Result<CommandReply, CommandError> {
         self.node_mut(&command.node)?;
-        self.note_health(ctx, command.node, command.trouble);
+        self.record_health(ctx, command.node, command.trouble);
         Ok(CommandReply::Done)
     }
 
@@ -150,8 +156,8 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let node = self.node_mut(&command.node)?;
         let devices = node.apply_device_limit(command.devices);
-        let before = std::mem::replace(&mut node.devices, devices);
-        self.emit_device_health_events(ctx, &command.node, &before);
+        let previous = std::mem::replace(&mut node.devices, devices);
+        self.emit_device_health_events(ctx, &command.node, &previous);
         Ok(CommandReply::Done)
     }
 
@@ -162,13 +168,14 @@ impl State {
         ctx: &mut ApplyContext,
         command: SetUnreachableNodes,
     ) -> Result<CommandReply, CommandError> {
-        let SetUnreachableNodes { node: name, apart } = command;
+        let SetUnreachableNodes { node: name, apart: reasons } = command;
         let node = self.node_mut(&name)?;
-        let before = std::mem::replace(&mut node.apart, apart.clone());
+        let previous = std::mem::replace(&mut node.apart, reasons.clone());
+
         // A change in the reason text alone emits no event.
-        if !before.keys().eq(apart.keys()) {
-            let why = apart.into_values().next().unwrap_or_default();
-            self.emit(ctx, None, EventKind::NodeApart { node: name, why });
+        if !previous.keys().eq(reasons.keys()) {
+            let reason = reasons.into_values().next().unwrap_or_default();
+            self.emit(ctx, None, EventKind::NodeApart { node: name, why: reason });
         }
         Ok(CommandReply::Done)
     }
@@ -179,33 +186,35 @@ impl State {
         &self,
         ctx: &mut ApplyContext,
         name: &NodeName,
-        before: &[NodeDevice],
+        previous: &[NodeDevice],
     ) {
         let Some(node) = self.nodes.get(name) else { return };
         for device in &node.devices {
-            let was = before.iter().find(|other| other.uuid == device.uuid);
-            let was_ill = was.is_some_and(|other| other.unhealthy.is_some());
-            let tell = |trouble: &Option<String>, offered| EventKind::DeviceHealth {
+            let old_device = previous.iter().find(|old| old.uuid == device.uuid);
+            let was_unhealthy = old_device.is_some_and(|old| old.unhealthy.is_some());
+            let health_event = |trouble: &Option<String>, is_warning| EventKind::DeviceHealth {
                 node: name.clone(),
                 device: device.uuid.clone(),
                 trouble: trouble.clone().unwrap_or_default(),
-                offered,
+                offered: is_warning,
             };
-            if was_ill != device.unhealthy.is_some() {
-                self.emit(ctx, None, tell(&device.unhealthy, false));
+
+            if was_unhealthy != device.unhealthy.is_some() {
+                self.emit(ctx, None, health_event(&device.unhealthy, false));
             }
+
             // Skip warnings for an unhealthy device: the reason why it is withheld is more
             // informative.
-            let had_sign = was.and_then(|other| other.sign.as_ref());
-            if device.unhealthy.is_none() && had_sign != device.sign.as_ref() {
-                self.emit(ctx, None, tell(&device.sign, true));
+            let old_warning = old_device.and_then(|old| old.sign.as_ref());
+            if device.unhealthy.is_none() && old_warning != device.sign.as_ref() {
+                self.emit(ctx, None, health_event(&device.sign, true));
             }
         }
     }
 
     /// Records the health problem that the agent reports. Emits an event only when a problem
     /// appears or clears, not when its text changes.
-    fn note_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
+    fn record_health(&mut self, ctx: &mut ApplyContext, name: NodeName, trouble: Option<String>) {
         self.update_node_health(ctx, name, |node| node.trouble = trouble);
     }
 
@@ -216,14 +225,14 @@ impl State {
         ctx: &mut ApplyContext,
         name: &NodeName,
     ) {
-        let oldest = self.settings.oldest_agent;
+        let minimum = self.settings.oldest_agent;
         self.update_node_health(ctx, name.clone(), |node| {
-            let is_older = |oldest: &ReleaseVersion| {
+            let is_older = |minimum: &ReleaseVersion| {
                 // A node that has joined but not yet connected has no version.
                 !node.version.is_empty()
-                    && ReleaseVersion::parse(&node.version).is_none_or(|own| own < *oldest)
+                    && ReleaseVersion::parse(&node.version).is_none_or(|version| version < *minimum)
             };
-            node.outdated = oldest.filter(is_older);
+            node.outdated = minimum.filter(is_older);
         });
     }
 
@@ -236,14 +245,16 @@ impl State {
         change: impl FnOnce(&mut Node),
     ) {
         let Ok(node) = self.node_mut(&name) else { return };
-        let before = node.unwell();
+        let previous = node.unwell();
         change(node);
         let trouble = node.unwell();
-        if before.is_some() == trouble.is_some() {
+        if previous.is_some() == trouble.is_some() {
             return;
         }
-        let why = trouble.clone().unwrap_or_default();
-        self.emit(ctx, None, EventKind::NodeHealth { node: name.clone(), trouble: why });
+
+        let message = trouble.clone().unwrap_or_default();
+        self.emit(ctx, None, EventKind::NodeHealth { node: name.clone(), trouble: message });
+
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if let Some(trouble) = trouble {
             self.requeue_prefetched_attempts(
@@ -265,6 +276,7 @@ impl State {
         if node.liveness == command.liveness {
             return Ok(CommandReply::Done);
         }
+
         node.silent_since = match command.liveness {
             Liveness::Ready => None,
             _ if node.liveness == Liveness::Ready => has_leases.then_some(elapsed),
@@ -272,8 +284,9 @@ impl State {
         };
         node.liveness = command.liveness;
         node.liveness_since = elapsed;
-        let (name, liveness) = (command.node.clone(), command.liveness.as_str().to_owned());
-        self.emit(ctx, None, EventKind::NodeLiveness { node: name, liveness });
+
+        let liveness = command.liveness.as_str().to_owned();
+        self.emit(ctx, None, EventKind::NodeLiveness { node: command.node.clone(), liveness });
         self.retain_reconnected_attempts(ctx, &command.node);
         Ok(CommandReply::Done)
     }
@@ -284,13 +297,14 @@ impl State {
         ctx: &mut ApplyContext,
         command: DrainNode,
     ) -> Result<CommandReply, CommandError> {
-        let DrainNode { node, patience, reason, principal } = command;
+        let DrainNode { node, patience: timeout, reason, principal } = command;
         let eligibility = Eligibility::Draining;
         let name = node.clone();
         self.set_eligibility(ctx, SetEligibility { node, eligibility, reason, principal })?;
+
         let now = self.clock.elapsed;
-        let empty_by = patience.map(|patience| DurationMs(now.0.saturating_add(patience.0)));
-        self.node_mut(&name)?.empty_by = empty_by;
+        let deadline = timeout.map(|timeout| DurationMs(now.0.saturating_add(timeout.0)));
+        self.node_mut(&name)?.empty_by = deadline;
         Ok(CommandReply::Done)
     }
 
@@ -304,23 +318,30 @@ impl State {
         if node.eligibility == eligibility && node.reason == reason {
             return Ok(CommandReply::Done);
         }
+
         node.eligibility = eligibility;
         node.reason.clone_from(&reason);
         node.empty_by = None;
-        let word = eligibility.as_str().to_owned();
+
+        let eligibility_name = eligibility.as_str().to_owned();
         self.emit(
             ctx,
             None,
             EventKind::NodeEligibility {
                 node: name.clone(),
-                eligibility: word.clone(),
+                eligibility: eligibility_name.clone(),
                 reason,
                 principal,
             },
         );
+
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if eligibility != Eligibility::Open {
-            self.requeue_prefetched_attempts(ctx, &name, &format!("node {name} is {word}"));
+            self.requeue_prefetched_attempts(
+                ctx,
+                &name,
+                &format!("node {name} is {eligibility_name}"),
+            );
         }
         Ok(CommandReply::Done)
     }

@@ -21,22 +21,24 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetOrphans { node: name, orphans } = command;
         // A worker that was placed in the meantime is not an orphan.
-        let unknown = |key: &WorkerKey| {
+        let is_unknown = |key: &WorkerKey| {
             !self.worker(key).is_some_and(|(_, worker)| {
                 worker.node == name && worker.phase != WorkerPhase::Released
             })
         };
-        let mut listed: Vec<_> = orphans.into_iter().filter(unknown).collect();
+        let mut listed: Vec<_> = orphans.into_iter().filter(is_unknown).collect();
         listed.sort();
         listed.dedup();
+
         let node = self.node_mut(&name)?;
         if !listed.iter().eq(node.orphans.keys()) {
-            let mut before = std::mem::take(&mut node.orphans);
+            let mut previous = std::mem::take(&mut node.orphans);
             node.orphans =
-                listed.iter().map(|key| (key.clone(), before.remove(key).flatten())).collect();
+                listed.iter().map(|key| (key.clone(), previous.remove(key).flatten())).collect();
             let workers = listed.iter().map(ToString::to_string).collect();
             self.emit(ctx, None, EventKind::NodeOrphans { node: name.clone(), workers });
         }
+
         for worker in self.forgotten_orphans(&name) {
             let reason = "its group has forgotten this attempt, and goes on with others".into();
             let (node, principal) = (name.clone(), "the group".into());
@@ -48,14 +50,16 @@ impl State {
     /// Returns the node's orphans that belong to known tasks and have not been asked to stop yet.
     /// Empty unless the cluster was re-bootstrapped.
     pub fn forgotten_orphans(&self, node: &NodeName) -> Vec<WorkerKey> {
-        let Some(listed) = self.nodes.get(node).filter(|_| self.was_rebootstrapped()) else {
+        if !self.was_rebootstrapped() {
             return Vec::new();
-        };
+        }
+        let Some(entity) = self.nodes.get(node) else { return Vec::new() };
+
         let is_forgotten = |key: &WorkerKey| {
-            let is_here = self.worker(key).is_some_and(|(_, worker)| worker.node == *node);
-            self.tasks.contains_key(&key.attempt.task) && !is_here
+            let is_placed_here = self.worker(key).is_some_and(|(_, worker)| worker.node == *node);
+            self.tasks.contains_key(&key.attempt.task) && !is_placed_here
         };
-        let unstopped = listed.orphans.iter().filter(|(_, stop)| stop.is_none());
+        let unstopped = entity.orphans.iter().filter(|(_, stop)| stop.is_none());
         unstopped.map(|(key, _)| key).filter(|key| is_forgotten(key)).cloned().collect()
     }
 
@@ -73,17 +77,19 @@ impl State {
         if stop.is_some() {
             return Ok(CommandReply::Done);
         }
-        let why = match reason.trim() {
+
+        let stop_reason = match reason.trim() {
             "" => format!("stopped by {principal}"),
             reason => format!("stopped by {principal}: {reason}"),
         };
         *stop = Some(StopRequest {
             cause: Cause::Cancelled,
-            reason: why,
+            reason: stop_reason,
             index,
             given_back: false,
             preempted: false,
         });
+
         self.emit(
             ctx,
             None,

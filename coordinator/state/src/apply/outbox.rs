@@ -20,7 +20,7 @@ impl State {
     /// Queues the statuses, comments and notifications that `event` causes.
     pub(crate) fn report_event(&mut self, event: &Event) {
         let Some(project) = &event.project else { return };
-        let on = match &event.kind {
+        let occasion = match &event.kind {
             EventKind::RunSubmitted { .. }
             | EventKind::RunStarted { .. }
             | EventKind::RunRetried { .. }
@@ -50,24 +50,25 @@ impl State {
                 return self.remember_rollback_webhooks(project, deployment, *revision);
             }
             EventKind::RolledBack { deployment, .. } => {
-                return self.notify_deployment((project, deployment), NotifyOn::RolledBack, event);
+                return self.notify_deployment(project, deployment, NotifyOn::RolledBack, event);
             }
             EventKind::RevisionAlarm { deployment, .. } => {
-                return self.notify_deployment((project, deployment), NotifyOn::Alarm, event);
+                return self.notify_deployment(project, deployment, NotifyOn::Alarm, event);
             }
             EventKind::RolloutWaiting { deployment, .. }
             | EventKind::ReleaseWaiting { deployment, .. } => {
-                let on = NotifyOn::ApprovalWaiting;
-                return self.notify_deployment((project, deployment), on, event);
+                let occasion = NotifyOn::ApprovalWaiting;
+                return self.notify_deployment(project, deployment, occasion, event);
             }
             _ => return,
         };
+
         let Some(run) = event.kind.run().and_then(|run| self.run(project, run)).cloned() else {
             return;
         };
         self.report_run(&run);
-        if let Some(on) = on {
-            self.queue_notifications(&run.pipeline.notify, on, event);
+        if let Some(occasion) = occasion {
+            self.queue_notifications(&run.pipeline.notify, occasion, event);
         }
     }
 
@@ -77,11 +78,15 @@ impl State {
         let Some(trigger) = &run.policy.trigger else { return };
         let key = (run.project.clone(), trigger.repository.clone());
         let current = self.current_check(run).cloned();
-        if let Some(pull) = run.policy.pull_request().filter(|_| current.is_some()) {
+        if let Some(pull) = run.policy.pull_request()
+            && current.is_some()
+        {
             self.queue_comment(&key, pull.number);
         }
-        let own = || CommitCheck::of(run).filter(|check| !self.is_status_taken(&key, run, check));
-        if let Some(check) = current.or_else(own) {
+
+        let check_of_run =
+            || CommitCheck::of(run).filter(|check| !self.is_status_taken(&key, run, check));
+        if let Some(check) = current.or_else(check_of_run) {
             self.queue_status(&key, check);
         }
     }
@@ -103,6 +108,7 @@ impl State {
         if run.policy.trigger.is_none() && role < Some(Role::Operator) {
             return;
         }
+
         for secret in run.pipeline.notify.iter().flat_map(Notify::secrets) {
             self.ci.notify_secrets.insert_mut((run.project.clone(), secret.clone()));
         }
@@ -114,10 +120,12 @@ impl State {
         deployment: &DeploymentName,
         revision: u32,
     ) {
-        let revision = self.deployment(project, deployment).and_then(|one| one.revision(revision));
+        let revision =
+            self.deployment(project, deployment).and_then(|entity| entity.revision(revision));
         let run = revision.and_then(|revision| self.run(project, revision.task.as_ref()?.run()?));
         // A revision that follows a moved alias has no run, and keeps the webhooks.
         let Some(webhooks) = run.map(|run| run.pipeline.notify.clone()) else { return };
+
         let key = (project.clone(), deployment.clone());
         if webhooks.is_empty() {
             self.ci.rollback_webhooks.remove_mut(&key);
@@ -129,17 +137,20 @@ impl State {
     /// Notifies the webhooks of the run that last updated the deployment.
     fn notify_deployment(
         &mut self,
-        (project, deployment): (&ProjectName, &DeploymentName),
-        on: NotifyOn,
+        project: &ProjectName,
+        deployment: &DeploymentName,
+        occasion: NotifyOn,
         event: &Event,
     ) {
         let key = (project.clone(), deployment.clone());
         let webhooks = self.ci.rollback_webhooks.get(&key).cloned().unwrap_or_default();
-        self.queue_notifications(&webhooks, on, event);
+        self.queue_notifications(&webhooks, occasion, event);
     }
 
-    fn queue_notifications(&mut self, webhooks: &[Notify], on: NotifyOn, event: &Event) {
-        for (index, target) in (0..).zip(webhooks).filter(|(_, target)| target.on.contains(&on)) {
+    fn queue_notifications(&mut self, webhooks: &[Notify], occasion: NotifyOn, event: &Event) {
+        for (index, target) in
+            (0..).zip(webhooks).filter(|(_, target)| target.on.contains(&occasion))
+        {
             let key = OutboxKey::Notification {
                 project: event.home(),
                 event: event.number,
@@ -147,7 +158,7 @@ impl State {
             };
             let message = OutboxMessage::Notification {
                 target: target.clone(),
-                on,
+                on: occasion,
                 event: Box::new(event.clone()),
                 run: event.kind.run().cloned(),
             };
@@ -161,17 +172,24 @@ impl State {
 
     pub(super) fn queue_status(&mut self, repository: &RepositoryRef, check: CommitCheck) {
         if self.has_forge(repository) {
-            let (commit, context) = (check.commit.clone(), check.context.clone());
-            let key = OutboxKey::Status { repository: repository.clone(), commit, context };
+            let key = OutboxKey::Status {
+                repository: repository.clone(),
+                commit: check.commit.clone(),
+                context: check.context.clone(),
+            };
             self.queue(key, OutboxMessage::Status(check));
         }
     }
 
     pub(super) fn queue_comment(&mut self, repository: &RepositoryRef, pull_request: u64) {
-        let known = self.ci.repositories.get(repository).filter(|_| self.has_forge(repository));
-        let Some(pull) = known.and_then(|known| known.pull_requests.get(&pull_request)) else {
+        if !self.has_forge(repository) {
+            return;
+        }
+        let entity = self.ci.repositories.get(repository);
+        let Some(pull) = entity.and_then(|entity| entity.pull_requests.get(&pull_request)) else {
             return;
         };
+
         let message = OutboxMessage::Comment(pull.checks.values().cloned().collect());
         self.queue(OutboxKey::Comment { repository: repository.clone(), pull_request }, message);
     }
@@ -180,6 +198,7 @@ impl State {
         self.ci.outbox_revision += 1;
         let item = OutboxItem { revision: self.ci.outbox_revision, at: self.clock.wall, message };
         self.ci.outbox.insert_mut(key, Arc::new(item));
+
         if self.ci.outbox.size() > ITEMS_MAX
             && let Some((oldest, _)) = self.ci.outbox.iter().min_by_key(|(_, item)| item.revision)
         {

@@ -16,10 +16,12 @@ impl State {
         if self.users.is_empty() {
             return Ok(());
         }
-        let (owner, project) = (run.owner(), &run.project);
+
+        let project = &run.project;
         // A triggered run acts for its repository until a user retries it.
-        if let Some(trigger) =
-            run.policy.trigger.as_ref().filter(|_| run.retried_by.is_none() && run.again.is_none())
+        if let Some(trigger) = &run.policy.trigger
+            && run.retried_by.is_none()
+            && run.again.is_none()
         {
             let name = &trigger.repository;
             if role > Role::Submitter && self.repository(project, name).is_none() {
@@ -29,7 +31,9 @@ impl State {
             }
             return Ok(());
         }
-        self.check_user_has_role(owner, project, role).map_err(|lacks| format!("run owner {lacks}"))
+
+        self.check_user_has_role(run.owner(), project, role)
+            .map_err(|problem| format!("run owner {problem}"))
     }
 
     /// Checks that a user exists, is enabled and has at least `role` in `project`.
@@ -43,15 +47,15 @@ impl State {
         role: Role,
     ) -> Result<(), String> {
         let user = self.users.get(name);
-        let lacks = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
+        let problem = match (user, user.and_then(|user| user.grants.role_in(Some(project)))) {
             (None, _) => "is no longer a user".to_owned(),
             (Some(user), _) if user.disabled => "is disabled".to_owned(),
             (_, None) => format!("no longer has a role in project {project}"),
-            (_, Some(held)) if held < role => {
-                format!("now has only the {} role in project {project}", held.as_str())
+            (_, Some(granted)) if granted < role => {
+                format!("now has only the {} role in project {project}", granted.as_str())
             }
             _ => return Ok(()),
         };
-        Err(format!("{name} {lacks}, but the {} role is required", role.as_str()))
+        Err(format!("{name} {problem}, but the {} role is required", role.as_str()))
     }
 }

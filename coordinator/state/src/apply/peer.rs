@@ -18,6 +18,7 @@ impl State {
         if self.peers.contains_key(peer) {
             return Err(CommandError::conflict(format!("peer {peer:016x} already exists")));
         }
+
         self.mark_join_token_used(token, JoinedMember::Peer(*peer));
         self.peers.insert_mut(*peer, Peer::default());
         self.retain_pending_replacements(|replacement| {
@@ -26,6 +27,7 @@ impl State {
             }
             true
         });
+
         self.emit(ctx, None, EventKind::PeerJoined { peer: *peer });
         Ok(CommandReply::Done)
     }
@@ -33,23 +35,24 @@ impl State {
     /// Applies `SetPeer`. The cluster's first coordinator is also added this way.
     pub(crate) fn set_peer(&mut self, command: SetPeer) -> Result<CommandReply, CommandError> {
         let SetPeer { peer, address, addresses, version, state_version } = command;
-        let known = self.peers.get(&peer);
-        if known.is_some_and(|known| known.removed) {
+        let record = self.peers.get(&peer);
+        if record.is_some_and(|record| record.removed) {
             return Err(CommandError::precondition(format!(
                 "peer {peer:016x} was permanently removed"
             )));
         }
+
         // A halted peer that announces itself again has adopted the other peers' state.
-        let known = Peer {
+        let record = Peer {
             address,
             addresses,
             version,
             removed: false,
             state_version,
             halted_at: 0,
-            replacement: known.and_then(|known| known.replacement.clone()),
+            replacement: record.and_then(|record| record.replacement.clone()),
         };
-        self.peers.insert_mut(peer, known);
+        self.peers.insert_mut(peer, record);
         Ok(CommandReply::Done)
     }
 
@@ -61,9 +64,11 @@ impl State {
         command: &HaltPeer,
     ) -> Result<CommandReply, CommandError> {
         let HaltPeer { peer, index } = *command;
-        let known = self.peers.get_mut(&peer).filter(|known| !known.removed);
-        let known = known.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
-        known.halted_at = index;
+        let record = self.peers.get_mut(&peer).filter(|record| !record.removed);
+        let record =
+            record.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
+
+        record.halted_at = index;
         self.emit(ctx, None, EventKind::PeerHalted { peer, at_index: index });
         Ok(CommandReply::Done)
     }
@@ -75,25 +80,30 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemovePeer { peer, principal } = command;
         let missing = || CommandError::not_found("peer", format!("{peer:016x}"));
-        let known = self.peers.get(peer).ok_or_else(missing)?;
-        if known.removed {
+        let record = self.peers.get(peer).ok_or_else(missing)?;
+        if record.removed {
             return Ok(CommandReply::Done);
         }
+
         // Keep a completed replacement, so that a repeated request can report success.
-        let replacement = known.replacement.clone().filter(|it| it.by.is_some());
+        let replacement = record.replacement.clone().filter(|replacement| replacement.by.is_some());
+
         // A peer without an address has only redeemed a join token and may never start, so it does
         // not count.
-        let others = |(id, other): &(&u64, &Peer)| {
-            **id != *peer && !other.removed && !other.address.is_empty()
-        };
-        if !self.peers.iter().any(|one| others(&one)) {
+        let has_other_member = self
+            .peers
+            .iter()
+            .any(|(id, member)| id != peer && !member.removed && !member.address.is_empty());
+        if !has_other_member {
             return Err(CommandError::precondition(
                 "cannot remove the last peer of a cluster".to_owned(),
             ));
         }
+
         self.peers.insert_mut(*peer, Peer { removed: true, replacement, ..Peer::default() });
         // If the removed peer was a replacement, the peer that it was meant to replace stays.
         self.retain_pending_replacements(|replacement| replacement.by != Some(*peer));
+
         let kind = EventKind::PeerRemoved { peer: *peer, principal: principal.clone() };
         self.emit(ctx, None, kind);
         Ok(CommandReply::Done)
@@ -106,14 +116,17 @@ impl State {
         command: ReplacePeer,
     ) -> Result<CommandReply, CommandError> {
         let ReplacePeer { peer, token, principal } = command;
-        let known = self.peers.get_mut(&peer).filter(|known| !known.removed);
-        let known = known.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
-        if let Some(by) = known.replacement.as_ref().and_then(|replacement| replacement.by) {
+        let record = self.peers.get_mut(&peer).filter(|record| !record.removed);
+        let record =
+            record.ok_or_else(|| CommandError::not_found("peer", format!("{peer:016x}")))?;
+        if let Some(successor) = record.replacement.as_ref().and_then(|replacement| replacement.by)
+        {
             return Err(CommandError::conflict(format!(
-                "peer {by:016x} is already replacing {peer:016x}"
+                "peer {successor:016x} is already replacing {peer:016x}"
             )));
         }
-        known.replacement = Some(PendingReplacement { token, by: None, principal });
+
+        record.replacement = Some(PendingReplacement { token, by: None, principal });
         Ok(CommandReply::Done)
     }
 

@@ -18,15 +18,15 @@ use crate::state::State;
 /// Pinned versions by source.
 type Pins = BTreeMap<String, PinnedVersion>;
 
-fn sources(pipeline: &Pipeline) -> impl Iterator<Item = &Source> {
+fn input_sources(pipeline: &Pipeline) -> impl Iterator<Item = &Source> {
     pipeline.stages.iter().flat_map(|stage| stage.inputs.values()).map(|input| &input.source)
 }
 
 /// Returns the model inputs that are pinned, with their stages. A version 1 file resolves a model
 /// for each task, as release 0.1.0 does.
 fn pinned_models(pipeline: &Pipeline) -> impl Iterator<Item = (&StageName, &Source, &ModelRef)> {
-    let stages = pipeline.stages.iter().filter(|_| pipeline.version > 1);
-    stages.flat_map(|stage| {
+    let stages = if pipeline.version > 1 { &pipeline.stages[..] } else { &[] };
+    stages.iter().flat_map(|stage| {
         stage.inputs.values().filter_map(|input| match &input.source {
             Source::Model(model) => Some((&stage.name, &input.source, model)),
             _ => None,
@@ -37,10 +37,12 @@ fn pinned_models(pipeline: &Pipeline) -> impl Iterator<Item = (&StageName, &Sour
 /// Returns whether `stage` runs after a gate that moves the alias `model`.
 fn follows_promotion(pipeline: &Pipeline, stage: &StageName, model: &ModelRef) -> bool {
     let ModelAt::Alias(alias) = &model.at else { return false };
-    pipeline.stages.iter().any(|other| {
-        let StageKind::Gate(gate) = &other.kind else { return false };
-        gate.promote.as_ref().is_some_and(|to| to.model == model.name && to.alias == *alias)
-            && needs(pipeline, stage, &other.name)
+    pipeline.stages.iter().any(|gate_stage| {
+        let StageKind::Gate(gate) = &gate_stage.kind else { return false };
+        gate.promote
+            .as_ref()
+            .is_some_and(|promote| promote.model == model.name && promote.alias == *alias)
+            && needs(pipeline, stage, &gate_stage.name)
     })
 }
 
@@ -57,18 +59,21 @@ impl Run {
     /// Returns the dataset versions that the run reads, and those that it has registered, which its
     /// later stages may read.
     pub(crate) fn dataset_versions(&self) -> Vec<Ancestor> {
-        let read = sources(&self.pipeline).filter_map(|source| {
+        let inputs = input_sources(&self.pipeline).filter_map(|source| {
             let Source::Dataset(dataset) = source else { return None };
             let version = self.pinned.get(&source.to_string())?.number;
             Some(Ancestor::Dataset { name: dataset.name.clone(), version })
         });
         let registered = self.registered.values().filter_map(|output| output.version());
-        read.chain(registered).filter(|it| matches!(it, Ancestor::Dataset { .. })).collect()
+        inputs
+            .chain(registered)
+            .filter(|ancestor| matches!(ancestor, Ancestor::Dataset { .. }))
+            .collect()
     }
 }
 
 impl State {
-    /// Returns the pins that a submission of `pipeline` has: those of `given` that it reads, and its
+    /// Returns the pins that a submission of `pipeline` has: those of `requested` that it reads, and its
     /// other datasets as they are now.
     ///
     /// # Errors
@@ -77,11 +82,11 @@ impl State {
         &self,
         project: &ProjectName,
         pipeline: &Pipeline,
-        given: &Pins,
+        requested: &Pins,
     ) -> Result<Pins, CommandError> {
         let mut pins = Pins::new();
-        for source in sources(pipeline) {
-            let number = || given.get(&source.to_string()).map(|pin| pin.number);
+        for source in input_sources(pipeline) {
+            let number = || requested.get(&source.to_string()).map(|pin| pin.number);
             let pin = match source {
                 Source::Dataset(DatasetRef { name, at }) => {
                     let at = number().map_or_else(|| at.clone(), DatasetAt::Version);
@@ -95,15 +100,20 @@ impl State {
                 }
                 _ => continue,
             };
-            pins.insert(source.to_string(), pin.map_err(|error| unusable(source, &error))?);
+            pins.insert(
+                source.to_string(),
+                pin.map_err(|error| unusable_input_error(source, &error))?,
+            );
         }
+
         for (stage, source, model) in pinned_models(pipeline) {
             if !pins.contains_key(&source.to_string()) && !follows_promotion(pipeline, stage, model)
             {
                 self.usable_model_version(project, model)
-                    .map_err(|error| unusable(source, &error))?;
+                    .map_err(|error| unusable_input_error(source, &error))?;
             }
         }
+
         Ok(pins)
     }
 
@@ -139,15 +149,16 @@ impl State {
                 .map(PinnedVersion::from),
             WatchedData::Alarm(_) => None,
         };
+
         firing.data.source().map(|source| source.to_string()).zip(pin).into_iter().collect()
     }
 
     /// Pins the models of a run that is new or has waited, unless it is still held.
     pub(super) fn pin_models(&mut self, project: &ProjectName, name: &RunName) {
         let Some(run) = self.run(project, name) else { return };
-        let open = pinned_models(&run.pipeline)
+        let unpinned = pinned_models(&run.pipeline)
             .filter(|(_, source, _)| !run.pinned.contains_key(&source.to_string()));
-        let pins: Pins = open
+        let pins: Pins = unpinned
             .filter(|(stage, _, model)| {
                 run.policy.no_promote.is_some() || !follows_promotion(&run.pipeline, stage, model)
             })
@@ -155,6 +166,7 @@ impl State {
                 Some((source.to_string(), self.usable_model_version(project, model).ok()?.into()))
             })
             .collect();
+
         if !pins.is_empty()
             && self.hold_on(run).is_none()
             && let Ok(run) = self.run_mut(project, name)
@@ -165,10 +177,10 @@ impl State {
 
     /// Checks that the dataset versions of a finished run still exist, before it is retried.
     pub(super) fn check_pins_remain(&self, run: &Run) -> Result<(), CommandError> {
-        for used in run.dataset_versions() {
-            if self.is_removed(&run.project, &used) {
+        for version in run.dataset_versions() {
+            if self.is_removed(&run.project, &version) {
                 return Err(CommandError::precondition(format!(
-                    "cannot retry {}: {used} has been removed; start a new run",
+                    "cannot retry {}: {version} has been removed; start a new run",
                     run.name
                 )));
             }
@@ -184,6 +196,6 @@ impl State {
     }
 }
 
-fn unusable(source: &Source, error: &CommandError) -> CommandError {
+fn unusable_input_error(source: &Source, error: &CommandError) -> CommandError {
     CommandError::Invalid { what: format!("cannot use the input `{source}`: {error}") }
 }

@@ -35,19 +35,24 @@ impl State {
     ) -> Result<AttemptKey, CommandError> {
         self.check_placement(&placement)?;
         self.supersede_lost_attempt(ctx, &placement.task)?;
-        let (wall, steady) = (self.clock.wall, self.steady());
+
+        let wall = self.clock.wall;
+        let elapsed = self.steady();
         let index = ctx.index;
-        let known = self.tasks.get(&placement.task);
-        let known = known.ok_or_else(|| CommandError::not_found("task", &placement.task))?;
-        let key = self.next_attempt(known);
-        let point = newest_checkpoint(known);
-        let from = point.as_ref().map(|point| point.step.clone()).unwrap_or_default();
+        let queued_task = self.tasks.get(&placement.task);
+        let queued_task =
+            queued_task.ok_or_else(|| CommandError::not_found("task", &placement.task))?;
+        let key = self.next_attempt(queued_task);
+        let checkpoint = newest_checkpoint(queued_task);
+        let resume_step =
+            checkpoint.as_ref().map(|checkpoint| checkpoint.step.clone()).unwrap_or_default();
         let shares: Vec<_> =
-            placement.workers.iter().map(|worker| self.share_of(known, worker)).collect();
+            placement.workers.iter().map(|worker| self.share_of(queued_task, worker)).collect();
         let hour_costs = self.hour_costs(&placement.workers, &shares);
-        let begins = |point| {
-            Box::new(CheckpointProgress { from: Some(point), ..CheckpointProgress::default() })
+        let resuming_from = |checkpoint| {
+            Box::new(CheckpointProgress { from: Some(checkpoint), ..CheckpointProgress::default() })
         };
+
         let task = self.task_mut(&placement.task)?;
         let resources = task.resources.clone();
         task.attempts.push(Attempt {
@@ -81,18 +86,19 @@ impl State {
             hang: None,
             after: placement.after.clone(),
             settled_at: None,
-            placed: steady,
+            placed: elapsed,
             settled: None,
             lease_over: false,
             used: Vec::new(),
             hour_costs,
-            progress: point.map(begins),
+            progress: checkpoint.map(resuming_from),
         });
+
         for (rank, (worker, share)) in placement.workers.iter().zip(shares).enumerate() {
             let worker_key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
             let node = self.node_mut(&worker.node)?;
             match &placement.after {
-                Some(before) => drop(node.next.insert(before.clone(), key.clone())),
+                Some(predecessor) => drop(node.next.insert(predecessor.clone(), key.clone())),
                 None => {
                     node.used.cpu.0 += resources.cpu.0;
                     node.used.memory.0 += resources.memory.0;
@@ -104,6 +110,7 @@ impl State {
             node.workers.insert(worker_key);
         }
         self.unsettled.insert_mut(key.clone());
+
         let devices = placement.workers.iter().map(|worker| worker.devices.len() as u32).sum();
         self.emit(
             ctx,
@@ -113,7 +120,7 @@ impl State {
                 task: placement.task.clone(),
                 nodes: placement.workers.into_iter().map(|worker| worker.node).collect(),
                 devices,
-                from,
+                from: resume_step,
             },
         );
         self.transition_task(ctx, &key.task, TaskState::Active, "");
@@ -139,16 +146,19 @@ impl State {
         if !self.records_device_costs() {
             return costs;
         }
+
         for (worker, share) in workers.iter().zip(shares) {
             let devices = worker.devices.len() as u64;
             let price = self.nodes.get(&worker.node).and_then(|node| node.price());
             if let Some(price) = price.filter(|price| price.micros > 0 && devices > 0) {
                 let sum: &mut u64 = costs.entry(price.currency).or_default();
-                let whole = price.micros.saturating_mul(devices);
-                let part = |share| whole.saturating_mul(u64::from(share)) / u64::from(WHOLE_GPU);
-                *sum = sum.saturating_add(share.map_or(whole, part));
+                let full_cost = price.micros.saturating_mul(devices);
+                let share_cost =
+                    |share| full_cost.saturating_mul(u64::from(share)) / u64::from(WHOLE_GPU);
+                *sum = sum.saturating_add(share.map_or(full_cost, share_cost));
             }
         }
+
         costs
     }
 
@@ -170,13 +180,15 @@ impl State {
                 task.nodes
             )));
         }
+
         // Check all attempts, not only the last: a lost node may have returned with an older one.
-        if let Some(before) = self.holding(task) {
+        if let Some(blocking) = self.holding(task) {
             return Err(CommandError::precondition(format!(
                 "attempt {key}.{} has not been released",
-                before.number
+                blocking.number
             )));
         }
+
         let mut nodes = std::collections::BTreeSet::new();
         for worker in &placement.workers {
             let node = self
@@ -191,10 +203,10 @@ impl State {
                 )));
             }
         }
-        placement
-            .after
-            .as_ref()
-            .map_or(Ok(()), |before| self.check_prefetch_placement(task, placement, before))
+
+        placement.after.as_ref().map_or(Ok(()), |predecessor| {
+            self.check_prefetch_placement(task, placement, predecessor)
+        })
     }
 
     fn check_worker(
@@ -202,7 +214,7 @@ impl State {
         task: &Task,
         node: &Arc<Node>,
         worker: &WorkerPlacement,
-        behind: bool,
+        is_prefetched: bool,
     ) -> Result<(), CommandError> {
         let name = &node.name;
         if node.liveness != Liveness::Ready {
@@ -222,26 +234,29 @@ impl State {
                 "node {name} is not accepting new work: {trouble}"
             )));
         }
-        let fits = |used: u64, wanted: u64, all: u64| {
-            used.checked_add(wanted).is_some_and(|sum| sum <= all)
+
+        let fits = |used: u64, requested: u64, capacity: u64| {
+            used.checked_add(requested).is_some_and(|sum| sum <= capacity)
         };
         // A prefetched attempt inherits its predecessor's allocation, so it needs no free capacity.
-        if !behind && !fits(node.used.cpu.0, task.resources.cpu.0, node.cpu.0) {
+        if !is_prefetched && !fits(node.used.cpu.0, task.resources.cpu.0, node.cpu.0) {
             return Err(CommandError::precondition(format!(
                 "node {name} has insufficient free CPU"
             )));
         }
-        if !behind && !fits(node.used.memory.0, task.resources.memory.0, node.memory.0) {
+        if !is_prefetched && !fits(node.used.memory.0, task.resources.memory.0, node.memory.0) {
             return Err(CommandError::precondition(format!(
                 "node {name} has insufficient free memory"
             )));
         }
+
         if worker.devices.len() != task.resources.gpu.count as usize {
             return Err(CommandError::precondition(format!(
                 "{} needs {} devices",
                 task.key, task.resources.gpu.count
             )));
         }
+
         let mut seen = std::collections::BTreeSet::new();
         for uuid in &worker.devices {
             let device = node
@@ -287,15 +302,17 @@ fn check_device_share(
     request: &GpuRequest,
 ) -> Result<(), CommandError> {
     let held: u32 = node.used.sharers(&device.uuid).map(|(_, share)| share).sum();
-    let (free, wanted) = (WHOLE_GPU.saturating_sub(held), request.thousandths_of(device.memory));
-    if wanted <= free {
+    let free = WHOLE_GPU.saturating_sub(held);
+    let requested = request.thousandths_of(device.memory);
+    if requested <= free {
         return Ok(());
     }
+
     Err(CommandError::precondition(format!(
         "device {}/{} has {} free, and {} is needed",
         node.name,
         device.uuid,
         GpuMilli(free.into()),
-        GpuMilli(wanted.into())
+        GpuMilli(requested.into())
     )))
 }

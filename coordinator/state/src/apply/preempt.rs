@@ -13,7 +13,7 @@ use crate::state::{ApplyContext, CommandReply, State};
 
 /// The distance between the priority classes of the pipeline file. The priority that a submission
 /// adds stays within a class.
-const CLASS: i32 = 1_000_000;
+const PRIORITY_CLASS_WIDTH: i32 = 1_000_000;
 
 /// Why a task may preempt an attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ enum PreemptionGround {
 impl Task {
     /// Returns the task's rank in the queue: its priority class, or more than any for a replica.
     pub fn queue_class(&self) -> i32 {
-        self.priority.saturating_add(CLASS / 2).div_euclid(CLASS)
+        self.priority.saturating_add(PRIORITY_CLASS_WIDTH / 2).div_euclid(PRIORITY_CLASS_WIDTH)
     }
 
     /// Returns the task's priority class. A task never preempts one of a higher class.
@@ -49,14 +49,16 @@ impl State {
         command: Preempt,
     ) -> Result<CommandReply, CommandError> {
         let Preempt { task: key, nodes, victims } = command;
-        let task = self.tasks.get(&key).filter(|_| self.queued.contains(&key));
+        let task = if self.queued.contains(&key) { self.tasks.get(&key) } else { None };
         let task = task.ok_or_else(|| CommandError::not_found("queued task", &key))?;
         let grounds = victims.iter().map(|victim| self.check_victim(victim, task));
         let grounds = grounds.collect::<Result<Vec<_>, _>>()?;
+
         for (victim, ground) in victims.iter().zip(grounds) {
-            let by = match victim.task.project == key.project {
-                true => key.to_string(),
-                false => "work of another project".to_owned(),
+            let preemptor = if victim.task.project == key.project {
+                key.to_string()
+            } else {
+                "work of another project".to_owned()
             };
             let ground = match ground {
                 PreemptionGround::LowerClass => None,
@@ -66,21 +68,29 @@ impl State {
                 ),
             };
             let reason =
-                format!("gives its place to {by}, {}", ground.unwrap_or("which goes first"));
+                format!("gives its place to {preemptor}, {}", ground.unwrap_or("which goes first"));
             let ground = ground.unwrap_or_default().to_owned();
+
             self.record_stop_request(ctx, victim, Cause::Error, &reason, true);
-            let stop = self.task_mut(&victim.task)?.attempt_mut(victim.number);
-            if let Some(stop) = stop.and_then(|attempt| attempt.stop.as_mut()) {
+            let attempt = self.task_mut(&victim.task)?.attempt_mut(victim.number);
+            if let Some(stop) = attempt.and_then(|attempt| attempt.stop.as_mut()) {
                 stop.preempted = true;
             }
-            let (attempt, task) = (victim.to_string(), victim.task.clone());
-            self.emit(
-                ctx,
-                Some(&victim.task.project),
-                EventKind::AttemptPreempted { attempt, task, by, ground },
-            );
+
+            let event = EventKind::AttemptPreempted {
+                attempt: victim.to_string(),
+                task: victim.task.clone(),
+                by: preemptor,
+                ground,
+            };
+            self.emit(ctx, Some(&victim.task.project), event);
         }
-        let borrowers = self.rooms.get(&key).map(|room| room.borrowers.clone()).unwrap_or_default();
+
+        let borrowers = self
+            .rooms
+            .get(&key)
+            .map(|reservation| reservation.borrowers.clone())
+            .unwrap_or_default();
         self.rooms.insert_mut(key, PreemptionReservation { nodes, victims, borrowers });
         Ok(CommandReply::Done)
     }
@@ -93,11 +103,14 @@ impl State {
         if !self.queued.contains(&task) {
             return Err(CommandError::not_found("queued task", &task));
         }
-        let mut room = self.rooms.get(&task).cloned().unwrap_or_default();
-        room.borrowers.extend(borrowers);
+
+        let mut reservation = self.rooms.get(&task).cloned().unwrap_or_default();
+        reservation.borrowers.extend(borrowers);
         // This drops the borrowers whose placement was rejected, and bounds the set.
-        room.borrowers.retain(|key| self.attempt(key).is_some_and(|(_, one)| !one.is_released()));
-        self.rooms.insert_mut(task, room);
+        reservation
+            .borrowers
+            .retain(|key| self.attempt(key).is_some_and(|(_, attempt)| !attempt.is_released()));
+        self.rooms.insert_mut(task, reservation);
         Ok(CommandReply::Done)
     }
 
@@ -105,66 +118,80 @@ impl State {
         &self,
         key: &AttemptKey,
         victim: &Task,
-        by: &Task,
+        preemptor: &Task,
     ) -> Option<PreemptionGround> {
-        if victim.class() < by.class() {
+        if victim.class() < preemptor.class() {
             return Some(PreemptionGround::LowerClass);
         }
-        if !self.preempts_within_class() || victim.class() > by.class() || by.key.run().is_none() {
+        if !self.preempts_within_class()
+            || victim.class() > preemptor.class()
+            || preemptor.key.run().is_none()
+        {
             return None;
         }
-        if self.rooms.get(&by.key).is_some_and(|room| room.borrowers.contains(key)) {
+        if self
+            .rooms
+            .get(&preemptor.key)
+            .is_some_and(|reservation| reservation.borrowers.contains(key))
+        {
             return Some(PreemptionGround::Borrower);
         }
-        let is_other_user = self.usage_account(&victim.key) != self.usage_account(&by.key);
+
+        let is_other_user = self.usage_account(&victim.key) != self.usage_account(&preemptor.key);
         (crate::is_trial(self, victim) && is_other_user).then_some(PreemptionGround::Trial)
     }
 
-    fn check_victim(&self, key: &AttemptKey, by: &Task) -> Result<PreemptionGround, CommandError> {
+    fn check_victim(
+        &self,
+        key: &AttemptKey,
+        preemptor: &Task,
+    ) -> Result<PreemptionGround, CommandError> {
         self.check_current(key)?;
         let Some((task, attempt)) = self.attempt(key) else {
             return Err(CommandError::not_found("attempt", key));
         };
-        let why = if attempt.stop.is_some() {
+
+        let reason = if attempt.stop.is_some() {
             "it is already stopping"
         } else if key.task.run().is_none() {
             "it is a deployment replica"
         } else if self.lease_of(&key.task).is_some() {
             "its stage is exclusive"
-        } else if let Some(ground) = self.preemption_ground(key, task, by) {
+        } else if let Some(ground) = self.preemption_ground(key, task, preemptor) {
             return Ok(ground);
         } else {
             "its priority class is not lower"
         };
-        Err(CommandError::precondition(format!("cannot preempt attempt {key}: {why}")))
+        Err(CommandError::precondition(format!("cannot preempt attempt {key}: {reason}")))
     }
 
     /// Names the kind of work that is being preempted for a queued task, as the subject of a sentence.
     pub fn describe_victims(&self, key: &TaskKey) -> String {
-        let victims = self.rooms.get(key).into_iter().flat_map(|room| &room.victims);
+        let victims = self.rooms.get(key).into_iter().flat_map(|reservation| &reservation.victims);
         let grounds: BTreeSet<PreemptionGround> = victims
-            .filter_map(|one| {
-                self.preemption_ground(one, self.tasks.get(&one.task)?, self.tasks.get(key)?)
+            .filter_map(|victim| {
+                self.preemption_ground(victim, self.tasks.get(&victim.task)?, self.tasks.get(key)?)
             })
             .collect();
-        let kind = |ground: &PreemptionGround| match ground {
+
+        let describe = |ground: &PreemptionGround| match ground {
             PreemptionGround::LowerClass => "lower-priority work",
             PreemptionGround::Borrower => "work that borrowed its reserved resources",
             PreemptionGround::Trial => "sweep work beyond its owner's share",
         };
-        match grounds.iter().map(kind).collect::<Vec<_>>()[..] {
+        match grounds.iter().map(describe).collect::<Vec<_>>()[..] {
             [] => "other work".to_owned(),
             [only] => only.to_owned(),
-            ref several => format!("other work ({})", several.join("; ")),
+            ref kinds => format!("other work ({})", kinds.join("; ")),
         }
     }
 
     /// Returns whether any victim of the preemption still holds resources.
-    pub fn is_preemption_in_progress(&self, room: &PreemptionReservation) -> bool {
-        let holds = |victim: &AttemptKey| {
+    pub fn is_preemption_in_progress(&self, reservation: &PreemptionReservation) -> bool {
+        let holds_resources = |victim: &AttemptKey| {
             let attempt = self.attempt(victim).map(|(_, attempt)| attempt);
             attempt.is_some_and(|attempt| attempt.workers.iter().any(|worker| self.holds(worker)))
         };
-        room.victims.iter().any(holds)
+        reservation.victims.iter().any(holds_resources)
     }
 }

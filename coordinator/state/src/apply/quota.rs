@@ -11,7 +11,7 @@ use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
 /// Maximum number of admins named in a quota error.
-const NAMED_MAX: usize = 3;
+const ADMINS_NAMED_MAX: usize = 3;
 
 impl State {
     /// Returns the project's fair-share weight, which is at least 1.
@@ -29,34 +29,37 @@ impl State {
     /// deployment replicas. Excludes GPUs on lost nodes, whose work may be placed elsewhere, and GPUs
     /// held by unkillable processes.
     pub fn gpu_thousandths_held(&self) -> BTreeMap<&ProjectName, u64> {
-        self.gpus_of(|_| true)
+        self.gpu_thousandths_where(|_| true)
     }
 
     /// Returns the thousandths of a GPU held by each project's deployment replicas, which do not
     /// finish on their own.
     pub fn replica_gpu_thousandths(&self) -> BTreeMap<&ProjectName, u64> {
-        self.gpus_of(|task| matches!(task.parent, Parent::Revision { .. }))
+        self.gpu_thousandths_where(|task| matches!(task.parent, Parent::Revision { .. }))
     }
 
-    fn gpus_of(&self, counts: impl Fn(&TaskKey) -> bool) -> BTreeMap<&ProjectName, u64> {
-        let mut held = BTreeMap::new();
+    fn gpu_thousandths_where(
+        &self,
+        is_counted: impl Fn(&TaskKey) -> bool,
+    ) -> BTreeMap<&ProjectName, u64> {
+        let mut by_project = BTreeMap::new();
         for node in self.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
             for (worker, thousandths) in node.used.gpu_holdings() {
-                if !node.wedged.contains_key(worker) && counts(&worker.attempt.task) {
-                    *held.entry(&worker.attempt.task.project).or_insert(0) +=
+                if !node.wedged.contains_key(worker) && is_counted(&worker.attempt.task) {
+                    *by_project.entry(&worker.attempt.task.project).or_insert(0) +=
                         u64::from(thousandths);
                 }
             }
         }
-        held
+        by_project
     }
 
     /// Returns whether `project` is the default project, has ever had a run, or has a secret or a
     /// user with a role in it. A quota alone does not count, because the project name in it may be
     /// a typo.
     pub fn knows_project(&self, project: &ProjectName) -> bool {
-        let has_run = || self.numbers.keys().any(|(own, _)| own == project);
-        let has_secret = || self.secrets.keys().any(|(own, _)| own == project);
+        let has_run = || self.numbers.keys().any(|(owner, _)| owner == project);
+        let has_secret = || self.secrets.keys().any(|(owner, _)| owner == project);
         let has_user =
             || self.users.values().any(|user| user.grants.projects.contains_key(project));
         *project == ProjectName::default_project() || has_run() || has_secret() || has_user()
@@ -73,7 +76,9 @@ impl State {
         command: SetQuota,
     ) -> Result<CommandReply, CommandError> {
         let SetQuota { project, quota, principal } = command;
-        if let Some(weight) = quota.weight.filter(|it| !(1..=PROJECT_WEIGHT_MAX).contains(it)) {
+        if let Some(weight) =
+            quota.weight.filter(|weight| !(1..=PROJECT_WEIGHT_MAX).contains(weight))
+        {
             return Err(CommandError::precondition(format!(
                 "a weight must be from 1 to {PROJECT_WEIGHT_MAX}, not {weight}"
             )));
@@ -81,9 +86,11 @@ impl State {
         if self.quotas.get(&project).copied().unwrap_or_default() == quota {
             return Ok(CommandReply::Done);
         }
+
         let Quota { runs, tasks, stored, gpus, weight } = quota;
         let kind = EventKind::QuotaSet { runs, tasks, stored, gpus, weight, principal };
         self.emit(ctx, Some(&project), kind);
+
         // Clear the flag, so that reaching the new quota emits an event again.
         self.full.remove_mut(&project);
         if quota == Quota::default() {
@@ -102,10 +109,10 @@ impl State {
         command: RecordStorageUsage,
     ) -> CommandReply {
         let RecordStorageUsage { project, stored } = command;
-        let most = self.quotas.get(&project).and_then(|quota| quota.stored);
-        match most.filter(|most| stored >= *most) {
-            Some(most) if !self.full.contains(&project) => {
-                self.emit(ctx, Some(&project), EventKind::QuotaFilled { stored, most });
+        let limit = self.quotas.get(&project).and_then(|quota| quota.stored);
+        match limit.filter(|limit| stored >= *limit) {
+            Some(limit) if !self.full.contains(&project) => {
+                self.emit(ctx, Some(&project), EventKind::QuotaFilled { stored, most: limit });
                 self.full.insert_mut(project);
             }
             Some(_) => {}
@@ -124,58 +131,70 @@ impl State {
     ) -> Result<(), CommandError> {
         let Some(quota) = self.quotas.get(project) else { return Ok(()) };
         let (runs, tasks) = self.held_by(project);
-        let over = match *quota {
-            Quota { runs: Some(most), .. } if runs >= most => {
-                format!("has {runs} live runs, and its quota is {most}")
+
+        let problem = match *quota {
+            Quota { runs: Some(limit), .. } if runs >= limit => {
+                format!("has {runs} live runs, and its quota is {limit}")
             }
-            Quota { tasks: Some(most), .. } if tasks.saturating_add(count) > most => {
-                format!("has {tasks} open tasks, and {count} more would exceed its quota of {most}")
+            Quota { tasks: Some(limit), .. } if tasks.saturating_add(count) > limit => {
+                format!(
+                    "has {tasks} open tasks, and {count} more would exceed its quota of {limit}"
+                )
             }
             _ => return Ok(()),
         };
-        Err(self.exhausted(project, &over, "wait for runs to finish, cancel some, or "))
+        Err(self.quota_error(project, &problem, "wait for runs to finish, cancel some, or "))
     }
 
-    /// Checks that a project that stores `has` bytes in the blob store may upload more. Running
+    /// Checks that a project that stores `stored` bytes in the blob store may upload more. Running
     /// tasks may always store their logs and results.
     ///
     /// # Errors
     /// Fails if the quota is used up. The message names admins to ask.
-    pub fn check_stored(&self, project: &ProjectName, has: ByteSize) -> Result<(), CommandError> {
+    pub fn check_stored(
+        &self,
+        project: &ProjectName,
+        stored: ByteSize,
+    ) -> Result<(), CommandError> {
         match self.quotas.get(project).and_then(|quota| quota.stored) {
-            Some(most) if has >= most => {
-                let over = format!("has {has} in the blob store, and its quota is {most}");
-                Err(self.exhausted(project, &over, ""))
+            Some(limit) if stored >= limit => {
+                let problem = format!("has {stored} in the blob store, and its quota is {limit}");
+                Err(self.quota_error(project, &problem, ""))
             }
             _ => Ok(()),
         }
     }
 
-    fn exhausted(&self, project: &ProjectName, over: &str, or: &str) -> CommandError {
-        let admins = self.users.values().filter(|user| user.is_admin()).take(NAMED_MAX);
+    fn quota_error(
+        &self,
+        project: &ProjectName,
+        problem: &str,
+        other_remedies: &str,
+    ) -> CommandError {
+        let admins = self.users.values().filter(|user| user.is_admin()).take(ADMINS_NAMED_MAX);
         let admins: Vec<&str> = admins.map(|user: &User| user.name.as_str()).collect();
         let admins = if admins.is_empty() { "an admin".to_owned() } else { admins.join(" or ") };
         CommandError::Exhausted {
             what: format!(
-                "project {project} {over}; {or}ask {admins} to raise the quota with `runyard quota set \
+                "project {project} {problem}; {other_remedies}ask {admins} to raise the quota with `runyard quota set \
                  {project}`"
             ),
         }
     }
 
-    /// Updates the per-project and total counts of unfinished tasks, adding `begin` and subtracting
-    /// `end`.
+    /// Updates the per-project and total counts of unfinished tasks, adding `opened` and subtracting
+    /// `finished`.
     pub(super) fn update_unfinished_task_counts(
         &mut self,
         project: &ProjectName,
-        begin: u32,
-        end: u32,
+        opened: u32,
+        finished: u32,
     ) {
-        self.open_tasks = (self.open_tasks + begin).saturating_sub(end);
-        let own = self.project_tasks.get(project).copied().unwrap_or(0);
-        match (own + begin).saturating_sub(end) {
+        self.open_tasks = (self.open_tasks + opened).saturating_sub(finished);
+        let count = self.project_tasks.get(project).copied().unwrap_or(0);
+        match (count + opened).saturating_sub(finished) {
             0 => drop(self.project_tasks.remove_mut(project)),
-            own => self.project_tasks.insert_mut(project.clone(), own),
+            count => self.project_tasks.insert_mut(project.clone(), count),
         }
     }
 
@@ -183,13 +202,13 @@ impl State {
     /// maintain them.
     pub(crate) fn backfill_task_counts(&mut self) {
         if self.open_tasks > 0 && self.project_tasks.is_empty() {
-            self.project_tasks = open_tasks(self).into_iter().collect();
+            self.project_tasks = count_open_tasks(self).into_iter().collect();
         }
     }
 }
 
 /// Recounts the unfinished tasks of each project from scratch.
-fn open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
+fn count_open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
     let mut counts = BTreeMap::new();
     for task in state.tasks.values().filter(|task| !task.state.is_final()) {
         *counts.entry(task.key.project.clone()).or_insert(0) += 1;
@@ -198,12 +217,14 @@ fn open_tasks(state: &State) -> BTreeMap<ProjectName, u32> {
 }
 
 /// Checks the invariant that the per-project task counts match the actual tasks.
-pub(crate) fn check_task_count_invariant(state: &State, mut found: impl FnMut(String)) {
+pub(crate) fn check_task_count_invariant(state: &State, mut violation: impl FnMut(String)) {
     let counted: BTreeMap<ProjectName, u32> =
         state.project_tasks.iter().map(|(project, count)| (project.clone(), *count)).collect();
-    let actual = open_tasks(state);
+    let actual = count_open_tasks(state);
     if counted != actual {
-        found(format!("open tasks per project are {actual:?}, but the counters say {counted:?}"));
+        violation(format!(
+            "open tasks per project are {actual:?}, but the counters say {counted:?}"
+        ));
     }
 }
 

@@ -18,7 +18,8 @@ impl State {
         _ctx: &mut ApplyContext,
         command: AddReferenceTask,
     ) -> Result<CommandReply, CommandError> {
-        let AddReferenceTask { project, run: name, stage, name: added, input, root } = command;
+        let AddReferenceTask { project, run: name, stage, name: added_stage, input, root } =
+            command;
         let run = self.run(&project, &name).ok_or_else(|| CommandError::not_found("run", &name))?;
         if run.state.is_final() {
             return Err(CommandError::precondition(format!(
@@ -31,47 +32,52 @@ impl State {
                 "run {name} is about to end: {reason}"
             )));
         }
-        if run.stages.contains_key(&added) {
+        if run.stages.contains_key(&added_stage) {
             return Err(CommandError::conflict(format!(
-                "run {name} already has a stage `{added}`"
+                "run {name} already has a stage `{added_stage}`"
             )));
         }
+
         let definition = run
             .pipeline
             .stage(stage.as_str())
             .ok_or_else(|| CommandError::not_found("stage", &stage))?;
         let has_matrix = definition.matrix.is_some() && self.supports_matrix_references();
-        let points = match has_matrix {
-            true => expand_matrix(definition).map_err(|error| CommandError::Invalid {
+        let points = if has_matrix {
+            expand_matrix(definition).map_err(|error| CommandError::Invalid {
                 what: format!("stage {stage}: {error}"),
-            })?,
-            false => vec![Point { index: 0, label: String::new(), values: Default::default() }],
+            })?
+        } else {
+            vec![Point { index: 0, label: String::new(), values: Default::default() }]
         };
-        let parent = Parent::Stage { run: name.clone(), stage: added.clone() };
+
+        let parent = Parent::Stage { run: name.clone(), stage: added_stage.clone() };
         let tasks: Vec<Task> = new_tasks(&project, &name, definition, points, run.priority)
             .map(|task| Task {
                 key: TaskKey {
                     project: project.clone(),
                     parent: parent.clone(),
-                    index: task.key.index.filter(|_| has_matrix),
+                    index: if has_matrix { task.key.index } else { None },
                 },
                 priority: run.priority,
                 variant: Some(Box::new((input.clone(), root))),
                 ..task
             })
             .collect();
+
         let keys: Vec<TaskKey> = tasks.iter().map(|task| task.key.clone()).collect();
         for task in tasks {
             self.tasks.insert_mut(task.key.clone(), Arc::new(task));
         }
+
         // The limits on open tasks do not apply, so that a run that was admitted can finish.
         let waiting = keys.len() as u32;
         self.update_unfinished_task_counts(&project, waiting, 0);
         self.run_mut(&project, &name)?.stages.insert(
-            added.clone(),
+            added_stage.clone(),
             StageProgress { waiting, auxiliary: true, ..StageProgress::default() },
         );
-        self.resolvable.insert_mut((project, name, added));
+        self.resolvable.insert_mut((project, name, added_stage));
         Ok(CommandReply::Tasks(keys))
     }
 }

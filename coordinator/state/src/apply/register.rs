@@ -27,19 +27,21 @@ impl State {
         // A reference task runs the stage on another model, and its outputs are not the run's.
         let Some(task) = self.tasks.get(key).filter(|task| task.variant.is_none()) else { return };
         let stage = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()));
-        let mut wanted = Vec::new();
+
+        let mut to_register = Vec::new();
         for (name, output) in stage.iter().flat_map(|stage| &stage.outputs) {
             if let (Some(target), Some(stage)) = (&output.register, stage) {
                 let content = task.result.outputs.get(name.as_str()).cloned();
-                wanted.push((format!("{}.{name}", stage.name), target.clone(), content));
+                to_register.push((format!("{}.{name}", stage.name), target.clone(), content));
             }
         }
-        if wanted.is_empty() {
+        if to_register.is_empty() {
             return;
         }
+
         let run = run.clone();
-        for (output, target, content) in wanted {
-            let outcome = match self.register(ctx, (&run, key), &target, content) {
+        for (output, target, content) in to_register {
+            let outcome = match self.register(ctx, &run, key, &target, content) {
                 Ok((version, false)) => match self.newer_registrar(&run, &target) {
                     Some(newer) => RegistrationOutcome::Outdated { version, newer },
                     None => RegistrationOutcome::Added(version),
@@ -48,17 +50,18 @@ impl State {
                 Err(reason) => RegistrationOutcome::Skipped(reason),
             };
             let registration = Registration { target, outcome };
+
             if matches!(
                 registration.outcome,
                 RegistrationOutcome::Skipped(_) | RegistrationOutcome::Outdated { .. }
             ) {
-                let (task, message) = (key.clone(), format!("{output} is {registration}"));
-                self.emit(
-                    ctx,
-                    Some(&key.project),
-                    EventKind::RegistrationSkipped { task, message },
-                );
+                let event = EventKind::RegistrationSkipped {
+                    task: key.clone(),
+                    message: format!("{output} is {registration}"),
+                };
+                self.emit(ctx, Some(&key.project), event);
             }
+
             if let Ok(run) = self.run_mut(&key.project, &run.name) {
                 run.registered.insert(output, registration);
             }
@@ -69,7 +72,8 @@ impl State {
     fn register(
         &mut self,
         ctx: &mut ApplyContext,
-        (run, task): (&Run, &TaskKey),
+        run: &Run,
+        task: &TaskKey,
         target: &RegisterAs,
         content: Option<OutputRoot>,
     ) -> Result<(u64, bool), String> {
@@ -78,16 +82,23 @@ impl State {
         if output.files == 0 {
             return Err("it has no files".to_owned());
         }
+
         let project = run.project.clone();
         let outdated = self.newer_registrar(run, target).is_some();
-        let pushed = match target.clone() {
+        let result = match target.clone() {
             RegisterAs::Dataset(name) => {
-                let (size, owner) = ((output.bytes, output.files), run.owner().to_owned());
+                let owner = run.owner().to_owned();
                 let version = DatasetVersion {
                     task: Some(task.clone()),
                     made_from: self.made_from(run, task),
                     outdated,
-                    ..DatasetVersion::new(output.root, size, self.clock.wall, owner)
+                    ..DatasetVersion::new(
+                        output.root,
+                        output.bytes,
+                        output.files,
+                        self.clock.wall,
+                        owner,
+                    )
                 };
                 self.push_dataset_version(ctx, (project, name), version, &run.causes())
             }
@@ -96,10 +107,11 @@ impl State {
                 self.push_model_version(ctx, (project, name), version)
             }
         };
-        if pushed.is_ok() {
+
+        if result.is_ok() {
             self.record_registrar(run, target);
         }
-        pushed.map_err(|error| error.to_string())
+        result.map_err(|error| error.to_string())
     }
 
     /// Checks the run's policy and its owner's role, which may have changed since the submission.
@@ -107,6 +119,7 @@ impl State {
         if let Some(reason) = &run.policy.no_promote {
             return Err(reason.clone());
         }
+
         let is_protected = matches!(target, RegisterAs::Dataset(name)
             if self.dataset_protector(&run.project, name).is_some());
         let role = if is_protected { Role::Operator } else { Role::Submitter };
@@ -121,40 +134,49 @@ impl State {
         let mut version = ModelVersion {
             task: Some(key.clone()),
             commit: run.map_or_else(String::new, |run| run.git.commit.clone()),
-            tuned_params: point.into_iter().map(|(name, it)| (name.to_string(), it)).collect(),
+            tuned_params: point
+                .into_iter()
+                .map(|(name, value)| (name.to_string(), value))
+                .collect(),
             ..ModelVersion::new(0, root, self.clock.wall)
         };
-        if let Some((run, task)) = run.zip(task).filter(|_| self.has_registry()) {
+
+        if let Some((run, task)) = run.zip(task)
+            && self.has_registry()
+        {
             version.principal = run.owner().to_owned();
             version.made_from = self.made_from(run, key);
             let output = task.result.outputs.values().find(|output| output.root == root);
-            (version.bytes, version.files) = output.map_or((0, 0), |it| (it.bytes, it.files));
+            (version.bytes, version.files) =
+                output.map_or((0, 0), |output| (output.bytes, output.files));
         }
         version
     }
 
     /// Returns the data that the task read, and the data of all stages whose results it used.
     fn made_from(&self, run: &Run, task: &TaskKey) -> Vec<Ancestor> {
-        let own: BTreeSet<_> =
-            self.tasks.get(task).and_then(|it| it.stage.clone()).into_iter().collect();
-        let names = &run.pipeline.lenders(&own) | &own;
-        let mut found = BTreeSet::new();
-        for stage in run.pipeline.stages.iter().filter(|stage| names.contains(&stage.name)) {
+        let task_stage: BTreeSet<_> =
+            self.tasks.get(task).and_then(|task| task.stage.clone()).into_iter().collect();
+        let source_stages = &run.pipeline.lenders(&task_stage) | &task_stage;
+
+        let mut ancestors = BTreeSet::new();
+        for stage in run.pipeline.stages.iter().filter(|stage| source_stages.contains(&stage.name))
+        {
             // The tasks of a stage nearly always share their inputs, and a skipped task has none.
             let tasks = self.stage_tasks(&run.project, &run.name, &stage.name);
-            let read: BTreeSet<(&str, Option<Digest>)> = tasks
+            let inputs_read: BTreeSet<(&str, Option<Digest>)> = tasks
                 .flat_map(|task| task.inputs.iter().map(move |input| (task, input)))
                 .map(|(task, input)| (input.name.as_str(), content_read(task, input)))
                 .collect();
-            for (name, root) in read {
-                let input = stage.inputs.iter().find(|(other, _)| other.as_str() == name);
-                found
-                    .extend(input.and_then(|(name, it)| {
-                        self.ancestor(run, stage, (name, &it.source), root)
-                    }));
+            for (name, root) in inputs_read {
+                let input = stage.inputs.iter().find(|(input_name, _)| input_name.as_str() == name);
+                ancestors.extend(input.and_then(|(name, input)| {
+                    self.ancestor(run, stage, name, &input.source, root)
+                }));
             }
         }
-        found.into_iter().collect()
+
+        ancestors.into_iter().collect()
     }
 
     /// Describes an input that was resolved to `root`: a tree, or a mount's fingerprint.
@@ -162,7 +184,8 @@ impl State {
         &self,
         run: &Run,
         stage: &Stage,
-        (input, source): (&Name, &Source),
+        input: &Name,
+        source: &Source,
         root: Option<Digest>,
     ) -> Option<Ancestor> {
         let pinned = run.pin_for(&stage.name, source).map(|pin| pin.number);
@@ -175,14 +198,15 @@ impl State {
                 let model = self.model(&run.project, &reference.name)?;
                 let mut versions =
                     model.version_at(&reference.at).into_iter().chain(model.versions.iter().rev());
-                let version =
-                    pinned.or_else(|| Some(versions.find(|it| Some(it.root) == root)?.number))?;
+                let version = pinned.or_else(|| {
+                    Some(versions.find(|version| Some(version.root) == root)?.number)
+                })?;
                 Some(Ancestor::Model { name: reference.name.clone(), version })
             }
             Source::Remote(_) => {
-                let pinning =
+                let pin_stage =
                     run.pipeline.preparing_stage(&stage.name, input, PreparationStep::Pin);
-                let task = pinning.and_then(|stage| self.result_task(run, &stage.name));
+                let task = pin_stage.and_then(|stage| self.result_task(run, &stage.name));
                 let pin = task.and_then(|task| task.result.values.get(Preparation::PIN_VALUE));
                 let pin = pin.cloned().unwrap_or_default();
                 Some(Ancestor::Remote { source: source.to_string(), pin, root })
@@ -203,7 +227,11 @@ fn content_read(task: &Task, input: &ResolvedInput) -> Option<Digest> {
     match input.source {
         ResolvedSource::Tree(root) => Some(root),
         ResolvedSource::Mount { found, .. } => {
-            found.filter(|_| !task.result.mounts_unsure.contains(&input.name))
+            if task.result.mounts_unsure.contains(&input.name) {
+                None
+            } else {
+                found
+            }
         }
         ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     }

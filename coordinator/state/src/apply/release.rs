@@ -30,5 +30,10 @@ mod stage_release;
 mod status;
 mod supersede;
 
+use runyard_types::{DeploymentName, ProjectName};
+
 pub use stage_model::StageModel;
 pub use status::ReleaseStatus;
+
+/// Identifies a deployment by project and name.
+type DeploymentKey<'a> = (&'a ProjectName, &'a DeploymentName);

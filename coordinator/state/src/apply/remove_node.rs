@@ -19,8 +19,8 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let RemoveNode { node: name, force, principal } = command;
         let node = self.nodes.get(name).ok_or_else(|| CommandError::not_found("node", name))?;
-        let heard = matches!(node.liveness, Liveness::Ready | Liveness::Unreachable);
-        if heard && !force {
+        let may_be_alive = matches!(node.liveness, Liveness::Ready | Liveness::Unreachable);
+        if may_be_alive && !force {
             return Err(CommandError::precondition(format!(
                 "node {name} is {}: stop its agent and wait until the node is lost, or use --force to \
                  abandon its workers",
@@ -42,6 +42,7 @@ impl State {
                  node is lost and the lease of {lease} has expired"
             )));
         }
+
         let workers: Vec<WorkerKey> = node.workers.iter().cloned().collect();
         let reason = format!("node {name} was removed by {principal}");
         // End all attempts before releasing any, so that no freed allocation passes to a prefetched
@@ -53,12 +54,14 @@ impl State {
                 self.end_attempt(ctx, &key.attempt, outcome, None)?;
             }
         }
+
         for key in &workers {
             if let Some((_, worker)) = self.worker(key) {
                 let phase = worker.phase;
                 self.release_worker(key, phase)?;
             }
         }
+
         self.remove_node_from_windows(name);
         self.nodes.remove_mut(name);
         let kind = EventKind::NodeRemoved {

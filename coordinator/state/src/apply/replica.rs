@@ -15,24 +15,28 @@ impl State {
     pub fn last_archivable_attempt(&self, task: &Task) -> Option<u32> {
         let Parent::Revision { deployment, revision } = &task.key.parent else { return None };
         let revision = self.deployment(&task.key.project, deployment)?.revision(*revision)?;
-        let past = task.attempts.iter().take_while(|attempt| self.is_past(task, attempt)).count();
-        let is_over = task.state.is_final() && !revision.state.wants_replicas();
-        if is_over && past == task.attempts.len() {
+
+        let archivable =
+            task.attempts.iter().take_while(|attempt| self.is_past(task, attempt)).count();
+        let has_ended = task.state.is_final() && !revision.state.wants_replicas();
+        if has_ended && archivable == task.attempts.len() {
             return Some(task.newest());
         }
+
         // Keep the newest attempt, because queries about a replica need it.
-        let past = past.min(task.attempts.len().saturating_sub(1));
-        let last = task.attempts.get(past.checked_sub(1)?)?;
+        let archivable = archivable.min(task.attempts.len().saturating_sub(1));
+        let last = task.attempts.get(archivable.checked_sub(1)?)?;
         Some(last.number)
     }
 
     /// Returns a digest that detects whether the replica's attempts up to number `to` have changed
     /// since they were copied to the archive.
     pub fn archived_attempts_digest(&self, task: &Task, to: u32) -> Digest {
-        let leaving = task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
-        let mut known = encode(&(&task.key, &task.earlier, to));
-        append_seal_progress(&mut known, &task.attempts[..leaving]);
-        Digest::of(&known)
+        let archived_count =
+            task.attempts.iter().take_while(|attempt| attempt.number <= to).count();
+        let mut bytes = encode(&(&task.key, &task.earlier, to));
+        append_seal_progress(&mut bytes, &task.attempts[..archived_count]);
+        Digest::of(&bytes)
     }
 
     pub(super) fn check_replica_archivable(
@@ -43,6 +47,7 @@ impl State {
         let ArchivedReplica { task: key, to, copy, .. } = replica;
         let task = self.tasks.get(key).filter(|task| task.key.project == *project);
         let task = task.ok_or_else(|| CommandError::not_found("replica", key))?;
+
         if self.last_archivable_attempt(task).is_none_or(|last| last < *to) {
             return Err(CommandError::precondition(format!(
                 "cannot archive {key}: it still has pending work"
@@ -64,13 +69,16 @@ impl State {
             task.earlier = Some(Box::new(ArchivedAttempts { attempts: to, offset }));
             return;
         }
+
         self.tasks.remove_mut(&key);
         let TaskKey { project, parent: Parent::Revision { deployment, revision }, index } = key
         else {
             return;
         };
-        let revision =
-            self.deployment_mut(&project, &deployment).ok().and_then(|d| d.revision_mut(revision));
+        let revision = self
+            .deployment_mut(&project, &deployment)
+            .ok()
+            .and_then(|deployment| deployment.revision_mut(revision));
         if let Some(revision) = revision {
             revision.archived.push((index.unwrap_or_default(), offset));
         }

@@ -34,39 +34,49 @@ impl State {
                 what: format!("worker {key} is not on node {node}"),
             });
         }
-        let (phase, ended, go) = (worker.phase, attempt.outcome.is_some(), attempt.go);
-        let (wedged, idle) = (worker.wedged.is_some(), worker.idle.is_some());
-        let notes_wedged = self.notes_wedged();
+
+        let phase = worker.phase;
+        let has_ended = attempt.outcome.is_some();
+        let may_start = attempt.go;
+        let was_wedged = worker.wedged.is_some();
+        let was_idle = worker.idle.is_some();
+        let records_wedged = self.notes_wedged();
+
         match step {
             WorkerStep::Prepared { port } => {
-                self.forward(key, phase, WorkerPhase::Prepared, port, ended)?
+                self.advance_phase(key, phase, WorkerPhase::Prepared, port, has_ended)?
             }
-            WorkerStep::Running { .. } if !go => {
-                let why = match &attempt.after {
-                    Some(before) => format!("{before} has not been released"),
+            WorkerStep::Running { .. } if !may_start => {
+                let reason = match &attempt.after {
+                    Some(predecessor) => format!("{predecessor} has not been released"),
                     None => "its gang is not prepared".to_owned(),
                 };
                 return Err(CommandError::precondition(format!(
-                    "worker {key} cannot run yet: {why}"
+                    "worker {key} cannot run yet: {reason}"
                 )));
             }
             WorkerStep::Running { port } => {
-                self.forward(key, phase, WorkerPhase::Running, port, ended)?
+                self.advance_phase(key, phase, WorkerPhase::Running, port, has_ended)?
             }
-            WorkerStep::Finished => self.forward(key, phase, WorkerPhase::Finished, 0, false)?,
+            WorkerStep::Finished => {
+                self.advance_phase(key, phase, WorkerPhase::Finished, 0, false)?
+            }
             WorkerStep::Released => self.release_worker(key, phase)?,
             WorkerStep::Wedged { reason } => {
                 // Each report carries the full status, so the same step arrives repeatedly. Only
                 // its reason may change.
-                let is_news = !wedged || notes_wedged && worker.wedged.as_ref() != Some(&reason);
-                if phase == WorkerPhase::Released || !is_news {
-                    return Err(backward(key, phase));
+                let has_changed =
+                    !was_wedged || records_wedged && worker.wedged.as_ref() != Some(&reason);
+                if phase == WorkerPhase::Released || !has_changed {
+                    return Err(already_past_error(key, phase));
                 }
+
                 self.worker_mut(key, |worker| worker.wedged = Some(reason.clone()))?;
-                if wedged {
+                if was_wedged {
                     return Ok(());
                 }
-                if notes_wedged {
+
+                if records_wedged {
                     let now = self.clock.wall;
                     self.node_mut(node)?.wedged.insert(key.clone(), now);
                 }
@@ -88,33 +98,39 @@ impl State {
             }
             WorkerStep::Idle { reason } => {
                 // Reports repeat the idle status too, so accept only a transition.
-                if phase != WorkerPhase::Running || ended || idle != reason.is_empty() {
-                    return Err(backward(key, phase));
+                if phase != WorkerPhase::Running || has_ended || was_idle != reason.is_empty() {
+                    return Err(already_past_error(key, phase));
                 }
-                let now = Some(reason.clone()).filter(|reason| !reason.is_empty());
-                self.worker_mut(key, |worker| worker.idle = now)?;
-                let (worker, task) = (key.to_string(), key.attempt.task.clone());
-                let kind = EventKind::WorkerIdle { worker, task, reason };
+
+                let idle_reason = Some(reason.clone()).filter(|reason| !reason.is_empty());
+                self.worker_mut(key, |worker| worker.idle = idle_reason)?;
+                let kind = EventKind::WorkerIdle {
+                    worker: key.to_string(),
+                    task: key.attempt.task.clone(),
+                    reason,
+                };
                 self.emit(ctx, Some(&key.attempt.task.project), kind);
                 return Ok(());
             }
         }
+
         self.update_attempt_after_step(ctx, key)
     }
 
-    fn forward(
+    fn advance_phase(
         &mut self,
         key: &WorkerKey,
         from: WorkerPhase,
         to: WorkerPhase,
         port: u16,
-        ended: bool,
+        has_ended: bool,
     ) -> Result<(), CommandError> {
         // Once its attempt has ended, a gang's worker may not start. It may only finish and be
         // released.
-        if from >= to || ended {
-            return Err(backward(key, from));
+        if from >= to || has_ended {
+            return Err(already_past_error(key, from));
         }
+
         self.worker_mut(key, |worker| {
             worker.phase = to;
             if port != 0 {
@@ -129,27 +145,31 @@ impl State {
         from: WorkerPhase,
     ) -> Result<(), CommandError> {
         if from == WorkerPhase::Released {
-            return Err(backward(key, from));
+            return Err(already_past_error(key, from));
         }
+
         let resources = self.task_mut(&key.attempt.task)?.resources.clone();
-        let mut name = None;
+        let mut node_name = None;
         self.worker_mut(key, |worker| {
             worker.phase = WorkerPhase::Released;
-            (worker.wedged, worker.idle) = (None, None);
-            name = Some(worker.node.clone());
+            worker.wedged = None;
+            worker.idle = None;
+            node_name = Some(worker.node.clone());
         })?;
-        if let Some(name) = name {
-            let node = self.node_mut(&name)?;
+
+        if let Some(node_name) = node_name {
+            let node = self.node_mut(&node_name)?;
             node.wedged.remove(key);
             if node.workers.remove(key) {
                 node.used.release_devices(key);
-                if !self.hand_over(&name, &key.attempt) {
-                    let node = self.node_mut(&name)?;
+                if !self.hand_over(&node_name, &key.attempt) {
+                    let node = self.node_mut(&node_name)?;
                     node.used.cpu.0 -= resources.cpu.0;
                     node.used.memory.0 -= resources.memory.0;
                 }
             }
         }
+
         self.settle(&key.attempt);
         Ok(())
     }
@@ -166,18 +186,20 @@ impl State {
         if attempt.outcome.is_some() {
             return Ok(());
         }
+
         // Require exactly `Prepared`: a worker that has already finished leaves the gang
         // incomplete.
-        let prepared = |worker: &Worker| worker.phase == WorkerPhase::Prepared;
+        let is_prepared = |worker: &Worker| worker.phase == WorkerPhase::Prepared;
         if !attempt.go
             && attempt.after.is_none()
             && attempt.stop.is_none()
-            && attempt.workers.iter().all(prepared)
+            && attempt.workers.iter().all(is_prepared)
         {
             attempt.go = true;
         }
-        let running = attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
-        if running && attempt.started_at.is_none() {
+
+        let is_running = attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Running);
+        if is_running && attempt.started_at.is_none() {
             attempt.started_at = Some(wall);
             let kind = EventKind::AttemptStarted {
                 attempt: key.attempt.to_string(),
@@ -186,6 +208,7 @@ impl State {
             self.emit(ctx, Some(&key.attempt.task.project), kind);
             return Ok(());
         }
+
         // If all workers were released without a result, for example because they never started,
         // the attempt ends.
         if attempt.is_released() {
@@ -198,6 +221,7 @@ impl State {
             };
             return self.end_attempt(ctx, &key.attempt, outcome, None);
         }
+
         // A gang runs whole or not at all, so stop the other workers once one is gone.
         if attempt.workers.iter().any(|worker| worker.phase == WorkerPhase::Released) {
             let reason = format!("worker {key} was released before the gang's end");
@@ -223,21 +247,24 @@ impl State {
     /// Removes the attempt from `unsettled` once it has ended, its workers are released and their
     /// logs are complete.
     pub(super) fn settle(&mut self, key: &runyard_types::AttemptKey) {
-        let settled = self.attempt(key).is_none_or(|(_, attempt)| {
+        let is_settled = self.attempt(key).is_none_or(|(_, attempt)| {
             attempt.outcome.is_some()
                 && attempt.is_released()
                 && attempt.workers.iter().all(|worker| worker.log.complete)
         });
-        if settled && self.unsettled.remove_mut(key) {
-            let (wall, steady) = (self.clock.wall, self.steady());
+
+        if is_settled && self.unsettled.remove_mut(key) {
+            let wall = self.clock.wall;
+            let elapsed = self.steady();
             let Ok(task) = self.task_mut(&key.task) else { return };
             if let Some(attempt) = task.attempt_mut(key.number) {
-                (attempt.settled_at, attempt.settled) = (Some(wall), steady);
+                attempt.settled_at = Some(wall);
+                attempt.settled = elapsed;
             }
         }
     }
 }
 
-fn backward(key: &WorkerKey, phase: WorkerPhase) -> CommandError {
+fn already_past_error(key: &WorkerKey, phase: WorkerPhase) -> CommandError {
     CommandError::precondition(format!("worker {key} is already past that step ({phase:?})"))
 }

@@ -54,14 +54,22 @@ impl State {
                 "removed"
             }
         };
+
         if !self.has_forge(&key) {
-            let own = self.ci.outbox.keys().filter(|item| item.repository() == Some(&key));
-            for item in own.cloned().collect::<Vec<OutboxKey>>() {
+            let undeliverable =
+                self.ci.outbox.keys().filter(|item| item.repository() == Some(&key));
+            for item in undeliverable.cloned().collect::<Vec<OutboxKey>>() {
                 self.ci.outbox.remove_mut(&item);
             }
         }
-        let (name, change) = (key.1.to_string(), change.to_owned());
-        self.emit(ctx, Some(&key.0), EventKind::RepositoryChanged { name, change, principal });
+
+        let (project, name) = key;
+        let event = EventKind::RepositoryChanged {
+            name: name.to_string(),
+            change: change.to_owned(),
+            principal,
+        };
+        self.emit(ctx, Some(&project), event);
         Ok(CommandReply::Done)
     }
 
@@ -78,7 +86,7 @@ impl State {
                  choose another name with `--name`"
             )));
         }
-        let count = self.ci.repositories.keys().filter(|(other, _)| *other == project).count();
+        let count = self.ci.repositories.keys().filter(|(owner, _)| *owner == project).count();
         if count >= REPOSITORIES_MAX {
             return Err(CommandError::Exhausted {
                 what: format!(
@@ -87,6 +95,7 @@ impl State {
                 ),
             });
         }
+
         let repository = Repository {
             project,
             name,
@@ -156,13 +165,16 @@ impl State {
     ) {
         let Ok(repository) = self.repository_mut(key) else { return };
         let mut pull = repository.pull_requests.get(&number).cloned().unwrap_or_default();
-        let before = pull.checks.clone();
+        let previous_checks = pull.checks.clone();
         pull.checks.retain(|_, check| check.commit == seen.head);
         pull.checks.extend(checks.iter().map(|check| (check.file.clone(), check.clone())));
         pull.seen = seen;
-        let has_changed = pull.checks != before;
+        let has_changed = pull.checks != previous_checks;
         repository.pull_requests.insert_mut(number, pull);
-        for check in checks.into_iter().filter(|check| before.get(&check.file) != Some(check)) {
+
+        for check in
+            checks.into_iter().filter(|check| previous_checks.get(&check.file) != Some(check))
+        {
             self.queue_status(key, check);
         }
         if has_changed {
@@ -184,11 +196,13 @@ impl Repository {
         // A poll that fails halfway is repeated.
         self.decisions.retain(|old| *old != TriggerDecision { at: old.at, ..decision.clone() });
         self.decisions.push_back(TriggerDecision { at, ..decision });
+
         if self.decisions.len() > DECISIONS_MAX {
             // A push of many ignored branches must not displace the commits that started runs.
-            let runs = self.decisions.iter().filter(|one| one.run.is_some()).count();
-            let drops_run = runs > DECISIONS_MAX / 2;
-            let oldest = self.decisions.iter().position(|one| drops_run || one.run.is_none());
+            let run_count = self.decisions.iter().filter(|recorded| recorded.run.is_some()).count();
+            let drops_run = run_count > DECISIONS_MAX / 2;
+            let oldest =
+                self.decisions.iter().position(|recorded| drops_run || recorded.run.is_none());
             self.decisions.remove(oldest.unwrap_or(0));
         }
     }

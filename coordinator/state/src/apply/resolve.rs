@@ -37,6 +37,7 @@ impl State {
                 task.state.as_str()
             )));
         }
+
         if let (Some(run), Some(stage)) = (key.run(), task.stage.as_ref()) {
             let run =
                 self.run(&key.project, run).ok_or_else(|| CommandError::not_found("run", run))?;
@@ -46,45 +47,50 @@ impl State {
                     run.name
                 )));
             }
+
             let needs = run
                 .pipeline
                 .stage(stage.as_str())
                 .map(|stage| stage.needs.as_slice())
                 .unwrap_or_default();
-            if let Some(open) =
-                needs.iter().find(|need| run.stages.get(*need).is_some_and(|p| !p.is_final()))
+            if let Some(unfinished) = needs
+                .iter()
+                .find(|need| run.stages.get(*need).is_some_and(|progress| !progress.is_final()))
             {
                 return Err(CommandError::precondition(format!(
-                    "task {key} is still waiting for {open}"
+                    "task {key} is still waiting for {unfinished}"
                 )));
             }
         }
-        let leaders = task.sweep().is_some()
+
+        let runs_on_leader = task.sweep().is_some()
             || matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
-        let fits = match &resolution {
-            Resolution::Queue { .. } | Resolution::Restore { .. } => !leaders,
-            Resolution::Begin { .. } => leaders,
+        let fits_executor = match &resolution {
+            Resolution::Queue { .. } | Resolution::Restore { .. } => !runs_on_leader,
+            Resolution::Begin { .. } => runs_on_leader,
             Resolution::Skip { .. } | Resolution::Fail { .. } | Resolution::RequestApproval => true,
         };
-        if !fits {
-            return Err(CommandError::precondition(if leaders {
+        if !fits_executor {
+            return Err(CommandError::precondition(if runs_on_leader {
                 format!("{key} is executed by the leader and cannot run on a worker")
             } else {
                 format!("{key} runs on a worker and cannot be executed by the leader")
             }));
         }
-        let starts = matches!(
+
+        let starts_task = matches!(
             resolution,
             Resolution::Queue { .. } | Resolution::Restore { .. } | Resolution::Begin { .. }
         );
-        if starts && self.missing_approval(task).is_some() {
+        if starts_task && self.missing_approval(task).is_some() {
             return Err(CommandError::precondition(format!("{key} has not been approved")));
         }
+
         match resolution {
             Resolution::RequestApproval => self.request_approval(ctx, key)?,
             Resolution::Queue { content_key, inputs, env, reason } => {
                 let task = self.task_mut(key)?;
-                if !is_alike(&task.inputs, &inputs) || *task.env != env {
+                if !are_inputs_unchanged(&task.inputs, &inputs) || *task.env != env {
                     discard_checkpoints(task);
                 }
                 task.content_key = content_key;
@@ -100,6 +106,7 @@ impl State {
                 task.result = result.into();
                 task.cached = true;
                 task.cache_reason = reason.clone().into();
+
                 self.emit(
                     ctx,
                     Some(&key.project),
@@ -130,20 +137,21 @@ impl State {
 
 /// Returns whether a task's inputs are unchanged, as far as is known. A mount whose fingerprint is
 /// unknown counts as unchanged.
-fn is_alike(before: &[ResolvedInput], now: &[ResolvedInput]) -> bool {
-    let is_same = |(before, now): (&ResolvedInput, &ResolvedInput)| {
-        let (mut before, mut now) = (before.clone(), now.clone());
+fn are_inputs_unchanged(old: &[ResolvedInput], new: &[ResolvedInput]) -> bool {
+    let is_same = |(old, new): (&ResolvedInput, &ResolvedInput)| {
+        let (mut old, mut new) = (old.clone(), new.clone());
         if let (
-            ResolvedSource::Mount { found: one, .. },
-            ResolvedSource::Mount { found: other, .. },
-        ) = (&mut before.source, &mut now.source)
-            && (one.is_none() || other.is_none())
+            ResolvedSource::Mount { found: old_fingerprint, .. },
+            ResolvedSource::Mount { found: new_fingerprint, .. },
+        ) = (&mut old.source, &mut new.source)
+            && (old_fingerprint.is_none() || new_fingerprint.is_none())
         {
-            (*one, *other) = (None, None);
+            (*old_fingerprint, *new_fingerprint) = (None, None);
         }
-        before == now
+        old == new
     };
-    before.len() == now.len() && before.iter().zip(now).all(is_same)
+
+    old.len() == new.len() && old.iter().zip(new).all(is_same)
 }
 
 #[cfg(test)]
@@ -167,11 +175,11 @@ mod tests {
             arch: None,
         };
         let known = [mount("/data", Some("a"))];
-        assert!(is_alike(&known, &[mount("/data", None)]));
-        assert!(is_alike(&[mount("/data", None)], &known));
-        assert!(is_alike(&known, &known));
-        assert!(!is_alike(&known, &[mount("/data", Some("b"))]));
-        assert!(!is_alike(&known, &[mount("/other", None)]));
-        assert!(!is_alike(&known, &[]));
+        assert!(are_inputs_unchanged(&known, &[mount("/data", None)]));
+        assert!(are_inputs_unchanged(&[mount("/data", None)], &known));
+        assert!(are_inputs_unchanged(&known, &known));
+        assert!(!are_inputs_unchanged(&known, &[mount("/data", Some("b"))]));
+        assert!(!are_inputs_unchanged(&known, &[mount("/other", None)]));
+        assert!(!are_inputs_unchanged(&known, &[]));
     }
 }

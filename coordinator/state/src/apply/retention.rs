@@ -27,6 +27,7 @@ impl State {
         if !self.supports_retention() || self.retention.clock.is_some() {
             return;
         }
+
         self.retention.clock =
             Some(ExpiryClock { wall: self.clock.newest, elapsed: self.clock.elapsed });
         if self.events.is_empty() && self.tokens.is_empty() && self.numbers.is_empty() {
@@ -41,7 +42,7 @@ impl State {
         command: SetRetention,
     ) -> Result<CommandReply, CommandError> {
         let SetRetention { project, periods, principal } = command;
-        let invalid = |what: String| Err(CommandError::Invalid { what });
+        let invalid = |message: String| Err(CommandError::Invalid { what: message });
         for (data, period) in &periods {
             match period {
                 Some(RetentionPeriod::For(duration)) if *duration < PERIOD_MIN => {
@@ -61,17 +62,21 @@ impl State {
                 Some(_) | None => {}
             }
         }
-        let mut own = project
+
+        let mut project_retention = project
             .as_ref()
             .map(|project| self.retention.projects.get(project).cloned().unwrap_or_default());
-        let stored = own.as_mut().map_or(&mut self.retention.defaults, |own| &mut own.periods);
+        let stored =
+            project_retention.as_mut().map_or(&mut self.retention.defaults, |project_retention| {
+                &mut project_retention.periods
+            });
         let mut changes = Vec::new();
         for (data, period) in periods {
-            let before = match period {
+            let previous = match period {
                 Some(period) => stored.insert(data, period),
                 None => stored.remove(&data),
             };
-            if before != period {
+            if previous != period {
                 let period = period.map_or("default".to_owned(), |period| period.to_string());
                 changes.push(format!("{} {period}", data.as_str()));
             }
@@ -79,8 +84,9 @@ impl State {
         if changes.is_empty() {
             return Ok(CommandReply::Done);
         }
-        if let (Some(project), Some(own)) = (&project, own) {
-            self.retention.projects.insert_mut(project.clone(), own);
+
+        if let (Some(project), Some(project_retention)) = (&project, project_retention) {
+            self.retention.projects.insert_mut(project.clone(), project_retention);
         }
         let kind = EventKind::RetentionSet { changes: changes.join(", "), principal };
         self.emit(ctx, project.as_ref(), kind);
@@ -106,20 +112,26 @@ impl State {
 
     fn advance_expiry(&mut self, project: &ProjectName, wall: TimestampMs, elapsed: DurationMs) {
         let now = self.retention.clock.map_or(wall, |last| {
-            let most = elapsed.0.saturating_sub(last.elapsed.0).saturating_mul(CATCH_UP_SPEED);
-            wall.min(TimestampMs(last.wall.0.saturating_add(most)))
+            let max_advance_ms =
+                elapsed.0.saturating_sub(last.elapsed.0).saturating_mul(CATCH_UP_SPEED);
+            wall.min(TimestampMs(last.wall.0.saturating_add(max_advance_ms)))
         });
         self.retention.clock = Some(ExpiryClock { wall: now, elapsed });
-        let mut own = self.retention.projects.get(project).cloned().unwrap_or_default();
+
+        let mut project_retention =
+            self.retention.projects.get(project).cloned().unwrap_or_default();
         for data in RetainedData::ALL {
             let Some(period) = self.retention.period(project, data).duration() else { continue };
-            let before = TimestampMs(now.0.saturating_sub(period.0));
-            if own.expired.get(&data).map_or(TimestampMs(0), |mark| mark.before) < before {
-                own.expired.insert(data, ExpiryMark { before, period });
+            let cutoff = TimestampMs(now.0.saturating_sub(period.0));
+            if project_retention.expired.get(&data).map_or(TimestampMs(0), |mark| mark.before)
+                < cutoff
+            {
+                project_retention.expired.insert(data, ExpiryMark { before: cutoff, period });
             }
         }
-        if own != Default::default() {
-            self.retention.projects.insert_mut(project.clone(), own);
+
+        if project_retention != Default::default() {
+            self.retention.projects.insert_mut(project.clone(), project_retention);
         }
     }
 
@@ -152,10 +164,11 @@ impl State {
     /// reopened. An unfinished run keeps all that it references, and these may be gone.
     pub(super) fn forget_expired_data(&mut self, ctx: &mut ApplyContext, run: &Run) {
         if self.is_past_retention(run, RetainedData::Logs)
-            && let Ok(own) = self.run_mut(&run.project, &run.name)
+            && let Ok(entity) = self.run_mut(&run.project, &run.name)
         {
-            own.logs_expired_until = run.ended_at;
+            entity.logs_expired_until = run.ended_at;
         }
+
         if !self.is_past_retention(run, RetainedData::Checkpoints) {
             return;
         }
@@ -164,9 +177,11 @@ impl State {
             let kind = EventKind::CheckpointsExpired { run: run.name.clone(), reason };
             self.emit(ctx, Some(&run.project), kind);
         }
-        let saved =
-            self.tasks_of(run).filter(|task| task.attempts.iter().any(|it| it.progress.is_some()));
-        for key in saved.map(|task| task.key.clone()).collect::<Vec<_>>() {
+
+        let with_checkpoints = self
+            .tasks_of(run)
+            .filter(|task| task.attempts.iter().any(|attempt| attempt.progress.is_some()));
+        for key in with_checkpoints.map(|task| task.key.clone()).collect::<Vec<_>>() {
             if let Ok(task) = self.task_mut(&key) {
                 discard_checkpoints(task);
             }

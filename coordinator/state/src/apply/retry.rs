@@ -30,8 +30,9 @@ impl State {
         {
             return Err(CommandError::not_found("stage", format!("{name}/{stage}")));
         }
+
         // A sweep reruns its own trials.
-        let picked = |task: &crate::entity::Task| {
+        let is_retried = |task: &crate::entity::Task| {
             task.trial().is_none()
                 && matches!(
                     task.state,
@@ -42,7 +43,9 @@ impl State {
                 )
                 && match (stage, &task.stage) {
                     (None, _) => true,
-                    (Some(only), Some(own)) => own == only || needs(&run.pipeline, own, only),
+                    (Some(selected), Some(task_stage)) => {
+                        task_stage == selected || needs(&run.pipeline, task_stage, selected)
+                    }
                     (Some(_), None) => false,
                 }
         };
@@ -50,13 +53,15 @@ impl State {
             .stages
             .keys()
             .flat_map(|stage| self.stage_tasks(project, name, stage))
-            .filter(|task| picked(task))
+            .filter(|task| is_retried(task))
             .map(|task| task.key.clone())
             .collect();
-        let again: Vec<StageName> =
+
+        let rerun_stages: Vec<StageName> =
             keys.iter().flat_map(|key| self.stages_to_rerun_for_deploy(&run, key)).collect();
-        let again = again.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
-        keys.extend(again.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
+        let reruns = rerun_stages.iter().flat_map(|stage| self.stage_tasks(project, name, stage));
+        keys.extend(reruns.filter(|task| task.trial().is_none()).map(|task| task.key.clone()));
+
         // A built-in stage that was skipped with the stages that need it runs with them again.
         let retried = keys.iter().filter_map(|key| self.tasks.get(key)?.stage.clone()).collect();
         for stage in run.pipeline.preparations_of(&retried) {
@@ -64,6 +69,7 @@ impl State {
             let skipped = tasks.filter(|task| task.state == TaskState::Skipped);
             keys.extend(skipped.map(|task| task.key.clone()));
         }
+
         if keys.is_empty() {
             return Err(CommandError::precondition(format!(
                 "run {name} has nothing to retry: all its tasks succeeded"
@@ -81,11 +87,12 @@ impl State {
         keys: &BTreeSet<TaskKey>,
         principal: &str,
     ) -> Result<(), CommandError> {
-        let (project, name) = (&run.project, &run.name);
+        let Run { project, name, .. } = run;
         self.check_may_retry(project, name, &run.policy)?;
         self.check_pins_remain(run)?;
         self.check_outputs_retained(run)?;
         self.check_room(project, keys.len() as u32)?;
+
         self.join_groups(run);
         self.update_unfinished_run_count(project, true);
         let retried_by = self.records_retrying_user().then(|| principal.to_owned());
@@ -98,25 +105,29 @@ impl State {
         entity.retries = entity.retries.saturating_add(1);
         // It may have been cancelled while it was held.
         self.pin_models(project, name);
+
         let kind = EventKind::RunRetried {
             run: name.clone(),
             principal: principal.to_owned(),
             tasks: keys.len() as u32,
         };
         self.emit(ctx, Some(project), kind);
+
         self.forget_expired_data(ctx, run);
         for key in keys {
             self.reset_task(ctx, key)?;
         }
+
         let entity =
             self.run(project, name).ok_or_else(|| CommandError::not_found("run", name))?.clone();
         // Iterate over the run's stages to include those added by a gate, which are not in the
         // pipeline file.
         for (stage, progress) in &entity.stages {
             let needs = run.pipeline.stage(stage.as_str()).map_or(&[][..], |stage| &stage.needs);
-            let ready =
-                needs.iter().all(|need| entity.stages.get(need).is_none_or(|p| p.is_final()));
-            if progress.waiting > 0 && ready {
+            let is_ready = needs
+                .iter()
+                .all(|need| entity.stages.get(need).is_none_or(|needed| needed.is_final()));
+            if progress.waiting > 0 && is_ready {
                 self.resolvable.insert_mut((project.clone(), name.clone(), stage.clone()));
             }
         }
@@ -129,13 +140,15 @@ impl State {
         ctx: &mut ApplyContext,
         key: &TaskKey,
     ) -> Result<(), CommandError> {
-        let (tells_reruns, waits) = (self.tells_reruns(), self.lease_of(key).is_some());
+        let emits_rerun_events = self.tells_reruns();
+        let is_exclusive = self.lease_of(key).is_some();
         self.reset_sweep(key);
         self.forget_approval(key)?;
+
         let task = self.task_mut(key)?;
         task.failures = 0;
         task.errors = 0;
-        if !waits {
+        if !is_exclusive {
             task.not_before = DurationMs::ZERO;
         }
         task.gate = None;
@@ -143,8 +156,9 @@ impl State {
         // Clear the previous result so that it is not mistaken for the retry's. The earlier
         // attempt and its log remain.
         task.result = Default::default();
-        task.cached &= !tells_reruns;
+        task.cached &= !emits_rerun_events;
         task.cache_reason = Default::default();
+
         self.transition_task(ctx, key, TaskState::Waiting, "");
         Ok(())
     }
@@ -158,17 +172,18 @@ impl State {
     /// against the current champion.
     fn stages_to_rerun_for_deploy(&self, run: &Run, deploy: &TaskKey) -> Vec<StageName> {
         let Some(StageKind::Deploy(deployment)) = self.kind_of(deploy) else { return Vec::new() };
-        let Parent::Stage { stage: serve, .. } = &deploy.parent else { return Vec::new() };
+        let Parent::Stage { stage: deploy_stage, .. } = &deploy.parent else { return Vec::new() };
         let ModelAt::Alias(alias) = &deployment.model.at else { return Vec::new() };
-        let named = self
+
+        let alias_root = self
             .model(&run.project, &deployment.model.name)
             .and_then(|model| model.version(model.aliases.get(alias)?.version))
             .map(|version| version.root);
-        let gone_back = |stage: &&Stage| {
+        let was_promotion_undone = |stage: &&Stage| {
             let StageKind::Gate(gate) = &stage.kind else { return false };
             let Some(promote) = &gate.promote else { return false };
             // Of a sweep, only the best trial counts: another may be the earlier champion.
-            let mut left = self
+            let mut promoted_roots = self
                 .stage_tasks(&run.project, &run.name, &promote.stage)
                 .filter(|task| task.sweep_role.is_none())
                 .chain(self.result_task(run, &promote.stage))
@@ -176,34 +191,37 @@ impl State {
             promote.model == deployment.model.name
                 && promote.alias == *alias
                 && run.stages.get(&stage.name).is_some_and(|progress| progress.is_success())
-                && !left.any(|root| Some(root) == named)
+                && !promoted_roots.any(|root| Some(root) == alias_root)
         };
-        let gates = run.pipeline.stages.iter().filter(gone_back);
+
+        let gates = run.pipeline.stages.iter().filter(was_promotion_undone);
         // Ignore gates that the deploy stage does not depend on.
         gates
-            .filter_map(|gate| run.pipeline.stages_between(gate.name.as_str(), serve.as_str()).ok())
+            .filter_map(|gate| {
+                run.pipeline.stages_between(gate.name.as_str(), deploy_stage.as_str()).ok()
+            })
             .flatten()
             .collect()
     }
 }
 
-/// Returns whether `stage` depends on `other`, directly or transitively.
+/// Returns whether `stage` depends on `dependency`, directly or transitively.
 pub(super) fn needs(
     pipeline: &runyard_pipeline::Pipeline,
     stage: &runyard_types::StageName,
-    other: &runyard_types::StageName,
+    dependency: &runyard_types::StageName,
 ) -> bool {
-    let mut open = vec![stage];
+    let mut to_visit = vec![stage];
     let mut seen = BTreeSet::new();
-    while let Some(name) = open.pop() {
+    while let Some(name) = to_visit.pop() {
         for need in
             pipeline.stage(name.as_str()).map(|stage| stage.needs.as_slice()).unwrap_or_default()
         {
-            if need == other {
+            if need == dependency {
                 return true;
             }
             if seen.insert(need) {
-                open.push(need);
+                to_visit.push(need);
             }
         }
     }

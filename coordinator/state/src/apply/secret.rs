@@ -18,22 +18,25 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetSecret { project, name, sealed, key: sealing_key, principal } = command;
         self.check_current_encryption_key(sealing_key)?;
+
         let key = (project, name);
-        let before = self.secrets.get(&key).map_or(0, |secret| secret.revision);
+        let previous_revision = self.secrets.get(&key).map_or(0, |secret| secret.revision);
         let project = &key.0;
+
         // Updating an existing secret does not count against the limit.
-        if before == 0 {
-            let own = self.secrets.keys().filter(|(other, _)| other == project).count();
-            if own >= SECRETS_MAX {
+        if previous_revision == 0 {
+            let count = self.secrets.keys().filter(|(owner, _)| owner == project).count();
+            if count >= SECRETS_MAX {
                 return Err(CommandError::Exhausted {
                     what: format!(
-                        "project {project} has {own} secrets, and its limit is {SECRETS_MAX}; remove one \
+                        "project {project} has {count} secrets, and its limit is {SECRETS_MAX}; remove one \
                          first with `runyard secrets rm NAME`"
                     ),
                 });
             }
         }
-        let revision = before + 1;
+
+        let revision = previous_revision + 1;
         let set_at = self.clock.wall;
         let set_by = principal.clone();
         let secret = Secret { sealed, set_by, set_at, revision, key: sealing_key };
@@ -53,6 +56,7 @@ impl State {
         if !self.secrets.remove_mut(&key) {
             return Err(CommandError::not_found("secret", &key.1));
         }
+
         self.ci.notify_secrets.remove_mut(&key);
         let name = key.1.to_string();
         self.emit(ctx, Some(&key.0), EventKind::SecretRemoved { name, principal });

@@ -12,19 +12,21 @@ use crate::state::{ApplyContext, CommandReply, State};
 const BACKUP_INTERVAL_RANGE: (DurationMs, DurationMs) =
     (DurationMs(1_000), DurationMs(366 * 86_400_000));
 /// Maximum number of backups that a schedule may retain.
-const KEEP_MAX: u32 = 10_000;
+const BACKUPS_KEPT_MAX: u32 = 10_000;
 
-fn check(schedule: &BackupSchedule) -> Result<(), CommandError> {
-    let refuse = |what: String| Err(CommandError::Invalid { what });
+fn check_backup_schedule(schedule: &BackupSchedule) -> Result<(), CommandError> {
+    let refuse = |message: String| Err(CommandError::Invalid { what: message });
     let (shortest, longest) = BACKUP_INTERVAL_RANGE;
     match schedule {
-        BackupSchedule { every: Some(every), .. } if !(shortest..=longest).contains(every) => {
+        BackupSchedule { every: Some(interval), .. }
+            if !(shortest..=longest).contains(interval) =>
+        {
             refuse(format!(
-                "invalid backup interval {every}: must be between {shortest} and {longest}"
+                "invalid backup interval {interval}: must be between {shortest} and {longest}"
             ))
         }
-        BackupSchedule { keep, .. } if !(1..=KEEP_MAX).contains(keep) => refuse(format!(
-            "cannot keep {keep} backups: the number must be between 1 and {KEEP_MAX}"
+        BackupSchedule { keep, .. } if !(1..=BACKUPS_KEPT_MAX).contains(keep) => refuse(format!(
+            "cannot keep {keep} backups: the number must be between 1 and {BACKUPS_KEPT_MAX}"
         )),
         _ => Ok(()),
     }
@@ -38,25 +40,28 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let SetSettings { backups, oldest_agent, allows_two, expected_revision, principal } =
             command;
-        let known = self.settings.revision;
-        if expected_revision != known {
+        let revision = self.settings.revision;
+        if expected_revision != revision {
             return Err(CommandError::conflict(format!(
-                "the cluster's settings were changed concurrently: they are at revision {known}, not \
+                "the cluster's settings were changed concurrently: they are at revision {revision}, not \
                  {expected_revision}; check them and try again"
             )));
         }
-        check(&backups)?;
-        let settings = ClusterSettings { revision: known, backups, oldest_agent, allows_two };
+        check_backup_schedule(&backups)?;
+
+        let settings = ClusterSettings { revision, backups, oldest_agent, allows_two };
         if settings == self.settings {
             return Ok(CommandReply::Done);
         }
-        let before = std::mem::replace(&mut self.settings, settings);
+        let previous = std::mem::replace(&mut self.settings, settings);
         self.settings.revision += 1;
-        if backups != before.backups {
-            let (BackupSchedule { every, keep }, principal) = (backups, principal.clone());
+
+        if backups != previous.backups {
+            let BackupSchedule { every, keep } = backups;
+            let principal = principal.clone();
             self.emit(ctx, None, EventKind::BackupsScheduled { every, keep, principal });
         }
-        if oldest_agent != before.oldest_agent {
+        if oldest_agent != previous.oldest_agent {
             self.emit(ctx, None, EventKind::OldestAgentSet { oldest: oldest_agent, principal });
             let nodes: Vec<NodeName> = self.nodes.keys().cloned().collect();
             nodes.iter().for_each(|node| self.enforce_minimum_agent_version(ctx, node));
@@ -72,13 +77,14 @@ impl State {
         command: RecordBackup,
     ) -> CommandReply {
         match command {
-            RecordBackup::Made(made) => {
-                if self.backups.made.as_ref() == Some(&made) {
+            RecordBackup::Made(backup) => {
+                if self.backups.made.as_ref() == Some(&backup) {
                     return CommandReply::Done;
                 }
-                let (file, bytes) = (made.file.clone(), made.bytes);
-                self.backups = BackupStatus { made: Some(made), trouble: None };
-                self.emit(ctx, None, EventKind::BackupMade { file, bytes });
+                let event =
+                    EventKind::BackupMade { file: backup.file.clone(), bytes: backup.bytes };
+                self.backups = BackupStatus { made: Some(backup), trouble: None };
+                self.emit(ctx, None, event);
             }
             RecordBackup::Failed { reason } => {
                 if self.backups.trouble.as_ref() == Some(&reason) {

@@ -37,12 +37,13 @@ impl State {
         let approvals = &mut self.run_mut(&key.project, run)?.approvals;
         if !approvals.contains_key(stage) {
             approvals.insert(stage.clone(), request);
-            let (run, stage, role) = (run.clone(), stage.clone(), role.as_str().to_owned());
-            self.emit(
-                ctx,
-                Some(&key.project),
-                EventKind::StageApprovalRequested { run, stage, role, reason: String::new() },
-            );
+            let event = EventKind::StageApprovalRequested {
+                run: run.clone(),
+                stage: stage.clone(),
+                role: role.as_str().to_owned(),
+                reason: String::new(),
+            };
+            self.emit(ctx, Some(&key.project), event);
         }
         Ok(())
     }
@@ -64,15 +65,16 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let DecideStage { project, run, stage, approve, principal, reason } = command;
         if reason.trim().is_empty() || reason.len() > REASON_BYTES_MAX {
-            let what = format!(
+            let message = format!(
                 "a decision needs a reason of at most {REASON_BYTES_MAX} bytes, which is recorded"
             );
-            return Err(CommandError::Invalid { what });
+            return Err(CommandError::Invalid { what: message });
         }
         check_awaits_approval(
             self.run(&project, &run).ok_or_else(|| self.missing(&project, &run))?,
             &stage,
         )?;
+
         let decision = ApprovalDecision {
             approved: approve,
             principal: principal.clone(),
@@ -82,6 +84,7 @@ impl State {
         if let Some(request) = self.run_mut(&project, &run)?.approvals.get_mut(&stage) {
             request.decision = Some(decision);
         }
+
         if approve {
             self.emit(
                 ctx,
@@ -90,6 +93,7 @@ impl State {
             );
             return Ok(CommandReply::Done);
         }
+
         let waiting: Vec<_> = self
             .stage_tasks(&project, &run, &stage)
             .filter(|task| task.state == TaskState::Waiting)
@@ -109,8 +113,9 @@ fn check_awaits_approval(run: &Run, stage: &StageName) -> Result<(), CommandErro
     if run.awaited_approver(stage).is_some() {
         return Ok(());
     }
+
     let name = &run.name;
-    let why = match run.approvals.get(stage).and_then(|request| request.decision.as_ref()) {
+    let explanation = match run.approvals.get(stage).and_then(|request| request.decision.as_ref()) {
         Some(ApprovalDecision { approved: true, principal, .. }) => {
             format!("{principal} has already approved it")
         }
@@ -120,6 +125,6 @@ fn check_awaits_approval(run: &Run, stage: &StageName) -> Result<(), CommandErro
         None => format!("`runyard why {name}/{stage}` shows its state"),
     };
     Err(CommandError::precondition(format!(
-        "stage {name}/{stage} is not waiting for approval; {why}"
+        "stage {name}/{stage} is not waiting for approval; {explanation}"
     )))
 }

@@ -5,9 +5,11 @@ use std::sync::Arc;
 
 use runyard_pipeline::{Pipeline, Point, Stage, expand_matrix};
 use runyard_planted::{Bug, planted};
-use runyard_types::{DurationMs, Parent, ProjectName, RunName, TaskKey, TimestampMs, Uid};
+use runyard_types::{
+    DurationMs, Parent, ProjectName, RunName, StageName, TaskKey, TimestampMs, Uid,
+};
 
-use crate::command::SubmitRun;
+use crate::command::{IdempotencyKey, SubmitRun};
 use crate::entity::{Run, RunState, StageProgress, Sweep, SweepRole, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
@@ -19,20 +21,21 @@ impl State {
         ctx: &mut ApplyContext,
         command: SubmitRun,
     ) -> Result<CommandReply, CommandError> {
-        let key = (command.idempotency.principal.clone(), command.idempotency.key);
-        if let Some(known) = self.remembered.get(&key) {
-            if known.request != command.idempotency.request {
+        let IdempotencyKey { principal, key: uid, request } = command.idempotency.clone();
+        if let Some(record) = self.remembered.get(&(principal.clone(), uid)) {
+            if record.request != request {
                 return Err(CommandError::conflict(format!(
-                    "idempotency key {} was already used for a different request, which created {}; use a \
+                    "idempotency key {uid} was already used for a different request, which created {}; use a \
                      new key",
-                    key.1, known.run
+                    record.run
                 )));
             }
-            return Ok(CommandReply::Run { name: known.run.clone(), uid: key.1, existed: true });
+            return Ok(CommandReply::Run { name: record.run.clone(), uid, existed: true });
         }
         if let Some(name) = self.already_triggered(&command)? {
-            return Ok(CommandReply::Run { name, uid: key.1, existed: true });
+            return Ok(CommandReply::Run { name, uid, existed: true });
         }
+
         self.check_data_trigger_change(&command)?;
         match &command.again {
             Some(archived) => {
@@ -40,22 +43,14 @@ impl State {
             }
             None => self.check_not_skipped(&command.project, &command.policy)?,
         }
-        self.check_key_age(key.1)?;
-        let (count, points) = expand(&command.pipeline, self.limits.open_tasks)?;
+        self.check_key_age(uid)?;
+        let (count, points) = expand_pipeline(&command.pipeline, self.limits.open_tasks)?;
         let pinned = self.resolve_pins(&command.project, &command.pipeline, &command.pinned)?;
         self.check_room(&command.project, count)?;
 
         self.expire_idempotency_keys();
-        let numbered = (command.project.clone(), command.pipeline.name.clone());
-        let number = self.numbers.get(&numbered).copied().unwrap_or(self.numbers_floor) + 1;
-        let name = RunName { pipeline: command.pipeline.name.clone(), number };
-        self.numbers.insert_mut(numbered, number);
-        let until = DurationMs(self.clock.elapsed.0.saturating_add(self.limits.idempotency.0));
-        self.forgotten_at.insert_mut((until, key.0.clone(), key.1));
-        self.remembered.insert_mut(
-            key.clone(),
-            SubmissionRecord { request: command.idempotency.request, run: name.clone(), until },
-        );
+        let name = self.assign_run_name(&command.project, &command.pipeline);
+        self.remember_submission(&command.idempotency, &name);
 
         let mut pipeline = command.pipeline;
         // Shares are not isolated from each other, so untrusted code gets a device of its own.
@@ -66,24 +61,9 @@ impl State {
                 .for_each(|stage| stage.resources.gpu.widen_to_whole_device());
         }
         let pipeline = Arc::new(pipeline);
-        let mut stages = BTreeMap::new();
-        for (stage, points) in pipeline.stages.iter().zip(points) {
-            let mut waiting = 0;
-            for task in new_tasks(&command.project, &name, stage, points, command.priority) {
-                self.tasks.insert_mut(task.key.clone(), Arc::new(task));
-                waiting += 1;
-            }
-            self.update_unfinished_task_counts(&command.project, waiting, 0);
-            stages
-                .insert(stage.name.clone(), StageProgress { waiting, ..StageProgress::default() });
-            if stage.needs.is_empty() && waiting > 0 {
-                self.resolvable.insert_mut((
-                    command.project.clone(),
-                    name.clone(),
-                    stage.name.clone(),
-                ));
-            }
-        }
+        let stages =
+            self.create_tasks(&command.project, &name, &pipeline, points, command.priority);
+
         let mut policy = command.policy;
         if self.has_release_policy() && command.again.is_none() {
             self.releases.submissions += 1;
@@ -92,8 +72,8 @@ impl State {
         let run = Run {
             project: command.project.clone(),
             name: name.clone(),
-            uid: key.1,
-            principal: key.0,
+            uid,
+            principal,
             created_at: self.clock.wall,
             started_at: None,
             ended_at: None,
@@ -118,6 +98,7 @@ impl State {
             approvals: BTreeMap::new(),
             alias_moves: BTreeMap::new(),
         };
+
         // Like any retry, that of an archived run only queues.
         if run.again.is_none() {
             self.replace_runs(ctx, &run);
@@ -125,15 +106,61 @@ impl State {
         self.join_groups(&run);
         self.record_triggered_run(&run);
         self.reserve_notify_secrets(&run);
+
         let kind = EventKind::RunSubmitted { run: name.clone(), principal: run.principal.clone() };
         self.emit(ctx, Some(&command.project), kind);
         self.update_unfinished_run_count(&command.project, true);
         if let Some(change) = command.data_trigger {
             self.change_data_trigger(ctx, &run, change);
         }
+
         self.runs.insert_mut((command.project.clone(), name.clone()), Arc::new(run));
         self.pin_models(&command.project, &name);
-        Ok(CommandReply::Run { name, uid: key.1, existed: false })
+        Ok(CommandReply::Run { name, uid, existed: false })
+    }
+
+    /// Takes the pipeline's next run number.
+    fn assign_run_name(&mut self, project: &ProjectName, pipeline: &Pipeline) -> RunName {
+        let key = (project.clone(), pipeline.name.clone());
+        let number = self.numbers.get(&key).copied().unwrap_or(self.numbers_floor) + 1;
+        self.numbers.insert_mut(key, number);
+        RunName { pipeline: pipeline.name.clone(), number }
+    }
+
+    /// Records that the submission with this idempotency key has created `run`.
+    fn remember_submission(&mut self, idempotency: &IdempotencyKey, run: &RunName) {
+        let IdempotencyKey { principal, key, request } = idempotency.clone();
+        let until = DurationMs(self.clock.elapsed.0.saturating_add(self.limits.idempotency.0));
+        self.forgotten_at.insert_mut((until, principal.clone(), key));
+        self.remembered
+            .insert_mut((principal, key), SubmissionRecord { request, run: run.clone(), until });
+    }
+
+    /// Adds a new run's tasks, given the matrix points of each stage, and returns the stages' counters.
+    fn create_tasks(
+        &mut self,
+        project: &ProjectName,
+        run: &RunName,
+        pipeline: &Pipeline,
+        points_by_stage: Vec<Vec<Point>>,
+        priority: i32,
+    ) -> BTreeMap<StageName, StageProgress> {
+        let mut stages = BTreeMap::new();
+        for (stage, points) in pipeline.stages.iter().zip(points_by_stage) {
+            let mut waiting = 0;
+            for task in new_tasks(project, run, stage, points, priority) {
+                self.tasks.insert_mut(task.key.clone(), Arc::new(task));
+                waiting += 1;
+            }
+
+            self.update_unfinished_task_counts(project, waiting, 0);
+            stages
+                .insert(stage.name.clone(), StageProgress { waiting, ..StageProgress::default() });
+            if stage.needs.is_empty() && waiting > 0 {
+                self.resolvable.insert_mut((project.clone(), run.clone(), stage.name.clone()));
+            }
+        }
+        stages
     }
 
     /// Returns whether a submission from `principal` with this idempotency key was accepted and is
@@ -151,8 +178,11 @@ impl State {
     /// forgotten key is also rejected. A key dated far in the future is rejected because it would
     /// have to be remembered until then.
     fn check_key_age(&self, key: Uid) -> Result<(), CommandError> {
-        let (now, at, limit) = (self.clock.newest.0, key.timestamp_ms(), self.limits.key_age);
-        let age = now.saturating_sub(at);
+        let now = self.clock.newest.0;
+        let key_time = key.timestamp_ms();
+        let limit = self.limits.key_age;
+
+        let age = now.saturating_sub(key_time);
         if age > limit.0 {
             return Err(CommandError::precondition(format!(
                 "idempotency key {key} is {} old, over the limit of {limit}; use a new key or, if this key \
@@ -160,15 +190,17 @@ impl State {
                 DurationMs(age)
             )));
         }
-        let ahead = at.saturating_sub(now);
-        if ahead > limit.0 {
+
+        let ahead_ms = key_time.saturating_sub(now);
+        if ahead_ms > limit.0 {
             return Err(CommandError::precondition(format!(
                 "idempotency key {key} is dated {} in the future, over the limit of {limit}; correct this \
                  machine's or the coordinator's clock, and use a new key",
-                DurationMs(ahead)
+                DurationMs(ahead_ms)
             )));
         }
-        if at <= self.keys_floor.0 {
+
+        if key_time <= self.keys_floor.0 {
             return Err(CommandError::precondition(format!(
                 "cannot determine whether idempotency key {key} was already used: it is as old as keys that \
                  have expired; use a new key, and check the coordinator's clock, which went backwards"
@@ -190,6 +222,7 @@ impl State {
                 ),
             });
         }
+
         self.check_quota(project, count)?;
         if self.open_tasks.saturating_add(count) > self.limits.open_tasks {
             return Err(CommandError::Exhausted {
@@ -203,11 +236,11 @@ impl State {
         Ok(())
     }
 
-    /// Increments the project's count of unfinished runs if `begins` is set, and decrements it
+    /// Increments the project's count of unfinished runs if `is_opening` is set, and decrements it
     /// otherwise.
-    pub(super) fn update_unfinished_run_count(&mut self, project: &ProjectName, begins: bool) {
+    pub(super) fn update_unfinished_run_count(&mut self, project: &ProjectName, is_opening: bool) {
         let live = self.live_runs.get(project).copied().unwrap_or(0);
-        match if begins { live + 1 } else { live.saturating_sub(1) } {
+        match if is_opening { live + 1 } else { live.saturating_sub(1) } {
             0 => drop(self.live_runs.remove_mut(project)),
             live => self.live_runs.insert_mut(project.clone(), live),
         }
@@ -220,21 +253,24 @@ impl State {
             if until > self.clock.elapsed {
                 return;
             }
+
             self.forgotten_at.remove_mut(&(until, principal.clone(), uid));
-            let (key, date) = ((principal, uid), uid.timestamp_ms());
+            let key = (principal, uid);
+            let key_time = uid.timestamp_ms();
             if planted(Bug::KeyForgotten) {
                 self.remembered.remove_mut(&key);
                 continue;
             }
-            if date.saturating_add(self.limits.key_age.0) < self.clock.newest.0 {
+            if key_time.saturating_add(self.limits.key_age.0) < self.clock.newest.0 {
                 self.remembered.remove_mut(&key);
-                self.keys_floor = self.keys_floor.max(TimestampMs(date));
+                self.keys_floor = self.keys_floor.max(TimestampMs(key_time));
                 continue;
             }
-            let longer = self.limits.key_age.0.max(1);
-            let until = DurationMs(self.clock.elapsed.0.saturating_add(longer));
-            if let Some(known) = self.remembered.get_mut(&key) {
-                known.until = until;
+
+            let extension_ms = self.limits.key_age.0.max(1);
+            let until = DurationMs(self.clock.elapsed.0.saturating_add(extension_ms));
+            if let Some(record) = self.remembered.get_mut(&key) {
+                record.until = until;
                 self.forgotten_at.insert_mut((until, key.0, key.1));
             }
         }
@@ -244,26 +280,31 @@ impl State {
 /// Returns the pipeline's task count and the matrix points of each stage. Fails for a pipeline that
 /// could never finish.
 ///
-/// Once the count exceeds `most`, the run will be rejected, so further points are only counted.
-fn expand(pipeline: &Pipeline, most: u32) -> Result<(u32, Vec<Vec<Point>>), CommandError> {
-    let invalid = |what: String| CommandError::Invalid { what };
-    let (mut count, mut all) = (0u32, Vec::new());
+/// Once the count exceeds `task_limit`, the run will be rejected, so further points are only counted.
+fn expand_pipeline(
+    pipeline: &Pipeline,
+    task_limit: u32,
+) -> Result<(u32, Vec<Vec<Point>>), CommandError> {
+    let invalid = |message: String| CommandError::Invalid { what: message };
+    let mut count = 0u32;
+    let mut points_by_stage = Vec::new();
     for stage in &pipeline.stages {
         let points = expand_matrix(stage)
             .map_err(|error| invalid(format!("stage {}: {error}", stage.name)))?;
         count = count.saturating_add(points.len() as u32);
-        if count <= most {
-            all.push(points);
+        if count <= task_limit {
+            points_by_stage.push(points);
         }
         if let Some(need) = stage.needs.iter().find(|need| pipeline.stage(need.as_str()).is_none())
         {
             return Err(invalid(format!("stage {} needs unknown stage {need}", stage.name)));
         }
     }
+
     if count == 0 {
         return Err(invalid(format!("pipeline {} has no stages", pipeline.name)));
     }
-    Ok((count, all))
+    Ok((count, points_by_stage))
 }
 
 /// Creates the tasks of a stage, one for each point of its matrix. A sweep gets its sweep task.

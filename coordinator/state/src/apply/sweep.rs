@@ -20,6 +20,7 @@ impl State {
         let AdvanceSweep { task: key, revision, step } = command;
         self.check_sweep_step(&key, revision, &step)?;
         self.sweep_mut(&key)?.revision += 1;
+
         match step {
             SweepStep::Start(origin) => self.sweep_mut(&key)?.origin = Some(Arc::new(origin)),
             SweepStep::AddTrials(trials) => {
@@ -52,6 +53,7 @@ impl State {
                 self.transition_task(ctx, &key, state, &reason);
             }
         }
+
         self.mark_resolvable_if_waiting(&key);
         Ok(CommandReply::Done)
     }
@@ -64,28 +66,31 @@ impl State {
         step: &SweepStep,
     ) -> Result<(), CommandError> {
         let (task, sweep) = self.sweep(key)?;
-        let refuse = |why: &str| Err(CommandError::precondition(format!("sweep {key} {why}")));
+        let refuse =
+            |problem: &str| Err(CommandError::precondition(format!("sweep {key} {problem}")));
         if task.state != TaskState::Active {
             return refuse("is not running");
         }
         if sweep.revision != revision {
             return refuse("has changed since this step was decided");
         }
+
         let has_succeeded = |number: u32| {
             let trial = self.tasks.get(&trial_key(key, number));
             number < sweep.trials_created
-                && trial.is_some_and(|it| it.state == TaskState::Succeeded)
+                && trial.is_some_and(|trial| trial.state == TaskState::Succeeded)
         };
         let slots = self.free_trial_slots(task) as usize;
         match step {
             SweepStep::Start(_) if sweep.origin.is_some() => refuse("has already started"),
             SweepStep::AddTrials(trials) => {
-                let searching = trials.iter().filter(|trial| trial.confirms.is_none()).count();
+                let search_trials = trials.iter().filter(|trial| trial.confirms.is_none()).count();
                 if trials.iter().filter(|trial| trial.stopped_before.is_none()).count() > slots {
                     refuse("may not have this many open trials")
-                } else if searching > sweep.trials.saturating_sub(sweep.trials_created) as usize {
+                } else if search_trials > sweep.trials.saturating_sub(sweep.trials_created) as usize
+                {
                     refuse("has reached its limit on trials")
-                } else if sweep.stop.as_ref().is_some_and(|stop| stop.now || searching > 0) {
+                } else if sweep.stop.as_ref().is_some_and(|stop| stop.now || search_trials > 0) {
                     refuse("was stopped")
                 } else if !trials.iter().filter_map(|trial| trial.confirms).all(has_succeeded) {
                     refuse("cannot confirm a trial that has not succeeded")
@@ -122,15 +127,18 @@ impl State {
             (Trial::FIRST_CONFIRMATION + count - 1, format!("confirmation={count}"))
         } else {
             sweep.trials_created += 1;
-            let values: Vec<_> = point.iter().map(|(name, it)| format!("{name}={it}")).collect();
+            let values: Vec<_> =
+                point.iter().map(|(name, value)| format!("{name}={value}")).collect();
             (sweep.trials_created - 1, values.join(","))
         };
+
         let missing = || CommandError::not_found("sweep", sweep_key);
         let Parent::Stage { run, stage } = &sweep_key.parent else { return Err(missing()) };
         let run = self.run(&sweep_key.project, run).ok_or_else(missing)?;
         let stage = run.pipeline.stage(stage.as_str()).ok_or_else(missing)?;
         let points = vec![Point { index: number, label, values: point }];
         let task = new_tasks(&run.project, &run.name, stage, points, run.priority).next();
+
         let rungs = stopped_before.unwrap_or_default();
         let stopped_at = rungs.keys().next_back().copied();
         let key = trial_key(sweep_key, number);
@@ -145,9 +153,11 @@ impl State {
             }))),
             ..task.ok_or_else(missing)?
         };
+
         self.tasks.insert_mut(key.clone(), Arc::new(task));
         self.update_unfinished_task_counts(&key.project, 1, 0);
         self.progress_mut(&key).ok_or_else(missing)?.waiting += 1;
+
         if let Some(step) = stopped_at {
             let reason = format!("stopped early at step {step} by an identical sweep");
             self.transition_task(ctx, &key, TaskState::Cancelled, &reason);
@@ -163,30 +173,35 @@ impl State {
         // A cancellation that came first remains the reason why the trial ends.
         let is_ending = task.state.is_final() || task.is_being_cancelled();
         let Some(trial) = task.trial_mut() else { return };
+
         let last = report.values.last_key_value().map(|(step, value)| (*step, *value));
         for (step, value) in report.values {
             trial.rungs.entry(step).or_insert(value);
         }
-        if let Some((step, value)) = last.filter(|_| report.stop && !is_ending) {
+
+        if let Some((step, value)) = last
+            && report.stop
+            && !is_ending
+        {
             trial.stopped_at = Some(step);
-            let why =
+            let reason =
                 if value.is_finite() { "other trials did better" } else { "its metric diverged" };
-            self.cancel_trial(ctx, &key, &format!("stopped early at step {step}: {why}"));
+            self.cancel_trial(ctx, &key, &format!("stopped early at step {step}: {reason}"));
         }
     }
 
-    /// Cancels the open trials and confirmation runs that `pick` selects.
+    /// Cancels the open trials and confirmation runs that `is_selected` selects.
     pub(super) fn cancel_trials(
         &mut self,
         ctx: &mut ApplyContext,
         sweep_key: &TaskKey,
-        pick: impl Fn(&Task) -> bool,
+        is_selected: impl Fn(&Task) -> bool,
         reason: &str,
     ) {
         let Parent::Stage { run, stage } = &sweep_key.parent else { return };
         let trials = self.stage_tasks(&sweep_key.project, run, stage).skip(1);
-        let picked = trials.filter(|task| !task.state.is_final() && pick(task));
-        for key in picked.map(|task| task.key.clone()).collect::<Vec<_>>() {
+        let selected = trials.filter(|task| !task.state.is_final() && is_selected(task));
+        for key in selected.map(|task| task.key.clone()).collect::<Vec<_>>() {
             self.cancel_trial(ctx, &key, reason);
         }
     }
@@ -206,16 +221,21 @@ impl State {
     pub(super) fn mark_resolvable_if_waiting(&mut self, key: &TaskKey) {
         let Parent::Stage { run, stage } = &key.parent else { return };
         let Some(entity) = self.run(&key.project, run) else { return };
-        let mut needs = entity.pipeline.stage(stage.as_str()).into_iter().flat_map(|it| &it.needs);
-        let is_ready = needs.all(|need| entity.stages.get(need).is_none_or(|it| it.is_final()));
+        let mut needs = entity
+            .pipeline
+            .stage(stage.as_str())
+            .into_iter()
+            .flat_map(|definition| &definition.needs);
+        let is_ready =
+            needs.all(|need| entity.stages.get(need).is_none_or(|progress| progress.is_final()));
         if is_ready && entity.stages.get(stage).is_some_and(|progress| progress.waiting > 0) {
             self.resolvable.insert_mut((key.project.clone(), run.clone(), stage.clone()));
         }
     }
 
     pub(super) fn sweep(&self, key: &TaskKey) -> Result<(&Task, &Sweep), CommandError> {
-        let found = self.tasks.get(key).and_then(|task| Some((&**task, task.sweep()?)));
-        found.ok_or_else(|| CommandError::not_found("sweep", key))
+        let sweep = self.tasks.get(key).and_then(|task| Some((&**task, task.sweep()?)));
+        sweep.ok_or_else(|| CommandError::not_found("sweep", key))
     }
 
     pub(super) fn sweep_mut(&mut self, key: &TaskKey) -> Result<&mut Sweep, CommandError> {

@@ -19,7 +19,7 @@ impl State {
         ctx: &mut ApplyContext,
         command: StopSweep,
     ) -> Result<CommandReply, CommandError> {
-        let StopSweep { task: key, now, principal } = command;
+        let StopSweep { task: key, now: is_immediate, principal } = command;
         if let Some(run) = key.run().filter(|run| self.is_archived(&key.project, run)) {
             return Err(CommandError::precondition(format!("run {run} has already finished")));
         }
@@ -36,18 +36,20 @@ impl State {
                  instead, with `runyard cancel`"
             )));
         }
-        let now = now || sweep.stop.as_ref().is_some_and(|stop| stop.now);
+
+        let is_immediate = is_immediate || sweep.stop.as_ref().is_some_and(|stop| stop.now);
         let reason = format!("the sweep was stopped by {principal}");
         let sweep = self.sweep_mut(&key)?;
         sweep.revision += 1;
-        sweep.stop = Some(SweepStop { principal: principal.clone(), now });
-        let kind = EventKind::SweepStopped { task: key.clone(), principal, now };
+        sweep.stop = Some(SweepStop { principal: principal.clone(), now: is_immediate });
+        let kind = EventKind::SweepStopped { task: key.clone(), principal, now: is_immediate };
         self.emit(ctx, Some(&key.project), kind);
+
         let is_searching = |task: &Task| task.trial().is_some_and(|trial| trial.confirms.is_none());
         self.cancel_trials(
             ctx,
             &key,
-            |task| now || is_searching(task) && task.is_unstarted(),
+            |task| is_immediate || is_searching(task) && task.is_unstarted(),
             &reason,
         );
         Ok(CommandReply::Done)
@@ -66,13 +68,17 @@ impl State {
         let (run, tune) =
             self.tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
         let (trials, gpu_time_budget) = extended_limits(run, tune, sweep, &command)?;
-        let (run, has_ended) = (run.clone(), task.state.is_final());
-        if let Some(reason) = run.cancelled.as_ref().filter(|_| !run.state.is_final()) {
+        let run = run.clone();
+        let has_ended = task.state.is_final();
+        if let Some(reason) = &run.cancelled
+            && !run.state.is_final()
+        {
             return Err(CommandError::precondition(format!(
                 "run {} is about to end: {reason}; extend the sweep once it has ended",
                 run.name
             )));
         }
+
         if has_ended {
             let keys = self.tasks_to_reopen(&run, task)?;
             if run.state.is_final() {
@@ -82,9 +88,13 @@ impl State {
                 self.mark_resolvable_if_waiting(key);
             }
         }
+
         let sweep = self.sweep_mut(key)?;
         sweep.revision += 1;
-        (sweep.trials, sweep.gpu_time_budget, sweep.stop) = (trials, gpu_time_budget, None);
+        sweep.trials = trials;
+        sweep.gpu_time_budget = gpu_time_budget;
+        sweep.stop = None;
+
         let ExtendSweep { task, principal, .. } = command;
         let kind = EventKind::SweepExtended { task, principal, trials, gpu_time_budget };
         self.emit(ctx, Some(&run.project), kind);
@@ -102,8 +112,11 @@ impl State {
                 task.reason
             )));
         }
+
         let mut keys = BTreeSet::from([key.clone()]);
-        for later in run.pipeline.stages.iter().filter(|it| needs(&run.pipeline, &it.name, stage)) {
+        for later in
+            run.pipeline.stages.iter().filter(|later| needs(&run.pipeline, &later.name, stage))
+        {
             let tasks = || self.stage_tasks(&run.project, &run.name, &later.name);
             let never_began = |task: &Task| {
                 matches!(task.state, TaskState::Skipped | TaskState::Cancelled)
@@ -112,8 +125,9 @@ impl State {
                     && task.sweep().is_none_or(|sweep| sweep.origin.is_none())
             };
             if !run.state.is_final() || !tasks().all(|task| never_began(task)) {
-                let why = format!("it has finished, and stage {} went on from there", later.name);
-                return Err(cannot_extend(key, &why));
+                let reason =
+                    format!("it has finished, and stage {} went on from there", later.name);
+                return Err(cannot_extend(key, &reason));
             }
             keys.extend(tasks().map(|task| task.key.clone()));
         }
@@ -133,9 +147,12 @@ impl State {
         };
         let trials = self.stage_tasks(&key.project, run, stage).filter(|task| is_rerun(task));
         let reruns = trials.filter_map(|task| task.key.index).collect();
+
         if let Ok(sweep) = self.sweep_mut(key) {
             sweep.revision += 1;
-            (sweep.reruns, sweep.stop, sweep.best) = (reruns, None, None);
+            sweep.reruns = reruns;
+            sweep.stop = None;
+            sweep.best = None;
         }
     }
 }
@@ -149,7 +166,7 @@ fn extended_limits(
     command: &ExtendSweep,
 ) -> Result<(u32, Option<DurationMs>), CommandError> {
     let key = &command.task;
-    let invalid = |what: String| Err(CommandError::Invalid { what });
+    let invalid = |message: String| Err(CommandError::Invalid { what: message });
     let adds_time = command.gpu_time != DurationMs::ZERO;
     if command.trials == 0 && !adds_time {
         return invalid(format!("nothing to add to sweep {key}; give more trials or GPU time"));
@@ -157,17 +174,19 @@ fn extended_limits(
     if adds_time && sweep.gpu_time_budget.is_none() {
         return invalid(format!("sweep {key} has no budget to raise; add trials instead"));
     }
+
     // The trials that a stop left out do not come back on top of the added ones.
     let is_cut_short = sweep.stop.is_some() && command.trials > 0;
     let base = if is_cut_short { sweep.trials_created } else { sweep.trials };
-    let (trials, most) =
-        (base.saturating_add(command.trials), Tune::TRIALS_MAX.saturating_sub(tune.confirm));
-    if trials > most {
+    let trials = base.saturating_add(command.trials);
+    let limit = Tune::TRIALS_MAX.saturating_sub(tune.confirm);
+    if trials > limit {
         return Err(cannot_extend(
             key,
-            &format!("it would have {trials} trials, over the limit of {most}"),
+            &format!("it would have {trials} trials, over the limit of {limit}"),
         ));
     }
+
     let grid = (tune.method == TuneMethod::Grid).then(|| tune.grid()).flatten();
     if let Some(size) = grid.map(|grid| grid.len()).filter(|size| *size <= sweep.trials as usize)
         && !adds_time
@@ -181,10 +200,11 @@ fn extended_limits(
     if trials <= sweep.trials_created {
         return invalid(format!("sweep {key} has had all its {trials} trials; add trials too"));
     }
+
     let budget =
-        sweep.gpu_time_budget.map(|it| DurationMs(it.0.saturating_add(command.gpu_time.0)));
+        sweep.gpu_time_budget.map(|budget| DurationMs(budget.0.saturating_add(command.gpu_time.0)));
     let Parent::Stage { stage, .. } = &key.parent else { return Ok((trials, budget)) };
-    let spent = DurationMs(run.stages.get(stage).map_or(0, |it| it.spent.device_ms));
+    let spent = DurationMs(run.stages.get(stage).map_or(0, |progress| progress.spent.device_ms));
     match budget.filter(|budget| *budget <= spent) {
         Some(budget) => invalid(format!(
             "sweep {key} has used {spent} of GPU time, and its budget would be {budget}; add more GPU time"
@@ -193,9 +213,9 @@ fn extended_limits(
     }
 }
 
-fn cannot_extend(key: &TaskKey, why: &str) -> CommandError {
+fn cannot_extend(key: &TaskKey, reason: &str) -> CommandError {
     CommandError::precondition(format!(
-        "cannot extend sweep {key}: {why}; to search on from its trials, add `start-with: {key}` \
+        "cannot extend sweep {key}: {reason}; to search on from its trials, add `start-with: {key}` \
          to the stage's `tune:` and start a new run"
     ))
 }

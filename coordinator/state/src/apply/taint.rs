@@ -14,9 +14,9 @@ use crate::state::{ApplyContext, CommandReply, State};
 const TAINTS_MAX: usize = 64;
 
 /// Returns the error for changing a label or taint that is fixed by the node's join token.
-pub(super) fn from_token(what: &str, node: &NodeName) -> CommandError {
+pub(super) fn from_token(attribute: &str, node: &NodeName) -> CommandError {
     CommandError::precondition(format!(
-        "{what} of node {node} is fixed by its join token: remove the node from the cluster and rejoin it \
+        "{attribute} of node {node} is fixed by its join token: remove the node from the cluster and rejoin it \
          with another token"
     ))
 }
@@ -29,20 +29,22 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let TaintNode { node: name, add, remove, principal } = command;
         let node = self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
-        let has = |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|one| one.key() == key);
+        let has_key =
+            |taints: &BTreeSet<Taint>, key: &str| taints.iter().any(|taint| taint.key() == key);
         for key in &remove {
-            if has(&node.binding.taints, key) {
+            if has_key(&node.binding.taints, key) {
                 return Err(from_token(&format!("taint {key}"), &name));
             }
-            if has(&node.own_taints, key) {
+            if has_key(&node.own_taints, key) {
                 return Err(CommandError::precondition(format!(
                     "taint {key} of node {name} is set by its agent: restart the agent without `--taint {key}`"
                 )));
             }
         }
-        let goes = |taint: &Taint| remove.contains(taint.key()) || has(&add, taint.key());
+
+        let is_dropped = |taint: &Taint| remove.contains(taint.key()) || has_key(&add, taint.key());
         let mut taints = node.taints.clone();
-        taints.retain(|taint| !goes(taint));
+        taints.retain(|taint| !is_dropped(taint));
         taints.extend(add);
         if taints == node.taints {
             return Ok(CommandReply::Done);
@@ -52,6 +54,7 @@ impl State {
                 what: format!("a node can have at most {TAINTS_MAX} taints"),
             });
         }
+
         self.node_mut(&name)?.taints.clone_from(&taints);
         let taints = taints.into_iter().map(String::from).collect();
         self.emit(ctx, None, EventKind::NodeTainted { node: name, taints, principal });

@@ -43,6 +43,7 @@ impl State {
         if self.tokens.contains_key(&id) {
             return Err(CommandError::conflict(format!("token `{id}` already exists")));
         }
+
         let created_at = self.clock.wall;
         let expires_at = ttl.map(|ttl| TimestampMs(created_at.0.saturating_add(ttl.0)));
         Ok(Token {
@@ -70,40 +71,43 @@ impl State {
             TokenKind::AgentJoin => "join",
             TokenKind::PeerJoin => "peer join",
         };
+
         self.purge_invalid_tokens(&id);
         self.tokens.insert_mut(id.clone(), token);
         self.emit(ctx, None, EventKind::TokenCreated { id, kind: kind.to_owned(), principal });
     }
 
-    /// Removes the long-invalid tokens among those that follow `new` in ID order. IDs are random,
+    /// Removes the long-invalid tokens among those that follow `new_id` in ID order. IDs are random,
     /// so this is a random sample: when many tokens are invalid, more are removed than added.
-    fn purge_invalid_tokens(&mut self, new: &str) {
+    fn purge_invalid_tokens(&mut self, new_id: &str) {
         if !self.purges_invalid_tokens() {
             return;
         }
+
         // Use `newest`, not `wall`, so that a clock that jumped ahead and was corrected does not
         // make all tokens look expired.
         let now = self.clock.newest;
-        let is_forgotten = |token: &Token| {
+        let is_purgeable = |token: &Token| {
             (token.kind != TokenKind::User || token.is_issued)
                 && token
                     .invalid_since(now)
                     .is_some_and(|since| now.since(since) >= EXPIRED_TOKEN_RETENTION)
         };
-        let behind = self.tokens.range::<str, _>((Bound::Excluded(new), Bound::Unbounded));
-        let sample = behind.chain(self.tokens.iter()).take(EXPIRY_SCAN_BATCH);
-        let over: Vec<String> =
-            sample.filter(|(_, token)| is_forgotten(token)).map(|(id, _)| id.clone()).collect();
-        for id in over {
+
+        let following = self.tokens.range::<str, _>((Bound::Excluded(new_id), Bound::Unbounded));
+        let sample = following.chain(self.tokens.iter()).take(EXPIRY_SCAN_BATCH);
+        let purgeable: Vec<String> =
+            sample.filter(|(_, token)| is_purgeable(token)).map(|(id, _)| id.clone()).collect();
+        for id in purgeable {
             self.tokens.remove_mut(&id);
         }
     }
 
-    /// Invalidates a token by applying `end` to it, and records when that happened.
-    pub(crate) fn invalidate_token(&mut self, id: &str, end: impl FnOnce(&mut Token)) {
+    /// Invalidates a token by applying `mark_invalid` to it, and records when that happened.
+    pub(crate) fn invalidate_token(&mut self, id: &str, mark_invalid: impl FnOnce(&mut Token)) {
         let now = self.purges_invalid_tokens().then_some(self.clock.newest);
         if let Some(token) = self.tokens.get_mut(id) {
-            end(token);
+            mark_invalid(token);
             token.over_at = token.over_at.or(now);
         }
     }
@@ -116,12 +120,12 @@ impl State {
         id: &str,
         secret_hash: &Digest,
     ) -> Result<(), CommandError> {
-        let good = |token: &&Token| {
+        let is_valid = |token: &&Token| {
             token.kind == kind
                 && token.hash == *secret_hash
                 && token.why_over(self.clock.wall).is_none()
         };
-        self.tokens.get(id).filter(good).map(drop).ok_or_else(|| CommandError::Denied {
+        self.tokens.get(id).filter(is_valid).map(drop).ok_or_else(|| CommandError::Denied {
             what: "the join token is unknown, used, revoked or expired; create a new one with `runyard token \
                  create`"
                 .to_owned(),
@@ -132,18 +136,22 @@ impl State {
     /// proposed together with the token, before the token is handed out.
     pub(crate) fn bind_token(&mut self, command: BindToken) -> Result<CommandReply, CommandError> {
         let BindToken { id, binding } = command;
-        let open = self
+        let unused = self
             .tokens
             .get_mut(&id)
             .filter(|token| token.kind == TokenKind::AgentJoin && !token.used);
-        let token = open.ok_or_else(|| CommandError::not_found("unused agent join token", &id))?;
+        let token =
+            unused.ok_or_else(|| CommandError::not_found("unused agent join token", &id))?;
         token.binding = binding;
         Ok(CommandReply::Done)
     }
 
-    /// Marks a single-use join token as used by `by`.
-    pub(super) fn mark_join_token_used(&mut self, id: &str, by: JoinedMember) {
-        self.invalidate_token(id, |token| (token.used, token.used_by) = (true, Some(by)));
+    /// Marks a single-use join token as used by `member`.
+    pub(super) fn mark_join_token_used(&mut self, id: &str, member: JoinedMember) {
+        self.invalidate_token(id, |token| {
+            token.used = true;
+            token.used_by = Some(member);
+        });
     }
 
     /// Applies `RaiseTokenAlarm`: emits an event when a client presents the correct secret of a
@@ -153,17 +161,25 @@ impl State {
         ctx: &mut ApplyContext,
         command: RaiseTokenAlarm,
     ) -> Result<CommandReply, CommandError> {
-        let RaiseTokenAlarm { id, secret_hash, asked, address, times } = command;
+        let RaiseTokenAlarm { id, secret_hash, asked: requested_name, address, times } = command;
         let token = self
             .tokens
             .get(&id)
             .filter(|token| token.kind != TokenKind::User && token.hash == secret_hash)
             .ok_or_else(|| CommandError::not_found("join token", &id))?;
-        let Some(why) = token.why_over(self.clock.wall) else {
+        let Some(reason) = token.why_over(self.clock.wall) else {
             return Err(CommandError::precondition(format!("join token `{id}` is still valid")));
         };
-        let (why, first) = (why.to_owned(), token.used_by.clone());
-        self.emit(ctx, None, EventKind::TokenAlarm { id, why, first, asked, address, times });
+
+        let event = EventKind::TokenAlarm {
+            id,
+            why: reason.to_owned(),
+            first: token.used_by.clone(),
+            asked: requested_name,
+            address,
+            times,
+        };
+        self.emit(ctx, None, event);
         Ok(CommandReply::Done)
     }
 
@@ -177,13 +193,15 @@ impl State {
         if token.revoked {
             return Ok(CommandReply::Done);
         }
-        let asker = self.asker(principal);
-        if asker.by_token {
-            self.check_requester_is_admin(&asker, token.project.as_ref())?;
-            self.check_admin_token_remains(&asker, &token.name, |other| other.id != *id)?;
+
+        let requester = self.requester(principal);
+        if requester.by_token {
+            self.check_requester_is_admin(&requester, token.project.as_ref())?;
+            self.check_admin_token_remains(&requester, &token.name, |other| other.id != *id)?;
         }
+
         self.invalidate_token(id, |token| token.revoked = true);
-        self.emit(ctx, None, EventKind::TokenRevoked { id: id.clone(), principal: asker.name });
+        self.emit(ctx, None, EventKind::TokenRevoked { id: id.clone(), principal: requester.name });
         Ok(CommandReply::Done)
     }
 }

@@ -12,9 +12,10 @@ impl State {
         SetTrackingRoot { project, from, to }: SetTrackingRoot,
     ) -> Result<CommandReply, CommandError> {
         if self.tracking_roots.get(&project) != from.as_ref() {
-            let what = format!("the tracking data of project {project} has changed; try again");
-            return Err(CommandError::conflict(what));
+            let message = format!("the tracking data of project {project} has changed; try again");
+            return Err(CommandError::conflict(message));
         }
+
         self.tracking_roots.insert_mut(project, to);
         Ok(CommandReply::Done)
     }

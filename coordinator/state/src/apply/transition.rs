@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use runyard_types::{Parent, ProjectName, RunName, StageName, TaskKey};
 
-use crate::entity::{RunState, TaskState};
+use crate::entity::{RunState, StageProgress, TaskState};
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
@@ -30,9 +30,12 @@ impl State {
         task.reason = reason.to_owned();
         let is_trial = task.trial().is_some();
         // A trial that finished before the stop reached it is complete.
-        if let Some(trial) = task.trial_mut().filter(|_| to == TaskState::Succeeded) {
+        if let Some(trial) = task.trial_mut()
+            && to == TaskState::Succeeded
+        {
             trial.stopped_at = None;
         }
+
         match from {
             TaskState::Queued => {
                 self.queued.remove_mut(key);
@@ -51,6 +54,7 @@ impl State {
             (true, false) => self.update_unfinished_task_counts(&key.project, 1, 0),
             _ => {}
         }
+
         let kind = match to {
             TaskState::Waiting | TaskState::Active => None,
             TaskState::Queued => {
@@ -60,8 +64,8 @@ impl State {
                 Some(EventKind::TaskSkipped { task: key.clone(), reason: reason.to_owned() })
             }
             TaskState::Succeeded | TaskState::Failed | TaskState::Error | TaskState::Cancelled => {
-                let cached = self.tasks.get(key).is_some_and(|task| task.cached);
-                (!cached).then(|| EventKind::TaskFinished {
+                let is_cached = self.tasks.get(key).is_some_and(|task| task.cached);
+                (!is_cached).then(|| EventKind::TaskFinished {
                     task: key.clone(),
                     state: to.as_str().to_owned(),
                     reason: reason.to_owned(),
@@ -71,11 +75,12 @@ impl State {
         if let Some(kind) = kind {
             self.emit(ctx, Some(&key.project), kind);
         }
+
         if to == TaskState::Succeeded && !from.is_final() {
             self.register_outputs(ctx, key);
         }
         if let Parent::Stage { run, stage } = &key.parent {
-            self.count_task_transition(ctx, (&key.project, run, stage), (from, to), is_trial);
+            self.count_task_transition(ctx, (&key.project, run, stage), from, to, is_trial);
         }
     }
 
@@ -83,7 +88,8 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext,
         (project, run, stage): (&ProjectName, &RunName, &StageName),
-        (from, to): (TaskState, TaskState),
+        from: TaskState,
+        to: TaskState,
         is_trial: bool,
     ) {
         let wall = self.clock.wall;
@@ -92,19 +98,18 @@ impl State {
         *progress.slot(from, is_trial) -= 1;
         *progress.slot(to, is_trial) += 1;
         let waiting = progress.waiting;
-        let stage_final = progress.is_final();
-        let started = to == TaskState::Active && entity.started_at.is_none();
-        if started {
+        let is_stage_final = progress.is_final();
+
+        if to == TaskState::Active && entity.started_at.is_none() {
             entity.started_at = Some(wall);
             entity.state = RunState::Running;
-        }
-        if started {
             self.emit(ctx, Some(project), EventKind::RunStarted { run: run.clone() });
         }
+
         if from == TaskState::Waiting && waiting == 0 {
             self.resolvable.remove_mut(&(project.clone(), run.clone(), stage.clone()));
         }
-        if stage_final {
+        if is_stage_final {
             self.unlock_dependants(project, run, stage);
             self.finish_run_if_done(ctx, project, run);
         }
@@ -113,13 +118,16 @@ impl State {
     /// Marks the stages whose last unfinished dependency was `stage` as resolvable.
     fn unlock_dependants(&mut self, project: &ProjectName, run: &RunName, stage: &StageName) {
         let Some(entity) = self.run(project, run).cloned() else { return };
-        for dependant in entity.pipeline.stages.iter().filter(|other| other.needs.contains(stage)) {
-            let ready = dependant
+        for dependant in
+            entity.pipeline.stages.iter().filter(|candidate| candidate.needs.contains(stage))
+        {
+            let is_ready = dependant
                 .needs
                 .iter()
-                .all(|need| entity.stages.get(need).is_none_or(|p| p.is_final()));
-            let waiting = entity.stages.get(&dependant.name).is_some_and(|p| p.waiting > 0);
-            if ready && waiting {
+                .all(|need| entity.stages.get(need).is_none_or(|progress| progress.is_final()));
+            let has_waiting =
+                entity.stages.get(&dependant.name).is_some_and(|progress| progress.waiting > 0);
+            if is_ready && has_waiting {
                 self.resolvable.insert_mut((project.clone(), run.clone(), dependant.name.clone()));
             }
         }
@@ -128,16 +136,16 @@ impl State {
     fn finish_run_if_done(&mut self, ctx: &mut ApplyContext, project: &ProjectName, run: &RunName) {
         let wall = self.clock.wall;
         let Ok(entity) = self.run_mut(project, run) else { return };
-        if entity.state.is_final()
-            || !entity.stages.values().all(super::super::entity::StageProgress::is_final)
-        {
+        if entity.state.is_final() || !entity.stages.values().all(StageProgress::is_final) {
             return;
         }
-        let count = |pick: fn(&crate::entity::StageProgress) -> u32| -> u32 {
-            entity.stages.values().filter(|progress| !progress.auxiliary).map(pick).sum()
+
+        let count = |counter: fn(&StageProgress) -> u32| -> u32 {
+            entity.stages.values().filter(|progress| !progress.auxiliary).map(counter).sum()
         };
-        let (failed, errors, cancelled) =
-            (count(|p| p.failed), count(|p| p.error), count(|p| p.cancelled));
+        let failed = count(|progress| progress.failed);
+        let errors = count(|progress| progress.error);
+        let cancelled = count(|progress| progress.cancelled);
         let state = match (failed, errors, cancelled) {
             _ if entity.cancelled.is_some() => RunState::Cancelled,
             (1.., _, _) => RunState::Failed,
@@ -145,21 +153,24 @@ impl State {
             (0, 0, 1..) => RunState::Cancelled,
             (0, 0, 0) => RunState::Succeeded,
         };
-        let bad: Vec<&str> = entity
+
+        let failed_stages: Vec<&str> = entity
             .stages
             .iter()
-            .filter(|(_, p)| !p.auxiliary && p.failed + p.error > 0)
+            .filter(|(_, progress)| !progress.auxiliary && progress.failed + progress.error > 0)
             .map(|(name, _)| name.as_str())
             .collect();
-        let reason = match (&entity.cancelled, bad.is_empty()) {
+        let reason = match (&entity.cancelled, failed_stages.is_empty()) {
             (Some(reason), _) => reason.clone(),
-            (None, false) => format!("{} did not succeed", bad.join(", ")),
+            (None, false) => format!("{} did not succeed", failed_stages.join(", ")),
             (None, true) => String::new(),
         };
+
         entity.state = state;
         entity.ended_at = Some(wall);
         self.update_unfinished_run_count(project, false);
         self.leave_groups(project, run);
+
         let kind =
             EventKind::RunFinished { run: run.clone(), state: state.as_str().to_owned(), reason };
         self.emit(ctx, Some(project), kind);

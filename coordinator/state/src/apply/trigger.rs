@@ -21,10 +21,10 @@ impl State {
         &self,
         command: &SubmitRun,
     ) -> Result<Option<RunName>, CommandError> {
-        let Some(trigger) = command.policy.trigger.as_ref().filter(|_| command.again.is_none())
-        else {
+        let (Some(trigger), None) = (&command.policy.trigger, &command.again) else {
             return Ok(None);
         };
+
         let name = &trigger.repository;
         let repository = self.repository(&command.project, name);
         let repository = repository.ok_or_else(|| CommandError::not_found("repository", name))?;
@@ -40,6 +40,7 @@ impl State {
         let now = self.clock.wall;
         let key = (run.project.clone(), trigger.repository.clone());
         let Ok(repository) = self.repository_mut(&key) else { return };
+
         if !repository.started.contains_key(&trigger.key()) {
             repository.started_order.enqueue_mut(trigger.key());
         }
@@ -50,20 +51,23 @@ impl State {
             repository.started_order.dequeue_mut();
             repository.started.remove_mut(&oldest);
         }
+
         if run.policy.release().is_some() && !run.policy.was_superseded {
             let newest = (run.name.clone(), trigger.commit.clone());
             repository.releases.insert(trigger.release_line(), newest);
         }
+
         if let Some(origin) = run.policy.pull_request() {
-            let known = repository.pull_requests.get(&origin.number);
+            let existing = repository.pull_requests.get(&origin.number);
             // Retrying an archived run moves the check only if it still follows that run.
-            let followed = known.and_then(|pull| pull.checks.get(&trigger.file)?.run());
+            let followed = existing.and_then(|pull| pull.checks.get(&trigger.file)?.run());
             if run.again.is_none() || run.again.as_ref() == followed {
-                let mut pull = known.cloned().unwrap_or_default();
+                let mut pull = existing.cloned().unwrap_or_default();
                 pull.checks.extend(CommitCheck::of(run).map(|check| (check.file.clone(), check)));
                 repository.pull_requests.insert_mut(origin.number, pull);
             }
         }
+
         let reason = match (&run.again, &trigger.event) {
             (Some(archived), _) => format!("retry of {archived}"),
             (None, TriggerEvent::Push) => "push".to_owned(),
@@ -102,6 +106,7 @@ impl State {
                 return Err(CommandError::precondition(message));
             }
         }
+
         self.pin_models(&project, &name);
         self.emit(ctx, Some(&project), EventKind::RunApproved { run: name, principal });
         Ok(CommandReply::Done)
@@ -121,9 +126,11 @@ impl State {
                  that its comment names"
             )));
         };
+
         let gate_approver = Some(principal.clone());
         check.outcome = CheckOutcome::Run { run: run.clone(), gate_approver };
         let check = check.clone();
+
         self.queue_status(&key, check);
         self.queue_comment(&key, number);
         self.emit(ctx, Some(&key.0), EventKind::GateChangesApproved { run, principal });

@@ -15,20 +15,29 @@ impl State {
         ctx: &mut ApplyContext,
         command: BeginUpgrade,
     ) -> Result<CommandReply, CommandError> {
-        let BeginUpgrade { version, programs, nodes, batch, settle, within, principal } = command;
-        self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
-        if programs.is_empty() || nodes.is_empty() || batch == 0 {
-            let what =
-                "an upgrade needs a binary, at least one node, and a batch size of at least 1"
-                    .to_owned();
-            return Err(CommandError::Invalid { what });
-        }
-        let mut upgrade = Upgrade {
+        let BeginUpgrade {
             version,
-            programs,
+            programs: binaries,
+            nodes,
             batch,
             settle,
-            within,
+            within: timeout,
+            principal,
+        } = command;
+        self.upgrade.as_deref().map_or(Ok(()), check_upgrade_finished)?;
+        if binaries.is_empty() || nodes.is_empty() || batch == 0 {
+            let message =
+                "an upgrade needs a binary, at least one node, and a batch size of at least 1"
+                    .to_owned();
+            return Err(CommandError::Invalid { what: message });
+        }
+
+        let mut upgrade = Upgrade {
+            version,
+            programs: binaries,
+            batch,
+            settle,
+            within: timeout,
             state: UpgradeState::Running,
             reason: String::new(),
             principal,
@@ -38,13 +47,13 @@ impl State {
         for name in nodes {
             let node =
                 self.nodes.get(&name).ok_or_else(|| CommandError::not_found("node", &name))?;
-            let has_it = self.upgrade.as_ref().is_some_and(|before| {
-                before.programs == upgrade.programs
-                    && before.nodes.get(&name) == Some(&NodeUpgrade::Done)
+            let is_up_to_date = self.upgrade.as_ref().is_some_and(|previous| {
+                previous.programs == upgrade.programs
+                    && previous.nodes.get(&name) == Some(&NodeUpgrade::Done)
                     && node.version == upgrade.version
             });
             let step = match upgrade.program(&node.platform) {
-                _ if has_it => NodeUpgrade::Done,
+                _ if is_up_to_date => NodeUpgrade::Done,
                 Some(_) => NodeUpgrade::Waiting,
                 None => NodeUpgrade::Left {
                     reason: format!("there is no program for {}", node.platform),
@@ -52,6 +61,7 @@ impl State {
             };
             upgrade.nodes.insert(name, step);
         }
+
         self.upgrade = Some(Arc::new(upgrade));
         self.emit_upgrade_event(ctx, None);
         self.end_upgrade(ctx);
@@ -63,14 +73,15 @@ impl State {
         ctx: &mut ApplyContext,
         command: ControlUpgrade,
     ) -> Result<CommandReply, CommandError> {
-        let ControlUpgrade { to, reason, principal } = command;
+        let ControlUpgrade { to: action, reason, principal } = command;
         let upgrade = self.upgrade_mut()?;
         let state = upgrade.state;
         if state.is_over() {
-            let what = format!("the upgrade to {} is {}", upgrade.version, state.as_str());
-            return Err(CommandError::precondition(what));
+            let message = format!("the upgrade to {} is {}", upgrade.version, state.as_str());
+            return Err(CommandError::precondition(message));
         }
-        upgrade.state = match to {
+
+        upgrade.state = match action {
             // A halted upgrade is already paused. Keep its reason.
             UpgradeAction::Pause if state == UpgradeState::Halted => return Ok(CommandReply::Done),
             UpgradeAction::Pause => UpgradeState::Paused,
@@ -80,8 +91,9 @@ impl State {
         if upgrade.state == state {
             return Ok(CommandReply::Done);
         }
+
         for node in upgrade.nodes.values_mut() {
-            match (to, &*node) {
+            match (action, &*node) {
                 (UpgradeAction::Resume, NodeUpgrade::Failed { .. }) => *node = NodeUpgrade::Waiting,
                 (UpgradeAction::Cancel, NodeUpgrade::Waiting) => {
                     *node = NodeUpgrade::Left { reason: "the upgrade was called off".into() };
@@ -89,6 +101,7 @@ impl State {
                 _ => {}
             }
         }
+
         upgrade.reason = reason;
         self.emit_upgrade_event(ctx, Some(principal));
         Ok(CommandReply::Done)
@@ -101,38 +114,45 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let StepUpgrade { node: name, step } = command;
         let now = self.clock.elapsed;
-        let known = self.nodes.get(&name);
-        let ill = known.map_or(0, |node| {
+        let entity = self.nodes.get(&name);
+        let unhealthy_devices = entity.map_or(0, |node| {
             node.devices.iter().filter(|device| device.unhealthy.is_some()).count() as u32
         });
+
         let upgrade = self.upgrade_mut()?;
-        let moving = upgrade.moving().count();
-        let (state, batch) = (upgrade.state, upgrade.batch as usize);
+        let upgrading = upgrade.moving().count();
+        let state = upgrade.state;
+        let batch = upgrade.batch as usize;
         let node = upgrade
             .nodes
             .get_mut(&name)
             .ok_or_else(|| CommandError::not_found("upgrade of node", &name))?;
+
         let next = match (&*node, step) {
             (NodeUpgrade::Waiting, UpgradeStep::Ask)
-                if state == UpgradeState::Running && moving < batch =>
+                if state == UpgradeState::Running && upgrading < batch =>
             {
-                NodeUpgrade::Asked(NodeUpgradeOrder { number: ctx.index, since: now, ill })
+                NodeUpgrade::Asked(NodeUpgradeOrder {
+                    number: ctx.index,
+                    since: now,
+                    ill: unhealthy_devices,
+                })
             }
             (NodeUpgrade::Waiting, UpgradeStep::Leave { reason }) => NodeUpgrade::Left { reason },
-            (NodeUpgrade::Asked(order), UpgradeStep::Settle { order: said })
-                if order.number == said =>
+            (NodeUpgrade::Asked(order), UpgradeStep::Settle { order: reported })
+                if order.number == reported =>
             {
                 NodeUpgrade::Settling(NodeUpgradeOrder { since: now, ..*order })
             }
-            (NodeUpgrade::Settling(order), UpgradeStep::Finish { order: said })
-                if order.number == said =>
+            (NodeUpgrade::Settling(order), UpgradeStep::Finish { order: reported })
+                if order.number == reported =>
             {
                 NodeUpgrade::Done
             }
             (
                 NodeUpgrade::Asked(order) | NodeUpgrade::Settling(order),
-                UpgradeStep::Fail { order: said, reason },
-            ) if order.number == said => NodeUpgrade::Failed { reason },
+                UpgradeStep::Fail { order: reported, reason },
+            ) if order.number == reported => NodeUpgrade::Failed { reason },
             (node, step) => {
                 return Err(CommandError::precondition(format!(
                     "node {name} is {} and the upgrade is {}, so step {step:?} is invalid",
@@ -142,12 +162,15 @@ impl State {
             }
         };
         *node = next.clone();
+
         let version = upgrade.version.clone();
         if next.order().is_none() {
-            let (outcome, reason) = (next.as_str().to_owned(), next.reason().to_owned());
+            let outcome = next.as_str().to_owned();
+            let reason = next.reason().to_owned();
             let node = name.clone();
             self.emit(ctx, None, EventKind::NodeUpgraded { node, version, outcome, reason });
         }
+
         if let NodeUpgrade::Failed { reason } = next {
             let upgrade = self.upgrade_mut()?;
             if !upgrade.state.is_over() {
@@ -173,6 +196,7 @@ impl State {
         if upgrade.state.is_over() || !upgrade.nodes.values().all(is_final) {
             return;
         }
+
         let upgrade = Arc::make_mut(upgrade);
         upgrade.state = UpgradeState::Done;
         upgrade.reason.clear();
@@ -202,6 +226,7 @@ fn check_upgrade_finished(upgrade: &Upgrade) -> Result<(), CommandError> {
             upgrade.version
         )));
     }
+
     match upgrade.state {
         UpgradeState::Running | UpgradeState::Paused => Err(CommandError::conflict(format!(
             "the upgrade to {} is {}; cancel it with `runyard nodes upgrade cancel`",

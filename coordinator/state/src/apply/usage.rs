@@ -25,13 +25,15 @@ impl State {
     /// is the leader's wall clock. Before state version 4, only live attempts count.
     pub fn recent_usage(&self, now: TimestampMs) -> BTreeMap<UsageAccount, RecentUsage> {
         let now = DurationMs(self.clock.elapsed.0.saturating_add(now.since(self.clock.newest).0));
-        let mut all = BTreeMap::new();
-        for (account, past) in &self.usage.recent {
-            let DecayingUsage { gpu_ms, cpu_ms, .. } = past.as_of(now);
+        let mut by_account = BTreeMap::new();
+        for (account, recorded) in &self.usage.recent {
+            let DecayingUsage { gpu_ms, cpu_ms, .. } = recorded.as_of(now);
             if gpu_ms > 0 || cpu_ms > 0 {
-                all.insert(account.clone(), RecentUsage { gpu_ms, cpu_ms, ..Default::default() });
+                by_account
+                    .insert(account.clone(), RecentUsage { gpu_ms, cpu_ms, ..Default::default() });
             }
         }
+
         let has_lost_node = self.nodes.values().any(|node| node.liveness == Liveness::Lost);
         let is_held = |worker: &&Worker| {
             !has_lost_node
@@ -43,7 +45,8 @@ impl State {
             |a: &TaskKey, b: &TaskKey| a.parent == b.parent && a.project == b.project;
         for stage in live.chunk_by(|(a, _), (b, _)| is_same_stage(&a.key, &b.key)) {
             let Some((first, _)) = stage.first() else { continue };
-            let sum: &mut RecentUsage = all.entry(self.usage_account(&first.key)).or_default();
+            let sum: &mut RecentUsage =
+                by_account.entry(self.usage_account(&first.key)).or_default();
             for (task, attempt) in stage {
                 let used = self.decayed_usage_of(task, attempt, now);
                 sum.gpu_ms = sum.gpu_ms.saturating_add(used.gpu_ms);
@@ -54,7 +57,8 @@ impl State {
                 }
             }
         }
-        all
+
+        by_account
     }
 
     /// Returns each account's usage from the start of the UTC day of `from` until `now`, including
@@ -66,18 +70,22 @@ impl State {
     ) -> BTreeMap<UsageAccount, UsageTotals> {
         let first_day = from.0 / USAGE_DAY.0;
         let from = TimestampMs(first_day * USAGE_DAY.0).max(self.usage.since.unwrap_or_default());
-        let mut all: BTreeMap<UsageAccount, UsageTotals> = BTreeMap::new();
+        let mut by_account: BTreeMap<UsageAccount, UsageTotals> = BTreeMap::new();
         for ((_, account), totals) in self.usage.days.iter().filter(|(key, _)| key.0 >= first_day) {
-            *all.entry(account.clone()).or_default() += *totals;
+            *by_account.entry(account.clone()).or_default() += *totals;
         }
+
         for (task, attempt) in self.live_attempts() {
-            if let Some(period) = RunningPeriod::of(task, attempt, now.max(self.clock.wall)) {
-                *all.entry(self.usage_account(&task.key)).or_default() +=
+            if let Some(period) =
+                RunningPeriod::for_attempt(task, attempt, now.max(self.clock.wall))
+            {
+                *by_account.entry(self.usage_account(&task.key)).or_default() +=
                     period.between(from.0, period.end);
             }
         }
-        all.retain(|_, totals| *totals != UsageTotals::default());
-        all
+
+        by_account.retain(|_, totals| *totals != UsageTotals::default());
+        by_account
     }
 
     /// Returns the account that a task's usage is charged to.
@@ -92,12 +100,15 @@ impl State {
             return;
         }
         // An attempt that still waited for another's allocation has used nothing.
-        let Some((task, attempt)) = self.attempt(key).filter(|(_, it)| it.after.is_none()) else {
+        let Some((task, attempt)) =
+            self.attempt(key).filter(|(_, attempt)| attempt.after.is_none())
+        else {
             return;
         };
+
         let account = self.usage_account(&key.task);
         let recent = self.decayed_usage_of(task, attempt, self.clock.elapsed);
-        let period = RunningPeriod::of(task, attempt, self.clock.wall);
+        let period = RunningPeriod::for_attempt(task, attempt, self.clock.wall);
         self.usage.add_recent(&account, recent);
         if let Some(period) = period {
             self.usage.add_to_days(&account, &period);
@@ -130,10 +141,10 @@ impl DecayingUsage {
 
 impl UsageLedger {
     fn add_recent(&mut self, account: &UsageAccount, mut used: DecayingUsage) {
-        match self.recent.get(account).map(|past| past.as_of(used.at)) {
-            Some(past) => {
-                used.gpu_ms = used.gpu_ms.saturating_add(past.gpu_ms);
-                used.cpu_ms = used.cpu_ms.saturating_add(past.cpu_ms);
+        match self.recent.get(account).map(|recorded| recorded.as_of(used.at)) {
+            Some(recorded) => {
+                used.gpu_ms = used.gpu_ms.saturating_add(recorded.gpu_ms);
+                used.cpu_ms = used.cpu_ms.saturating_add(recorded.cpu_ms);
             }
             None => self.forget_inactive_accounts(used.at),
         }
@@ -142,12 +153,13 @@ impl UsageLedger {
 
     /// Removes the accounts whose usage has decayed to nothing, and leaves space for one more.
     fn forget_inactive_accounts(&mut self, now: DurationMs) {
-        let amounts = self.recent.iter().map(|(account, past)| {
-            let left = past.as_of(now);
-            ((left.gpu_ms, left.cpu_ms), account.clone())
+        let amounts = self.recent.iter().map(|(account, recorded)| {
+            let remaining = recorded.as_of(now);
+            ((remaining.gpu_ms, remaining.cpu_ms), account.clone())
         });
         let mut amounts: Vec<_> = amounts.collect();
         amounts.sort();
+
         for (amount, account) in amounts {
             if amount != (0, 0) && self.recent.size() < RECENT_ACCOUNTS_MAX {
                 break;
@@ -162,6 +174,7 @@ impl UsageLedger {
         // Earlier days would be dropped below anyway.
         let first_day = (period.start.max(since) / USAGE_DAY.0)
             .max(last_day.saturating_sub(DAY_ROWS_MAX as u64));
+
         for day in first_day..=last_day {
             let midnight = day * USAGE_DAY.0;
             let mut totals =
@@ -172,6 +185,7 @@ impl UsageLedger {
                 self.days.insert_mut(key, totals);
             }
         }
+
         while self.days.size() > DAY_ROWS_MAX {
             self.drop_oldest_day();
         }
@@ -197,32 +211,38 @@ struct RunningPeriod {
 
 impl RunningPeriod {
     /// Returns `None` if the attempt has not run for any time.
-    fn of(task: &Task, attempt: &Attempt, end: TimestampMs) -> Option<Self> {
+    fn for_attempt(task: &Task, attempt: &Attempt, end: TimestampMs) -> Option<Self> {
         let start = attempt.started_at.filter(|start| *start < end)?;
         let length = end.since(start).0;
         let (gpu_ms, cpu_ms) = allocated_ms(task, attempt, length);
         let mut totals = UsageTotals { gpu_ms, cpu_ms, ..UsageTotals::default() };
+
         for device in &attempt.used {
             // A driver measures a whole device, so its figure says nothing about one share of it.
             let has_whole_device =
                 attempt.workers.get(device.rank as usize).is_some_and(|worker| {
                     worker.gpu_thousandths() == worker.devices.len() as u64 * 1_000
                 });
-            let Some(busy) = device.busy_permille.filter(|_| has_whole_device) else { continue };
+            if !has_whole_device {
+                continue;
+            }
+            let Some(busy) = device.busy_permille else { continue };
+
             let sampled = device.time.0.saturating_sub(device.unread.0);
             let measured_ms = sampled.min(length).min(gpu_ms - totals.measured_ms);
             totals.measured_ms += measured_ms;
             totals.busy_ms += scale(measured_ms, u64::from(busy.min(1_000)), 1_000);
         }
+
         Some(Self { start: start.0, end: end.0, totals })
     }
 
     /// Returns the part of the usage between two times. The parts of adjacent ranges add up exactly.
     fn between(&self, from: u64, to: u64) -> UsageTotals {
-        let until = |total: u64, time: u64| {
+        let usage_until = |total: u64, time: u64| {
             scale(total, time.clamp(self.start, self.end) - self.start, self.end - self.start)
         };
-        let part = |total: u64| until(total, to).saturating_sub(until(total, from));
+        let part = |total: u64| usage_until(total, to).saturating_sub(usage_until(total, from));
         UsageTotals {
             gpu_ms: part(self.totals.gpu_ms),
             measured_ms: part(self.totals.measured_ms),

@@ -12,9 +12,12 @@ impl State {
     /// Returns the current permissions of a token: its user's roles, limited to the token's role
     /// and project.
     pub fn grants_of(&self, token: &Token) -> Grants {
+        if token.kind != TokenKind::User || token.revoked {
+            return Grants::default();
+        }
+
         let user = self.users.get(&token.name).filter(|user| !user.disabled);
-        let own = user.filter(|_| token.kind == TokenKind::User && !token.revoked);
-        own.map(|user| user.grants.restricted_to(token.role, token.project.as_ref()))
+        user.map(|user| user.grants.restricted_to(token.role, token.project.as_ref()))
             .unwrap_or_default()
     }
 
@@ -24,11 +27,13 @@ impl State {
         if !self.users.is_empty() {
             return;
         }
+
         let mut tokens: Vec<&Token> =
             self.tokens.values().filter(|token| token.kind == TokenKind::User).collect();
         tokens.sort_by_key(|token| token.created_at);
-        let known: Vec<_> = tokens.iter().map(|t| (t.name.clone(), t.created_at)).collect();
-        for (name, created_at) in known {
+        let holders: Vec<_> =
+            tokens.iter().map(|token| (token.name.clone(), token.created_at)).collect();
+        for (name, created_at) in holders {
             if !self.users.contains_key(&name) {
                 let grants = Grants::everywhere(Role::Admin);
                 let user = User { grants, ..User::new(name.clone(), created_at) };
@@ -53,56 +58,60 @@ impl State {
         command: SetUser,
     ) -> Result<CommandReply, CommandError> {
         let SetUser { name, grant, disabled, principal } = command;
-        let asker = self.asker(&principal);
-        let known = self.users.get(&name).cloned();
-        let is_new = known.is_none();
-        let mut user = known.unwrap_or_else(|| User::new(name.clone(), self.clock.wall));
+        let requester = self.requester(&principal);
+        let existing = self.users.get(&name).cloned();
+        let is_new = existing.is_none();
+        let mut user = existing.unwrap_or_else(|| User::new(name.clone(), self.clock.wall));
         let mut changes = Vec::new();
+
         if let Some(grant) = grant {
-            self.check_requester_is_admin(&asker, grant.project.as_ref())?;
+            self.check_requester_is_admin(&requester, grant.project.as_ref())?;
             if is_new && grant.role.is_none() {
                 return Err(CommandError::not_found("user", &name));
             }
-            let (before, place) = match &grant.project {
+            let (previous_role, scope) = match &grant.project {
                 Some(project) => {
-                    let held = match grant.role {
+                    let replaced = match grant.role {
                         Some(role) => user.grants.projects.insert(project.clone(), role),
                         None => user.grants.projects.remove(project),
                     };
-                    (held, format!("in project {project}"))
+                    (replaced, format!("in project {project}"))
                 }
                 None => {
-                    let held = std::mem::replace(&mut user.grants.everywhere, grant.role);
-                    (held, "in all projects".to_owned())
+                    let replaced = std::mem::replace(&mut user.grants.everywhere, grant.role);
+                    (replaced, "in all projects".to_owned())
                 }
             };
             match grant.role {
-                role if role == before => {}
-                Some(role) => changes.push(format!("{} {place}", role.as_str())),
-                None => changes.push(format!("no role {place}")),
+                role if role == previous_role => {}
+                Some(role) => changes.push(format!("{} {scope}", role.as_str())),
+                None => changes.push(format!("no role {scope}")),
             }
         } else {
-            self.check_requester_is_admin(&asker, None)?;
+            self.check_requester_is_admin(&requester, None)?;
         }
+
         // Disabling a user affects all projects. Check even if nothing changes, so that an
         // unauthorized caller cannot learn the current value.
         if disabled.is_some() {
-            self.check_requester_is_admin(&asker, None)?;
+            self.check_requester_is_admin(&requester, None)?;
         }
         if let Some(disabled) = disabled.filter(|disabled| *disabled != user.disabled) {
             user.disabled = disabled;
             changes.push(if disabled { "disabled" } else { "enabled" }.to_owned());
         }
+
         if changes.is_empty() && !is_new {
             return Ok(CommandReply::Done);
         }
         if !user.is_admin() {
             self.check_not_last_admin(&name)?;
-            self.check_admin_token_remains(&asker, &name, |token| token.name != name)?;
+            self.check_admin_token_remains(&requester, &name, |token| token.name != name)?;
         }
+
         self.users.insert_mut(name.clone(), user);
-        let (change, principal) = (changes.join(", "), asker.name);
-        self.emit(ctx, None, EventKind::UserChanged { name, change, principal });
+        let change = changes.join(", ");
+        self.emit(ctx, None, EventKind::UserChanged { name, change, principal: requester.name });
         Ok(CommandReply::Done)
     }
 
@@ -112,22 +121,24 @@ impl State {
         command: RemoveUser,
     ) -> Result<CommandReply, CommandError> {
         let RemoveUser { name, principal } = command;
-        let asker = self.asker(&principal);
-        self.check_requester_is_admin(&asker, None)?;
+        let requester = self.requester(&principal);
+        self.check_requester_is_admin(&requester, None)?;
         if !self.users.contains_key(&name) {
             return Err(CommandError::not_found("user", &name));
         }
         self.check_not_last_admin(&name)?;
-        self.check_admin_token_remains(&asker, &name, |token| token.name != name)?;
+        self.check_admin_token_remains(&requester, &name, |token| token.name != name)?;
+
         self.users.remove_mut(&name);
         // Revoke the user's tokens, so that a later user with the same name does not inherit them.
-        let own = |token: &&Token| token.kind == TokenKind::User && token.name == name;
+        let belongs_to_user = |token: &&Token| token.kind == TokenKind::User && token.name == name;
         let ids: Vec<String> =
-            self.tokens.values().filter(own).map(|token| token.id.clone()).collect();
+            self.tokens.values().filter(belongs_to_user).map(|token| token.id.clone()).collect();
         for id in ids {
             self.invalidate_token(&id, |token| token.revoked = true);
         }
-        self.emit(ctx, None, EventKind::UserRemoved { name, principal: asker.name });
+
+        self.emit(ctx, None, EventKind::UserRemoved { name, principal: requester.name });
         Ok(CommandReply::Done)
     }
 
@@ -137,15 +148,16 @@ impl State {
         command: IssueToken,
     ) -> Result<CommandReply, CommandError> {
         let IssueToken { id, user, hash, role, project, ttl, principal } = command;
-        let asker = self.asker(&principal);
+        let requester = self.requester(&principal);
         // Require admin rights over the token's whole scope. Otherwise a project admin could
         // impersonate any user elsewhere.
-        self.check_requester_is_admin(&asker, project.as_ref())?;
-        let known = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
-        check_may_issue_token_for(&asker, known, project.as_ref())?;
+        self.check_requester_is_admin(&requester, project.as_ref())?;
+        let owner = self.users.get(&user).ok_or_else(|| CommandError::not_found("user", &user))?;
+        check_may_issue_token_for(&requester, owner, project.as_ref())?;
+
         let token = self.new_token(id, TokenKind::User, user, hash, ttl)?;
         let is_issued = self.purges_invalid_tokens();
-        self.put_token(ctx, Token { role, project, is_issued, ..token }, asker.name);
+        self.put_token(ctx, Token { role, project, is_issued, ..token }, requester.name);
         Ok(CommandReply::Done)
     }
 
@@ -154,11 +166,12 @@ impl State {
     /// The server normally identifies callers by the ID of the token that they presented, so that
     /// only this token's permissions count, even if its user has more. `RemoveUser` and older log
     /// entries contain user names instead, which are resolved to the user's roles.
-    pub(super) fn asker(&self, principal: &str) -> Requester {
+    pub(super) fn requester(&self, principal: &str) -> Requester {
         if let Some(token) = self.tokens.get(principal) {
             let grants = self.grants_of(token);
             return Requester { name: token.name.clone(), grants, by_token: true };
         }
+
         let user = self.users.get(principal).filter(|user| !user.disabled);
         let grants = user.map(|user| user.grants.clone()).unwrap_or_default();
         Requester { name: principal.to_owned(), grants, by_token: false }
@@ -169,40 +182,47 @@ impl State {
     /// authorized.
     pub(super) fn check_requester_is_admin(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         project: Option<&ProjectName>,
     ) -> Result<(), CommandError> {
-        if asker.grants.role_in(project) == Some(Role::Admin) {
+        if requester.grants.role_in(project) == Some(Role::Admin) {
             return Ok(());
         }
-        let place =
-            project.map_or_else(|| "of all projects".to_owned(), |p| format!("of project {p}"));
-        let with = if asker.by_token { " with this token" } else { " any more" };
-        Err(CommandError::Denied { what: format!("{} is not an admin {place}{with}", asker.name) })
+
+        let scope = project.map_or_else(
+            || "of all projects".to_owned(),
+            |project| format!("of project {project}"),
+        );
+        let qualifier = if requester.by_token { " with this token" } else { " any more" };
+        Err(CommandError::Denied {
+            what: format!("{} is not an admin {scope}{qualifier}", requester.name),
+        })
     }
 
     /// Checks that a change to `user` leaves at least one valid token with admin rights over all
-    /// projects. `stays` returns whether a token survives the change.
+    /// projects. `survives` returns whether a token survives the change.
     pub(super) fn check_admin_token_remains(
         &self,
-        asker: &Requester,
+        requester: &Requester,
         user: &str,
-        stays: impl Fn(&Token) -> bool,
+        survives: impl Fn(&Token) -> bool,
     ) -> Result<(), CommandError> {
         // A requester identified by name still has a token, and keeps it unless the change is about
         // that requester.
-        if !asker.by_token && asker.name != user {
+        if !requester.by_token && requester.name != user {
             return Ok(());
         }
-        let opens_all = |token: &&Token| {
+
+        let is_cluster_admin = |token: &&Token| {
             token.expires_at.is_none_or(|at| at > self.clock.wall)
                 && self.grants_of(token).role_in(None) == Some(Role::Admin)
         };
-        let (left, lost): (Vec<&Token>, Vec<&Token>) =
-            self.tokens.values().filter(opens_all).partition(|token| stays(token));
-        if lost.is_empty() || !left.is_empty() {
+        let (remaining, lost): (Vec<&Token>, Vec<&Token>) =
+            self.tokens.values().filter(is_cluster_admin).partition(|token| survives(token));
+        if lost.is_empty() || !remaining.is_empty() {
             return Ok(());
         }
+
         Err(CommandError::precondition(
             "this would remove the last token with admin rights over all projects; first create one for a \
              remaining admin with `runyard token create user NAME`",
@@ -211,7 +231,7 @@ impl State {
 
     fn check_not_last_admin(&self, name: &str) -> Result<(), CommandError> {
         let is_admin = self.users.get(name).is_some_and(User::is_admin);
-        if is_admin && !self.users.values().any(|other| other.name != name && other.is_admin()) {
+        if is_admin && !self.users.values().any(|user| user.name != name && user.is_admin()) {
             return Err(CommandError::precondition(format!(
                 "{name} is the last admin of all projects; first add another with `runyard user set NAME \
                  --role admin --all-projects`"
@@ -233,20 +253,22 @@ pub(super) struct Requester {
 /// project admin may issue tokens only for themselves and for users with no roles outside that
 /// project.
 fn check_may_issue_token_for(
-    asker: &Requester,
+    requester: &Requester,
     user: &User,
     project: Option<&ProjectName>,
 ) -> Result<(), CommandError> {
-    let is_own = |grants: &Grants| {
-        grants.everywhere.is_none() && grants.projects.keys().all(|held| Some(held) == project)
+    let is_limited_to_project = |grants: &Grants| {
+        grants.everywhere.is_none()
+            && grants.projects.keys().all(|granted| Some(granted) == project)
     };
-    if !asker.by_token
-        || asker.grants.role_in(None) == Some(Role::Admin)
-        || asker.name == user.name
-        || is_own(&user.grants)
+    if !requester.by_token
+        || requester.grants.role_in(None) == Some(Role::Admin)
+        || requester.name == user.name
+        || is_limited_to_project(&user.grants)
     {
         return Ok(());
     }
+
     Err(CommandError::Denied {
         what: format!(
             "{} has roles outside this project, so only an admin of all projects can create the token",
@@ -257,19 +279,19 @@ fn check_may_issue_token_for(
 
 /// Checks the user invariants: there is an admin of all projects, and every unrevoked user token
 /// belongs to an existing user.
-pub(crate) fn check_users(state: &State, mut found: impl FnMut(String)) {
+pub(crate) fn check_users(state: &State, mut violation: impl FnMut(String)) {
     if !state.users.is_empty() && !state.users.values().any(User::is_admin) {
-        found("no user is an admin of all projects".to_owned());
+        violation("no user is an admin of all projects".to_owned());
     }
     for (name, user) in state.users.iter() {
         if user.name != *name {
-            found(format!("user {} is stored under the name {name}", user.name));
+            violation(format!("user {} is stored under the name {name}", user.name));
         }
     }
     for token in state.tokens.values() {
         if token.kind == TokenKind::User && !token.revoked && !state.users.contains_key(&token.name)
         {
-            found(format!(
+            violation(format!(
                 "token {} is not revoked, but its user {} does not exist",
                 token.id, token.name
             ));

@@ -22,12 +22,13 @@ impl State {
                 self.version
             )));
         }
+
         // A peer without an address has no state yet. It is rejected later if its binary is too
         // old.
-        let behind = self.peers.iter().find(|(_, peer)| {
+        let outdated_peer = self.peers.iter().find(|(_, peer)| {
             !peer.removed && !peer.address.is_empty() && peer.max_state_version() < version
         });
-        if let Some((id, peer)) = behind {
+        if let Some((id, peer)) = outdated_peer {
             return Err(CommandError::precondition(format!(
                 "coordinator {id:016x} at {} runs runyard {}, which supports state version {} but not \
                  {version}; upgrade it first, or remove it from the cluster with `runyard cluster remove \
@@ -37,9 +38,12 @@ impl State {
                 peer.max_state_version()
             )));
         }
-        let (kept_out, had_policy) = (self.keeps_rolled_back_out(), self.has_release_policy());
+
+        let had_rollback_records = self.keeps_rolled_back_out();
+        let had_policy = self.has_release_policy();
         let from = std::mem::replace(&mut self.version, version);
-        if !kept_out && self.keeps_rolled_back_out() {
+
+        if !had_rollback_records && self.keeps_rolled_back_out() {
             self.record_earlier_rollbacks();
         }
         if !had_policy && self.has_release_policy() {
@@ -49,6 +53,7 @@ impl State {
             self.usage.since.get_or_insert(self.clock.wall);
         }
         self.start_retention();
+
         self.emit(ctx, None, EventKind::VersionRaised { from, to: version, principal });
         Ok(CommandReply::Done)
     }

@@ -46,46 +46,52 @@ pub struct PipelineArchive {
 impl Archive {
     /// Returns whether `run` is archived.
     pub fn has(&self, run: &RunName) -> bool {
-        self.pipelines.get(&run.pipeline).is_some_and(|past| past.has(run.number))
+        self.pipelines.get(&run.pipeline).is_some_and(|archived| archived.has(run.number))
     }
 
     /// Returns the number of verdicts of `gate` in the archived runs of `pipeline`.
     pub fn judged(&self, pipeline: &PipelineName, gate: &StageName) -> u32 {
-        self.pipelines.get(pipeline).and_then(|past| past.judged.get(gate)).copied().unwrap_or(0)
+        self.pipelines
+            .get(pipeline)
+            .and_then(|archived| archived.judged.get(gate))
+            .copied()
+            .unwrap_or(0)
     }
 }
 
 impl PipelineArchive {
     fn has(&self, number: u64) -> bool {
-        let behind = self.runs.partition_point(|(first, _)| *first <= number);
-        behind > 0 && self.runs[behind - 1].1 >= number
+        let next_range = self.runs.partition_point(|(first, _)| *first <= number);
+        next_range > 0 && self.runs[next_range - 1].1 >= number
     }
 
     /// Removes a run number and returns whether it was present.
     pub(crate) fn remove(&mut self, number: u64) -> bool {
-        let at = self.runs.iter().position(|(first, last)| (*first..=*last).contains(&number));
-        let Some(at) = at else { return false };
-        let (first, last) = self.runs.remove(at);
-        let rest = [(first, number.saturating_sub(1)), (number.saturating_add(1), last)];
-        let rest =
-            rest.into_iter().filter(|(from, to)| from <= to && (first..=last).contains(from));
-        self.runs.splice(at..at, rest);
+        let index = self.runs.iter().position(|(first, last)| (*first..=*last).contains(&number));
+        let Some(index) = index else { return false };
+
+        let (first, last) = self.runs.remove(index);
+        let remainders = [(first, number.saturating_sub(1)), (number.saturating_add(1), last)];
+        let remainders =
+            remainders.into_iter().filter(|(from, to)| from <= to && (first..=last).contains(from));
+        self.runs.splice(index..index, remainders);
         true
     }
 
     /// Adds a run number, which must not already be present.
     pub(crate) fn add(&mut self, number: u64) {
-        let behind = self.runs.partition_point(|(first, _)| *first <= number);
-        let follows = behind > 0 && self.runs[behind - 1].1 + 1 == number;
-        let leads = self.runs.get(behind).is_some_and(|(first, _)| *first == number + 1);
-        match (follows, leads) {
+        let next_range = self.runs.partition_point(|(first, _)| *first <= number);
+        let extends_previous = next_range > 0 && self.runs[next_range - 1].1 + 1 == number;
+        let extends_next = self.runs.get(next_range).is_some_and(|(first, _)| *first == number + 1);
+
+        match (extends_previous, extends_next) {
             (true, true) => {
-                let (_, last) = self.runs.remove(behind);
-                self.runs[behind - 1].1 = last;
+                let (_, last) = self.runs.remove(next_range);
+                self.runs[next_range - 1].1 = last;
             }
-            (true, false) => self.runs[behind - 1].1 = number,
-            (false, true) => self.runs[behind].0 = number,
-            (false, false) => self.runs.insert(behind, (number, number)),
+            (true, false) => self.runs[next_range - 1].1 = number,
+            (false, true) => self.runs[next_range].0 = number,
+            (false, false) => self.runs.insert(next_range, (number, number)),
         }
     }
 }

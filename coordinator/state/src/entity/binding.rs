@@ -44,17 +44,17 @@ impl Node {
     }
 
     /// Returns the devices that the agent reported, with the binding's device limit applied.
-    pub fn apply_device_limit(&self, mut named: Vec<NodeDevice>) -> Vec<NodeDevice> {
-        withhold_excess_devices(self.binding.devices, &mut named);
-        named
+    pub fn apply_device_limit(&self, mut reported: Vec<NodeDevice>) -> Vec<NodeDevice> {
+        withhold_excess_devices(self.binding.devices, &mut reported);
+        reported
     }
 }
 
-/// Marks all devices beyond the first `most` as unhealthy. They stay listed, so that an operator
+/// Marks all devices beyond the first `limit` as unhealthy. They stay listed, so that an operator
 /// can see what the agent claims.
-fn withhold_excess_devices(most: Option<u32>, devices: &mut [NodeDevice]) {
-    let Some(most) = most else { return };
-    for device in devices.iter_mut().skip(most as usize) {
-        device.unhealthy = Some(format!("the node joined with a token for {most} devices"));
+fn withhold_excess_devices(limit: Option<u32>, devices: &mut [NodeDevice]) {
+    let Some(limit) = limit else { return };
+    for device in devices.iter_mut().skip(limit as usize) {
+        device.unhealthy = Some(format!("the node joined with a token for {limit} devices"));
     }
 }

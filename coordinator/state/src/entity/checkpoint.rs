@@ -31,17 +31,20 @@ impl CheckpointProgress {
     /// Returns whether the limit on partial checkpoints is reached and none of them is older than
     /// `saved_at`.
     pub fn is_crowded(&self, saved_at: TimestampMs) -> bool {
-        let waiting = || self.saved.iter().filter(|one| !one.whole);
-        let oldest = waiting().map(|one| one.saved_at).min();
-        waiting().count() >= PARTIAL_MAX && oldest.is_some_and(|oldest| saved_at <= oldest)
+        let partial = || self.saved.iter().filter(|checkpoint| !checkpoint.whole);
+        let oldest = partial().map(|checkpoint| checkpoint.saved_at).min();
+        partial().count() >= PARTIAL_MAX && oldest.is_some_and(|oldest| saved_at <= oldest)
     }
 
     /// Drops the oldest partial checkpoint if there are too many.
     pub(crate) fn make_room(&mut self) {
-        let waiting = || self.saved.iter().enumerate().filter(|(_, one)| !one.whole);
-        let oldest = waiting().min_by_key(|(_, one)| one.saved_at).map(|(at, _)| at);
-        if let Some(at) = oldest.filter(|_| waiting().count() > PARTIAL_MAX) {
-            self.saved.remove(at);
+        let partial = || self.saved.iter().enumerate().filter(|(_, checkpoint)| !checkpoint.whole);
+        let oldest =
+            partial().min_by_key(|(_, checkpoint)| checkpoint.saved_at).map(|(index, _)| index);
+        if let Some(index) = oldest
+            && partial().count() > PARTIAL_MAX
+        {
+            self.saved.remove(index);
         }
     }
 }

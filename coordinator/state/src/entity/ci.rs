@@ -61,6 +61,7 @@ impl State {
         if run.policy.pull_request().is_some_and(|pull| pull.approval == Approval::Pending) {
             return Some(RunHold::Approval);
         }
+
         run.policy.groups.iter().find_map(|group| {
             let first = self.ci.groups.get(&(run.project.clone(), group.name.clone()))?.first()?;
             (*first != run.name).then_some(RunHold::Behind { group: &group.name, run: first })
@@ -73,8 +74,11 @@ impl State {
         project: &ProjectName,
         secret: &SecretName,
     ) -> Option<SecretReservation<'_>> {
-        let mut own = self.ci.repositories.values().filter(|one| one.project == *project);
-        match own.find(|one| one.settings.credentials().any(|name| name == secret)) {
+        let mut repositories =
+            self.ci.repositories.values().filter(|repository| repository.project == *project);
+        match repositories
+            .find(|repository| repository.settings.credentials().any(|name| name == secret))
+        {
             Some(repository) => Some(SecretReservation::Repository(&repository.name)),
             None => {
                 let key = (project.clone(), secret.clone());
@@ -94,8 +98,9 @@ impl State {
     /// Returns whether `run` is for the head of a pull request whose changes to its gates no
     /// operator has approved.
     pub fn awaits_gate_approval(&self, run: &Run) -> bool {
-        let changes = run.policy.pull_request().is_some_and(|pull| !pull.changed_gates.is_empty());
+        let changes_gates =
+            run.policy.pull_request().is_some_and(|pull| !pull.changed_gates.is_empty());
         let outcome = self.current_check(run).map(|check| &check.outcome);
-        changes && matches!(outcome, Some(CheckOutcome::Run { gate_approver: None, .. }))
+        changes_gates && matches!(outcome, Some(CheckOutcome::Run { gate_approver: None, .. }))
     }
 }

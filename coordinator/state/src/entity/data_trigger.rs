@@ -110,15 +110,17 @@ impl TriggerDeclaration {
         });
         let alarms = pipeline.stages.iter().filter_map(|stage| {
             let StageKind::Deploy(deploy) = &stage.kind else { return None };
-            let runs = deploy.options.watch.on_alarm == OnAlarm::Run;
-            runs.then(|| WatchedData::Alarm(deploy.name.clone()))
+            let starts_run = deploy.options.watch.on_alarm == OnAlarm::Run;
+            starts_run.then(|| WatchedData::Alarm(deploy.name.clone()))
         });
         let watched: BTreeSet<WatchedData> = datasets.chain(models).chain(alarms).collect();
+
         let publishes = pipeline.stages.iter().any(|stage| {
             matches!(&stage.kind, StageKind::Deploy(_))
                 || matches!(&stage.kind, StageKind::Gate(gate) if gate.promote.is_some())
                 || stage.outputs.values().any(|output| output.register.is_some())
         });
+
         (!watched.is_empty()).then(|| Self { pipeline: pipeline.name.clone(), watched, publishes })
     }
 }
@@ -193,8 +195,10 @@ impl State {
         &'a self,
         project: &'a ProjectName,
     ) -> impl Iterator<Item = (&'a TriggerOwner, &'a DataTrigger)> {
-        let all = self.data_triggers.triggers.iter();
-        all.filter(move |(key, _)| key.0 == *project).map(|(key, trigger)| (&key.1, &**trigger))
+        let triggers = self.data_triggers.triggers.iter();
+        triggers
+            .filter(move |(key, _)| key.0 == *project)
+            .map(|(key, trigger)| (&key.1, &**trigger))
     }
 
     /// Returns the data triggers of a repository, by pipeline file.
@@ -216,9 +220,10 @@ impl State {
         project: &'a ProjectName,
         pipeline: &PipelineName,
     ) -> Option<&'a Name> {
-        let mut own =
-            self.data_triggers_of(project).filter(|(_, it)| it.declaration.pipeline == *pipeline);
-        own.find_map(|(owner, _)| match owner {
+        let mut triggers = self
+            .data_triggers_of(project)
+            .filter(|(_, trigger)| trigger.declaration.pipeline == *pipeline);
+        triggers.find_map(|(owner, _)| match owner {
             TriggerOwner::Repository { repository, .. } => Some(repository),
             TriggerOwner::Submitted(_) => None,
         })

@@ -74,7 +74,8 @@ impl DatasetVersion {
     /// Returns a version of stored data that has no number yet.
     pub(crate) fn new(
         root: Digest,
-        (bytes, files): (u64, u64),
+        bytes: u64,
+        files: u64,
         created_at: TimestampMs,
         principal: String,
     ) -> Self {
@@ -132,22 +133,24 @@ impl State {
                  {name} PATH`"
             ))
         };
-        let unusable = |what: String| {
+        let unusable = |problem: String| {
             CommandError::precondition(format!(
-                "{what}; `runyard datasets get {name}` lists its versions and aliases"
+                "{problem}; `runyard datasets get {name}` lists its versions and aliases"
             ))
         };
+
         let dataset = self.dataset(project, name).ok_or_else(missing)?;
         let number = match &reference.at {
             DatasetAt::Latest => return dataset.latest().ok_or_else(missing),
             DatasetAt::Version(number) => *number,
             DatasetAt::Alias(alias) => {
-                let found = dataset.aliases.get(alias);
-                found
+                let target = dataset.aliases.get(alias);
+                target
                     .ok_or_else(|| unusable(format!("dataset `{name}` has no alias `{alias}`")))?
                     .version
             }
         };
+
         let version = dataset.version(number);
         let version =
             version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;

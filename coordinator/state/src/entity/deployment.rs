@@ -67,40 +67,51 @@ impl Deployment {
             follow_request: None,
         }
     }
+
     /// Returns the revision with this number.
     pub fn revision(&self, number: u32) -> Option<&Revision> {
-        self.revisions.get(self.place(number)?)
+        self.revisions.get(self.index_of(number)?)
     }
+
     /// Returns the number of the newest revision, or 0 if there is none.
     pub fn newest(&self) -> u32 {
         self.revisions.last().map_or(0, |newest| newest.number)
     }
+
     /// Returns all revisions except those of a removed deployment of the same name.
     pub fn current(&self) -> &[Revision] {
-        let removed = self.revisions.partition_point(|revision| revision.number <= self.removed);
-        &self.revisions[removed..]
+        let first_current =
+            self.revisions.partition_point(|revision| revision.number <= self.removed);
+        &self.revisions[first_current..]
     }
+
     /// Returns whether the deployment has been removed and remains only to reserve its revision
     /// numbers.
     pub fn is_removed(&self) -> bool {
         self.current().is_empty()
     }
+
     /// Returns the serving revision, or else the one that was stopped to free capacity and will
     /// serve again if the rollout fails.
     pub(crate) fn standing(&self) -> Option<&Revision> {
         self.revision(self.serving.or(self.made_room)?)
     }
+
     /// Returns whether the deployment serves the model `root` and is not rolling back from it.
     pub(crate) fn serves(&self, root: Digest) -> bool {
-        self.leaving.is_none() && self.standing().is_some_and(|it| it.spec.model_root == root)
+        self.leaving.is_none()
+            && self.standing().is_some_and(|revision| revision.spec.model_root == root)
     }
+
     pub(crate) fn revision_mut(&mut self, number: u32) -> Option<&mut Revision> {
-        let place = self.place(number)?;
-        self.revisions.get_mut(place)
+        let index = self.index_of(number)?;
+        self.revisions.get_mut(index)
     }
-    fn place(&self, number: u32) -> Option<usize> {
+
+    fn index_of(&self, number: u32) -> Option<usize> {
         self.revisions.binary_search_by_key(&number, |revision| revision.number).ok()
     }
+
     /// Returns the revision that gateways fall back to without asking the leader.
     ///
     /// During a canary this is the serving revision. Otherwise it is the previous revision, as long
@@ -108,16 +119,19 @@ impl Deployment {
     /// is its own fallback.
     pub fn fallback(&self) -> Option<u32> {
         let serving = self.serving?;
-        let canary = self.rolling().is_some_and(|rolling| rolling.state == RevisionState::Canary);
-        if canary || serving <= self.latch {
+        let has_canary =
+            self.rolling().is_some_and(|rolling| rolling.state == RevisionState::Canary);
+        if has_canary || serving <= self.latch {
             return Some(serving);
         }
-        let before =
+
+        let previous =
             self.revisions.iter().rev().find(|revision| {
                 revision.number < serving && revision.state == RevisionState::Warm
             });
-        Some(before.map_or(serving, |before| before.number))
+        Some(previous.map_or(serving, |previous| previous.number))
     }
+
     /// Returns the revision that takes over if `from` is rolled back: the one serving beside it, or
     /// else the newest earlier warm one.
     pub fn successor(&self, from: u32) -> Option<u32> {
@@ -131,6 +145,7 @@ impl Deployment {
                 .map(|revision| revision.number),
         }
     }
+
     /// Returns the revision that is being rolled out, if any.
     pub fn rolling(&self) -> Option<&Revision> {
         self.revisions.iter().rev().find(|revision| revision.state.is_rolling())
@@ -274,14 +289,17 @@ impl RevisionState {
     pub fn is_rolling(self) -> bool {
         matches!(self, Self::Starting | Self::Canary)
     }
+
     /// Returns whether the revision's replicas should be running.
     pub fn wants_replicas(self) -> bool {
         matches!(self, Self::Starting | Self::Canary | Self::Serving | Self::Warm)
     }
+
     /// Returns whether the revision is serving, or served until it was replaced.
     pub fn has_served(self) -> bool {
         matches!(self, Self::Serving | Self::Warm | Self::Retired)
     }
+
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {

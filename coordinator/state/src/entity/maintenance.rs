@@ -79,13 +79,16 @@ impl Maintenance {
     /// Returns the first occurrence that has not ended at `wall`, or `None` if the window does not
     /// recur.
     pub(crate) fn next(&self, wall: TimestampMs) -> Option<Self> {
-        let every = self.every.filter(|every| *every > DurationMs::ZERO)?;
-        let over = wall.since(self.until).0 / every.0 + u64::from(wall >= self.until);
-        let later =
-            |at: TimestampMs| TimestampMs(at.0.saturating_add(every.0.saturating_mul(over)));
+        let interval = self.every.filter(|interval| *interval > DurationMs::ZERO)?;
+        let ended_occurrences =
+            wall.since(self.until).0 / interval.0 + u64::from(wall >= self.until);
+        let shift = |at: TimestampMs| {
+            TimestampMs(at.0.saturating_add(interval.0.saturating_mul(ended_occurrences)))
+        };
+
         Some(Self {
-            from: later(self.from),
-            until: later(self.until),
+            from: shift(self.from),
+            until: shift(self.until),
             closed: None,
             opened: BTreeSet::new(),
             ..self.clone()

@@ -148,7 +148,7 @@ pub struct Alias {
     pub moves: Vec<AliasMove>,
     /// The log index of the last move. It only increases, even if the alias is removed and
     /// recreated. 0 stands for a missing alias, so an alias stored before this field existed has 1.
-    #[serde(default = "uncounted")]
+    #[serde(default = "legacy_alias_revision")]
     pub revision: u64,
     /// The pipeline whose gate first promoted to the alias.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -162,8 +162,10 @@ impl Alias {
     /// Returns the alias's last final move, and the pending ones after it.
     pub fn targets(&self) -> AliasTargets {
         self.recorded_targets.clone().unwrap_or_else(|| {
-            let (at, by_hand) =
-                self.moves.last().map_or((TimestampMs(0), false), |it| (it.at, it.by_hand));
+            let (at, by_hand) = self
+                .moves
+                .last()
+                .map_or((TimestampMs(0), false), |last_move| (last_move.at, last_move.by_hand));
             let target =
                 AliasTarget { version: self.version, at, by_hand, release: None, origin: None };
             AliasTargets { settled: Some(target), pending: Vec::new() }
@@ -177,16 +179,17 @@ impl Alias {
 
     /// Moves the alias in the log entry `index`. Earlier moves are discarded unless `keeps_moves`
     /// is set.
-    pub(crate) fn make(&mut self, moved: AliasMove, index: u64, keeps_moves: bool) {
-        (self.version, self.revision) = (moved.version, index);
+    pub(crate) fn make(&mut self, alias_move: AliasMove, index: u64, keeps_moves: bool) {
+        self.version = alias_move.version;
+        self.revision = index;
         if !keeps_moves {
             self.moves.clear();
         }
-        self.moves.push(moved);
+        self.moves.push(alias_move);
     }
 }
 
-fn uncounted() -> u64 {
+fn legacy_alias_revision() -> u64 {
     1
 }
 

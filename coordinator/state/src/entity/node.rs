@@ -136,8 +136,8 @@ impl Node {
     /// Returns the effective value of a label. The join token takes precedence over operators, and
     /// operators over the agent.
     pub fn label(&self, key: &str) -> Option<&String> {
-        let given = || self.given_labels.get(key);
-        self.binding.labels.get(key).or_else(given).or_else(|| self.labels.get(key))
+        let operator_label = || self.given_labels.get(key);
+        self.binding.labels.get(key).or_else(operator_label).or_else(|| self.labels.get(key))
     }
 
     /// Returns all effective labels.
@@ -154,15 +154,16 @@ impl Node {
     /// Returns the address at which other nodes reach this one on `network`, falling back to its
     /// main address.
     pub fn address_in_network(&self, network: Option<&str>) -> &str {
-        let own = network.and_then(|network| self.reach.networks.get(network));
-        own.unwrap_or(&self.address)
+        let network_address = network.and_then(|network| self.reach.networks.get(network));
+        network_address.unwrap_or(&self.address)
     }
 
     /// Returns why the node cannot join a gang that requests `network`, or requests none if that is
     /// `None`.
     pub fn gang_unreachable_reason(&self, network: Option<&str>) -> Option<&String> {
-        let own = network.filter(|network| self.reach.networks.contains_key(*network));
-        self.apart.get(own.unwrap_or_default())
+        let addressed_network =
+            network.filter(|network| self.reach.networks.contains_key(*network));
+        self.apart.get(addressed_network.unwrap_or_default())
     }
 
     /// Returns all taints, whether set by operators, the agent or the join token.
@@ -210,8 +211,8 @@ impl AllocatedResources {
 
     /// Returns the workers that hold all or a part of the device `uuid`, with their thousandths.
     pub fn holders(&self, uuid: &str) -> impl Iterator<Item = (&WorkerKey, u32)> + use<'_> {
-        let whole = self.devices.get(uuid).map(|worker| (worker, WHOLE_GPU));
-        whole.into_iter().chain(self.sharers(uuid))
+        let sole_holder = self.devices.get(uuid).map(|worker| (worker, WHOLE_GPU));
+        sole_holder.into_iter().chain(self.sharers(uuid))
     }
 
     /// Returns a worker and its thousandths for each whole device and each share that is held.

@@ -99,6 +99,7 @@ impl Registration {
         else {
             return None;
         };
+
         Some(match self.target.clone() {
             RegisterAs::Dataset(name) => Ancestor::Dataset { name, version },
             RegisterAs::Model(name) => Ancestor::Model { name, version },
@@ -112,6 +113,7 @@ impl fmt::Display for Registration {
             RegisterAs::Dataset(name) => format!("dataset://{name}"),
             RegisterAs::Model(name) => format!("model://{name}"),
         };
+
         match &self.outcome {
             RegistrationOutcome::Added(number) => write!(f, "registered as {target}@{number}"),
             RegistrationOutcome::Unchanged(number) => write!(f, "same as {target}@{number}"),

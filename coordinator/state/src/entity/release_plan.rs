@@ -18,20 +18,22 @@ impl Run {
     /// Returns the stages that `stage` needs, directly or not, later ones first.
     pub fn upstream<'a>(&'a self, stage: &Stage) -> Vec<&'a Stage> {
         let mut needed: BTreeSet<_> = stage.needs.iter().collect();
-        let mut found = Vec::new();
+        let mut upstream = Vec::new();
+
         // Stages are in topological order, so one reverse pass finds all of them.
-        for other in self.pipeline.stages.iter().rev() {
-            if needed.contains(&other.name) {
-                needed.extend(&other.needs);
-                found.push(other);
+        for candidate in self.pipeline.stages.iter().rev() {
+            if needed.contains(&candidate.name) {
+                needed.extend(&candidate.needs);
+                upstream.push(candidate);
             }
         }
-        found
+
+        upstream
     }
 
     /// Returns whether `stage` needs `earlier`, directly or not.
     pub fn comes_after(&self, stage: &Stage, earlier: &Stage) -> bool {
-        self.upstream(stage).iter().any(|other| other.name == earlier.name)
+        self.upstream(stage).iter().any(|needed| needed.name == earlier.name)
     }
 
     /// Returns the deploy stages, except those that their own `if:` turns off.
@@ -45,10 +47,10 @@ impl Run {
 
     /// Returns the deploy stages of the release of `model`: those after `gate`, if it has one.
     pub fn release_stages(&self, model: &ModelRef, gate: Option<&Stage>) -> Vec<(&Stage, &Deploy)> {
-        let belongs = |(stage, deploy): &(&Stage, &Deploy)| {
+        let is_in_release = |(stage, deploy): &(&Stage, &Deploy)| {
             deploy.model == *model && gate.is_none_or(|gate| self.comes_after(stage, gate))
         };
-        self.deploy_stages().filter(belongs).collect()
+        self.deploy_stages().filter(is_in_release).collect()
     }
 
     /// Returns whether the stage's own `if:` keeps it from running even if all that it needs succeeds.

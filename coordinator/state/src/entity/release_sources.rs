@@ -19,7 +19,7 @@ impl Fingerprint {
     }
 }
 
-/// How much a change of a source tells.
+/// The kind of a source, which determines what can be concluded from a change of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum SourceKind {
     /// A setting, parameter, input or file. Its absence is a change too.
@@ -78,7 +78,7 @@ impl SourceSet {
 
     /// Returns whether the set is known to have another value for `source`, or none.
     fn differs_in(&self, source: &ReleaseSource) -> bool {
-        let is_complete = || self.0.iter().all(|own| own.kind != SourceKind::Unlisted);
+        let is_complete = || self.0.iter().all(|listed| listed.kind != SourceKind::Unlisted);
         !self.0.contains(source)
             && match source.kind {
                 SourceKind::Declared | SourceKind::Data => {
@@ -119,10 +119,12 @@ pub struct SuspectSources {
 }
 
 impl SuspectSources {
-    pub(crate) fn between(bad: &SourceSet, good: &SourceSet) -> Self {
-        let added = bad.0.iter().filter(|source| good.differs_in(source));
-        let removed =
-            good.0.iter().filter(|source| bad.differs_in(source) && !bad.has_name(&source.name));
+    pub(crate) fn between(rolled_back: &SourceSet, restored: &SourceSet) -> Self {
+        let added = rolled_back.0.iter().filter(|source| restored.differs_in(source));
+        let removed = restored
+            .0
+            .iter()
+            .filter(|source| rolled_back.differs_in(source) && !rolled_back.has_name(&source.name));
 
         Self {
             added: added.cloned().collect(),

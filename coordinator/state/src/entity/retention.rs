@@ -81,6 +81,7 @@ impl fmt::Display for RetentionPeriod {
 
 impl FromStr for RetentionPeriod {
     type Err = String;
+
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "never" => Ok(Self::Never),

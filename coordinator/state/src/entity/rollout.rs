@@ -69,8 +69,10 @@ impl RevisionSpec {
 impl Revision {
     /// Returns the current rollout step, if the revision is in one.
     pub fn step(&self) -> Option<RolloutStep> {
-        let step = self.spec.steps().get(self.progress.step as usize).copied();
-        step.filter(|_| self.state == RevisionState::Canary)
+        if self.state != RevisionState::Canary {
+            return None;
+        }
+        self.spec.steps().get(self.progress.step as usize).copied()
     }
 
     /// Returns the step that a rolling revision takes next, or `None` if full traffic follows.
@@ -104,15 +106,16 @@ impl Revision {
     /// Returns whether the replica's newest attempt has passed its agent's readiness check, or
     /// needs none.
     pub fn has_passed_check(&self, replica: &Task) -> bool {
-        let passed = self.progress.ready_attempts.get(&replica.key.index.unwrap_or(0));
-        self.spec.options.ready_check.is_none() || passed == Some(&replica.newest())
+        let ready_attempt = self.progress.ready_attempts.get(&replica.key.index.unwrap_or(0));
+        self.spec.options.ready_check.is_none() || ready_attempt == Some(&replica.newest())
     }
 }
 
 impl Deployment {
     /// Returns a revision's share of the traffic, in thousandths.
     pub fn weight_of(&self, revision: &Revision) -> u32 {
-        let weight = |it: &Revision| it.step().map_or(0, |step| u32::from(step.weight_permille));
+        let weight =
+            |canary: &Revision| canary.step().map_or(0, |step| u32::from(step.weight_permille));
         if revision.state == RevisionState::Serving {
             1000_u32.saturating_sub(self.rolling().map_or(0, weight))
         } else {
@@ -122,14 +125,18 @@ impl Deployment {
 
     /// Describes the rollout in progress, with the command that it waits for, if any.
     pub fn describe_rollout(&self) -> Option<String> {
-        let (revision, name) = (self.rolling()?, &self.name);
-        let place = revision.describe_step().map_or("starting".to_owned(), |it| format!("at {it}"));
+        let revision = self.rolling()?;
+        let name = &self.name;
+
+        let position =
+            revision.describe_step().map_or("starting".to_owned(), |step| format!("at {step}"));
         let wait = match (&revision.progress.paused_by, self.approval_request(revision)) {
             (Some(user), _) => format!("; paused by {user} until `runyard deploy resume {name}`"),
             (None, Some(request)) if revision.progress.awaits_approval => format!("; {request}"),
             (None, _) => String::new(),
         };
-        Some(format!("revision {} is {place}{wait}", revision.number))
+
+        Some(format!("revision {} is {position}{wait}", revision.number))
     }
 
     /// Says who must approve the revision's current step, and how. The command names the step, so
@@ -146,8 +153,10 @@ impl Deployment {
 
     /// Returns whether the revision is an earlier one that was started again.
     pub fn is_restart(&self, revision: &Revision) -> bool {
-        let mut earlier = self.current().iter().filter(|it| it.number < revision.number);
-        revision.task.is_none() && earlier.any(|it| it.spec.for_restart() == revision.spec)
+        let mut earlier =
+            self.current().iter().filter(|candidate| candidate.number < revision.number);
+        revision.task.is_none()
+            && earlier.any(|candidate| candidate.spec.for_restart() == revision.spec)
     }
 
     /// Returns the revisions whose replicas should be running.

@@ -117,6 +117,7 @@ impl RunState {
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Queued | Self::Running)
     }
+
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -194,10 +195,12 @@ impl StageProgress {
             self.took_ms.pop_front();
         }
     }
+
     /// Returns whether there are recent durations and all of them are shorter than `ms`.
     pub fn is_shorter_than(&self, ms: u64) -> bool {
-        !self.took_ms.is_empty() && self.took_ms.iter().all(|took| *took < ms)
+        !self.took_ms.is_empty() && self.took_ms.iter().all(|duration_ms| *duration_ms < ms)
     }
+
     pub(crate) fn slot(&mut self, state: TaskState, is_trial: bool) -> &mut u32 {
         match state {
             _ if is_trial && state.is_final() => &mut self.ended_trials,
@@ -211,23 +214,28 @@ impl StageProgress {
             TaskState::Skipped => &mut self.skipped,
         }
     }
+
     /// Returns the total number of tasks.
     pub fn total(&self) -> u32 {
         let ended = self.succeeded + self.failed + self.error + self.cancelled + self.skipped;
         self.open() + ended + self.ended_trials
     }
+
     /// Returns the number of unfinished tasks.
     pub fn open(&self) -> u32 {
         self.waiting + self.queued + self.active
     }
+
     /// Returns whether all tasks have finished.
     pub fn is_final(&self) -> bool {
         self.open() == 0
     }
+
     /// Returns whether all tasks succeeded, as the stages that depend on this one require.
     pub fn is_success(&self) -> bool {
         self.is_final() && self.failed + self.error + self.cancelled + self.skipped == 0
     }
+
     /// Summarizes the stage as a single task state.
     pub fn state(&self) -> TaskState {
         if self.active > 0 {

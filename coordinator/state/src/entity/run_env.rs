@@ -56,18 +56,26 @@ impl Env for RunEnv<'_> {
                 Some(Value::String(text.clone()))
             }
             Reference::Trigger(name) => {
-                let original = self.policy.reproduces.as_ref().map(|it| &it.original_policy);
+                let original = self
+                    .policy
+                    .reproduces
+                    .as_ref()
+                    .map(|reproduction| &reproduction.original_policy);
                 let policy = original.unwrap_or(self.policy);
-                let (trigger, pull) = (policy.trigger.as_ref(), policy.pull_request());
+                let trigger = policy.trigger.as_ref();
+                let pull = policy.pull_request();
                 let firing = policy.firing.as_deref();
+
                 Some(match name.as_str() {
                     "kind" => {
-                        let kind = trigger.map(|one| one.event.kind());
-                        let kind = kind.or(firing.map(|one| one.data.kind()));
+                        let kind = trigger.map(|trigger| trigger.event.kind());
+                        let kind = kind.or(firing.map(|firing| firing.data.kind()));
                         Value::String(kind.unwrap_or("manual").into())
                     }
-                    "name" => Value::String(firing.map_or("", |one| one.data.name()).into()),
-                    "version" => Value::Int(firing.map_or(0, |one| one.version).try_into().ok()?),
+                    "name" => Value::String(firing.map_or("", |firing| firing.data.name()).into()),
+                    "version" => {
+                        Value::Int(firing.map_or(0, |firing| firing.version).try_into().ok()?)
+                    }
                     "pull_request" => {
                         Value::Int(pull.map_or(0, |pull| pull.number).try_into().ok()?)
                     }

@@ -53,16 +53,20 @@ impl<'de> Deserialize<'de> for Ciphertext {
         struct CiphertextVisitor;
         impl serde::de::Visitor<'_> for CiphertextVisitor {
             type Value = Vec<u8>;
+
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("an encrypted value")
             }
+
             fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Vec<u8>, E> {
                 Ok(bytes.to_vec())
             }
+
             fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Vec<u8>, E> {
                 Ok(bytes)
             }
         }
+
         deserializer.deserialize_byte_buf(CiphertextVisitor).map(Self)
     }
 }

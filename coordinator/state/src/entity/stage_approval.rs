@@ -42,7 +42,8 @@ impl Run {
 
     /// Returns the release policy's objections to `stage` that a user has overruled.
     pub(crate) fn approved_objections(&self, stage: &Stage) -> &[Objection] {
-        let request = self.approvals.get(&stage.name).filter(|it| it.approver().is_some());
+        let request =
+            self.approvals.get(&stage.name).filter(|request| request.approver().is_some());
         request.map_or(&[], |request| &request.objections)
     }
 
@@ -60,10 +61,13 @@ impl Run {
     /// Returns the role that has yet to approve `stage` before `task` may start. Trials and the
     /// evaluations that a gate adds exist only after their stage has started, and need none.
     pub fn missing_approval(&self, stage: &Stage, task: &Task) -> Option<ApproverRole> {
-        let role = self
-            .approver_role(stage)
-            .filter(|_| task.variant.is_none() && task.trial().is_none())?;
-        let decision = self.approvals.get(&stage.name).and_then(|it| it.decision.as_ref());
+        let role = self.approver_role(stage)?;
+        if task.variant.is_some() || task.trial().is_some() {
+            return None;
+        }
+
+        let decision =
+            self.approvals.get(&stage.name).and_then(|request| request.decision.as_ref());
         decision.is_none_or(|decision| !decision.approved).then_some(role)
     }
 }

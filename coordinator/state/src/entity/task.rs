@@ -108,8 +108,8 @@ pub struct ArchivedAttempts {
 impl Task {
     /// Returns the number of the newest attempt, or 0 if there has been none.
     pub fn newest(&self) -> u32 {
-        let gone = self.earlier.as_ref().map_or(0, |earlier| earlier.attempts);
-        self.attempts.last().map_or(gone, |attempt| attempt.number)
+        let last_archived = self.earlier.as_ref().map_or(0, |archived| archived.attempts);
+        self.attempts.last().map_or(last_archived, |attempt| attempt.number)
     }
 
     /// Returns the attempt with this number, unless it was archived.
@@ -139,8 +139,8 @@ impl Task {
     }
 
     pub(crate) fn attempt_mut(&mut self, number: u32) -> Option<&mut Attempt> {
-        let at = self.position(number)?;
-        self.attempts.get_mut(at)
+        let index = self.position(number)?;
+        self.attempts.get_mut(index)
     }
 
     /// Returns the index of an attempt in `attempts`. Numbers are increasing, but may have gaps
@@ -177,8 +177,8 @@ pub struct TaskResult {
 }
 
 impl DefaultRef for TaskResult {
-    fn plain() -> &'static Self {
-        static NOTHING: TaskResult = TaskResult {
+    fn default_ref() -> &'static Self {
+        static EMPTY: TaskResult = TaskResult {
             outputs: BTreeMap::new(),
             metrics: BTreeMap::new(),
             values: BTreeMap::new(),
@@ -188,7 +188,7 @@ impl DefaultRef for TaskResult {
             rungs: None,
             rank_error: None,
         };
-        &NOTHING
+        &EMPTY
     }
 }
 
@@ -209,6 +209,7 @@ pub struct ResolvedInput {
     /// `file:data/rows.csv`.
     pub from: String,
     pub source: ResolvedSource,
+    /// The path in the workspace at which the input appears, if the stage names one.
     pub at: Option<String>,
     /// The directory that the stage's variable points to, if the outputs of a matrix share one.
     #[serde(default)]
@@ -220,13 +221,13 @@ pub struct ResolvedInput {
 }
 
 impl ResolvedInput {
-    /// Creates the input for a task's container image. `named` is the reference as written in the
+    /// Creates the input for a task's container image. `reference` is the reference as written in the
     /// pipeline file.
-    pub fn image(image: ImageRef, named: &ImageRef) -> Self {
+    pub fn image(image: ImageRef, reference: &ImageRef) -> Self {
         Self {
             // This name cannot collide with an input in a pipeline file.
             name: "container image".to_owned(),
-            from: named.to_string(),
+            from: reference.to_string(),
             source: ResolvedSource::Image(image),
             at: None,
             folder: None,
@@ -295,6 +296,7 @@ impl TaskState {
     pub fn is_final(self) -> bool {
         !matches!(self, Self::Waiting | Self::Queued | Self::Active)
     }
+
     /// Returns the task state that corresponds to an attempt's outcome.
     pub fn of(outcome: &Outcome) -> Self {
         match outcome {
@@ -304,6 +306,7 @@ impl TaskState {
             Outcome::Ended { cause: Cause::Cancelled, .. } => Self::Cancelled,
         }
     }
+
     /// Returns the name shown to users.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -379,8 +382,9 @@ pub struct Attempt {
 impl Attempt {
     /// Returns the diagnosis if the attempt hangs now.
     pub fn ongoing_hang(&self) -> Option<&HangDiagnosis> {
-        let hang = self.hang.as_ref().filter(|_| self.outcome.is_none())?;
-        (hang.status != HangStatus::Resumed).then_some(&hang.diagnosis)
+        let hang = self.hang.as_ref()?;
+        let is_ongoing = self.outcome.is_none() && hang.status != HangStatus::Resumed;
+        is_ongoing.then_some(&hang.diagnosis)
     }
 
     /// Returns the diagnosis if the attempt was asked to stop because it hung.
@@ -404,10 +408,10 @@ impl Attempt {
     /// Returns how long the attempt has held its allocation at elapsed time `now`. `clock` is the
     /// state's clock as of the last entry.
     pub fn had_room(&self, clock: StateClock, now: DurationMs) -> DurationMs {
-        let since = now.0.saturating_sub(clock.elapsed.0);
+        let since_last_entry = now.0.saturating_sub(clock.elapsed.0);
         match self.placed {
-            Some(at) => DurationMs(now.0.saturating_sub(at.0)),
-            None => DurationMs(clock.wall.since(self.placed_at).0.saturating_add(since)),
+            Some(placed) => DurationMs(now.0.saturating_sub(placed.0)),
+            None => DurationMs(clock.wall.since(self.placed_at).0.saturating_add(since_last_entry)),
         }
     }
 
@@ -417,6 +421,7 @@ impl Attempt {
         let end = self.ended_at.unwrap_or(now);
         let thousandths: u64 = self.workers.iter().map(Worker::gpu_thousandths).sum();
         let ran_ms = end.since(self.started_at.unwrap_or(end)).0;
+
         ResourceUsage {
             device_ms: u64::try_from(u128::from(ran_ms) * u128::from(thousandths) / 1_000)
                 .unwrap_or(u64::MAX),
@@ -424,12 +429,12 @@ impl Attempt {
             energy_joules: self
                 .used
                 .iter()
-                .filter_map(|one| one.energy_joules)
+                .filter_map(|device| device.energy_joules)
                 .fold(0, u64::saturating_add),
             cost: self
                 .hour_costs
                 .iter()
-                .map(|(currency, hour)| (currency.clone(), prorated_hourly_cost(*hour, ran_ms)))
+                .map(|(currency, hourly)| (currency.clone(), prorated_hourly_cost(*hourly, ran_ms)))
                 .filter(|(_, micros)| *micros > 0)
                 .collect(),
         }

@@ -40,9 +40,10 @@ pub struct RunPolicy {
 }
 
 impl RunPolicy {
-    /// Records what the release policy must know of the stages of `whole` that `part` leaves out.
-    pub fn note_omitted_stages(&mut self, part: &Pipeline, whole: &Pipeline) {
-        for stage in whole.stages.iter().filter(|it| part.stage(it.name.as_str()).is_none()) {
+    /// Records what the release policy must know of the stages of `full` that `partial` leaves out.
+    pub fn note_omitted_stages(&mut self, partial: &Pipeline, full: &Pipeline) {
+        for stage in full.stages.iter().filter(|stage| partial.stage(stage.name.as_str()).is_none())
+        {
             self.is_partial = true;
             self.omitted_promotions.extend(promoted_alias(stage));
         }
@@ -63,7 +64,7 @@ impl RunPolicy {
 
     /// Returns the trigger if the run is for a release ref.
     pub fn release(&self) -> Option<&RunTrigger> {
-        self.trigger.as_deref().filter(|_| self.no_promote.is_none())
+        if self.no_promote.is_none() { self.trigger.as_deref() } else { None }
     }
 }
 

@@ -129,12 +129,12 @@ impl Upgrade {
     /// Returns the binary for a node's platform, matching only the operating system and
     /// architecture.
     pub fn program(&self, platform: &str) -> Option<&AgentBinary> {
-        let is_its = |name: &String| {
+        let matches_platform = |name: &String| {
             platform
                 .strip_prefix(name.as_str())
                 .is_some_and(|rest| matches!(rest.as_bytes(), [] | [b'-', ..]))
         };
-        self.programs.iter().find(|(name, _)| is_its(name)).map(|(_, program)| program)
+        self.programs.iter().find(|(name, _)| matches_platform(name)).map(|(_, binary)| binary)
     }
 
     /// Returns the nodes that are currently upgrading or settling.

@@ -57,8 +57,8 @@ impl Grants {
 
     /// Returns the effective role in `project`, or the cluster-wide role if it is `None`.
     pub fn role_in(&self, project: Option<&ProjectName>) -> Option<Role> {
-        let own = project.and_then(|project| self.projects.get(project)).copied();
-        own.max(self.everywhere)
+        let project_role = project.and_then(|project| self.projects.get(project)).copied();
+        project_role.max(self.everywhere)
     }
 
     /// Returns the highest role held in any scope.
@@ -69,15 +69,20 @@ impl Grants {
     /// Returns these grants capped at `role` and restricted to `project`, where those are given.
     #[must_use]
     pub fn restricted_to(&self, role: Option<Role>, project: Option<&ProjectName>) -> Self {
-        let cap = |held: Role| role.map_or(held, |most| held.min(most));
+        let cap = |granted: Role| role.map_or(granted, |limit| granted.min(limit));
         match project {
             Some(project) => {
-                let held = self.role_in(Some(project)).map(|held| (project.clone(), cap(held)));
-                Self { everywhere: None, projects: held.into_iter().collect() }
+                let granted =
+                    self.role_in(Some(project)).map(|granted| (project.clone(), cap(granted)));
+                Self { everywhere: None, projects: granted.into_iter().collect() }
             }
             None => Self {
                 everywhere: self.everywhere.map(cap),
-                projects: self.projects.iter().map(|(p, held)| (p.clone(), cap(*held))).collect(),
+                projects: self
+                    .projects
+                    .iter()
+                    .map(|(name, granted)| (name.clone(), cap(*granted)))
+                    .collect(),
             },
         }
     }

@@ -63,12 +63,12 @@ macro_rules! event_kinds {
 }
 
 /// Formats a reason as the suffix of a message, or as nothing if it is empty.
-fn because(reason: &str) -> String {
+fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
 /// Describes where a new version came from.
-fn origin(principal: &str, task: Option<&TaskKey>) -> String {
+fn describe_origin(principal: &str, task: Option<&TaskKey>) -> String {
     task.map_or_else(|| format!("added by {principal}"), |task| format!("registered from {task}"))
 }
 
@@ -90,13 +90,13 @@ event_kinds! {
         name: "run.finished",
         subject: run.to_string(),
         run: Some(run),
-        message: format!("{state}{}", because(reason)),
+        message: format!("{state}{}", reason_suffix(reason)),
     }
     RunCancelled { run: RunName, principal: String, reason: String } => {
         name: "run.cancelled",
         subject: run.to_string(),
         run: Some(run),
-        message: format!("cancelled by {principal}{}", because(reason)),
+        message: format!("cancelled by {principal}{}", reason_suffix(reason)),
     }
     RunRetried { run: RunName, principal: String, tasks: u32 } => {
         name: "run.retried",
@@ -114,13 +114,13 @@ event_kinds! {
         name: "task.queued",
         subject: task.to_string(),
         run: task.run(),
-        message: format!("queued{}", because(reason)),
+        message: format!("queued{}", reason_suffix(reason)),
     }
     TaskRestored { task: TaskKey, reason: String } => {
         name: "task.restored",
         subject: task.to_string(),
         run: task.run(),
-        message: format!("restored from the cache{}", because(reason)),
+        message: format!("restored from the cache{}", reason_suffix(reason)),
     }
     TaskStarted { task: TaskKey } => {
         name: "task.started",
@@ -132,13 +132,13 @@ event_kinds! {
         name: "task.skipped",
         subject: task.to_string(),
         run: task.run(),
-        message: format!("skipped{}", because(reason)),
+        message: format!("skipped{}", reason_suffix(reason)),
     }
     TaskFinished { task: TaskKey, state: String, reason: String } => {
         name: "task.finished",
         subject: task.to_string(),
         run: task.run(),
-        message: format!("{state}{}", because(reason)),
+        message: format!("{state}{}", reason_suffix(reason)),
     }
     AttemptPlaced {
         attempt: String,
@@ -174,14 +174,14 @@ event_kinds! {
         name: "attempt.finished",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("{outcome}{}", because(reason)),
+        message: format!("{outcome}{}", reason_suffix(reason)),
     }
     /// An attempt on a lost node may now be replaced. It stays live until then.
     AttemptLost { attempt: String, task: TaskKey, reason: String } => {
         name: "attempt.lost",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("lost, and may be replaced{}", because(reason)),
+        message: format!("lost, and may be replaced{}", reason_suffix(reason)),
     }
     /// A lost attempt's node returned before the attempt was replaced.
     AttemptKept { attempt: String, task: TaskKey } => {
@@ -194,7 +194,7 @@ event_kinds! {
         name: "attempt.stopping",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("stop requested{}", because(reason)),
+        message: format!("stop requested{}", reason_suffix(reason)),
     }
     /// An attempt is being preempted by a waiting task.
     AttemptPreempted {
@@ -215,7 +215,7 @@ event_kinds! {
         name: "worker.wedged",
         subject: worker.clone(),
         run: task.run(),
-        message: format!("cannot be killed, and still holds its devices{}", because(reason)),
+        message: format!("cannot be killed, and still holds its devices{}", reason_suffix(reason)),
     }
     /// A worker has left devices idle for longer than its stage allows. An empty reason means that
     /// it uses them again.
@@ -232,7 +232,7 @@ event_kinds! {
         name: "attempt.hung",
         subject: attempt.clone(),
         run: task.run(),
-        message: format!("hangs{}", because(reason)),
+        message: format!("hangs{}", reason_suffix(reason)),
     }
     AttemptProgressing { attempt: String, task: TaskKey } => {
         name: "attempt.progressing",
@@ -244,7 +244,7 @@ event_kinds! {
         name: "gate.decided",
         subject: task.to_string(),
         run: task.run(),
-        message: format!("{verdict}, {decision}{}", because(summary)),
+        message: format!("{verdict}, {decision}{}", reason_suffix(summary)),
     }
     GateApproved { task: TaskKey, principal: String, approve: bool, reason: String } => {
         name: "gate.approved",
@@ -253,7 +253,7 @@ event_kinds! {
         message: format!(
             "{} by {principal}{}",
             if *approve { "approved" } else { "refused" },
-            because(reason)
+            reason_suffix(reason)
         ),
     }
     VersionRegistered { model: ModelName, version: u64, task: TaskKey } => {
@@ -291,7 +291,7 @@ event_kinds! {
     RevisionMoved { deployment: DeploymentName, revision: u32, state: String, reason: String } => {
         name: "revision.moved",
         subject: format!("{deployment} revision {revision}"),
-        message: format!("{state}{}", because(reason)),
+        message: format!("{state}{}", reason_suffix(reason)),
     }
     RolledBack {
         deployment: DeploymentName,
@@ -307,7 +307,7 @@ event_kinds! {
             let to = to.map_or_else(|| "nothing".to_owned(), |to| format!("revision {to}"));
             format!(
                 "rolled back from revision {from} to {to} by {by}; {affected} requests were affected{}",
-                because(reason)
+                reason_suffix(reason)
             )
         },
     }
@@ -329,7 +329,7 @@ event_kinds! {
     NodeEligibility { node: NodeName, eligibility: String, reason: String, principal: String } => {
         name: "node.eligibility",
         subject: node.to_string(),
-        message: format!("{eligibility} by {principal}{}", because(reason)),
+        message: format!("{eligibility} by {principal}{}", reason_suffix(reason)),
     }
     /// A node's operator taints changed. Lists all of them.
     NodeTainted { node: NodeName, taints: Vec<String>, principal: String } => {
@@ -353,7 +353,9 @@ event_kinds! {
         number: u64,
         /// The node selector, as a name or `key=value`.
         whom: String,
+        /// How long after the event the window starts.
         ahead: DurationMs,
+        /// The length of the window.
         lasts: DurationMs,
         principal: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -362,8 +364,8 @@ event_kinds! {
         name: "maintenance.planned",
         subject: format!("maintenance {number}"),
         message: {
-            let again = every.map_or_else(String::new, |every| format!(", repeating every {every}"));
-            format!("planned by {principal} for {whom}: starts in {ahead}, lasts {lasts}{again}")
+            let recurrence = every.map_or_else(String::new, |every| format!(", repeating every {every}"));
+            format!("planned by {principal} for {whom}: starts in {ahead}, lasts {lasts}{recurrence}")
         },
     }
     MaintenanceCancelled { number: u64, principal: String } => {
@@ -426,8 +428,9 @@ event_kinds! {
     OrphanStopping { node: NodeName, worker: String, principal: String, reason: String } => {
         name: "node.orphan_stopping",
         subject: node.to_string(),
-        message: format!("orphan {worker} is being stopped by {principal}{}", because(reason)),
+        message: format!("orphan {worker} is being stopped by {principal}{}", reason_suffix(reason)),
     }
+    /// `gave_up` is the number of workers that were abandoned.
     NodeRemoved { node: NodeName, principal: String, gave_up: u32 } => {
         name: "node.removed",
         subject: node.to_string(),
@@ -474,6 +477,7 @@ event_kinds! {
         id: String,
         /// `used`, `revoked` or `expired`.
         why: String,
+        /// The member that joined with the token, if that is known.
         first: Option<JoinedMember>,
         /// The node name that the client requested, or `None` for a coordinator.
         asked: Option<NodeName>,
@@ -483,14 +487,14 @@ event_kinds! {
         name: "token.alarm",
         subject: id.clone(),
         message: {
-            let asked = match asked {
+            let purpose = match asked {
                 Some(node) => format!("to join as node {node}"),
                 None => "to join as a coordinator".to_owned(),
             };
-            let first = first.as_ref().map(|one| format!("; it was first used by {one}"));
-            let first = first.unwrap_or_default();
-            let more = if *times > 1 { format!(" ({times} times)") } else { String::new() };
-            format!("{why} token presented by {address}{more} {asked}{first}")
+            let first_use = first.as_ref().map(|member| format!("; it was first used by {member}"));
+            let first_use = first_use.unwrap_or_default();
+            let repeats = if *times > 1 { format!(" ({times} times)") } else { String::new() };
+            format!("{why} token presented by {address}{repeats} {purpose}{first_use}")
         },
     }
     /// A user was created or changed. `change` is empty for a new user with no roles.
@@ -538,8 +542,8 @@ event_kinds! {
             let bound = |bound: &Option<u32>| {
                 bound.map_or_else(|| "unlimited".to_owned(), |bound| bound.to_string())
             };
-            let gpus = gpus.map(|most| format!(", {most} GPUs"));
-            let stored = stored.map(|most| format!(", and {most} in the blob store"));
+            let gpus = gpus.map(|limit| format!(", {limit} GPUs"));
+            let stored = stored.map(|limit| format!(", and {limit} in the blob store"));
             let weight = weight.map(|weight| format!(", with weight {weight}"));
             format!(
                 "set to {} runs and {} tasks{}{}{}, by {principal}",
@@ -551,7 +555,7 @@ event_kinds! {
             )
         },
     }
-    /// A project has reached or exceeded its storage quota.
+    /// A project has reached or exceeded its storage quota, which is `most`.
     QuotaFilled { stored: ByteSize, most: ByteSize } => {
         name: "quota.filled",
         subject: "quota".to_owned(),
@@ -625,7 +629,7 @@ event_kinds! {
         subject: "agents".to_owned(),
         message: format!(
             "the upgrade of {nodes} nodes to {version} by {principal} is {state}{}",
-            because(reason)
+            reason_suffix(reason)
         ),
     }
     /// A node reached its outcome in an agent upgrade.
@@ -640,8 +644,8 @@ event_kinds! {
         subject: node.to_string(),
         message: match outcome.as_str() {
             "done" => format!("agent upgraded to version {version}"),
-            "left" => format!("agent upgrade skipped{}", because(reason)),
-            _ => format!("agent upgrade to version {version} failed{}", because(reason)),
+            "left" => format!("agent upgrade skipped{}", reason_suffix(reason)),
+            _ => format!("agent upgrade to version {version} failed{}", reason_suffix(reason)),
         },
     }
     RepositoryChanged { name: String, change: String, principal: String } => {
@@ -675,13 +679,13 @@ event_kinds! {
         name: "stage.approved",
         subject: format!("{run}/{stage}"),
         run: Some(run),
-        message: format!("approved by {principal}{}", because(reason)),
+        message: format!("approved by {principal}{}", reason_suffix(reason)),
     }
     StageRejected { run: RunName, stage: StageName, principal: String, reason: String } => {
         name: "stage.rejected",
         subject: format!("{run}/{stage}"),
         run: Some(run),
-        message: format!("rejected by {principal}{}", because(reason)),
+        message: format!("rejected by {principal}{}", reason_suffix(reason)),
     }
     GateChangesApproved { run: RunName, principal: String } => {
         name: "run.gate_changes_approved",
@@ -714,7 +718,7 @@ event_kinds! {
         name: "dataset.version_added",
         subject: format!("dataset://{dataset}@{version}"),
         run: task.as_ref().and_then(TaskKey::run),
-        message: origin(principal, task.as_ref()),
+        message: describe_origin(principal, task.as_ref()),
     }
     DatasetAliasMoved {
         dataset: DatasetName,
@@ -734,7 +738,7 @@ event_kinds! {
     /// `version` is `None` if all versions were removed.
     DatasetRemoved { dataset: DatasetName, version: Option<u64>, principal: String } => {
         name: "dataset.removed",
-        subject: format!("dataset://{dataset}{}", version.map(|it| format!("@{it}")).unwrap_or_default()),
+        subject: format!("dataset://{dataset}{}", version.map(|number| format!("@{number}")).unwrap_or_default()),
         message: format!("removed by {principal}"),
     }
     /// A user or an output with `register:` made a model version. A gate emits `VersionRegistered`.
@@ -742,7 +746,7 @@ event_kinds! {
         name: "version.added",
         subject: format!("{model}@{version}"),
         run: task.as_ref().and_then(TaskKey::run),
-        message: origin(principal, task.as_ref()),
+        message: describe_origin(principal, task.as_ref()),
     }
     ModelVersionUpdated { model: ModelName, version: u64, principal: String } => {
         name: "version.updated",
@@ -809,7 +813,7 @@ event_kinds! {
     } => {
         name: "rollout.controlled",
         subject: format!("{deployment} revision {revision}"),
-        message: format!("{action} by {principal}{}", because(reason)),
+        message: format!("{action} by {principal}{}", reason_suffix(reason)),
     }
     RevisionScaled { deployment: DeploymentName, revision: u32, from: u32, to: u32, concurrency: u32 } => {
         name: "revision.scaled",
@@ -848,6 +852,6 @@ event_kinds! {
     ReleaseApproved { deployment: DeploymentName, version: u64, principal: String, reason: String } => {
         name: "release.approved",
         subject: deployment.to_string(),
-        message: format!("model version {version} approved by {principal}{}", because(reason)),
+        message: format!("model version {version} approved by {principal}{}", reason_suffix(reason)),
     }
 }

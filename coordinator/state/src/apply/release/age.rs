@@ -11,29 +11,32 @@ use crate::entity::{Ancestor, Deployment, Run, RunOrigin};
 use crate::state::State;
 
 impl State {
-    /// Says why `other` is newer than `origin`, or returns `None` if it is not.
+    /// Says why `rival` is newer than `origin`, or returns `None` if it is not.
     pub(super) fn describe_newer(
         &self,
         project: &ProjectName,
         origin: &RunOrigin,
-        other: &RunOrigin,
+        rival: &RunOrigin,
     ) -> Option<String> {
-        let run = &other.run;
-        if origin.descends_from(other) || planted(Bug::OlderReleaseWins) {
+        let run = &rival.run;
+        if origin.descends_from(rival) || planted(Bug::OlderReleaseWins) {
             return None;
         }
-        if other.descends_from(origin) {
-            return Some(format!("{run}, which has the newer commit {:.8}", other.commit));
+        if rival.descends_from(origin) {
+            return Some(format!("{run}, which has the newer commit {:.8}", rival.commit));
         }
 
-        let dataset_that_is = |wanted: Ordering| {
-            other.datasets.iter().find(|(name, version): &(&DatasetName, &u64)| {
+        let find_dataset_ordered = |ordering: Ordering| {
+            rival.datasets.iter().find(|(name, version): &(&DatasetName, &u64)| {
                 let dataset = Ancestor::Dataset { name: (*name).clone(), version: **version };
-                origin.datasets.get(*name).is_some_and(|own| (*version).cmp(own) == wanted)
+                origin
+                    .datasets
+                    .get(*name)
+                    .is_some_and(|origin_version| (*version).cmp(origin_version) == ordering)
                     && !self.is_removed(project, &dataset)
             })
         };
-        match (dataset_that_is(Ordering::Greater), dataset_that_is(Ordering::Less)) {
+        match (find_dataset_ordered(Ordering::Greater), find_dataset_ordered(Ordering::Less)) {
             (Some((name, version)), None) => {
                 Some(format!("{run}, which has the newer data {name}@{version}"))
             }
@@ -42,7 +45,7 @@ impl State {
                 // Runs from before state version 5 have no submission number.
                 let has_higher_number =
                     run.pipeline == origin.run.pipeline && run.number > origin.run.number;
-                let is_later = other.submission > origin.submission
+                let is_later = rival.submission > origin.submission
                     || origin.submission == 0 && has_higher_number;
                 is_later.then(|| format!("{run}, which was submitted later"))
             }
@@ -55,15 +58,16 @@ impl State {
         &'a self,
         deployment: &'a Deployment,
     ) -> impl Iterator<Item = &'a RunOrigin> {
-        let standing = deployment.standing().filter(|standing| {
-            let release = self.release_of(&deployment.project, standing);
-            let has_stopped = standing.is_staging()
+        let serving = deployment.standing().filter(|serving| {
+            let release = self.release_of(&deployment.project, serving);
+            let has_stopped = serving.is_staging()
                 && release.is_some_and(|release| {
                     release.has_stopped_short() || !release.rollbacks.is_empty()
                 });
-            deployment.leaving != Some(standing.number) && !has_stopped
+            deployment.leaving != Some(serving.number) && !has_stopped
         });
-        let revisions = standing.into_iter().chain(deployment.rolling());
+
+        let revisions = serving.into_iter().chain(deployment.rolling());
         revisions.filter_map(|revision| revision.release.as_ref()?.origin.as_deref())
     }
 

@@ -2,8 +2,7 @@
 
 use runyard_types::{DurationMs, OnAlarm};
 
-use super::rollout::RevisionOf;
-use crate::entity::{Alarm, RevisionState, WatchedData};
+use crate::entity::{Alarm, Deployment, Revision, RevisionState, WatchedData};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
@@ -12,23 +11,33 @@ impl State {
     pub(super) fn raise_alarm(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
         epoch: u32,
         reason: String,
         affected: u64,
     ) -> Result<(), CommandError> {
-        let (project, name, number) = (&deployment.project, &deployment.name, revision.number);
+        let Deployment { project, name, .. } = deployment;
+        let number = revision.number;
         let progress = &revision.progress;
         let is_new = progress.alarm.is_none() && progress.watch_epoch == epoch;
         if !is_new || revision.state != RevisionState::Serving {
             return Err(CommandError::precondition("the alarm is already recorded, or outdated"));
         }
-        let (now, at) = (self.clock.elapsed, self.clock.wall);
-        let (response, action) = self.alarm_response(of);
+
+        let now = self.clock.elapsed;
+        let (response, action) = self.alarm_response(deployment, revision);
         // An alarm that could not start a run gets another chance as soon as it can.
-        let until = self.alarm_run_blocked_until(of).unwrap_or_else(|| cool_down_end(of, now));
-        self.revision_progress_mut(of)?.alarm =
-            Some(Alarm { reason: reason.clone(), action: action.clone(), at, until });
+        let until = self
+            .alarm_run_blocked_until(deployment, revision)
+            .unwrap_or_else(|| cool_down_end(revision, now));
+        self.revision_progress_mut(deployment, revision)?.alarm = Some(Alarm {
+            reason: reason.clone(),
+            action: action.clone(),
+            at: self.clock.wall,
+            until,
+        });
+
         let kind = EventKind::RevisionAlarm {
             deployment: name.clone(),
             revision: number,
@@ -36,6 +45,7 @@ impl State {
             action,
         };
         self.emit(ctx, Some(project), kind);
+
         match response {
             OnAlarm::Notify => {}
             OnAlarm::Rollback => {
@@ -52,24 +62,29 @@ impl State {
 
     pub(super) fn expire_alarm(
         &mut self,
-        of @ (_, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
         epoch: u32,
     ) -> Result<(), CommandError> {
         if revision.progress.alarm.is_none() || revision.progress.watch_epoch != epoch {
             return Err(CommandError::precondition("the alarm has already expired"));
         }
-        let progress = self.revision_progress_mut(of)?;
-        (progress.alarm, progress.watch_epoch) = (None, epoch.wrapping_add(1));
+
+        let progress = self.revision_progress_mut(deployment, revision)?;
+        progress.alarm = None;
+        progress.watch_epoch = epoch.wrapping_add(1);
         Ok(())
     }
 
-    /// Returns what can be done of what `on-alarm` asks for, and its description.
-    fn alarm_response(&self, of @ (deployment, revision): RevisionOf<'_>) -> (OnAlarm, String) {
-        let keeps_serving = |why: &str| (OnAlarm::Notify, format!("it keeps serving{why}"));
+    /// Returns the action to take and its description. It is `Notify` if the configured `on-alarm`
+    /// action is not possible.
+    fn alarm_response(&self, deployment: &Deployment, revision: &Revision) -> (OnAlarm, String) {
+        let keeps_serving = |suffix: &str| (OnAlarm::Notify, format!("it keeps serving{suffix}"));
         let number = revision.number;
         if deployment.leaving == Some(number) {
             return keeps_serving(" until its rollback is complete");
         }
+
         match revision.spec.options.watch.on_alarm {
             OnAlarm::Notify => keeps_serving(""),
             // Drift in the requests affects every revision, and would unwind the whole history.
@@ -77,9 +92,9 @@ impl State {
                 keeps_serving(", because it is already the last good revision")
             }
             OnAlarm::Rollback => {
-                let cold = self.earlier(deployment, number, None).map(|earlier| earlier.number);
-                match deployment.successor(number).or(cold) {
-                    target @ Some(_) if target == cold && deployment.rolling().is_some() => {
+                let retired = self.earlier(deployment, number, None).map(|earlier| earlier.number);
+                match deployment.successor(number).or(retired) {
+                    target @ Some(_) if target == retired && deployment.rolling().is_some() => {
                         let action =
                             "it serves until the rollout in progress is promoted or rolled back";
                         (OnAlarm::Rollback, action.to_owned())
@@ -88,16 +103,17 @@ impl State {
                     None => keeps_serving(", because there is no revision to roll back to"),
                 }
             }
-            OnAlarm::Run if self.alarm_run_blocked_until(of).is_some() => {
+            OnAlarm::Run if self.alarm_run_blocked_until(deployment, revision).is_some() => {
                 keeps_serving(", and no run starts during the cool-down of the previous one")
             }
             OnAlarm::Run => {
                 let alarm = WatchedData::Alarm(deployment.name.clone());
                 let mut triggers = self.data_triggers_of(&deployment.project);
-                match triggers.find(|(_, it)| it.declaration.watched.contains(&alarm)) {
-                    Some((_, it)) => {
-                        (OnAlarm::Run, format!("starting pipeline {}", it.declaration.pipeline))
-                    }
+                match triggers.find(|(_, trigger)| trigger.declaration.watched.contains(&alarm)) {
+                    Some((_, trigger)) => (
+                        OnAlarm::Run,
+                        format!("starting pipeline {}", trigger.declaration.pipeline),
+                    ),
                     None => keeps_serving(
                         ", and no run starts, because `runyard triggers ls` has no pipeline for it; \
                          run the whole pipeline once",
@@ -111,14 +127,15 @@ impl State {
     /// this revision's alarm from starting one.
     fn alarm_run_blocked_until(
         &self,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
     ) -> Option<DurationMs> {
-        let end = cool_down_end(of, deployment.last_alarm_run?);
-        let runs = revision.spec.options.watch.on_alarm == OnAlarm::Run;
-        (runs && end > self.clock.elapsed).then_some(end)
+        let end = cool_down_end(revision, deployment.last_alarm_run?);
+        let starts_run = revision.spec.options.watch.on_alarm == OnAlarm::Run;
+        (starts_run && end > self.clock.elapsed).then_some(end)
     }
 }
 
-fn cool_down_end((_, revision): RevisionOf<'_>, start: DurationMs) -> DurationMs {
+fn cool_down_end(revision: &Revision, start: DurationMs) -> DurationMs {
     DurationMs(start.0.saturating_add(revision.spec.options.watch.cool_down.0))
 }

@@ -29,8 +29,12 @@ impl State {
         let reason = override_reason.as_deref().map(str::trim).filter(|reason| !reason.is_empty());
         let run = task.as_ref().map(|task| self.run_of(task).cloned()).transpose()?;
 
-        let change =
-            AliasChange { project, model, alias, root: version.as_ref().map(|it| it.root) };
+        let change = AliasChange {
+            project,
+            model,
+            alias,
+            root: version.as_ref().map(|version| version.root),
+        };
         let cause = match (&run, reason) {
             (Some(run), _) => AliasCause::Stage(run),
             (None, Some(_)) => AliasCause::Override,
@@ -46,7 +50,7 @@ impl State {
             Ruling::Ask(objections) => {
                 return Err(CommandError::Denied { what: Objection::describe_all(&objections) });
             }
-            Ruling::Refuse(what) => return Err(CommandError::Denied { what }),
+            Ruling::Refuse(message) => return Err(CommandError::Denied { what: message }),
         }
         if version.is_none() && self.alias(project, model, alias).is_none() {
             return Err(CommandError::not_found("alias", change.reference()));
@@ -54,7 +58,7 @@ impl State {
 
         let rolled_back =
             change.root.filter(|root| self.describe_rollback(project, *root, &[]).is_some());
-        let by = match (task, reason) {
+        let moved_by = match (task, reason) {
             (Some(task), _) => format!("stage {task}"),
             (None, Some(reason)) if rolled_back.is_some() => {
                 format!("{principal}, overriding its rollback: {reason}")
@@ -73,7 +77,7 @@ impl State {
         self.write_alias(
             ctx,
             (project, model, alias),
-            AliasWrite { targets, by, is_explicit: true, causes },
+            AliasWrite { targets, by: moved_by, is_explicit: true, causes },
         );
 
         let warning = run.and_then(|run| self.describe_unfollowed_move(&run, change));
@@ -103,11 +107,11 @@ impl State {
         let current = model.aliases.get(alias);
         let revision = current.map_or(0, |current| current.revision);
         if command.expected_revision.is_some_and(|expected| expected != revision) {
-            let now = current.map_or("unset".to_owned(), |current| {
+            let current_target = current.map_or("unset".to_owned(), |current| {
                 format!("version {} (revision {revision})", current.version)
             });
             return Err(CommandError::precondition(format!(
-                "{name}@{alias} was changed concurrently and is now {now}; check it and try again"
+                "{name}@{alias} was changed concurrently and is now {current_target}; check it and try again"
             )));
         }
         Ok(version)
@@ -124,9 +128,9 @@ impl State {
         let will_deploy =
             run.is_some_and(|run| !run.release_stages(&change.reference(), None).is_empty());
         let release = (self.has_release_policy() && !will_deploy).then(|| {
-            let known = self.known_sources(change.project, change.model, version.root);
-            let model =
-                known.map_or_else(|| SourceSet::without_run(version), |it| it.model.clone());
+            let known_sources = self.known_sources(change.project, change.model, version.root);
+            let model = known_sources
+                .map_or_else(|| SourceSet::without_run(version), |sources| sources.model.clone());
             let sources = ReleaseSources { model, ..Default::default() };
             let release = Release {
                 run: run.map(|run| run.name.clone()),

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use runyard_pipeline::{Deploy, ModelAt};
-use runyard_types::{AliasName, DeploymentName, ModelName, PipelineName, ProjectName};
+use runyard_types::{AliasName, ModelName, PipelineName, ProjectName};
 
+use super::DeploymentKey;
 use crate::entity::{
     Alias, AliasMove, AliasTarget, AliasTargets, Release, ReleaseOutcome, Revision, Run,
     WatchedData,
@@ -49,21 +50,23 @@ impl State {
         let (project, model, name) = key;
         let AliasWrite { targets, by, is_explicit, causes } = write;
         let before = self.targets_of(key);
-        let [from, to] = [&before, &targets].map(|it| it.current().map(|target| target.version));
-        let [settled_from, settled_to] =
-            [&before, &targets].map(|it| it.settled.as_ref().map(|target| target.version));
+        let [from, to] =
+            [&before, &targets].map(|targets| targets.current().map(|target| target.version));
+        let [settled_from, settled_to] = [&before, &targets]
+            .map(|targets| targets.settled.as_ref().map(|target| target.version));
         let is_move = is_explicit || from != to;
 
-        let (at, keeps_moves, keeps_targets) =
-            (self.clock.wall, self.keeps_moves(), self.has_release_policy());
+        let at = self.clock.wall;
+        let keeps_moves = self.keeps_moves();
+        let keeps_targets = self.has_release_policy();
         let Some(entity) = self.models.get_mut(&(project.clone(), model.clone())) else { return };
         let aliases = &mut Arc::make_mut(entity).aliases;
         if let Some(target) = targets.current() {
             let alias = aliases.entry(name.clone()).or_default();
             if is_move {
                 let by_hand = is_explicit && target.by_hand;
-                let moved = AliasMove { version: target.version, at, by: by.clone(), by_hand };
-                alias.make(moved, ctx.index, keeps_moves);
+                let alias_move = AliasMove { version: target.version, at, by: by.clone(), by_hand };
+                alias.make(alias_move, ctx.index, keeps_moves);
             }
             alias.recorded_targets = keeps_targets.then_some(targets);
         } else {
@@ -71,15 +74,22 @@ impl State {
         }
 
         if is_move {
-            let (model, alias, by) = (model.clone(), name.to_string(), by.clone());
-            self.emit(ctx, Some(project), EventKind::AliasMoved { model, alias, from, to, by });
+            let event = EventKind::AliasMoved {
+                model: model.clone(),
+                alias: name.to_string(),
+                from,
+                to,
+                by: by.clone(),
+            };
+            self.emit(ctx, Some(project), event);
         }
+
         // An upgrade that makes a move pending again has nothing new for the triggers.
         if let Some(version) = settled_to.filter(|version| Some(*version) != settled_from)
             && !by.is_empty()
         {
-            let moved = WatchedData::Model(model.clone(), name.clone());
-            self.fire_alias_triggers(ctx, project, (moved, version), causes);
+            let watched = WatchedData::Model(model.clone(), name.clone());
+            self.fire_alias_triggers(ctx, project, watched, version, causes);
         }
     }
 
@@ -150,19 +160,22 @@ impl State {
     ) -> bool {
         let Some(key) = release.alias_key() else { return false };
         let mut targets = self.targets_of(key);
-        let position = targets.pending.iter().position(|it| it.release == Some(release.number));
-        let Some(target) = position.and_then(|own| targets.pending.drain(..=own).next_back())
+        let position =
+            targets.pending.iter().position(|target| target.release == Some(release.number));
+        let Some(target) = position.and_then(|index| targets.pending.drain(..=index).next_back())
         else {
             return false;
         };
 
         targets.settled = Some(match targets.settled.take() {
-            Some(same) if same.version == target.version => {
-                AliasTarget { origin: target.origin, ..same }
+            Some(settled) if settled.version == target.version => {
+                AliasTarget { origin: target.origin, ..settled }
             }
             _ => AliasTarget { at: self.clock.wall, ..target },
         });
-        let (by, causes) = (run.name.to_string(), Some(run.causes()));
+
+        let by = run.name.to_string();
+        let causes = Some(run.causes());
         self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: false, causes });
         true
     }
@@ -205,8 +218,9 @@ impl State {
     pub(super) fn move_alias_back(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, deployment): (&ProjectName, &DeploymentName),
-        (bad, good): (&Revision, &Revision),
+        (project, deployment): DeploymentKey<'_>,
+        bad: &Revision,
+        good: &Revision,
         by: &str,
     ) {
         let Some(alias) = &bad.spec.alias else { return };
@@ -275,7 +289,7 @@ impl State {
     /// If `deployment` only stages models, returns what production serves under the alias of `bad`.
     fn production_revision(
         &self,
-        (project, deployment): (&ProjectName, &DeploymentName),
+        (project, deployment): DeploymentKey<'_>,
         bad: &Revision,
         good: &Revision,
     ) -> Option<&Revision> {
@@ -285,10 +299,10 @@ impl State {
             return None;
         }
 
-        let others = self.deployments.values().filter(|other| {
-            other.project == *project && other.name != *deployment && other.leaving.is_none()
+        let siblings = self.deployments.values().filter(|sibling| {
+            sibling.project == *project && sibling.name != *deployment && sibling.leaving.is_none()
         });
-        (others.filter_map(|other| other.standing()))
+        (siblings.filter_map(|sibling| sibling.standing()))
             .filter(|serving| {
                 !serving.is_staging() && serving.spec.reference() == bad.spec.reference()
             })

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use runyard_pipeline::StageKind;
 use runyard_planted::{Bug, planted};
-use runyard_types::{DeploymentName, ProjectName, Protocol, TaskKey};
+use runyard_types::{DeploymentName, Protocol, TaskKey};
 
+use super::DeploymentKey;
 use crate::command::{Deploy, RemoveDeployment};
 use crate::entity::{
     Deployment, Fingerprint, Revision, RevisionRelease, RevisionSpec, RevisionState, Task,
@@ -30,13 +31,14 @@ impl State {
         if let Some(task) = &task {
             let entity =
                 self.tasks.get(task).ok_or_else(|| CommandError::not_found("task", task))?;
-            let deploys = matches!(self.kind_of(task), Some(StageKind::Deploy(_)));
-            if !deploys || entity.state != TaskState::Active || entity.revision.is_some() {
+            let is_deploy = matches!(self.kind_of(task), Some(StageKind::Deploy(_)));
+            if !is_deploy || entity.state != TaskState::Active || entity.revision.is_some() {
                 return Err(CommandError::precondition(format!(
                     "{task} is not a deploy stage waiting for a revision"
                 )));
             }
         }
+
         let version =
             self.model(&project, &spec.model).and_then(|model| model.version(spec.model_version));
         if version.is_none_or(|version| version.root != spec.model_root) {
@@ -50,31 +52,34 @@ impl State {
 
         let run = task.as_ref().and_then(|task| self.run_of(task).ok()).map(|run| &**run);
         let deployment = self.deployment(&project, &name);
-        if let Some(rolling) = deployment.and_then(|it| self.blocking_rollout(it, run)) {
+        if let Some(rolling) =
+            deployment.and_then(|deployment| self.blocking_rollout(deployment, run))
+        {
             return Err(CommandError::precondition(format!(
                 "{name} is already rolling out revision {}; only one rollout can run at a time",
                 rolling.number
             )));
         }
 
-        let names = (&project, &name);
+        let deployment_key = (&project, &name);
         if self.has_release_policy() {
-            self.check_routable(names, &spec).map_err(CommandError::precondition)?;
+            self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
             return match &task {
                 Some(task) => self.release_by_stage(ctx, task, spec, sources),
-                None => self.follow_alias(ctx, names, spec),
+                None => self.follow_alias(ctx, deployment_key, spec),
             };
         }
 
-        self.check_not_rolled_back(names, &spec, &changed_servers)
+        self.check_not_rolled_back(deployment_key, &spec, &changed_servers)
             .map_err(CommandError::precondition)?;
-        self.check_routable(names, &spec).map_err(CommandError::precondition)?;
+        self.check_routable(deployment_key, &spec).map_err(CommandError::precondition)?;
+
         if let (Some(task), Some(number)) =
-            (&task, self.identical_serving_revision(names, &spec, None))
+            (&task, self.identical_serving_revision(deployment_key, &spec, None))
         {
             return self.finish_unchanged(ctx, task, &name, number);
         }
-        Ok(CommandReply::Revision(self.new_revision(ctx, names, spec, task, None)?))
+        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, task, None)?))
     }
 
     /// Ends a deploy stage whose deployment already serves what it asks for.
@@ -103,21 +108,24 @@ impl State {
     /// Returns the cause and the remedy.
     pub fn check_routable(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         spec: &RevisionSpec,
     ) -> Result<(), String> {
         let is_worker = |spec: &RevisionSpec| spec.protocol == Protocol::None;
-        let standing = self.deployment(project, name).and_then(|it| it.standing());
-        if standing.is_some_and(|it| is_worker(&it.spec) != is_worker(spec)) {
+        let serving = self.deployment(project, name).and_then(|deployment| deployment.standing());
+        if serving.is_some_and(|serving| is_worker(&serving.spec) != is_worker(spec)) {
             return Err(format!(
                 "{name} cannot change to or from `protocol: none` while it runs; use another name, \
                  or run `runyard deploy rm {name}` first"
             ));
         }
-        let others =
-            self.deployments.values().filter(|it| (&it.project, &it.name) != (project, name));
-        let mut taken = others.flat_map(|other| other.hosts());
-        taken.find(|host| spec.options.traffic.hosts.contains(host)).map_or(Ok(()), |host| {
+
+        let other_deployments = self
+            .deployments
+            .values()
+            .filter(|deployment| (&deployment.project, &deployment.name) != (project, name));
+        let mut taken_hosts = other_deployments.flat_map(|deployment| deployment.hosts());
+        taken_hosts.find(|host| spec.options.traffic.hosts.contains(host)).map_or(Ok(()), |host| {
             Err(format!("another deployment has the host name {host}; remove it there, or change `gateway.hosts`"))
         })
     }
@@ -127,17 +135,17 @@ impl State {
     pub(super) fn new_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         spec: RevisionSpec,
         task: Option<TaskKey>,
         release: Option<RevisionRelease>,
     ) -> Result<u32, CommandError> {
-        let key = (names.0.clone(), names.1.clone());
-        let (project, name) = key.clone();
+        let key = (project.clone(), name.clone());
         let mut deployment = self.deployments.get(&key).map_or_else(
             || Deployment::empty(project.clone(), name.clone()),
             |deployment| Deployment::clone(deployment),
         );
+
         let number = self.next_revision(&deployment);
         deployment.revisions.push(Revision {
             number,
@@ -154,9 +162,10 @@ impl State {
             release,
         });
         self.deployments.insert_mut(key, Arc::new(deployment));
+
         self.emit(
             ctx,
-            Some(&project),
+            Some(project),
             EventKind::RevisionCreated {
                 deployment: name.clone(),
                 revision: number,
@@ -164,10 +173,11 @@ impl State {
                 version: spec.model_version,
             },
         );
+
         if let Some(task) = &task {
             self.task_mut(task)?.revision = Some(number);
         }
-        self.start_replicas(ctx, (&project, &name, number), &spec, spec.replicas);
+        self.start_replicas(ctx, (project, name, number), &spec, spec.replicas);
         Ok(number)
     }
 
@@ -179,31 +189,32 @@ impl State {
     /// would not serve for long.
     pub(super) fn identical_serving_revision(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         spec: &RevisionSpec,
         code: Option<Fingerprint>,
     ) -> Option<u32> {
         let deployment = self.deployment(project, name)?;
         let serving = deployment.revision(deployment.serving?)?;
 
-        let mut wanted = spec.clone();
+        let mut requested = spec.clone();
         if let Some(release) = &serving.release {
             // A cached run may register the same files as another version.
-            wanted.model_version = serving.spec.model_version;
+            requested.model_version = serving.spec.model_version;
             if code.is_some() && code == release.code && !planted(Bug::UnchangedReleaseDeploys) {
-                wanted.code_root = serving.spec.code_root;
+                requested.code_root = serving.spec.code_root;
             }
             if deployment.is_restart(serving)
-                && deployment.current().iter().any(|it| it.spec == wanted)
+                && deployment.current().iter().any(|revision| revision.spec == requested)
             {
-                wanted = wanted.for_restart();
+                requested = requested.for_restart();
             }
         }
 
-        let stays = deployment.leaving.is_none() && serving.spec == wanted;
+        let is_unchanged = deployment.leaving.is_none() && serving.spec == requested;
         let mut replicas = self.replicas(project, name, serving.number);
         let is_idle = serving.wanted_replicas() == 0;
-        (stays && (is_idle || replicas.any(|task| is_up(task)))).then_some(serving.number)
+        (is_unchanged && (is_idle || replicas.any(|task| is_running(task))))
+            .then_some(serving.number)
     }
 
     pub(crate) fn remove_deployment(
@@ -217,15 +228,28 @@ impl State {
             .filter(|deployment| !deployment.is_removed())
             .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
+
         let reason = "the deployment was removed";
-        for revision in deployment.revisions.iter().filter(|r| r.state.wants_replicas()) {
-            let (number, to) = (revision.number, RevisionState::Retired);
-            self.abort_revision(ctx, project, name, number, to, reason)?;
+        for revision in
+            deployment.revisions.iter().filter(|revision| revision.state.wants_replicas())
+        {
+            self.abort_revision(
+                ctx,
+                project,
+                name,
+                revision.number,
+                RevisionState::Retired,
+                reason,
+            )?;
         }
+
         let entity = self.deployment_mut(project, name)?;
         entity.removed = entity.newest();
         entity.set_serving(None);
-        (entity.leaving, entity.approval, entity.follow_request) = (None, None, None);
+        entity.leaving = None;
+        entity.approval = None;
+        entity.follow_request = None;
+
         self.emit(
             ctx,
             Some(project),
@@ -236,7 +260,9 @@ impl State {
 }
 
 /// Returns whether a replica is running, according to its node's last report.
-fn is_up(replica: &Task) -> bool {
+fn is_running(replica: &Task) -> bool {
     let live = replica.attempts.last().filter(|attempt| attempt.outcome.is_none());
-    live.is_some_and(|attempt| attempt.workers.iter().all(|w| w.phase == WorkerPhase::Running))
+    live.is_some_and(|attempt| {
+        attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Running)
+    })
 }

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use runyard_types::{DeploymentName, ProjectName};
-
+use super::DeploymentKey;
 use super::policy::{Ruling, ServeCause, approver_role};
 use crate::command::{ControlRollout, RolloutAction};
 use crate::entity::{
@@ -25,29 +24,32 @@ impl State {
     /// version, triggers another try.
     pub fn move_to_follow(&self, deployment: &Deployment) -> Option<AliasTarget> {
         let serving = deployment.revision(deployment.serving?)?;
-        let (project, model) = (&deployment.project, &serving.spec.model);
+        let project = &deployment.project;
+        let model = &serving.spec.model;
         let alias = self.alias(project, model, serving.spec.alias.as_ref()?)?;
-        let moved = alias.targets().settled.filter(|moved| moved.by_hand && !alias.is_pending())?;
+        let target =
+            alias.targets().settled.filter(|target| target.by_hand && !alias.is_pending())?;
 
         let was_tried = deployment.current().iter().any(|revision| {
-            (&revision.spec.model, revision.spec.model_version) == (model, moved.version)
+            (&revision.spec.model, revision.spec.model_version) == (model, target.version)
                 && (revision.state.is_rolling()
                     || matches!(revision.state, RevisionState::Failed | RevisionState::RolledBack)
-                        && revision.created_at >= moved.at)
+                        && revision.created_at >= target.at)
         });
         let mut current = deployment.rolling().into_iter().chain([serving]);
         let is_overtaken = self.has_release_policy()
-            && current.any(|revision| revision.task.is_some() && revision.created_at > moved.at);
-        let is_served = moved.version == serving.spec.model_version
+            && current.any(|revision| revision.task.is_some() && revision.created_at > target.at);
+        let is_served = target.version == serving.spec.model_version
             || self.has_release_policy()
-                && self.root_of(project, model, moved.version) == Some(serving.spec.model_root);
-        (!was_tried && !is_overtaken && !is_served).then_some(moved)
+                && self.root_of(project, model, target.version) == Some(serving.spec.model_root);
+
+        (!was_tried && !is_overtaken && !is_served).then_some(target)
     }
 
     fn follow_request<'a>(&self, deployment: &'a Deployment) -> Option<&'a FollowRequest> {
-        let (request, moved) =
-            (deployment.follow_request.as_ref()?, self.move_to_follow(deployment)?);
-        ((request.version, request.moved_at) == (moved.version, moved.at)).then_some(request)
+        let request = deployment.follow_request.as_ref()?;
+        let target = self.move_to_follow(deployment)?;
+        ((request.version, request.moved_at) == (target.version, target.at)).then_some(request)
     }
 
     /// Returns the deployment's request to follow its alias, if that waits for an approver.
@@ -87,7 +89,7 @@ impl State {
     pub(super) fn follow_alias(
         &mut self,
         ctx: &mut ApplyContext,
-        names @ (project, name): (&ProjectName, &DeploymentName),
+        deployment_key @ (project, name): DeploymentKey<'_>,
         spec: RevisionSpec,
     ) -> Result<CommandReply, CommandError> {
         let stale = || CommandError::precondition(format!("{name} has no such move to follow"));
@@ -96,24 +98,29 @@ impl State {
             (serving.spec.code_root, &serving.spec.command, &serving.spec.env)
                 == (spec.code_root, &spec.command, &spec.env)
         });
-        let moved = self.move_to_follow(&deployment).filter(|it| it.version == spec.model_version);
-        let (serving, moved) = serving.zip(moved).ok_or_else(stale)?;
+        let target =
+            self.move_to_follow(&deployment).filter(|target| target.version == spec.model_version);
+        let (serving, target) = serving.zip(target).ok_or_else(stale)?;
 
-        let objections = match self.may_serve(names, &spec, ServeCause::FollowedAlias) {
+        let objections = match self.may_serve(deployment_key, &spec, ServeCause::FollowedAlias) {
             Ruling::Allow => Vec::new(),
             Ruling::Ask(objections) => objections,
             Ruling::Skip(reason) | Ruling::Refuse(reason) => {
                 return Err(CommandError::precondition(reason));
             }
         };
-        if self.supersede_rollout(ctx, names, &format!("the move of {}", spec.reference()))? {
+        if self.supersede_rollout(
+            ctx,
+            deployment_key,
+            &format!("the move of {}", spec.reference()),
+        )? {
             return Ok(CommandReply::Done);
         }
 
         // The release has the moved model, and the server of the serving revision.
         let server = (self.release_of(project, serving))
             .and_then(|release| release.sources.as_ref()?.servers.get(name).cloned());
-        let key = moved.release.map(|number| (project.clone(), spec.model.clone(), number));
+        let key = target.release.map(|number| (project.clone(), spec.model.clone(), number));
         if let Some(release) = key.and_then(|key| self.release_mut(&key)) {
             release.deployments.insert(name.clone());
             if let Some((sources, server)) = release.sources.as_mut().zip(server) {
@@ -122,26 +129,26 @@ impl State {
         }
 
         if !objections.is_empty() {
-            return self.request_follow_approval(ctx, &deployment, &moved, &objections);
+            return self.request_follow_approval(ctx, &deployment, &target, &objections);
         }
         self.deployment_mut(project, name)?.follow_request = None;
-        let release = (serving.release.clone().zip(moved.release))
+        let release = (serving.release.clone().zip(target.release))
             .map(|(serving, number)| RevisionRelease { number, ..serving });
-        Ok(CommandReply::Revision(self.new_revision(ctx, names, spec, None, release)?))
+        Ok(CommandReply::Revision(self.new_revision(ctx, deployment_key, spec, None, release)?))
     }
 
     fn request_follow_approval(
         &mut self,
         ctx: &mut ApplyContext,
         deployment: &Deployment,
-        moved: &AliasTarget,
+        target: &AliasTarget,
         objections: &[Objection],
     ) -> Result<CommandReply, CommandError> {
         let Deployment { project, name, .. } = deployment;
         let role = approver_role(objections);
         let request = Some(FollowRequest {
-            version: moved.version,
-            moved_at: moved.at,
+            version: target.version,
+            moved_at: target.at,
             role,
             approver: None,
         });
@@ -150,9 +157,10 @@ impl State {
         }
 
         self.deployment_mut(project, name)?.follow_request = request;
-        let wait = self.deployment(project, name).and_then(|now| self.describe_next_release(now));
+        let status =
+            self.deployment(project, name).and_then(|updated| self.describe_next_release(updated));
         let message =
-            format!("{}; {}", Objection::describe_all(objections), wait.unwrap_or_default());
+            format!("{}; {}", Objection::describe_all(objections), status.unwrap_or_default());
         self.emit(
             ctx,
             Some(project),
@@ -165,14 +173,15 @@ impl State {
     pub(super) fn approve_follow(
         &mut self,
         ctx: &mut ApplyContext,
-        (deployment, request): (&Deployment, &FollowRequest),
+        deployment: &Deployment,
+        request: &FollowRequest,
         command: &ControlRollout,
     ) -> Result<CommandReply, CommandError> {
         let ControlRollout { project, deployment: name, principal, reason, .. } = command;
         let refuse = |message: String| Err(CommandError::precondition(message));
         if command.action != RolloutAction::Promote || command.expected.is_some() {
-            let wait = self.describe_next_release(deployment).unwrap_or_default();
-            return refuse(format!("{name} has no rollout in progress; {wait}"));
+            let status = self.describe_next_release(deployment).unwrap_or_default();
+            return refuse(format!("{name} has no rollout in progress; {status}"));
         }
         if command.role < request.role.into() {
             return refuse(format!("this needs the {} role in the project", request.role.as_str()));
@@ -181,8 +190,8 @@ impl State {
             return refuse("an approval needs a reason; add `--reason TEXT`".to_owned());
         }
 
-        let release = self.move_to_follow(deployment).and_then(|moved| {
-            Some((project.clone(), deployment.standing()?.spec.model.clone(), moved.release?))
+        let release = self.move_to_follow(deployment).and_then(|target| {
+            Some((project.clone(), deployment.standing()?.spec.model.clone(), target.release?))
         });
         self.add_approver(release, principal);
         self.deployment_mut(project, name)?.follow_request =

@@ -38,7 +38,7 @@ impl State {
 
         let decision = decision_by_checks(verdict, inconclusive);
         let is_rejected = decision == GateDecision::Rejected;
-        let objections = self.gate_objections(&key, (verdict, is_rejected), sources.as_ref());
+        let objections = self.gate_objections(&key, verdict, is_rejected, sources.as_ref());
         let hold = match &promote {
             Some(promotion) if !self.has_release_policy() && !is_rejected => {
                 self.describe_rollback(&key.project, promotion.root, &promotion.changed_servers)
@@ -61,6 +61,7 @@ impl State {
             objections,
             not_promoted: None,
         }));
+
         let event = EventKind::GateDecided {
             task: key.clone(),
             verdict: verdict.as_str().to_owned(),
@@ -68,12 +69,14 @@ impl State {
             summary: summary.clone(),
         };
         self.emit(ctx, Some(&key.project), event);
-        let release =
-            promote.as_ref().and_then(|it| self.open_gate_release((&run, &key), it, sources));
+
+        let release = promote
+            .as_ref()
+            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, sources));
 
         match decision {
             GateDecision::Passed => {
-                self.pass_gate(ctx, (&run, &key), promote.as_ref(), release, &summary)
+                self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &summary)
             }
             GateDecision::Rejected => self.transition_task(ctx, &key, TaskState::Failed, &summary),
             GateDecision::Waiting | GateDecision::Approved | GateDecision::Refused => {
@@ -110,6 +113,7 @@ impl State {
             gate.approver = Some(principal.clone());
             gate.reason.clone_from(&reason);
         }
+
         let event = EventKind::GateApproved {
             task: key.clone(),
             principal: principal.clone(),
@@ -117,24 +121,22 @@ impl State {
             reason: reason.clone(),
         };
         self.emit(ctx, Some(&key.project), event);
+
         if !approve {
             self.transition_task(ctx, &key, TaskState::Failed, &format!("refused: {reason}"));
             return Ok(CommandReply::Done);
         }
 
-        if let (Some(promotion), false) = (&promote, self.has_release_policy()) {
+        if let Some(promotion) = &promote
+            && !self.has_release_policy()
+        {
             self.allow_rolled_back_model(&key.project, promotion.root);
         }
-        let release =
-            promote.as_ref().and_then(|it| self.open_gate_release((&run, &key), it, None));
+        let release = promote
+            .as_ref()
+            .and_then(|promotion| self.open_gate_release(&run, &key, promotion, None));
         self.add_approver(release.clone(), &principal);
-        self.pass_gate(
-            ctx,
-            (&run, &key),
-            promote.as_ref(),
-            release,
-            &format!("approved: {reason}"),
-        );
+        self.pass_gate(ctx, &run, &key, promote.as_ref(), release, &format!("approved: {reason}"));
         Ok(CommandReply::Done)
     }
 
@@ -154,8 +156,8 @@ impl State {
             )));
         }
         if command.reason.trim().is_empty() {
-            let what = "an approval needs a reason, which is recorded".to_owned();
-            return Err(CommandError::Invalid { what });
+            let message = "an approval needs a reason, which is recorded".to_owned();
+            return Err(CommandError::Invalid { what: message });
         }
         if !command.approve {
             return Ok(());
@@ -175,19 +177,22 @@ impl State {
     fn pass_gate(
         &mut self,
         ctx: &mut ApplyContext,
-        (run, key): (&Run, &TaskKey),
+        run: &Run,
+        key: &TaskKey,
         promotion: Option<&Promotion>,
         release: Option<ReleaseKey>,
         summary: &str,
     ) {
-        let suffix = promotion.and_then(|it| self.promote(ctx, (run, key), it, release.as_ref()));
+        let suffix = promotion
+            .and_then(|promotion| self.promote(ctx, run, key, promotion, release.as_ref()));
         let suffix = suffix.or_else(|| self.promotion_skipped_suffix(key)).unwrap_or_default();
         self.transition_task(ctx, key, TaskState::Succeeded, &format!("{summary}{suffix}"));
     }
 
     fn open_gate_release(
         &mut self,
-        (run, key): (&Run, &TaskKey),
+        run: &Run,
+        key: &TaskKey,
         promotion: &Promotion,
         sources: Option<ReleaseSources>,
     ) -> Option<ReleaseKey> {
@@ -205,15 +210,18 @@ impl State {
     fn gate_objections(
         &self,
         key: &TaskKey,
-        (verdict, is_rejected): (GateVerdict, bool),
+        verdict: GateVerdict,
+        is_rejected: bool,
         sources: Option<&ReleaseSources>,
     ) -> Vec<Objection> {
         let (Ok(run), Some(StageKind::Gate(gate))) = (self.run_of(key), self.kind_of(key)) else {
             return Vec::new();
         };
-        let (Some(promote), true) = (&gate.promote, self.has_release_policy()) else {
+        let Some(promote) = &gate.promote else { return Vec::new() };
+        if !self.has_release_policy() {
             return Vec::new();
-        };
+        }
+
         let root = run.stage_of(key).and_then(|stage| self.gate_candidate(run, stage));
         let change = AliasChange {
             project: &key.project,
@@ -225,17 +233,17 @@ impl State {
         let mut objections = Vec::new();
         if is_rejected {
             match sources.and_then(|sources| self.restored_release(run, change, sources)) {
-                Some(restores) => objections.push(restores),
+                Some(objection) => objections.push(objection),
                 None => return objections,
             }
         }
 
         // An older release passes, and `add_pending_move` leaves the alias with the newer one.
         if run.policy.no_promote.is_none()
-            && let Ruling::Ask(asked) =
+            && let Ruling::Ask(alias_objections) =
                 self.may_move_alias(change, AliasCause::Gate { run, gate, verdict, sources })
         {
-            objections.extend(asked);
+            objections.extend(alias_objections);
         }
         objections
     }
@@ -247,7 +255,7 @@ impl State {
         let release = self.open_release(run, &promoted_alias(stage)?, Some(&stage.name));
         let sources = release.and_then(|release| release.sources.as_deref());
 
-        let mut current = self.gate_objections(key, (outcome.verdict, false), sources).into_iter();
+        let mut current = self.gate_objections(key, outcome.verdict, false, sources).into_iter();
         current
             .find(|objection| outcome.objections.iter().all(|shown| shown.kind != objection.kind))
     }
@@ -266,6 +274,7 @@ impl State {
                 "{key} is not currently being executed by the leader"
             )));
         }
+
         let outcome = Outcome::Ended { cause: command.cause, reason: command.reason.clone() };
         self.transition_task(ctx, key, TaskState::of(&outcome), &command.reason);
         Ok(CommandReply::Done)
@@ -273,8 +282,8 @@ impl State {
 
     fn check_undecided(&self, key: &TaskKey) -> Result<(), CommandError> {
         let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
-        let gate = matches!(self.kind_of(key), Some(StageKind::Gate(_)));
-        if !gate || task.state != TaskState::Active || !self.is_undecided(task) {
+        let is_gate = matches!(self.kind_of(key), Some(StageKind::Gate(_)));
+        if !is_gate || task.state != TaskState::Active || !self.is_undecided(task) {
             return Err(CommandError::precondition(format!(
                 "{key} is not a gate waiting for a verdict"
             )));
@@ -311,18 +320,19 @@ impl State {
     fn check_champion(
         &self,
         gate: &TaskKey,
-        judged: Option<Digest>,
-        then: &str,
+        evaluated_against: Option<Digest>,
+        remedy: &str,
     ) -> Result<(), CommandError> {
-        let now = self.champion_of(gate);
-        if judged == now {
+        let current = self.champion_of(gate);
+        if evaluated_against == current {
             return Ok(());
         }
-        let word = |root: Option<Digest>| root.map_or("none".to_owned(), |root| root.short());
+
+        let describe = |root: Option<Digest>| root.map_or("none".to_owned(), |root| root.short());
         Err(CommandError::precondition(format!(
-            "gate {gate} was evaluated against champion {}, but the champion is now {}; {then}",
-            word(judged),
-            word(now)
+            "gate {gate} was evaluated against champion {}, but the champion is now {}; {remedy}",
+            describe(evaluated_against),
+            describe(current)
         )))
     }
 }

@@ -34,8 +34,8 @@ impl State {
         &'a self,
         project: &'a ProjectName,
     ) -> impl Iterator<Item = &'a Release> {
-        let all = self.releases.history.values().map(|release| &**release);
-        all.filter(move |release| release.project == *project)
+        let releases = self.releases.history.values().map(|release| &**release);
+        releases.filter(move |release| release.project == *project)
     }
 
     /// Returns the release that a revision serves.
@@ -116,7 +116,7 @@ impl State {
         version: &ModelVersion,
         sources: Option<ReleaseSources>,
     ) -> ReleaseKey {
-        let new = Release {
+        let new_release = Release {
             run: Some(run.name.clone()),
             commit: run.git.commit.clone(),
             outcome: ReleaseOutcome::Open,
@@ -125,8 +125,8 @@ impl State {
         let mut release = match self.open_release(run, model, gate.map(|gate| &gate.name)) {
             Some(open) if open.root == version.root => open.clone(),
             // The alias has moved while the stage waited. The sources are those of another model.
-            Some(open) => Release { number: open.number, ..new },
-            None => new,
+            Some(open) => Release { number: open.number, ..new_release },
+            None => new_release,
         };
 
         let stages = run.release_stages(model, gate);
@@ -146,32 +146,36 @@ impl State {
         let key = release.key();
         self.releases.history.insert_mut(key.clone(), Arc::new(release));
 
-        let is_beyond = |number: u64, limit: u64| number.saturating_add(limit) <= key.2;
-        let expired = self.releases_of(&key.0, &key.1).filter(|old| {
+        let (project, model, newest) = &key;
+        let is_beyond = |number: u64, limit: u64| number.saturating_add(limit) <= *newest;
+        let expired = self.releases_of(project, model).filter(|old| {
             let limit =
                 if old.sources.is_some() { RELEASES_WITH_SOURCES_MAX } else { RELEASES_MAX };
             is_beyond(old.number, limit) && !self.is_release_in_use(&old.key())
         });
-        for old in Vec::from_iter(expired.map(Release::key)) {
-            if is_beyond(old.2, RELEASES_MAX) {
-                self.releases.history.remove_mut(&old);
-            } else if let Some(old) = self.release_mut(&old) {
+        for old_key @ (_, _, number) in Vec::from_iter(expired.map(Release::key)) {
+            if is_beyond(number, RELEASES_MAX) {
+                self.releases.history.remove_mut(&old_key);
+            } else if let Some(old) = self.release_mut(&old_key) {
                 old.sources = None;
             }
         }
+
         key
     }
 
     /// Returns whether the release is open, or an alias or a recent revision refers to it.
     pub(super) fn is_release_in_use(&self, key: &ReleaseKey) -> bool {
         let (project, model, number) = key;
-        let mut aliases = self.model(project, model).into_iter().flat_map(|it| it.aliases.values());
+        let mut aliases =
+            self.model(project, model).into_iter().flat_map(|model| model.aliases.values());
         let mut revisions = (self.deployments_in(project))
             .flat_map(|deployment| deployment.revisions.iter().rev().take(REVISIONS_KEPT));
 
         self.releases.open.contains(key)
-            || aliases
-                .any(|alias| alias.targets().settled.is_some_and(|it| it.release == Some(*number)))
+            || aliases.any(|alias| {
+                alias.targets().settled.is_some_and(|target| target.release == Some(*number))
+            })
             || revisions.any(|revision| revision.release_key(project).as_ref() == Some(key))
     }
 

@@ -42,7 +42,7 @@ impl RollbackHold {
                 || planted(Bug::RollbackByWeightsOnly)
                 || candidate
                     .sources
-                    .is_some_and(|it| self.model_suspects.are_changed_in(&it.model)))
+                    .is_some_and(|sources| self.model_suspects.are_changed_in(&sources.model)))
     }
 
     fn describe(&self, candidate: Candidate<'_>) -> String {
@@ -53,21 +53,25 @@ impl RollbackHold {
             suspects.extend(self.model_suspects.names());
         }
 
-        let shown = Vec::from_iter(suspects.iter().copied().take(NAMES_SHOWN_MAX)).join(", ");
-        let likeness = match suspects.len() {
+        let suspect_names =
+            Vec::from_iter(suspects.iter().copied().take(NAMES_SHOWN_MAX)).join(", ");
+        let comparison = match suspects.len() {
             0 if candidate.root == self.root => "has the same weights".to_owned(),
             0 => "does not differ from it in any known source".to_owned(),
-            1..=NAMES_SHOWN_MAX => format!("changes none of the suspected sources: {shown}"),
+            1..=NAMES_SHOWN_MAX => {
+                format!("changes none of the suspected sources: {suspect_names}")
+            }
             count => {
                 format!(
-                    "changes none of the suspected sources: {shown} and {} more",
+                    "changes none of the suspected sources: {suspect_names} and {} more",
                     count - NAMES_SHOWN_MAX
                 )
             }
         };
+
         format!(
             "{model}@{version} (deployment {deployment}, revision {revision}) was rolled back at {} \
-             {cause}; this release {likeness}",
+             {cause}; this release {comparison}",
             rollback.time()
         )
     }
@@ -75,7 +79,7 @@ impl RollbackHold {
 
 impl State {
     fn holds_in<'a>(&'a self, project: &'a ProjectName) -> impl Iterator<Item = &'a RollbackHold> {
-        let holds = self.releases.holds.iter().filter(move |((other, _), _)| other == project);
+        let holds = self.releases.holds.iter().filter(move |((owner, _), _)| owner == project);
         holds.map(|(_, hold)| &**hold)
     }
 
@@ -102,9 +106,13 @@ impl State {
             })
             .collect();
 
+        if is_served {
+            return objections;
+        }
+
         // The weights stay out by themselves too: under another name, or after their hold was lifted
         // for other weights.
-        for rollback in self.open_rollbacks(project, root).filter(|_| !is_served) {
+        for rollback in self.open_rollbacks(project, root) {
             let kind = ObjectionKind::RolledBack(rollback.revision_ref());
             let has_new_server = self.holds_in(project).any(|hold| {
                 (&hold.rollback.deployment, hold.root) == (&rollback.deployment, root)
@@ -115,6 +123,7 @@ impl State {
                 objections.extend(message.map(|message| Objection { kind, message }));
             }
         }
+
         objections
     }
 
@@ -132,17 +141,20 @@ impl State {
     pub(super) fn add_hold(
         &mut self,
         deployment: &Deployment,
-        (bad, good): (&Revision, Option<&Revision>),
+        bad: &Revision,
+        good: Option<&Revision>,
         rollback: ModelRollback,
     ) {
-        let (root, restored_root) = (bad.spec.model_root, good.map(|good| good.spec.model_root));
+        let root = bad.spec.model_root;
+        let restored_root = good.map(|good| good.spec.model_root);
         let is_other_model = restored_root != Some(root);
 
-        let none = SourceSet::default();
-        let good_sources =
-            good.map_or(Some((&none, &none)), |good| self.revision_sources(deployment, good));
-        let (mut model_suspects, mut server_suspects) =
-            <(SuspectSources, SuspectSources)>::default();
+        let no_sources = SourceSet::default();
+        let good_sources = good.map_or(Some((&no_sources, &no_sources)), |good| {
+            self.revision_sources(deployment, good)
+        });
+        let mut model_suspects = SuspectSources::default();
+        let mut server_suspects = SuspectSources::default();
         if let Some(((bad_model, bad_server), (good_model, good_server))) =
             self.revision_sources(deployment, bad).zip(good_sources)
         {
@@ -202,11 +214,11 @@ impl State {
     pub(super) fn lift_holds_on(&mut self, deployment: &Deployment, revision: &Revision) {
         let project = &deployment.project;
         let same_release = (deployment.revisions.iter())
-            .filter(|other| other.release_key(project) == revision.release_key(project));
-        for other in same_release {
+            .filter(|sibling| sibling.release_key(project) == revision.release_key(project));
+        for sibling in same_release {
             self.releases
                 .holds
-                .remove_mut(&(project.clone(), (deployment.name.clone(), other.number)));
+                .remove_mut(&(project.clone(), (deployment.name.clone(), sibling.number)));
         }
         self.mark_release_rolled_back(deployment, revision, None);
     }
@@ -247,8 +259,10 @@ impl State {
 
     /// Clears the model of a revision that now serves it with a corrected server.
     pub(super) fn clear_model_of(&mut self, deployment: &Deployment, revision: &Revision) {
-        let (project, spec) = (&deployment.project, &revision.spec);
-        let sources = self.release_of(project, revision).and_then(|it| it.sources.clone());
+        let project = &deployment.project;
+        let spec = &revision.spec;
+        let sources =
+            self.release_of(project, revision).and_then(|release| release.sources.clone());
         let candidate = Candidate {
             project,
             model: &spec.model,

@@ -18,7 +18,9 @@ impl State {
     pub(in crate::apply) fn start_release_policy(&mut self, ctx: &mut ApplyContext) {
         let deployments = self.deployments.clone();
         let mut revisions: Vec<_> = (deployments.values())
-            .flat_map(|deployment| deployment.revisions.iter().map(move |it| (deployment, it)))
+            .flat_map(|deployment| {
+                deployment.revisions.iter().map(move |revision| (deployment, revision))
+            })
             .collect();
         revisions.sort_by_key(|(_, revision)| revision.created_at);
         for (deployment, revision) in revisions {
@@ -65,7 +67,8 @@ impl State {
         &self,
         model: &Model,
         reference: ModelRef,
-        (number, at): (u64, TimestampMs),
+        number: u64,
+        at: TimestampMs,
         run: Option<&RunName>,
     ) -> Option<Release> {
         let existing = self.releases_of(&model.project, &model.name).find(|release| {
@@ -81,6 +84,7 @@ impl State {
         release.created_at = at;
         release.run = run.or_else(|| version.gate.as_ref()?.run()).cloned();
         release.approvers.extend(version.approver.clone());
+
         if let Some(run) = self.run_of_release(&release) {
             let mut stages = run.pipeline.stages.iter();
             let gate = stages.rfind(|stage| promoted_alias(stage).as_ref() == Some(&release.model));
@@ -93,13 +97,15 @@ impl State {
     }
 
     fn migrate_revision(&mut self, deployment: &Deployment, revision: &Revision) -> Option<()> {
-        let (project, spec) = (&deployment.project, &revision.spec);
+        let project = &deployment.project;
+        let spec = &revision.spec;
         let run = revision.task.as_ref().and_then(|task| task.run());
-        let version = (spec.model_version, revision.created_at);
+        let model = self.model(project, &spec.model)?;
         let mut release = self.earlier_release(
-            self.model(project, &spec.model)?,
+            model,
             spec.reference(),
-            version,
+            spec.model_version,
+            revision.created_at,
             run,
         )?;
         release.deployments.insert(deployment.name.clone());
@@ -140,7 +146,7 @@ impl State {
                 .cloned();
             let was_allowed = recorded.is_none()
                 && predecessor(deployment, bad)
-                    .is_none_or(|it| it.spec.model_root != bad.spec.model_root);
+                    .is_none_or(|previous| previous.spec.model_root != bad.spec.model_root);
             let rollback = recorded.unwrap_or_else(|| {
                 let age = self.clock.elapsed.0.saturating_sub(bad.since.0);
                 let at = TimestampMs(self.clock.wall.0.saturating_sub(age));
@@ -156,7 +162,7 @@ impl State {
             if was_allowed || has_successor {
                 self.mark_release_rolled_back(deployment, bad, Some(&rollback.cause));
             } else {
-                self.add_hold(deployment, (bad, predecessor(deployment, bad)), rollback);
+                self.add_hold(deployment, bad, predecessor(deployment, bad), rollback);
             }
         }
     }
@@ -167,12 +173,13 @@ impl State {
         model: &Model,
         name: &AliasName,
     ) -> Option<()> {
-        let (key, alias) = ((&model.project, &model.name, name), model.aliases.get(name)?);
+        let key = (&model.project, &model.name, name);
+        let alias = model.aliases.get(name)?;
         let mut targets = alias.targets();
         let target = targets.settled.as_mut()?;
 
         let reference = ModelRef { name: model.name.clone(), at: ModelAt::Alias(name.clone()) };
-        let release = self.earlier_release(model, reference, (target.version, target.at), None)?;
+        let release = self.earlier_release(model, reference, target.version, target.at, None)?;
         if !target.by_hand {
             target.origin = self.earlier_origin(&release);
         }
@@ -203,7 +210,10 @@ impl State {
                     && release.root == model.version.root
             });
             let is_under_way = model.gate.is_some() || run.stage_state(stage) == TaskState::Active;
-            let Some(mut release) = release.filter(|_| is_under_way).cloned() else { continue };
+            if !is_under_way {
+                continue;
+            }
+            let Some(mut release) = release.cloned() else { continue };
 
             release.outcome = ReleaseOutcome::Open;
             release.deployments.insert(deploy.name.clone());
@@ -218,7 +228,8 @@ impl State {
         let StageKind::Gate(gate) = &stage.kind else { return None };
         let task =
             self.result_task(run, &stage.name).filter(|task| task.state == TaskState::Active)?;
-        let (key, summary) = (task.key.clone(), &task.gate.as_ref()?.summary);
+        let key = task.key.clone();
+        let summary = &task.gate.as_ref()?.summary;
         let root = self.gate_candidate(run, stage)?;
         let producer = self.result_task(run, &gate.promote.as_ref()?.stage)?;
         let candidate = self.model_version_of(&producer.key, root);
@@ -246,16 +257,16 @@ impl State {
         let (_, production) = run.release_stages(&release.model, None).pop()?;
         let serving = self.deployment(&run.project, &production.name)?.standing()?;
         let mut targets = self.targets_of(key);
-        let own = targets
+        let release_target = targets
             .settled
             .take()
-            .filter(|it| it.release == Some(release.number) && !it.by_hand)?;
+            .filter(|target| target.release == Some(release.number) && !target.by_hand)?;
         if serving.spec.model != release.model.name {
             return None;
         }
 
         targets.settled = Some(AliasTarget::of_revision(serving, serving.created_at));
-        targets.pending.push(own);
+        targets.pending.push(release_target);
         self.write_alias(
             ctx,
             key,

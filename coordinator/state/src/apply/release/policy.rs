@@ -5,8 +5,9 @@
 use runyard_pipeline::{ApproverRole, Deploy, Gate, ModelAt, ModelRef, OnFail, Stage};
 use runyard_types::{AliasName, DeploymentName, Digest, ModelName, ProjectName, RunName};
 
+use super::DeploymentKey;
 use super::hold::Candidate;
-use super::required_approval::meets;
+use super::required_approval::meets_approval;
 use crate::entity::{
     GateDecision, GateVerdict, Objection, ObjectionKind, ReleaseOutcome, ReleaseSources,
     RequiredApproval, RevisionSpec, Role, Run, RunOrigin, RunPolicy, SourceSet, promoted_alias,
@@ -72,7 +73,7 @@ pub(super) enum Ruling {
 }
 
 impl Ruling {
-    fn unless(objections: Vec<Objection>) -> Self {
+    fn from_objections(objections: Vec<Objection>) -> Self {
         if objections.is_empty() { Self::Allow } else { Self::Ask(objections) }
     }
 }
@@ -80,7 +81,8 @@ impl Ruling {
 impl State {
     /// Decides whether `cause` may move an alias.
     pub(super) fn may_move_alias(&self, change: AliasChange<'_>, cause: AliasCause<'_>) -> Ruling {
-        let (project, name) = (change.project, change.reference());
+        let project = change.project;
+        let name = change.reference();
         let alias = self.alias(project, change.model, change.alias);
         let is_protected = alias.is_some_and(|alias| alias.protected);
         let rollback = change.root.and_then(|root| self.describe_rollback(project, root, &[]));
@@ -99,9 +101,9 @@ impl State {
                 None => Ruling::Allow,
             },
             AliasCause::Stage(run) => {
-                let mut gated = run.pipeline.stages.iter().filter_map(promoted_alias);
+                let mut gated_aliases = run.pipeline.stages.iter().filter_map(promoted_alias);
                 if is_protected
-                    || gated.any(|gated| gated == name)
+                    || gated_aliases.any(|gated_alias| gated_alias == name)
                     || run.policy.omitted_promotions.contains(&name)
                 {
                     return Ruling::Skip("only a gate moves this alias".to_owned());
@@ -120,7 +122,8 @@ impl State {
                 let Some(root) = change.root else { return Ruling::Allow };
                 let settled = alias.and_then(|alias| alias.targets().settled);
                 let holder = settled.as_ref().and_then(|target| target.origin.as_deref());
-                let is_champion = self.model_at(project, &name).is_some_and(|now| now.root == root);
+                let is_champion =
+                    self.model_at(project, &name).is_some_and(|current| current.root == root);
                 let mut objections = match self.rule_on_age(run, &name.to_string(), holder) {
                     // Nothing moves. Whether the server may change is up to the deploy stage.
                     _ if is_champion && alias.is_some_and(|alias| !alias.is_pending()) => {
@@ -143,7 +146,7 @@ impl State {
 
                 let candidate = Candidate { project, model: change.model, root, sources };
                 objections.extend(self.rollback_objections(candidate, None));
-                Ruling::unless(objections)
+                Ruling::from_objections(objections)
             }
         }
     }
@@ -151,7 +154,7 @@ impl State {
     /// Decides whether `cause` may make the deployment `name` serve `spec`.
     pub(super) fn may_serve(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         spec: &RevisionSpec,
         cause: ServeCause<'_>,
     ) -> Ruling {
@@ -172,13 +175,15 @@ impl State {
 
                 let required =
                     deployment.and_then(|deployment| self.missing_follow_approval(deployment));
-                Ruling::unless(required.iter().map(|required| unapproved(name, required)).collect())
+                Ruling::from_objections(
+                    required.iter().map(|required| unapproved_objection(name, required)).collect(),
+                )
             }
             ServeCause::DeployStage { run, stage, deploy, sources } => {
                 let mut objections = Vec::new();
                 for holder in deployment.iter().flat_map(|deployment| self.origins_in(deployment)) {
                     match self.rule_on_age(run, name.as_str(), Some(holder)) {
-                        Ok(found) => objections.extend(found),
+                        Ok(age_objections) => objections.extend(age_objections),
                         Err(reason) => return Ruling::Skip(reason),
                     }
                 }
@@ -190,22 +195,26 @@ impl State {
                 }
 
                 let required = self.required_approvals((project, name), Some(run));
-                let missing = required.iter().filter(|required| !meets(run, stage, required));
+                let missing =
+                    required.iter().filter(|required| !meets_approval(run, stage, required));
                 objections.extend(
                     missing
                         .max_by_key(|required| required.role)
-                        .map(|required| unapproved(name, required)),
+                        .map(|required| unapproved_objection(name, required)),
                 );
                 let approved = run.approved_objections(stage);
-                objections.retain(|found| approved.iter().all(|other| other.kind != found.kind));
+                objections.retain(|objection| {
+                    approved.iter().all(|accepted| accepted.kind != objection.kind)
+                });
 
                 let candidate =
                     Candidate { project, model: &spec.model, root: spec.model_root, sources };
                 let approved =
                     self.approved_objections(run, run.upstream(stage).into_iter().chain([stage]));
                 let rollbacks = self.rollback_objections(candidate, Some(name)).into_iter();
-                objections.extend(rollbacks.filter(|found| !approved.contains(&found.kind)));
-                Ruling::unless(objections)
+                objections
+                    .extend(rollbacks.filter(|objection| !approved.contains(&objection.kind)));
+                Ruling::from_objections(objections)
             }
         }
     }
@@ -277,7 +286,7 @@ impl State {
             return None;
         }
 
-        // A candidate that is just as like the champion only trains that again.
+        // A candidate that matches the champion's sources equally well is a retraining, not a restore.
         let champion_sources = self.known_sources(change.project, change.model, champion_root);
         let is_restored = |earlier: &ReleaseSources| {
             [SourceSet::has_same_code_and_data, SourceSet::has_same_code].iter().any(|is_same| {
@@ -331,8 +340,8 @@ impl State {
         if let Some(reason) = &run.policy.no_promote {
             return Err(format!("the run may not promote or deploy: {reason}"));
         }
-        self.check_owner_has_role(run, Role::Operator).map_err(|lacks| {
-            format!("{lacks}; an operator can resume it with `runyard retry {}`", run.name)
+        self.check_owner_has_role(run, Role::Operator).map_err(|problem| {
+            format!("{problem}; an operator can resume it with `runyard retry {}`", run.name)
         })
     }
 
@@ -373,7 +382,7 @@ fn compares_with(gate: &Gate, alias: &ModelRef) -> bool {
             .any(|check| check.margin.is_some() && check.on_fail == OnFail::Reject)
 }
 
-fn unapproved(deployment: &DeploymentName, required: &RequiredApproval) -> Objection {
+fn unapproved_objection(deployment: &DeploymentName, required: &RequiredApproval) -> Objection {
     let RequiredApproval { role, pipeline, stage } = required;
     let message = format!(
         "releases to {deployment} need approval, because stage {stage} of pipeline {pipeline} has \

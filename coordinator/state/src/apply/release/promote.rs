@@ -21,7 +21,8 @@ impl State {
     pub(super) fn promote(
         &mut self,
         ctx: &mut ApplyContext,
-        (run, gate): (&Run, &TaskKey),
+        run: &Run,
+        gate: &TaskKey,
         promotion: &Promotion,
         release: Option<&ReleaseKey>,
     ) -> Option<String> {
@@ -30,18 +31,19 @@ impl State {
         let before = self.targets_of(key);
 
         // A run that was restored from the cache causes no new version.
-        let mut versions = before.pending.iter().rev().chain(&before.settled).map(|it| it.version);
+        let mut versions =
+            before.pending.iter().rev().chain(&before.settled).map(|target| target.version);
         let existing =
             versions.find(|number| self.root_of(&run.project, model, *number) == Some(*root));
-        let of_earlier_try = || {
+        let version_of_earlier_try = || {
             let mut versions = self.model(&run.project, model)?.versions.iter().rev();
-            let own = versions
+            let promoted = versions
                 .find(|version| version.root == *root && version.gate.as_ref() == Some(gate));
-            release.and(own).map(|version| version.number)
+            release.and(promoted).map(|version| version.number)
         };
         let version = existing
-            .or_else(of_earlier_try)
-            .unwrap_or_else(|| self.register_promoted_version(ctx, (run, gate), promotion));
+            .or_else(version_of_earlier_try)
+            .unwrap_or_else(|| self.register_promoted_version(ctx, run, gate, promotion));
         self.record_registrar(run, &RegisterAs::Model(model.clone()));
 
         if let Some(release) = release.and_then(|key| self.release_mut(key)) {
@@ -57,7 +59,8 @@ impl State {
                 origin: None,
             };
             let targets = AliasTargets { settled: Some(target), pending: Vec::new() };
-            let (by, causes) = (format!("gate {gate}"), Some(run.causes()));
+            let by = format!("gate {gate}");
+            let causes = Some(run.causes());
             self.write_alias(ctx, key, AliasWrite { targets, by, is_explicit: true, causes });
         }
         self.protect_alias(key, &run.name.pipeline);
@@ -65,6 +68,7 @@ impl State {
         if before.current().is_some_and(|champion| champion.version == version) {
             return Some(format!("; it is {model}@{alias} already (version {version})"));
         }
+
         let after = self.targets_of(key);
         let holder =
             after.current().filter(|champion| champion.version != version)?.origin.as_ref()?;
@@ -81,7 +85,8 @@ impl State {
     fn register_promoted_version(
         &mut self,
         ctx: &mut ApplyContext,
-        (run, gate): (&Run, &TaskKey),
+        run: &Run,
+        gate: &TaskKey,
         promotion: &Promotion,
     ) -> u64 {
         let key = (run.project.clone(), promotion.model.clone());
@@ -96,17 +101,18 @@ impl State {
 
         let outcome = self.tasks.get(gate).and_then(|task| task.gate.as_ref());
         if let Some((version, outcome)) = model.version_mut(number).zip(outcome) {
-            (version.gate, version.gate_record) = (Some(gate.clone()), Some(outcome.record));
+            version.gate = Some(gate.clone());
+            version.gate_record = Some(outcome.record);
             version.approver.clone_from(&outcome.approver);
         }
         self.models.insert_mut(key, Arc::new(model));
 
-        let (model, task) = (promotion.model.clone(), promotion.from.clone());
-        self.emit(
-            ctx,
-            Some(&run.project),
-            EventKind::VersionRegistered { model, version: number, task },
-        );
+        let event = EventKind::VersionRegistered {
+            model: promotion.model.clone(),
+            version: number,
+            task: promotion.from.clone(),
+        };
+        self.emit(ctx, Some(&run.project), event);
         number
     }
 
@@ -125,14 +131,15 @@ impl State {
     }
 
     /// Returns why the gate's run may not promote, if so.
-    fn no_promote(&self, gate: &TaskKey) -> Option<&String> {
+    fn no_promote_reason(&self, gate: &TaskKey) -> Option<&String> {
         self.run(&gate.project, gate.run()?)?.policy.no_promote.as_ref()
     }
 
     /// Formats the suffix of a gate's summary for a promotion that its run may not make.
     pub(super) fn promotion_skipped_suffix(&self, gate: &TaskKey) -> Option<String> {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else { return None };
-        let (promote, reason) = (definition.promote.as_ref()?, self.no_promote(gate)?);
+        let promote = definition.promote.as_ref()?;
+        let reason = self.no_promote_reason(gate)?;
         Some(format!("; promotion to {}@{} skipped: {reason}", promote.model, promote.alias))
     }
 
@@ -146,37 +153,41 @@ impl State {
         let Some(StageKind::Gate(definition)) = self.kind_of(gate) else {
             return Err(CommandError::precondition(format!("{gate} is not a gate")));
         };
-        if let Some(reason) = self.no_promote(gate) {
+        if let Some(reason) = self.no_promote_reason(gate) {
             return Err(CommandError::precondition(format!(
                 "gate {gate} may not promote: {reason}"
             )));
         }
-        let named = definition.promote.as_ref().filter(|promote| {
+
+        let matching = definition.promote.as_ref().filter(|promote| {
             promote.model == promotion.model
                 && promote.alias == promotion.alias
                 && gate.project == promotion.from.project
                 && matches!(&promotion.from.parent, Parent::Stage { run, stage }
                     if Some(run) == gate.run() && *stage == promote.stage)
         });
-        let Some(promote) = named else {
+        let Some(promote) = matching else {
             return Err(CommandError::precondition(format!(
                 "gate {gate} does not promote {} to {}@{}",
                 promotion.from, promotion.model, promotion.alias
             )));
         };
-        let from = self
+
+        let producer = self
             .tasks
             .get(&promotion.from)
             .ok_or_else(|| CommandError::not_found("task", &promotion.from))?;
-        let output = from.result.outputs.get(promote.output.as_str());
+        let output = producer.result.outputs.get(promote.output.as_str());
         let root = promotion.root;
-        if from.state != TaskState::Succeeded || output.is_none_or(|o| o.root != root) {
+        if producer.state != TaskState::Succeeded || output.is_none_or(|output| output.root != root)
+        {
             return Err(CommandError::precondition(format!(
                 "{} has no output {}",
                 promotion.from,
                 root.short()
             )));
         }
+
         if !self.was_model_evaluated(gate, &definition.results, root) {
             return Err(CommandError::precondition(format!(
                 "{} did not evaluate {} from {}",
@@ -194,11 +205,13 @@ impl State {
             return false;
         };
         let Some(stage) = run.pipeline.stage(evaluation.as_str()) else { return false };
-        let names = &stage.evaluates;
+
+        let evaluated_inputs = &stage.evaluates;
         self.stage_tasks(&run.project, &run.name, evaluation).all(|task| {
             task.inputs.iter().any(|input| {
-                let is_swapped = names.iter().any(|name| name.as_str() == input.name);
-                (names.is_empty() || is_swapped) && input.source == ResolvedSource::Tree(root)
+                let is_evaluated = evaluated_inputs.iter().any(|name| name.as_str() == input.name);
+                (evaluated_inputs.is_empty() || is_evaluated)
+                    && input.source == ResolvedSource::Tree(root)
             })
         })
     }
@@ -211,7 +224,7 @@ impl State {
             Ancestor::Model { name, version } if name == model.name => model.version(version),
             _ => None,
         });
-        let mut unjudged = versions.filter(|version| version.gate.is_none());
-        unjudged.find(|version| version.root == promotion.root).map(|version| version.number)
+        let mut ungated = versions.filter(|version| version.gate.is_none());
+        ungated.find(|version| version.root == promotion.root).map(|version| version.number)
     }
 }

@@ -1,8 +1,9 @@
 //! Remembers the `approval:` on the way to a deployment, so that no other path goes round it.
 
 use runyard_pipeline::Stage;
-use runyard_types::{DeploymentName, ProjectName};
+use runyard_types::DeploymentName;
 
+use super::DeploymentKey;
 use crate::entity::{RequiredApproval, Run};
 use crate::error::CommandError;
 use crate::state::State;
@@ -12,19 +13,20 @@ impl State {
     /// of runs on their way there count too, or naming such a run's model would go round them.
     pub(super) fn required_approvals(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         run: Option<&Run>,
     ) -> Vec<RequiredApproval> {
         // A whole run of the same pipeline shows what its file requires now.
-        let own_pipeline = run.filter(|run| !run.policy.is_partial).map(|run| &run.name.pipeline);
+        let current_pipeline =
+            run.filter(|run| !run.policy.is_partial).map(|run| &run.name.pipeline);
         let runs = self.releasing_runs();
-        let others = runs.iter().filter(|other| {
-            other.project == *project && Some(&other.name.pipeline) != own_pipeline
+        let other_runs = runs.iter().filter(|other_run| {
+            other_run.project == *project && Some(&other_run.name.pipeline) != current_pipeline
         });
 
-        let upcoming = others.flat_map(|other| {
-            let stages = other.deploy_stages().filter(|(_, deploy)| deploy.name == *name);
-            stages.filter_map(|(stage, _)| other.approval_before(stage))
+        let upcoming = other_runs.flat_map(|other_run| {
+            let stages = other_run.deploy_stages().filter(|(_, deploy)| deploy.name == *name);
+            stages.filter_map(|(stage, _)| other_run.approval_before(stage))
         });
         upcoming
             .chain(
@@ -42,13 +44,13 @@ impl State {
         name: &DeploymentName,
     ) -> Result<(), CommandError> {
         let required = &mut self.deployment_mut(&run.project, name)?.approval;
-        let own = run.approval_before(stage);
+        let declared = run.approval_before(stage);
         if required.as_ref().is_none_or(|required| {
             let is_owner = required.pipeline == run.name.pipeline;
-            is_owner && (!run.policy.is_partial || meets(run, stage, required))
-                || own.as_ref().is_some_and(|own| own.role > required.role)
+            is_owner && (!run.policy.is_partial || meets_approval(run, stage, required))
+                || declared.as_ref().is_some_and(|declared| declared.role > required.role)
         }) {
-            *required = own;
+            *required = declared;
         }
         Ok(())
     }
@@ -62,9 +64,11 @@ impl State {
                     .iter()
                     .rev()
                     .filter_map(|revision| revision.task.as_ref()?.run());
-                let last = deployers.find(|other| other.pipeline == run.name.pipeline);
+                let last_deployer =
+                    deployers.find(|deployer| deployer.pipeline == run.name.pipeline);
                 deployment.approval.is_none()
-                    && last.is_some_and(|last| last.number < run.name.number)
+                    && last_deployer
+                        .is_some_and(|last_deployer| last_deployer.number < run.name.number)
             });
             if is_new && let Ok(deployment) = self.deployment_mut(&run.project, &deploy.name) {
                 deployment.approval = run.approval_before(stage);
@@ -74,7 +78,7 @@ impl State {
 }
 
 /// Returns whether a deploy stage has had the required approval, or its file has dropped it.
-pub(super) fn meets(run: &Run, stage: &Stage, required: &RequiredApproval) -> bool {
+pub(super) fn meets_approval(run: &Run, stage: &Stage, required: &RequiredApproval) -> bool {
     run.upstream(stage).into_iter().chain([stage]).any(|stage| {
         let is_approving_stage =
             (&run.name.pipeline, &stage.name) == (&required.pipeline, &required.stage);

@@ -4,7 +4,8 @@
 use runyard_pipeline::StageKind;
 use runyard_types::{DeploymentName, ProjectName, TaskKey};
 
-use super::rollout::RevisionOf;
+use super::DeploymentKey;
+use super::rollback::RollbackDetails;
 use crate::command::{AdvanceRevision, ReportRevision, RevisionOutcome, RevisionStep};
 use crate::entity::{Deployment, Revision, RevisionState, TaskState, VersionStatus};
 use crate::error::CommandError;
@@ -14,7 +15,8 @@ use crate::state::{ApplyContext, CommandReply, State};
 impl Deployment {
     /// The only function that changes which revision serves.
     pub(super) fn set_serving(&mut self, revision: Option<u32>) {
-        (self.serving, self.made_room) = (revision, None);
+        self.serving = revision;
+        self.made_room = None;
     }
 }
 
@@ -38,28 +40,30 @@ impl State {
                 deployment.latch
             )));
         }
-        let before = deployment.serving.filter(|serving| serving != number);
+
+        let previous = deployment.serving.filter(|serving| serving != number);
         match (to, revision.state) {
             (RevisionStep::Canary | RevisionStep::Serving | RevisionStep::MakeRoom, _)
                 if revision.progress.paused_by.is_some() =>
             {
                 return Err(CommandError::precondition(format!("the rollout of {name} is paused")));
             }
-            (RevisionStep::Canary, RevisionState::Starting) if before.is_some() => {
-                self.enter_step(ctx, (&deployment, revision), 0)?;
+            (RevisionStep::Canary, RevisionState::Starting) if previous.is_some() => {
+                self.enter_step(ctx, &deployment, revision, 0)?;
             }
             (RevisionStep::Serving, RevisionState::Starting | RevisionState::Canary) => {
-                self.give_all_traffic(ctx, (&deployment, revision))?;
+                self.give_all_traffic(ctx, &deployment, revision)?;
             }
             (RevisionStep::Retire, RevisionState::Warm) => {
-                let why = if reason.is_empty() { "no longer kept warm" } else { reason.as_str() };
+                let reason =
+                    if reason.is_empty() { "no longer kept warm" } else { reason.as_str() };
                 let to = RevisionState::Retired;
-                self.set_revision_state(ctx, project, name, *number, to, why);
+                self.set_revision_state(ctx, project, name, *number, to, reason);
                 self.stop_replicas(ctx, project, name, *number, "replaced");
             }
-            (RevisionStep::MakeRoom, RevisionState::Starting) if before.is_some() => {
-                let Some(before) = before else { return Ok(CommandReply::Done) };
-                let why = if self.has_release_policy() {
+            (RevisionStep::MakeRoom, RevisionState::Starting) if previous.is_some() => {
+                let Some(previous) = previous else { return Ok(CommandReply::Done) };
+                let reason = if self.has_release_policy() {
                     format!(
                         "stopped to free capacity for revision {number}; it is restarted if that fails"
                     )
@@ -69,11 +73,12 @@ impl State {
                     )
                 };
                 let to = RevisionState::Retired;
-                self.set_revision_state(ctx, project, name, before, to, &why);
-                self.stop_replicas(ctx, project, name, before, &why);
+                self.set_revision_state(ctx, project, name, previous, to, &reason);
+                self.stop_replicas(ctx, project, name, previous, &reason);
+
                 let entity = self.deployment_mut(project, name)?;
                 entity.set_serving(None);
-                entity.made_room = Some(before);
+                entity.made_room = Some(previous);
             }
             (_, state) => {
                 return Err(CommandError::precondition(format!(
@@ -82,6 +87,7 @@ impl State {
                 )));
             }
         }
+
         Ok(CommandReply::Done)
     }
 
@@ -89,28 +95,35 @@ impl State {
     pub(super) fn give_all_traffic(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
     ) -> Result<(), CommandError> {
-        let (project, name, number) = (&deployment.project, &deployment.name, revision.number);
-        let before = deployment.serving.filter(|serving| *serving != number);
-        let progress = self.revision_progress_mut(of)?;
-        (progress.paused_by, progress.awaits_approval) = (None, false);
+        let Deployment { project, name, .. } = deployment;
+        let number = revision.number;
+        let previous = deployment.serving.filter(|serving| *serving != number);
+
+        let progress = self.revision_progress_mut(deployment, revision)?;
+        progress.paused_by = None;
+        progress.awaits_approval = false;
         self.set_revision_state(ctx, project, name, number, RevisionState::Serving, "");
         let entity = self.deployment_mut(project, name)?;
         entity.set_serving(Some(number));
+
         // The revision being rolled back may have been stopped to free capacity, so it can differ
-        // from `before`.
-        let left = entity.leaving.take();
-        if let Some(bad) = left {
+        // from `previous`.
+        let leaving = entity.leaving.take();
+        if let Some(bad) = leaving {
             self.abort_revision(ctx, project, name, bad, RevisionState::RolledBack, "rolled back")?;
         }
-        if let Some(before) = before.filter(|before| left != Some(*before)) {
-            let why = format!("replaced by revision {number}");
-            self.set_revision_state(ctx, project, name, before, RevisionState::Warm, &why);
+        if let Some(previous) = previous.filter(|previous| leaving != Some(*previous)) {
+            let reason = format!("replaced by revision {number}");
+            self.set_revision_state(ctx, project, name, previous, RevisionState::Warm, &reason);
         }
+
         self.set_model_version_status(project, name, number, VersionStatus::Served);
         self.set_served_since_rollback((project, name), revision.spec.model_root, true);
         self.clear_model_of(deployment, revision);
+
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)
         {
@@ -125,8 +138,14 @@ impl State {
         ctx: &mut ApplyContext,
         command: ReportRevision,
     ) -> Result<CommandReply, CommandError> {
-        let ReportRevision { project, deployment: name, revision: number, what, requests, errors } =
-            command;
+        let ReportRevision {
+            project,
+            deployment: name,
+            revision: number,
+            what: outcome,
+            requests,
+            errors,
+        } = command;
         let deployment = self
             .deployment(&project, &name)
             .ok_or_else(|| CommandError::not_found("deployment", &name))?
@@ -134,32 +153,36 @@ impl State {
         let revision = deployment
             .revision(number)
             .ok_or_else(|| CommandError::not_found("revision", format!("{number} of {name}")))?;
+
         let state = revision.state;
-        let allowed = match &what {
+        let is_allowed = match &outcome {
             RevisionOutcome::Counted => true,
             RevisionOutcome::Failed { .. } => state == RevisionState::Starting,
             RevisionOutcome::RolledBack { .. } => {
                 matches!(state, RevisionState::Canary | RevisionState::Serving)
             }
         };
-        if !allowed {
+        if !is_allowed {
             return Err(CommandError::precondition(format!(
                 "{name} revision {number} is {}",
                 state.as_str()
             )));
         }
+
         if let Some(revision) = self.deployment_mut(&project, &name)?.revision_mut(number) {
             revision.requests = revision.requests.max(requests);
             revision.errors = revision.errors.max(errors);
         }
-        match what {
+
+        match outcome {
             RevisionOutcome::Counted => {}
             RevisionOutcome::Failed { reason } => {
                 self.fail_starting_revision(
                     ctx,
                     (&project, &name),
                     number,
-                    ("failed start", &reason),
+                    "failed start",
+                    &reason,
                 )?;
             }
             RevisionOutcome::RolledBack { reason, affected } => {
@@ -169,17 +192,18 @@ impl State {
         Ok(CommandReply::Done)
     }
 
-    /// Fails a revision that has never served, and continues without it. `what` describes the event
+    /// Fails a revision that has never served, and continues without it. `occasion` describes the event
     /// in the alias history, and `reason` explains it.
     pub(super) fn fail_starting_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         number: u32,
-        (what, reason): (&str, &str),
+        occasion: &str,
+        reason: &str,
     ) -> Result<(), CommandError> {
         self.abort_revision(ctx, project, name, number, RevisionState::Failed, reason)?;
-        self.recover_from_failed_revision(ctx, (project, name), number, what)
+        self.recover_from_failed_revision(ctx, (project, name), number, occasion)
     }
 
     /// Recovers after revision `number` fails to reach serving.
@@ -192,36 +216,43 @@ impl State {
     pub(super) fn recover_from_failed_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
+        deployment_key: DeploymentKey<'_>,
         number: u32,
-        what: &str,
+        occasion: &str,
     ) -> Result<(), CommandError> {
-        let (project, name) = names;
+        let (project, name) = deployment_key;
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
-        let (Some(standing), Some(ended)) = (deployment.standing(), deployment.revision(number))
+        let (Some(serving), Some(ended)) = (deployment.standing(), deployment.revision(number))
         else {
             return Ok(());
         };
-        let is_bad = deployment.leaving == Some(standing.number);
-        let next = if is_bad {
-            self.replacement_rollback_target(&deployment, standing, ended)
+
+        let is_leaving = deployment.leaving == Some(serving.number);
+        let next = if is_leaving {
+            self.replacement_rollback_target(&deployment, serving, ended)
         } else {
-            Some(standing)
+            Some(serving)
         };
-        let by = format!("{what} of {name} revision {number}");
-        if let Some(baseline) = self.baseline(&deployment, standing, ended) {
-            self.move_alias_back(ctx, names, (ended, baseline), &by);
+
+        let by = format!("{occasion} of {name} revision {number}");
+        if let Some(baseline) = self.baseline(&deployment, serving, ended) {
+            self.move_alias_back(ctx, deployment_key, ended, baseline, &by);
         }
-        let why = format!("revision {} was rolled back", standing.number);
+
+        let reason = format!("revision {} was rolled back", serving.number);
+        let details = RollbackDetails { by: &by, reason: &reason, affected_requests: 0 };
         match next {
-            Some(warm) if is_bad && warm.state == RevisionState::Warm => {
-                self.go_back(ctx, names, (standing.number, warm.number), &by, &why, 0)
+            Some(warm) if is_leaving && warm.state == RevisionState::Warm => {
+                self.go_back(ctx, deployment_key, serving.number, warm.number, details)
             }
-            _ if deployment.made_room.is_some() => {
-                self.recreate_revision_as_serving(ctx, names, (standing, next.unwrap_or(standing)))
-            }
-            Some(earlier) if is_bad => {
-                self.recreate_earlier_revision(ctx, names, (standing, earlier), &by, &why, 0)
+            _ if deployment.made_room.is_some() => self.recreate_revision_as_serving(
+                ctx,
+                deployment_key,
+                serving,
+                next.unwrap_or(serving),
+            ),
+            Some(earlier) if is_leaving => {
+                self.recreate_earlier_revision(ctx, deployment_key, serving, earlier, details)
             }
             _ => Ok(()),
         }
@@ -235,32 +266,41 @@ impl State {
     fn recreate_revision_as_serving(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
-        (stopped, next): (&Revision, &Revision),
+        deployment_key: DeploymentKey<'_>,
+        stopped: &Revision,
+        next: &Revision,
     ) -> Result<(), CommandError> {
-        let (project, name) = names;
-        let number =
-            self.new_revision(ctx, names, next.spec.for_restart(), None, next.release.clone())?;
+        let (project, name) = deployment_key;
+        let number = self.new_revision(
+            ctx,
+            deployment_key,
+            next.spec.for_restart(),
+            None,
+            next.release.clone(),
+        )?;
         let entity = self.deployment_mut(project, name)?;
         entity.set_serving(Some(number));
-        let is_bad = entity.leaving.take().is_some();
+
+        let was_leaving = entity.leaving.take().is_some();
         let is_same = next.number == stopped.number;
-        if is_bad && is_same {
+        if was_leaving && is_same {
             // There is no better revision, so carry the rolled-back status over to the new number.
             entity.leaving = Some(number);
             entity.latch = entity.latch.max(number);
         }
-        let why = if self.has_release_policy() {
+
+        let reason = if self.has_release_policy() {
             "restarted, because no other revision is running"
         } else {
             "started anew, for nothing else is up"
         };
-        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, why);
-        if is_bad {
+        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, reason);
+
+        if was_leaving {
             let to = RevisionState::RolledBack;
             self.set_revision_state(ctx, project, name, stopped.number, to, "rolled back");
             if !is_same {
-                self.mark_model_rolled_back(ctx, names, stopped, next);
+                self.mark_model_rolled_back(ctx, deployment_key, stopped, next);
             }
         }
         Ok(())
@@ -279,6 +319,7 @@ impl State {
     ) -> Result<(), CommandError> {
         self.set_revision_state(ctx, project, name, number, state, reason);
         self.stop_replicas(ctx, project, name, number, reason);
+
         let task = self
             .deployment(project, name)
             .and_then(|deployment| deployment.revision(number))
@@ -296,22 +337,27 @@ impl State {
     /// revision serves now.
     fn prefix_serving_revision(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         number: u32,
         state: RevisionState,
         reason: &str,
     ) -> String {
-        let deployment = self.deployment(project, name).filter(|_| self.reports_serving_revision());
-        let Some(deployment) = deployment else { return reason.to_owned() };
+        if !self.reports_serving_revision() {
+            return reason.to_owned();
+        }
+        let Some(deployment) = self.deployment(project, name) else { return reason.to_owned() };
+
         let message = match (state, deployment.serving) {
-            (RevisionState::RolledBack, Some(to)) => format!("rolled back to revision {to}"),
+            (RevisionState::RolledBack, Some(serving)) => {
+                format!("rolled back to revision {serving}")
+            }
             // Do not name a revision that is itself being rolled back, because it may be replaced
             // at once.
-            (RevisionState::Failed, Some(to)) if deployment.leaving != Some(to) => {
+            (RevisionState::Failed, Some(serving)) if deployment.leaving != Some(serving) => {
                 if self.has_release_policy() {
-                    format!("revision {number} failed, and revision {to} keeps serving")
+                    format!("revision {number} failed, and revision {serving} keeps serving")
                 } else {
-                    format!("revision {number} did not come to serve, revision {to} goes on")
+                    format!("revision {number} did not come to serve, revision {serving} goes on")
                 }
             }
             _ => return reason.to_owned(),
@@ -341,9 +387,11 @@ impl State {
         if !deployment.revision(number).is_some_and(|revision| revision.state.is_rolling()) {
             return;
         }
+
         let to = RevisionState::Failed;
         self.set_revision_state(ctx, &task.project, &name, number, to, reason);
         self.stop_replicas(ctx, &task.project, &name, number, reason);
+
         // Cannot fail: the deployment was looked up above.
         let _ = self.recover_from_failed_revision(
             ctx,
@@ -368,6 +416,7 @@ impl State {
         revision.state = state;
         revision.since = elapsed;
         revision.reason = reason.to_owned();
+
         let kind = EventKind::RevisionMoved {
             deployment: name.clone(),
             revision: number,
@@ -386,19 +435,19 @@ impl State {
         number: u32,
         status: VersionStatus,
     ) {
-        let Some(spec) = self
+        let Some((model, version)) = self
             .deployment(project, name)
             .and_then(|deployment| deployment.revision(number))
             .map(|revision| (revision.spec.model.clone(), revision.spec.model_version))
         else {
             return;
         };
-        let (model, version) = spec;
+
         if let Some(model) =
             self.models.get_mut(&(project.clone(), model)).map(std::sync::Arc::make_mut)
             && let Some(version) = usize::try_from(version)
                 .ok()
-                .and_then(|v| model.versions.get_mut(v.wrapping_sub(1)))
+                .and_then(|number| model.versions.get_mut(number.wrapping_sub(1)))
         {
             version.status = status;
         }

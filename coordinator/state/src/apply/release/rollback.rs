@@ -1,7 +1,8 @@
 //! Rolls deployments back, either at a user's request or after a gateway's automatic rollback.
 
-use runyard_types::{DeploymentName, ProjectName};
+use runyard_types::DeploymentName;
 
+use super::DeploymentKey;
 use super::rollback_target::is_rollback_target;
 use crate::command::Rollback;
 use crate::entity::{Revision, RevisionState, VersionStatus};
@@ -9,22 +10,31 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
+/// Who rolls a deployment back, and why.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RollbackDetails<'a> {
+    pub(super) by: &'a str,
+    pub(super) reason: &'a str,
+    /// The number of requests that a gateway reports as affected, or 0 if no gateway rolled back.
+    pub(super) affected_requests: u64,
+}
+
 impl State {
     pub(crate) fn rollback(
         &mut self,
         ctx: &mut ApplyContext,
         command: &Rollback,
     ) -> Result<CommandReply, CommandError> {
-        let allowed = self.check_rollback_target(command)?;
+        let model_to_allow = self.check_rollback_target(command)?;
         let Rollback { project, deployment: name, to, principal, reason } = command;
         let reply = self.all_or_nothing(ctx, |state, ctx| {
             if to.is_none() {
-                state.skip_alike_revisions(ctx, (project, name), (principal, reason));
+                state.skip_alike_revisions(ctx, (project, name), principal, reason);
             }
             state.roll_back_deployment(ctx, command)
         })?;
 
-        if let Some(root) = allowed {
+        if let Some(root) = model_to_allow {
             self.allow_rolled_back_model(&command.project, root);
         }
         Ok(reply)
@@ -48,71 +58,82 @@ impl State {
                 ))
             })?,
         };
+
         let is_rollback_target =
-            deployment.rolling().is_some_and(|it| is_rollback_target(&deployment, it));
+            deployment.rolling().is_some_and(|rolling| is_rollback_target(&deployment, rolling));
         if is_rollback_target || deployment.made_room.is_some() {
             // Treat this like a failed start: the revision that was to be replaced keeps serving or
             // is recreated.
-            let standing = deployment.standing().map(|standing| standing.number);
-            if to.is_some() && *to != standing {
-                return Err(no_rollback_target_error(name, standing, *to));
+            let serving = deployment.standing().map(|serving| serving.number);
+            if to.is_some() && *to != serving {
+                return Err(no_rollback_target_error(name, serving, *to));
             }
-            if let Some(left) = deployment.leaving.filter(|_| is_rollback_target || to.is_some()) {
+
+            if let Some(leaving) = deployment.leaving
+                && (is_rollback_target || to.is_some())
+            {
                 // Undoing a rollback also clears the rolled-back status of the revision that it was
                 // leaving.
                 self.deployment_mut(project, name)?.leaving = None;
-                self.set_model_version_status(project, name, left, VersionStatus::Served);
-                if let Some(left) = deployment.revision(left) {
-                    self.set_served_since_rollback((project, name), left.spec.model_root, true);
-                    self.lift_holds_on(&deployment, left);
+                self.set_model_version_status(project, name, leaving, VersionStatus::Served);
+                if let Some(leaving) = deployment.revision(leaving) {
+                    self.set_served_since_rollback((project, name), leaving.spec.model_root, true);
+                    self.lift_holds_on(&deployment, leaving);
                 }
             }
-            if let Some(bad) = deployment.revision(from).filter(|_| !is_rollback_target) {
-                let revisions = (bad, deployment.standing());
-                self.record_model_rollback((project, name), revisions, (principal, reason));
+            if let Some(bad) = deployment.revision(from)
+                && !is_rollback_target
+            {
+                self.record_model_rollback(
+                    (project, name),
+                    bad,
+                    deployment.standing(),
+                    principal,
+                    reason,
+                );
             }
-            let why = format!("rolled back by {principal}: {reason}");
-            self.fail_starting_revision(ctx, (project, name), from, ("rollback", &why))?;
+
+            let failure = format!("rolled back by {principal}: {reason}");
+            self.fail_starting_revision(ctx, (project, name), from, "rollback", &failure)?;
             return Ok(CommandReply::Revision(from));
         }
-        let target = deployment.successor(from);
-        let is_up = |number: u32| {
-            let revision = deployment.revision(number).filter(|_| number < from);
-            Some(number) == target || revision.is_some_and(|r| r.state == RevisionState::Warm)
+
+        let deployment_key = (project, name);
+        let details = RollbackDetails { by: principal, reason, affected_requests: 0 };
+        let successor = deployment.successor(from);
+        let is_running = |number: u32| {
+            let is_warm = deployment
+                .revision(number)
+                .is_some_and(|revision| revision.state == RevisionState::Warm);
+            Some(number) == successor || number < from && is_warm
         };
-        let Some(wanted) = to.or(target).filter(|wanted| is_up(*wanted)) else {
+        let Some(target) = to.or(successor).filter(|target| is_running(*target)) else {
             // The target is not running and must be recreated. That is not allowed during a
             // rollout: a canary can only roll back to a running revision.
-            let earlier = self.earlier(&deployment, from, *to);
-            let earlier = earlier
-                .filter(|_| deployment.rolling().is_none())
-                .ok_or_else(|| no_rollback_target_error(name, target, *to))?;
+            let (Some(earlier), None) =
+                (self.earlier(&deployment, from, *to), deployment.rolling())
+            else {
+                return Err(no_rollback_target_error(name, successor, *to));
+            };
             let bad = deployment.revision(from).unwrap_or(earlier);
-            self.recreate_earlier_revision(
-                ctx,
-                (project, name),
-                (bad, earlier),
-                principal,
-                reason,
-                0,
-            )?;
+            self.recreate_earlier_revision(ctx, deployment_key, bad, earlier, details)?;
             return Ok(CommandReply::Revision(from));
         };
+
         if to.is_some() {
             // An explicitly named revision is used even if it was rolled back before.
             self.deployment_mut(project, name)?.leaving = None;
         }
-        let beside = target.filter(|beside| deployment.rolling().is_some() && wanted != *beside);
-        let names = (project, name);
-        match beside {
-            None => self.go_back(ctx, names, (from, wanted), principal, reason, 0)?,
-            // The target is older than the revision that serves beside the canary, so roll that one
-            // back too. Do it first, because the canary may have the same model as the target.
-            Some(serving) => {
-                self.go_back(ctx, names, (serving, wanted), principal, reason, 0)?;
-                self.go_back(ctx, names, (from, wanted), principal, reason, 0)?;
-            }
+
+        // If the target is older than the revision that serves beside the canary, roll that one
+        // back too. Do it first, because the canary may have the same model as the target.
+        if let Some(serving) = successor
+            && deployment.rolling().is_some()
+            && target != serving
+        {
+            self.go_back(ctx, deployment_key, serving, target, details)?;
         }
+        self.go_back(ctx, deployment_key, from, target, details)?;
         Ok(CommandReply::Revision(from))
     }
 
@@ -122,42 +143,42 @@ impl State {
     pub(super) fn record_gateway_rollback(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
+        deployment_key: DeploymentKey<'_>,
         from: u32,
         reason: &str,
-        affected: u64,
+        affected_requests: u64,
     ) -> Result<(), CommandError> {
-        let (project, name) = names;
+        let (project, name) = deployment_key;
         let by = "the gateway's watch";
+        let details = RollbackDetails { by, reason, affected_requests };
+
         // With a running fallback, the gateway has already chosen the target.
-        if self.deployment(project, name).is_some_and(|it| it.successor(from).is_none()) {
-            self.skip_alike_revisions(ctx, names, (by, reason));
+        if self
+            .deployment(project, name)
+            .is_some_and(|deployment| deployment.successor(from).is_none())
+        {
+            self.skip_alike_revisions(ctx, deployment_key, by, reason);
         }
+
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(()) };
         let Some(bad) = deployment.revision(from) else { return Ok(()) };
         if let Some(to) = deployment.successor(from) {
-            return self.go_back(ctx, names, (from, to), by, reason, affected);
+            return self.go_back(ctx, deployment_key, from, to, details);
         }
         if let Some(earlier) = self.earlier(&deployment, from, None) {
             if deployment.rolling().is_none() {
-                return self.recreate_earlier_revision(
-                    ctx,
-                    names,
-                    (bad, earlier),
-                    by,
-                    reason,
-                    affected,
-                );
+                return self.recreate_earlier_revision(ctx, deployment_key, bad, earlier, details);
             }
-            self.mark_model_rolled_back(ctx, names, bad, earlier);
+            self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
         }
+
         // Either another revision is already rolling out, or there is nothing to roll back to.
-        self.record_model_rollback(names, (bad, None), (by, reason));
+        self.record_model_rollback(deployment_key, bad, None, by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
-        let why = format!("{by}: {reason}; it serves until another revision does");
-        self.set_revision_state(ctx, project, name, from, bad.state, &why);
+        let status = format!("{by}: {reason}; it serves until another revision does");
+        self.set_revision_state(ctx, project, name, from, bad.state, &status);
         Ok(())
     }
 
@@ -166,18 +187,20 @@ impl State {
     pub(super) fn recreate_earlier_revision(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
-        (bad, earlier): (&Revision, &Revision),
-        by: &str,
-        reason: &str,
-        affected: u64,
+        deployment_key: DeploymentKey<'_>,
+        bad: &Revision,
+        earlier: &Revision,
+        details: RollbackDetails<'_>,
     ) -> Result<(), CommandError> {
-        let ((project, name), from) = (names, bad.number);
-        self.record_model_rollback(names, (bad, Some(earlier)), (by, reason));
-        self.mark_model_rolled_back(ctx, names, bad, earlier);
+        let (project, name) = deployment_key;
+        let RollbackDetails { by, reason, affected_requests } = details;
+        let from = bad.number;
+        self.record_model_rollback(deployment_key, bad, Some(earlier), by, reason);
+        self.mark_model_rolled_back(ctx, deployment_key, bad, earlier);
+
         let number = self.new_revision(
             ctx,
-            names,
+            deployment_key,
             earlier.spec.for_restart(),
             None,
             earlier.release.clone(),
@@ -185,19 +208,20 @@ impl State {
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
+
         let restarted = if self.has_release_policy() { "restarted" } else { "started anew" };
-        let how = format!(
+        let plan = format!(
             "revision {} is {restarted} as {number}; {from} serves until it is ready",
             earlier.number
         );
-        let reason = if reason.is_empty() { how } else { format!("{reason} ({how})") };
+        let reason = if reason.is_empty() { plan } else { format!("{reason} ({plan})") };
         let kind = EventKind::RolledBack {
             deployment: name.clone(),
             from,
             to: Some(number),
             by: by.to_owned(),
             reason,
-            affected,
+            affected: affected_requests,
         };
         self.emit(ctx, Some(project), kind);
         Ok(())
@@ -208,28 +232,33 @@ impl State {
     pub(super) fn go_back(
         &mut self,
         ctx: &mut ApplyContext,
-        names: (&ProjectName, &DeploymentName),
-        (from, to): (u32, u32),
-        by: &str,
-        reason: &str,
-        affected: u64,
+        deployment_key: DeploymentKey<'_>,
+        from: u32,
+        to: u32,
+        details: RollbackDetails<'_>,
     ) -> Result<(), CommandError> {
-        let (project, name) = names;
+        let (project, name) = deployment_key;
+        let RollbackDetails { by, reason, affected_requests } = details;
         let deployment = self
             .deployment(project, name)
             .ok_or_else(|| CommandError::not_found("deployment", name))?
             .clone();
-        let known = |number: u32| {
+        let find_revision = |number: u32| {
             let missing = || CommandError::not_found("revision", format!("{number} of {name}"));
             deployment.revision(number).ok_or_else(missing)
         };
-        let (bad, good) = (known(from)?, known(to)?);
-        let both_bad = deployment.leaving == Some(to);
-        self.record_model_rollback(names, (bad, Some(good)), (by, reason));
+        let bad = find_revision(from)?;
+        let good = find_revision(to)?;
+        let is_target_leaving = deployment.leaving == Some(to);
+
+        self.record_model_rollback(deployment_key, bad, Some(good), by, reason);
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.set_serving(Some(to));
-        entity.leaving = entity.leaving.filter(|_| both_bad);
+        if !is_target_leaving {
+            entity.leaving = None;
+        }
+
         self.emit(
             ctx,
             Some(project),
@@ -239,7 +268,7 @@ impl State {
                 to: Some(to),
                 by: by.to_owned(),
                 reason: reason.to_owned(),
-                affected,
+                affected: affected_requests,
             },
         );
         if good.state == RevisionState::Warm {
@@ -252,18 +281,20 @@ impl State {
                 "took over again",
             );
         }
+
         match self.baseline(&deployment, good, bad) {
-            Some(baseline) => self.mark_model_rolled_back(ctx, names, bad, baseline),
+            Some(baseline) => self.mark_model_rolled_back(ctx, deployment_key, bad, baseline),
             // Every revision that has served was rolled back. Leave the alias, which could only
             // move to another bad version.
             None => {
                 self.set_model_version_status(project, name, from, VersionStatus::RolledBack);
-                self.retire_revisions_with_same_model(ctx, names, bad, good);
+                self.retire_revisions_with_same_model(ctx, deployment_key, bad, good);
             }
         }
+
         self.abort_revision(ctx, project, name, from, RevisionState::RolledBack, reason)?;
-        if both_bad {
-            self.recover_from_failed_revision(ctx, names, from, "rollback")
+        if is_target_leaving {
+            self.recover_from_failed_revision(ctx, deployment_key, from, "rollback")
         } else {
             Ok(())
         }
@@ -275,15 +306,16 @@ impl State {
     pub(super) fn mark_model_rolled_back(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         bad: &Revision,
         good: &Revision,
     ) {
         self.set_model_version_status(project, name, bad.number, VersionStatus::RolledBack);
         // Must come second, so that it wins if both revisions have the same model version.
         self.set_model_version_status(project, name, good.number, VersionStatus::Served);
+
         let by = format!("rollback of {name} revision {}", bad.number);
-        self.move_alias_back(ctx, (project, name), (bad, good), &by);
+        self.move_alias_back(ctx, (project, name), bad, good, &by);
         self.retire_revisions_with_same_model(ctx, (project, name), bad, good);
     }
 
@@ -292,29 +324,36 @@ impl State {
     fn retire_revisions_with_same_model(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         bad: &Revision,
         good: &Revision,
     ) {
-        let model =
+        let model_of =
             |revision: &Revision| (revision.spec.model.clone(), revision.spec.model_version);
         // A cached run registers the same bytes as another version.
         let root = bad.spec.model_root;
-        let is_out = self.is_kept_out_of((project, name), root) && good.spec.model_root != root;
-        let is_alike = |other: &&Revision| {
-            other.state == RevisionState::Warm
-                && other.number != bad.number
-                && (model(other) == model(bad) || is_out && other.spec.model_root == root)
-                && model(other) != model(good)
+        let is_kept_out =
+            self.is_kept_out_of((project, name), root) && good.spec.model_root != root;
+        let has_bad_model = |revision: &&Revision| {
+            revision.state == RevisionState::Warm
+                && revision.number != bad.number
+                && (model_of(revision) == model_of(bad)
+                    || is_kept_out && revision.spec.model_root == root)
+                && model_of(revision) != model_of(good)
         };
+
         let Some(deployment) = self.deployment(project, name) else { return };
-        let alike: Vec<u32> =
-            deployment.revisions.iter().filter(is_alike).map(|other| other.number).collect();
-        for number in alike {
-            let why = format!("its model was rolled back with revision {}", bad.number);
+        let to_retire: Vec<u32> = deployment
+            .revisions
+            .iter()
+            .filter(has_bad_model)
+            .map(|revision| revision.number)
+            .collect();
+        for number in to_retire {
+            let reason = format!("its model was rolled back with revision {}", bad.number);
             let to = RevisionState::Retired;
-            self.set_revision_state(ctx, project, name, number, to, &why);
-            self.stop_replicas(ctx, project, name, number, &why);
+            self.set_revision_state(ctx, project, name, number, to, &reason);
+            self.stop_replicas(ctx, project, name, number, &reason);
         }
     }
 }
@@ -324,14 +363,14 @@ fn no_rollback_target_error(
     target: Option<u32>,
     to: Option<u32>,
 ) -> CommandError {
-    let can = target.map_or_else(
+    let available = target.map_or_else(
         || format!("a retired revision in `runyard deploy get {name}`"),
         |target| format!("revision {target}"),
     );
     CommandError::precondition(match to {
         Some(to) => format!(
             "cannot roll back to revision {to} of {name}: it never served, or was rolled back; available \
-             target: {can}"
+             target: {available}"
         ),
         None => {
             format!(

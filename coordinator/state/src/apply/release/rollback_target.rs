@@ -21,42 +21,46 @@ impl State {
         if warm.is_some() || is_rollback_target(deployment, ended) {
             return warm;
         }
+
         self.rollback_candidates(deployment, bad.number)
             .find(|earlier| newest_same_spec_served(deployment, earlier))
     }
 
-    /// Returns the baseline for the next candidate after `ended` has failed to replace `standing`.
+    /// Returns the baseline for the next candidate after `ended` has failed to replace `serving`.
     ///
-    /// Normally this is `standing`. If that is being rolled back, it is its replacement, or else
-    /// the newest good revision, or else `standing` if its model is not marked as bad. Returns
+    /// Normally this is `serving`. If that is being rolled back, it is its replacement, or else
+    /// the newest good revision, or else `serving` if its model is not marked as bad. Returns
     /// `None` if all were rolled back.
     pub(super) fn baseline<'a>(
         &self,
         deployment: &'a Deployment,
-        standing: &'a Revision,
+        serving: &'a Revision,
         ended: &Revision,
     ) -> Option<&'a Revision> {
-        if deployment.leaving != Some(standing.number) {
-            return Some(standing);
+        if deployment.leaving != Some(serving.number) {
+            return Some(serving);
         }
-        let is_other = |earlier: &&Revision| earlier.spec.for_restart() != ended.spec.for_restart();
-        self.replacement_rollback_target(deployment, standing, ended)
-            .or_else(|| self.rollback_candidates(deployment, standing.number).find(is_other))
-            .or_else(|| Some(standing).filter(|it| !self.has_rolled_back_model(deployment, it)))
+
+        let has_other_spec =
+            |earlier: &&Revision| earlier.spec.for_restart() != ended.spec.for_restart();
+        self.replacement_rollback_target(deployment, serving, ended)
+            .or_else(|| self.rollback_candidates(deployment, serving.number).find(has_other_spec))
+            .or_else(|| {
+                Some(serving).filter(|revision| !self.has_rolled_back_model(deployment, revision))
+            })
     }
 
-    /// Returns the retired revision before `from` to recreate: `wanted` if given, otherwise the
+    /// Returns the retired revision before `from` to recreate: `requested` if given, otherwise the
     /// newest proven one.
     pub(super) fn earlier<'a>(
         &self,
         deployment: &'a Deployment,
         from: u32,
-        wanted: Option<u32>,
+        requested: Option<u32>,
     ) -> Option<&'a Revision> {
-        match wanted {
-            Some(wanted) => {
-                retired_revisions_before(deployment, from).find(|earlier| earlier.number == wanted)
-            }
+        match requested {
+            Some(requested) => retired_revisions_before(deployment, from)
+                .find(|earlier| earlier.number == requested),
             None => self.rollback_candidates(deployment, from).next(),
         }
     }
@@ -85,7 +89,9 @@ impl State {
         self.is_marked_rolled_back(deployment, revision)
             || self.may_serve((project, name), &revision.spec, ServeCause::Rollback)
                 != Ruling::Allow
-            || self.release_of(project, revision).is_some_and(|it| it.rollbacks.contains_key(name))
+            || self
+                .release_of(project, revision)
+                .is_some_and(|release| release.rollbacks.contains_key(name))
     }
 
     /// Returns whether the revision's model version has the status `RolledBack`.
@@ -112,15 +118,15 @@ fn newest_same_spec_served(deployment: &Deployment, revision: &Revision) -> bool
     let spec = revision.spec.for_restart();
     let mut newest_first = deployment.current().iter().rev();
     newest_first
-        .find(|other| other.spec.for_restart() == spec)
+        .find(|candidate| candidate.spec.for_restart() == spec)
         .is_some_and(|last| last.state.has_served())
 }
 
 /// Returns whether `revision` is a rollback target: an earlier revision recreated to replace the
 /// one being rolled back.
 pub(super) fn is_rollback_target(deployment: &Deployment, revision: &Revision) -> bool {
-    let Some(left) = deployment.leaving.filter(|_| revision.task.is_none()) else { return false };
-    let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < left);
+    let (Some(leaving), None) = (deployment.leaving, &revision.task) else { return false };
+    let mut earlier = deployment.current().iter().filter(|earlier| earlier.number < leaving);
     earlier.any(|earlier| {
         earlier.state == RevisionState::Retired && earlier.spec.for_restart() == revision.spec
     })

@@ -6,8 +6,9 @@
 
 use std::sync::Arc;
 
-use runyard_types::{DeploymentName, Digest, ProjectName, TimestampMs};
+use runyard_types::{Digest, ProjectName, TimestampMs};
 
+use super::DeploymentKey;
 use super::hold::rollback_cause;
 use super::policy::{Ruling, ServeCause};
 use crate::command::Rollback;
@@ -24,16 +25,15 @@ impl State {
         project: &ProjectName,
         root: Digest,
     ) -> impl Iterator<Item = &ModelRollback> + use<'_> {
-        let known = self.model_rollbacks.get(&(project.clone(), root));
-        known.into_iter().flat_map(|all| all.iter()).filter(|one| !one.has_served_since)
+        let recorded = self.model_rollbacks.get(&(project.clone(), root));
+        recorded
+            .into_iter()
+            .flat_map(|rollbacks| rollbacks.iter())
+            .filter(|rollback| !rollback.has_served_since)
     }
 
     /// Returns whether a rollback in the deployment `name` keeps the model `root` out.
-    pub(super) fn is_kept_out_of(
-        &self,
-        (project, name): (&ProjectName, &DeploymentName),
-        root: Digest,
-    ) -> bool {
+    pub(super) fn is_kept_out_of(&self, (project, name): DeploymentKey<'_>, root: Digest) -> bool {
         self.open_rollbacks(project, root).any(|open| open.deployment == *name)
     }
 
@@ -46,7 +46,8 @@ impl State {
         changed_servers: &[RevisionRef],
     ) -> Option<String> {
         let open = self.open_rollbacks(project, root);
-        let rollback = open.filter(|one| !changed_servers.contains(&one.revision_ref())).last()?;
+        let rollback =
+            open.filter(|rollback| !changed_servers.contains(&rollback.revision_ref())).last()?;
         self.describe_model_rollback(project, rollback)
     }
 
@@ -73,15 +74,20 @@ impl State {
     /// Returns a message that describes the rollback and the remedy.
     pub fn check_not_rolled_back(
         &self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         spec: &RevisionSpec,
         changed_servers: &[RevisionRef],
     ) -> Result<(), String> {
         let rollback = self.describe_rollback(project, spec.model_root, changed_servers);
-        let is_serving =
-            self.deployment(project, name).is_some_and(|it| it.serves(spec.model_root));
-        let Some(rollback) = rollback.filter(|_| !is_serving) else { return Ok(()) };
-        let (model, version) = (&spec.model, spec.model_version);
+        let is_serving = self
+            .deployment(project, name)
+            .is_some_and(|deployment| deployment.serves(spec.model_root));
+        if is_serving {
+            return Ok(());
+        }
+        let Some(rollback) = rollback else { return Ok(()) };
+
+        let RevisionSpec { model, model_version: version, .. } = spec;
         let alias = spec.alias.as_ref().map_or("allowed".to_owned(), ToString::to_string);
         Err(format!(
             "cannot deploy {model}@{version}: {rollback}; change the server if it was at fault, or \
@@ -98,7 +104,10 @@ impl State {
     ) -> Result<Option<Digest>, CommandError> {
         let Rollback { project, deployment: name, to, reason, .. } = command;
         let target = to.and_then(|to| self.deployment(project, name)?.revision(to));
-        let Some(target) = target.filter(|it| it.state.has_served()) else { return Ok(None) };
+        let Some(target) = target.filter(|target| target.state.has_served()) else {
+            return Ok(None);
+        };
+
         let root = target.spec.model_root;
         match self.may_serve((project, name), &target.spec, ServeCause::Rollback) {
             Ruling::Refuse(rollback) if reason.trim().is_empty() => {
@@ -116,22 +125,26 @@ impl State {
     /// `None`.
     pub(super) fn record_model_rollback(
         &mut self,
-        (project, name): (&ProjectName, &DeploymentName),
-        (bad, good): (&Revision, Option<&Revision>),
-        (by, reason): (&str, &str),
+        (project, name): DeploymentKey<'_>,
+        bad: &Revision,
+        good: Option<&Revision>,
+        by: &str,
+        reason: &str,
     ) {
-        let deployment = self.deployment(project, name).filter(|_| self.keeps_rolled_back_out());
-        let Some(deployment) = deployment.cloned() else { return };
-        let revisions = (bad, good.or_else(|| predecessor(&deployment, bad)));
+        if !self.keeps_rolled_back_out() {
+            return;
+        }
+        let Some(deployment) = self.deployment(project, name).cloned() else { return };
+        let restored = good.or_else(|| predecessor(&deployment, bad));
         let cause = rollback_cause(by, reason);
 
-        self.record_rolled_back_weights(&deployment, revisions, &cause);
+        self.record_rolled_back_weights(&deployment, bad, restored, &cause);
         if self.has_release_policy() {
             let rollback = ModelRollback::new(name.clone(), bad.number, self.clock.wall, cause);
             if let Some(good) = good {
-                self.hold_skipped_revisions(&deployment, (bad, good), &rollback.cause);
+                self.hold_skipped_revisions(&deployment, bad, good, &rollback.cause);
             }
-            self.add_hold(&deployment, revisions, rollback);
+            self.add_hold(&deployment, bad, restored, rollback);
         }
     }
 
@@ -139,52 +152,66 @@ impl State {
     pub(super) fn record_rolled_back_weights(
         &mut self,
         deployment: &Deployment,
-        (bad, good): (&Revision, Option<&Revision>),
+        bad: &Revision,
+        good: Option<&Revision>,
         cause: &str,
     ) {
-        let (project, name, root) = (&deployment.project, &deployment.name, bad.spec.model_root);
-        let is_out = self.is_kept_out_of((project, name), root);
-        if !is_out && good.is_some_and(|good| good.spec.model_root == root) {
+        let Deployment { project, name, .. } = deployment;
+        let root = bad.spec.model_root;
+        let is_kept_out = self.is_kept_out_of((project, name), root);
+        if !is_kept_out && good.is_some_and(|good| good.spec.model_root == root) {
             return;
         }
+
         // A rollback that skips earlier revisions with this model rejects their servers too.
         let skipped = good.map_or(bad.number, |good| good.number.saturating_add(1))..bad.number;
-        let skipped = deployment.revisions.iter().filter(|other| {
-            skipped.contains(&other.number)
-                && other.spec.model_root == root
-                && other.state.has_served()
+        let skipped = deployment.revisions.iter().filter(|revision| {
+            skipped.contains(&revision.number)
+                && revision.spec.model_root == root
+                && revision.state.has_served()
         });
+
         let numbers: Vec<u32> = skipped.chain([bad]).map(|revision| revision.number).collect();
         for number in numbers {
-            self.add_rollback((project, name), (root, number), self.clock.wall, cause);
+            self.add_rollback((project, name), root, number, self.clock.wall, cause);
         }
     }
 
     fn add_rollback(
         &mut self,
-        (project, name): (&ProjectName, &DeploymentName),
-        (root, revision): (Digest, u32),
+        (project, name): DeploymentKey<'_>,
+        root: Digest,
+        revision: u32,
         at: TimestampMs,
         cause: &str,
     ) {
         self.set_served_since_rollback((project, name), root, false);
+
         let key = (project.clone(), root);
-        let mut all = self.model_rollbacks.get(&key).map_or_else(Vec::new, |all| Vec::clone(all));
-        if !all.iter().any(|known| known.deployment == *name && known.revision == revision) {
-            all.push(ModelRollback::new(name.clone(), revision, at, cause.to_owned()));
-            self.model_rollbacks.insert_mut(key, Arc::new(all));
+        let mut rollbacks =
+            self.model_rollbacks.get(&key).map_or_else(Vec::new, |rollbacks| Vec::clone(rollbacks));
+        if !rollbacks
+            .iter()
+            .any(|rollback| rollback.deployment == *name && rollback.revision == revision)
+        {
+            rollbacks.push(ModelRollback::new(name.clone(), revision, at, cause.to_owned()));
+            self.model_rollbacks.insert_mut(key, Arc::new(rollbacks));
         }
     }
 
     /// Sets whether the model `root` has served in the deployment since its rollbacks there.
     pub(super) fn set_served_since_rollback(
         &mut self,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         root: Digest,
         has_served: bool,
     ) {
-        let Some(all) = self.model_rollbacks.get_mut(&(project.clone(), root)) else { return };
-        for rollback in Arc::make_mut(all).iter_mut().filter(|one| one.deployment == *name) {
+        let Some(rollbacks) = self.model_rollbacks.get_mut(&(project.clone(), root)) else {
+            return;
+        };
+        for rollback in
+            Arc::make_mut(rollbacks).iter_mut().filter(|rollback| rollback.deployment == *name)
+        {
             rollback.has_served_since = has_served;
         }
     }
@@ -213,9 +240,10 @@ impl State {
     /// Reconstructs the rollbacks that happened before state version 4 from the revisions.
     pub(in crate::apply) fn record_earlier_rollbacks(&mut self) {
         for deployment in self.deployments.clone().values() {
-            let names = (&deployment.project, &deployment.name);
+            let deployment_key = (&deployment.project, &deployment.name);
             for revision in &deployment.revisions {
-                let (root, number) = (revision.spec.model_root, revision.number);
+                let root = revision.spec.model_root;
+                let number = revision.number;
                 let is_leaving = deployment.leaving == Some(number);
                 // A rollout that had stopped the serving revision ends as failed when a user rolls
                 // it back.
@@ -224,11 +252,13 @@ impl State {
                     || revision.state == RevisionState::Failed
                         && revision.reason.starts_with("rolled back by ");
                 let is_new_model = || {
-                    predecessor(deployment, revision).is_none_or(|it| it.spec.model_root != root)
+                    predecessor(deployment, revision)
+                        .is_none_or(|previous| previous.spec.model_root != root)
                 };
+
                 if !was_rolled_back {
                     if revision.state.has_served() {
-                        self.set_served_since_rollback(names, root, true);
+                        self.set_served_since_rollback(deployment_key, root, true);
                     }
                 } else if !deployment.serves(root)
                     && (self.is_marked_rolled_back(deployment, revision) || is_new_model())
@@ -239,7 +269,7 @@ impl State {
                         "" | "rolled back" => "(see `runyard events`)".to_owned(),
                         reason => format!("({reason})"),
                     };
-                    self.add_rollback(names, (root, number), at, &cause);
+                    self.add_rollback(deployment_key, root, number, at, &cause);
                 }
             }
         }
@@ -252,5 +282,5 @@ pub(super) fn predecessor<'a>(
     revision: &Revision,
 ) -> Option<&'a Revision> {
     let mut newest_first = deployment.revisions.iter().rev();
-    newest_first.find(|other| other.number < revision.number && other.state.has_served())
+    newest_first.find(|earlier| earlier.number < revision.number && earlier.state.has_served())
 }

@@ -6,9 +6,6 @@ use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
 
-/// A deployment and one of its revisions, as they were before the current command.
-pub(super) type RevisionOf<'a> = (&'a Deployment, &'a Revision);
-
 impl State {
     pub(crate) fn update_revision(
         &mut self,
@@ -17,21 +14,29 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let UpdateRevision { project, deployment: name, revision: number, update } = command;
         let missing = || CommandError::not_found("running revision", format!("{number} of {name}"));
-        let deployment = self.deployment(&project, &name).ok_or_else(missing)?.clone();
-        let revision = deployment.live().find(|it| it.number == number).ok_or_else(missing)?;
-        let of: RevisionOf<'_> = (&deployment, revision);
+        let deployment: &Deployment =
+            &self.deployment(&project, &name).ok_or_else(missing)?.clone();
+        let revision =
+            deployment.live().find(|revision| revision.number == number).ok_or_else(missing)?;
+
         match update {
-            RevisionUpdate::FinishStep { step } => self.finish_step(ctx, of, step)?,
+            RevisionUpdate::FinishStep { step } => {
+                self.finish_step(ctx, deployment, revision, step)?
+            }
             RevisionUpdate::Scale { replicas, concurrency } => {
-                self.scale(ctx, of, replicas, concurrency)?;
+                self.scale(ctx, deployment, revision, replicas, concurrency)?;
             }
             RevisionUpdate::ReplicaReady { replica, attempt } => {
-                self.revision_progress_mut(of)?.ready_attempts.insert(replica, attempt);
+                self.revision_progress_mut(deployment, revision)?
+                    .ready_attempts
+                    .insert(replica, attempt);
             }
             RevisionUpdate::RaiseAlarm { epoch, reason, affected } => {
-                self.raise_alarm(ctx, of, epoch, reason, affected)?;
+                self.raise_alarm(ctx, deployment, revision, epoch, reason, affected)?;
             }
-            RevisionUpdate::ExpireAlarm { epoch } => self.expire_alarm(of, epoch)?,
+            RevisionUpdate::ExpireAlarm { epoch } => {
+                self.expire_alarm(deployment, revision, epoch)?
+            }
         }
         Ok(CommandReply::Done)
     }
@@ -39,7 +44,8 @@ impl State {
     fn finish_step(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
         index: u32,
     ) -> Result<(), CommandError> {
         let progress = &revision.progress;
@@ -48,9 +54,10 @@ impl State {
             return Err(CommandError::precondition("the rollout has moved on, or it waits"));
         }
         let Some(request) = deployment.approval_request(revision) else {
-            return self.take_next_step(ctx, of);
+            return self.take_next_step(ctx, deployment, revision);
         };
-        self.revision_progress_mut(of)?.awaits_approval = true;
+
+        self.revision_progress_mut(deployment, revision)?.awaits_approval = true;
         let kind = EventKind::RolloutWaiting {
             deployment: deployment.name.clone(),
             revision: revision.number,
@@ -58,34 +65,41 @@ impl State {
             request,
         };
         self.emit(ctx, Some(&deployment.project), kind);
-        self.describe_rollout_on_task(of);
+        self.describe_rollout_on_task(deployment, revision);
         Ok(())
     }
 
     fn take_next_step(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (_, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
     ) -> Result<(), CommandError> {
         match revision.next_step() {
-            Some(_) => self.enter_step(ctx, of, revision.progress.step + 1),
-            None => self.give_all_traffic(ctx, of),
+            Some(_) => self.enter_step(ctx, deployment, revision, revision.progress.step + 1),
+            None => self.give_all_traffic(ctx, deployment, revision),
         }
     }
 
     pub(super) fn enter_step(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
         index: u32,
     ) -> Result<(), CommandError> {
-        self.revision_progress_mut(of)?.step = index;
+        self.revision_progress_mut(deployment, revision)?.step = index;
+
         let mut next = Revision { state: RevisionState::Canary, ..revision.clone() };
         next.progress.step = index;
-        let why = next.describe_step().filter(|_| self.has_rollout_steps()).unwrap_or_default();
+        let reason = if self.has_rollout_steps() {
+            next.describe_step().unwrap_or_default()
+        } else {
+            String::new()
+        };
         let Deployment { project, name, .. } = deployment;
-        self.set_revision_state(ctx, project, name, next.number, next.state, &why);
-        self.describe_rollout_on_task(of);
+        self.set_revision_state(ctx, project, name, next.number, next.state, &reason);
+        self.describe_rollout_on_task(deployment, revision);
         Ok(())
     }
 
@@ -95,11 +109,13 @@ impl State {
         command: &ControlRollout,
     ) -> Result<CommandReply, CommandError> {
         let ControlRollout { project, deployment: name, action, principal, reason, .. } = command;
-        let known = self.deployment(project, name).filter(|known| !known.is_removed());
-        let deployment = known.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
+        let deployment =
+            self.deployment(project, name).filter(|deployment| !deployment.is_removed());
+        let deployment: &Deployment =
+            &deployment.ok_or_else(|| CommandError::not_found("deployment", name))?.clone();
 
         let waiting = if deployment.rolling().is_none() {
-            self.awaited_follow_request(&deployment)
+            self.awaited_follow_request(deployment)
         } else {
             None
         };
@@ -111,16 +127,15 @@ impl State {
             )));
         }
         if let Some(request) = waiting {
-            return self.approve_follow(ctx, (&deployment, request), command);
+            return self.approve_follow(ctx, deployment, request, command);
         }
 
-        let revision = check_control(&deployment, command).map_err(CommandError::precondition)?;
+        let revision = check_control(deployment, command).map_err(CommandError::precondition)?;
         if revision.approval_for(*action).is_some() {
             self.add_approver(revision.release_key(project), principal);
         }
 
-        let of: RevisionOf<'_> = (&deployment, revision);
-        let done = match action {
+        let action_text = match action {
             RolloutAction::Promote => "promoted",
             RolloutAction::PromoteFully => "promoted to all traffic",
             RolloutAction::Pause => "paused",
@@ -129,12 +144,13 @@ impl State {
         let kind = EventKind::RolloutControlled {
             deployment: name.clone(),
             revision: revision.number,
-            action: done.to_owned(),
+            action: action_text.to_owned(),
             principal: principal.clone(),
             reason: reason.clone(),
         };
         self.emit(ctx, Some(project), kind);
-        let progress = self.revision_progress_mut(of)?;
+
+        let progress = self.revision_progress_mut(deployment, revision)?;
         match action {
             RolloutAction::Pause => progress.paused_by = Some(principal.clone()),
             RolloutAction::Resume => {
@@ -146,34 +162,40 @@ impl State {
             }
             RolloutAction::Promote => {
                 progress.awaits_approval = false;
-                self.take_next_step(ctx, of)?;
+                self.take_next_step(ctx, deployment, revision)?;
             }
-            RolloutAction::PromoteFully => self.give_all_traffic(ctx, of)?,
+            RolloutAction::PromoteFully => self.give_all_traffic(ctx, deployment, revision)?,
         }
-        self.describe_rollout_on_task(of);
+
+        self.describe_rollout_on_task(deployment, revision);
         Ok(CommandReply::Revision(revision.number))
     }
 
-    /// Makes the deploy task's reason say what its rollout is doing now.
-    fn describe_rollout_on_task(&mut self, (before, revision): RevisionOf<'_>) {
-        let now = self.deployment(&before.project, &before.name);
-        let status =
-            now.and_then(|now| now.describe_rollout()).filter(|_| self.has_rollout_steps());
+    /// Makes the deploy task's reason say what its rollout is doing now. `deployment` and `revision`
+    /// may be copies from before the current command.
+    fn describe_rollout_on_task(&mut self, deployment: &Deployment, revision: &Revision) {
+        if !self.has_rollout_steps() {
+            return;
+        }
+
+        let updated = self.deployment(&deployment.project, &deployment.name);
+        let status = updated.and_then(|updated| updated.describe_rollout());
         if let (Some(status), Some(task)) = (status, &revision.task)
             && self.is_waiting_for_revision(task, revision.number)
             && let Ok(task) = self.task_mut(task)
         {
-            task.reason = format!("{} {status}", before.name);
+            task.reason = format!("{} {status}", deployment.name);
         }
     }
 
     pub(super) fn revision_progress_mut(
         &mut self,
-        (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
     ) -> Result<&mut RevisionProgress, CommandError> {
         let entity = self.deployment_mut(&deployment.project, &deployment.name)?;
-        let found = entity.revision_mut(revision.number).map(|it| &mut it.progress);
-        found.ok_or_else(|| CommandError::not_found("revision", revision.number))
+        let progress = entity.revision_mut(revision.number).map(|stored| &mut stored.progress);
+        progress.ok_or_else(|| CommandError::not_found("revision", revision.number))
     }
 }
 
@@ -183,23 +205,25 @@ fn check_control<'a>(
     command: &ControlRollout,
 ) -> Result<&'a Revision, String> {
     let name = &deployment.name;
-    let see = format!("see `runyard deploy get {name}`");
+    let hint = format!("see `runyard deploy get {name}`");
     let revision =
-        deployment.rolling().ok_or_else(|| format!("{name} has no rollout in progress; {see}"))?;
+        deployment.rolling().ok_or_else(|| format!("{name} has no rollout in progress; {hint}"))?;
     let Revision { number, progress, .. } = revision;
     if command.expected.is_some_and(|expected| expected != (*number, progress.step)) {
-        return Err(format!("the rollout of {name} has moved on meanwhile; {see}"));
+        return Err(format!("the rollout of {name} has moved on meanwhile; {hint}"));
     }
-    let needed = revision.role_for(command.action);
-    if command.role < needed {
-        return Err(format!("this needs the {} role in the project", needed.as_str()));
+
+    let required_role = revision.role_for(command.action);
+    if command.role < required_role {
+        return Err(format!("this needs the {} role in the project", required_role.as_str()));
     }
+
     match command.action {
         RolloutAction::Pause if deployment.serving.is_none() => {
             Err(format!("cannot pause revision {number}: no other revision of {name} is serving"))
         }
         RolloutAction::Resume if progress.paused_by.is_none() => {
-            Err(format!("the rollout of {name} is not paused; {see}"))
+            Err(format!("the rollout of {name} is not paused; {hint}"))
         }
         RolloutAction::Pause | RolloutAction::Resume => Ok(revision),
         RolloutAction::Promote | RolloutAction::PromoteFully => {
@@ -228,12 +252,13 @@ impl Revision {
 
     /// Returns the highest role among the approvals that the action gives.
     fn approval_for(&self, action: RolloutAction) -> Option<Role> {
-        let passed = match action {
+        let steps_passed = match action {
             RolloutAction::Promote => 1,
             RolloutAction::PromoteFully => usize::MAX,
             RolloutAction::Pause | RolloutAction::Resume => 0,
         };
-        let steps = self.spec.steps().into_iter().skip(self.progress.step as usize).take(passed);
+        let steps =
+            self.spec.steps().into_iter().skip(self.progress.step as usize).take(steps_passed);
         steps.filter_map(|step| step.approval).max().map(Role::from)
     }
 }

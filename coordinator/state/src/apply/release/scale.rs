@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use runyard_types::{AttemptKey, Cause, DeploymentName, DurationMs, Parent, ProjectName, TaskKey};
 
-use super::rollout::RevisionOf;
-use crate::entity::{ResolvedInput, RevisionSpec, Task, TaskState};
+use crate::entity::{Deployment, ResolvedInput, Revision, RevisionSpec, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, State};
 
-type RevisionName<'a> = (&'a ProjectName, &'a DeploymentName, u32);
+/// Identifies a revision by project, deployment and number.
+type RevisionKey<'a> = (&'a ProjectName, &'a DeploymentName, u32);
 
 impl State {
     /// Runs the first `replicas` replicas and stops the others. A replica that is still stopping
@@ -18,7 +18,8 @@ impl State {
     pub(super) fn scale(
         &mut self,
         ctx: &mut ApplyContext,
-        of @ (deployment, revision): RevisionOf<'_>,
+        deployment: &Deployment,
+        revision: &Revision,
         replicas: u32,
         concurrency: u32,
     ) -> Result<(), CommandError> {
@@ -26,7 +27,8 @@ impl State {
         if !rule.is_some_and(|rule| (rule.min..=rule.max).contains(&replicas)) {
             return Err(CommandError::precondition(format!("cannot scale to {replicas} replicas")));
         }
-        self.revision_progress_mut(of)?.replicas = Some(replicas);
+
+        self.revision_progress_mut(deployment, revision)?.replicas = Some(replicas);
         if replicas != revision.wanted_replicas() {
             let kind = EventKind::RevisionScaled {
                 deployment: deployment.name.clone(),
@@ -37,9 +39,10 @@ impl State {
             };
             self.emit(ctx, Some(&deployment.project), kind);
         }
-        let name = (&deployment.project, &deployment.name, revision.number);
-        self.start_replicas(ctx, name, &revision.spec, replicas);
-        self.stop_replicas_from(ctx, name, replicas, "scaled down");
+
+        let key = (&deployment.project, &deployment.name, revision.number);
+        self.start_replicas(ctx, key, &revision.spec, replicas);
+        self.stop_replicas_from(ctx, key, replicas, "scaled down");
         Ok(())
     }
 
@@ -47,7 +50,7 @@ impl State {
     pub(super) fn start_replicas(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name, number): RevisionName<'_>,
+        (project, name, number): RevisionKey<'_>,
         spec: &RevisionSpec,
         count: u32,
     ) {
@@ -56,7 +59,7 @@ impl State {
             let key = TaskKey { project: project.clone(), parent: parent.clone(), index };
             match self.tasks.get(&key).map(|task| task.state) {
                 None => {
-                    self.tasks.insert_mut(key.clone(), Arc::new(replica(key.clone(), spec)));
+                    self.tasks.insert_mut(key.clone(), Arc::new(new_replica(key.clone(), spec)));
                     self.update_unfinished_task_counts(project, 1, 0);
                 }
                 Some(state) if state.is_final() => {}
@@ -80,7 +83,7 @@ impl State {
     fn stop_replicas_from(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name, number): RevisionName<'_>,
+        (project, name, number): RevisionKey<'_>,
         first: u32,
         reason: &str,
     ) {
@@ -92,6 +95,7 @@ impl State {
                 (task.key.clone(), live.map(|attempt| attempt.number))
             })
             .collect();
+
         for (key, attempt) in replicas {
             match attempt {
                 Some(number) => {
@@ -104,7 +108,7 @@ impl State {
     }
 }
 
-fn replica(key: TaskKey, spec: &RevisionSpec) -> Task {
+fn new_replica(key: TaskKey, spec: &RevisionSpec) -> Task {
     Task {
         key,
         stage: None,

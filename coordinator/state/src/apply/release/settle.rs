@@ -15,7 +15,8 @@ use crate::state::{ApplyContext, State};
 const REASON_CHARS_MAX: usize = 300;
 
 impl State {
-    /// `before` is the release state from before the command.
+    /// Ends the releases that the command has finished, superseded or kept out. `before` is the
+    /// release state from before the command.
     pub(crate) fn settle_releases(&mut self, ctx: &mut ApplyContext, before: &ReleaseState) {
         self.end_finished_releases(ctx);
         self.supersede_waiting_runs(ctx);
@@ -59,10 +60,15 @@ impl State {
                 && let Some(release) = self.release_of(&deployment.project, rolling)
                 && let Some(reason) = describe_new_holds(self, release, Some(&deployment.name))
             {
-                let names = (&deployment.project, &deployment.name);
+                let deployment_key = (&deployment.project, &deployment.name);
                 // Cannot fail: the deployment exists.
-                let _ =
-                    self.fail_starting_revision(ctx, names, rolling.number, ("rollback", &reason));
+                let _ = self.fail_starting_revision(
+                    ctx,
+                    deployment_key,
+                    rolling.number,
+                    "rollback",
+                    &reason,
+                );
             }
         }
 
@@ -83,9 +89,9 @@ impl State {
             let Some(run) = self.run_of_release(release) else { continue };
             let stages = release.stages_in(run);
 
-            let on_the_way =
+            let release_path =
                 stages.iter().flat_map(|stage| run.upstream(stage)).chain(stages.clone());
-            let approvers: Vec<String> = on_the_way
+            let approvers: Vec<String> = release_path
                 .filter_map(|stage| run.approvals.get(&stage.name)?.approver())
                 .filter(|approver| !release.approvers.contains(*approver))
                 .map(str::to_owned)
@@ -113,24 +119,26 @@ impl State {
                 TaskState::Failed | TaskState::Error | TaskState::Cancelled
             )
         };
-        let is_gate_over = stages
+        let has_gate_failed = stages
             .first()
             .is_some_and(|first| promoted_alias(first).is_some() && has_failed(first));
-        if !is_gate_over && stages.iter().any(|stage| !run.stage_state(stage).is_final()) {
+        if !has_gate_failed && stages.iter().any(|stage| !run.stage_state(stage).is_final()) {
             return ReleaseOutcome::Open;
         }
-        let Some(short) = stages.iter().find(|it| run.stage_state(it) != TaskState::Succeeded)
+        let Some(unsuccessful) =
+            stages.iter().find(|stage| run.stage_state(stage) != TaskState::Succeeded)
         else {
             return ReleaseOutcome::Released;
         };
 
-        let cause = run.upstream(short).into_iter().rev().find(has_failed).unwrap_or(short);
+        let cause =
+            run.upstream(unsuccessful).into_iter().rev().find(has_failed).unwrap_or(unsuccessful);
         let task = self.result_task(run, &cause.name);
         let first_line = task.and_then(|task| task.reason.lines().next()).unwrap_or_default();
         let reason = format!("{}: {first_line:.REASON_CHARS_MAX$}", cause.name);
 
         let gate = task.and_then(|task| Some(task.gate.as_ref()?.decision));
-        let approval = run.approvals.get(&cause.name).and_then(|it| it.decision.as_ref());
+        let approval = run.approvals.get(&cause.name).and_then(|request| request.decision.as_ref());
         if matches!(gate, Some(GateDecision::Rejected | GateDecision::Refused))
             || approval.is_some_and(|decision| !decision.approved)
         {
@@ -162,7 +170,7 @@ impl State {
                 let current = self.model_at(&release.project, &release.model);
                 if has_moved
                     || release.gate.is_none()
-                    || current.is_some_and(|it| it.root == release.root)
+                    || current.is_some_and(|version| version.root == release.root)
                 {
                     // No change, no release.
                     self.releases.history.remove_mut(key);

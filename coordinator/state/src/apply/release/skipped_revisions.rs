@@ -1,7 +1,6 @@
 //! Extends a rollback to the revisions between the one that it leaves and the one that it restores.
 
-use runyard_types::{DeploymentName, ProjectName};
-
+use super::DeploymentKey;
 use super::hold::rollback_cause;
 use crate::entity::{Deployment, ModelRollback, Revision, RevisionState};
 use crate::state::{ApplyContext, State};
@@ -12,47 +11,49 @@ impl State {
     pub(super) fn skip_alike_revisions(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
-        (by, reason): (&str, &str),
+        (project, name): DeploymentKey<'_>,
+        by: &str,
+        reason: &str,
     ) {
         let Some(deployment) = self.deployment(project, name).cloned() else { return };
         let (Some(bad), None) = (deployment.standing(), deployment.rolling()) else { return };
         let Some((bad_model, bad_server)) = self.revision_sources(&deployment, bad) else { return };
 
         let earlier: Vec<&Revision> = (deployment.current().iter().rev())
-            .filter(|other| other.number < bad.number && other.state.has_served())
+            .filter(|revision| revision.number < bad.number && revision.state.has_served())
             .collect();
-        let differs = |other: &&Revision| {
-            !self.has_rolled_back_model(&deployment, other)
-                && other.spec.for_restart() != bad.spec.for_restart()
-                && self.revision_sources(&deployment, other).is_none_or(|(model, server)| {
+        let differs = |revision: &&Revision| {
+            !self.has_rolled_back_model(&deployment, revision)
+                && revision.spec.for_restart() != bad.spec.for_restart()
+                && self.revision_sources(&deployment, revision).is_none_or(|(model, server)| {
                     server != bad_server
-                        || other.spec.model_root != bad.spec.model_root && model != bad_model
+                        || revision.spec.model_root != bad.spec.model_root && model != bad_model
                 })
         };
         let Some(position) = earlier.iter().position(differs) else { return };
 
-        for alike in earlier.iter().take(position) {
-            if !self.has_rolled_back_model(&deployment, alike) {
+        for skipped in earlier.iter().take(position) {
+            if !self.has_rolled_back_model(&deployment, skipped) {
                 let cause = rollback_cause(by, reason);
                 self.record_rolled_back_weights(
                     &deployment,
-                    (alike, earlier.get(position).copied()),
+                    skipped,
+                    earlier.get(position).copied(),
                     &cause,
                 );
-                self.mark_release_rolled_back(&deployment, alike, Some(&cause));
+                self.mark_release_rolled_back(&deployment, skipped, Some(&cause));
             }
-            if alike.state == RevisionState::Warm {
-                let why = format!("the rollback of revision {} skipped it", bad.number);
+            if skipped.state == RevisionState::Warm {
+                let retire_reason = format!("the rollback of revision {} skipped it", bad.number);
                 self.set_revision_state(
                     ctx,
                     project,
                     name,
-                    alike.number,
+                    skipped.number,
                     RevisionState::Retired,
-                    &why,
+                    &retire_reason,
                 );
-                self.stop_replicas(ctx, project, name, alike.number, &why);
+                self.stop_replicas(ctx, project, name, skipped.number, &retire_reason);
             }
         }
     }
@@ -63,30 +64,32 @@ impl State {
     pub(super) fn hold_skipped_revisions(
         &mut self,
         deployment: &Deployment,
-        (bad, good): (&Revision, &Revision),
+        bad: &Revision,
+        good: &Revision,
         cause: &str,
     ) {
         let project = &deployment.project;
         let skipped: Vec<&Revision> = (deployment.current().iter())
-            .filter(|other| {
-                (good.number..bad.number).contains(&other.number) && other.state.has_served()
+            .filter(|revision| {
+                (good.number..bad.number).contains(&revision.number) && revision.state.has_served()
             })
-            .filter(|other| {
-                other.release_key(project) != good.release_key(project)
-                    && !deployment.is_restart(other)
+            .filter(|revision| {
+                revision.release_key(project) != good.release_key(project)
+                    && !deployment.is_restart(revision)
             })
-            .filter(|other| !self.has_rolled_back_model(deployment, other))
+            .filter(|revision| !self.has_rolled_back_model(deployment, revision))
             .collect();
 
-        let has_bad_code = |other: &Revision| {
+        let has_bad_code = |revision: &Revision| {
             let sources = self
-                .revision_sources(deployment, other)
+                .revision_sources(deployment, revision)
                 .zip(self.revision_sources(deployment, bad));
             sources.is_some_and(|((model, server), (bad_model, bad_server))| {
                 server == bad_server && model.has_same_code(bad_model)
             })
         };
-        if let Some(first) = skipped.iter().find(|other| has_bad_code(other))
+
+        if let Some(first) = skipped.iter().find(|revision| has_bad_code(revision))
             && !has_bad_code(good)
         {
             let rollback = ModelRollback::new(
@@ -95,7 +98,7 @@ impl State {
                 self.clock.wall,
                 cause.to_owned(),
             );
-            self.add_hold(deployment, (first, Some(good)), rollback);
+            self.add_hold(deployment, first, Some(good), rollback);
         }
 
         for revision in skipped {

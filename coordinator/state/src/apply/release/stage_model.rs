@@ -63,10 +63,10 @@ impl State {
         let evaluated = evaluated.and_then(|root| version_with_root(model, root));
         let mut staged = self.staged_revisions(run, stage).into_iter();
         let staged = staged.find(|(_, deploy, _)| deploy.model == *reference);
-        let own = (evaluated.map(|version| version.number))
+        let run_version = (evaluated.map(|version| version.number))
             .or(staged.map(|(_, _, revision)| revision.spec.model_version))
             .or_else(|| run.moved_alias_to(reference));
-        if let Some(number) = own {
+        if let Some(number) = run_version {
             return ungated(number);
         }
 
@@ -94,7 +94,8 @@ impl State {
         gate: &Stage,
         model: &'a Model,
     ) -> Option<&'a ModelVersion> {
-        let (alias, root) = (promoted_alias(gate)?, self.gate_candidate(run, gate)?);
+        let alias = promoted_alias(gate)?;
+        let root = self.gate_candidate(run, gate)?;
         let release = self.open_release(run, &alias, Some(&gate.name));
         (release.and_then(|release| model.version(release.version?)))
             .or_else(|| model.version_at(&alias.at).filter(|version| version.root == root))
@@ -123,8 +124,8 @@ impl State {
         run: &'a Run,
         stage: &Stage,
     ) -> Vec<(&'a Stage, &'a Deploy, &'a Revision)> {
-        let deploys = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
-        if !self.has_rollout_steps() || !run.pipeline.stages.iter().any(deploys) {
+        let is_deploy = |stage: &Stage| matches!(stage.kind, StageKind::Deploy(_));
+        if !self.has_rollout_steps() || !run.pipeline.stages.iter().any(is_deploy) {
             return Vec::new();
         }
 
@@ -165,7 +166,7 @@ impl State {
         let model = self.stage_model(run, stage, &deploy.model)?;
         let unapproved = run.upstream(stage).into_iter().find(|earlier| {
             let is_approved =
-                run.approvals.get(&earlier.name).and_then(|it| it.approver()).is_some();
+                run.approvals.get(&earlier.name).and_then(|request| request.approver()).is_some();
             earlier.approval.is_some() && !is_approved && !run.is_turned_off(earlier)
         });
         if let Some(Stage { name, .. }) = unapproved {
@@ -212,24 +213,25 @@ impl State {
         let Some(alias) = self.alias(&run.project, &reference.name, alias) else { return false };
         let targets = alias.targets();
         let Some(settled) = &targets.settled else { return false };
-        let is_other = self.root_of(&run.project, &reference.name, settled.version)
+        let is_other_model = self.root_of(&run.project, &reference.name, settled.version)
             != Some(model.version.root);
 
         if let Some(gate) = model.gate {
             let passed_at = self.result_task(run, &gate.name).and_then(|task| task.ended_at);
-            let is_pending = targets.pending.iter().any(|it| it.version == model.version.number);
+            let is_pending =
+                targets.pending.iter().any(|target| target.version == model.version.number);
             // Without the policy, nothing else keeps this run from replacing a newer one.
             let is_deliberate = settled.by_hand || !self.has_release_policy();
-            return is_other && !is_pending && is_deliberate && Some(settled.at) >= passed_at;
+            return is_other_model && !is_pending && is_deliberate && Some(settled.at) >= passed_at;
         }
 
         if run.moved_alias_to(reference).is_some() {
-            return is_other && settled.by_hand;
+            return is_other_model && settled.by_hand;
         }
 
         let mut staged = self.staged_revisions(run, stage).into_iter();
-        if is_other || staged.any(|(_, deploy, _)| deploy.model == *reference) {
-            return is_other;
+        if is_other_model || staged.any(|(_, deploy, _)| deploy.model == *reference) {
+            return is_other_model;
         }
 
         let stages = run.upstream(stage).into_iter().chain([stage]);

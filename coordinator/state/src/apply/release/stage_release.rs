@@ -76,15 +76,15 @@ impl State {
         release: StageRelease<'_>,
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, ref spec, .. } = release;
-        let names @ (project, name) = (&run.project, &deploy.name);
+        let deployment_key @ (project, name) = (&run.project, &deploy.name);
         let is_rolling =
             self.deployment(project, name).is_some_and(|deployment| deployment.rolling().is_some());
         let unchanged =
-            self.identical_serving_revision(names, spec, release.revision_record().code);
+            self.identical_serving_revision(deployment_key, spec, release.revision_record().code);
         let cause =
             ServeCause::DeployStage { run, stage, deploy, sources: release.sources.as_ref() };
 
-        match (self.may_serve(names, spec, cause), unchanged) {
+        match (self.may_serve(deployment_key, spec, cause), unchanged) {
             (Ruling::Allow, Some(number)) if !self.may_confirm(&release, number) => {
                 self.record_required_approval(run, stage, name)?;
                 self.finish_unchanged(ctx, task, name, number)
@@ -123,8 +123,8 @@ impl State {
         unchanged: Option<u32>,
     ) -> Result<CommandReply, CommandError> {
         let StageRelease { run, stage, deploy, task, .. } = release;
-        let names = (&run.project, &deploy.name);
-        if self.supersede_rollout(ctx, names, &run.name.to_string())? {
+        let deployment_key = (&run.project, &deploy.name);
+        if self.supersede_rollout(ctx, deployment_key, &run.name.to_string())? {
             // That may have changed what the policy says. The leader proposes the stage again.
             return Ok(CommandReply::Done);
         }
@@ -138,8 +138,15 @@ impl State {
             self.confirm_revision(release, number)?;
             self.finish_unchanged(ctx, task, &deploy.name, number)?
         } else {
-            let (task, record) = (Some(task.clone()), Some(release.revision_record()));
-            CommandReply::Revision(self.new_revision(ctx, names, release.spec, task, record)?)
+            let task = Some(task.clone());
+            let record = Some(release.revision_record());
+            CommandReply::Revision(self.new_revision(
+                ctx,
+                deployment_key,
+                release.spec,
+                task,
+                record,
+            )?)
         };
 
         self.record_required_approval(run, stage, &deploy.name)?;
@@ -154,8 +161,8 @@ impl State {
         let origin = deployment
             .and_then(|deployment| deployment.revision(number)?.release.as_ref()?.origin.as_ref());
 
-        let is_own = origin.is_none_or(|origin| origin.run.pipeline == run.name.pipeline);
-        has_gate || is_own && !run.policy.is_partial
+        let is_same_pipeline = origin.is_none_or(|origin| origin.run.pipeline == run.name.pipeline);
+        has_gate || is_same_pipeline && !run.policy.is_partial
     }
 
     /// Records that a newer run wants just what the revision serves, so that no run between the two
@@ -167,19 +174,20 @@ impl State {
     ) -> Result<(), CommandError> {
         let newer = confirming.revision_record();
         let StageRelease { run, deploy: Deploy { name, .. }, sources, .. } = confirming;
-        let revision = self.deployment(&run.project, name).and_then(|it| it.revision(number));
+        let revision =
+            self.deployment(&run.project, name).and_then(|deployment| deployment.revision(number));
         let key = revision.and_then(|revision| revision.release_key(&run.project));
         let release = key.and_then(|key| self.release_mut(&key));
 
         // A release that stopped at staging hands its revision over.
-        let mut owner = newer.number;
+        let mut release_number = newer.number;
         if let Some(release) = release.filter(|release| !release.has_stopped_short()) {
             release.sources = release.sources.take().or(sources.map(Arc::new));
-            owner = release.number;
+            release_number = release.number;
         }
 
         if let Some(revision) = self.deployment_mut(&run.project, name)?.revision_mut(number) {
-            revision.release = Some(RevisionRelease { number: owner, ..newer });
+            revision.release = Some(RevisionRelease { number: release_number, ..newer });
         }
         Ok(())
     }
@@ -208,8 +216,12 @@ impl State {
         self.transition_task(ctx, task, TaskState::Waiting, &reason);
         self.resolvable.insert_mut((run.project.clone(), run.name.clone(), stage.name.clone()));
 
-        let (name, stage, role) = (run.name.clone(), stage.name.clone(), role.as_str().to_owned());
-        let event = EventKind::StageApprovalRequested { run: name, stage, role, reason };
+        let event = EventKind::StageApprovalRequested {
+            run: run.name.clone(),
+            stage: stage.name.clone(),
+            role: role.as_str().to_owned(),
+            reason,
+        };
         self.emit(ctx, Some(&run.project), event);
         Ok(CommandReply::Done)
     }

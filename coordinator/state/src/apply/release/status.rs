@@ -20,32 +20,34 @@ pub struct ReleaseStatus {
 type ReleaseRevisions<'a> = [(&'a Deployment, &'a Revision)];
 
 impl State {
-    /// Returns the status of a release as a whole, or in the deployment `only`.
+    /// Returns the status of a release as a whole, or in the deployment `scope`.
     pub fn release_status(
         &self,
         release: &Release,
-        only: Option<&DeploymentName>,
+        scope: Option<&DeploymentName>,
     ) -> ReleaseStatus {
         let deployments: Vec<&Deployment> = (release.deployments.iter())
-            .filter(|name| only.is_none_or(|only| only == *name))
+            .filter(|name| scope.is_none_or(|scope| scope == *name))
             .filter_map(|name| Some(&**self.deployment(&release.project, name)?))
             .collect();
         let revisions: Vec<_> = (deployments.iter())
-            .flat_map(|deployment| deployment.revisions.iter().map(move |it| (*deployment, it)))
+            .flat_map(|deployment| {
+                deployment.revisions.iter().map(move |revision| (*deployment, revision))
+            })
             .filter(|(_, revision)| revision.release_key(&release.project) == Some(release.key()))
             .collect();
 
         let is_serving = revisions.iter().any(|(deployment, revision)| {
             revision.state == RevisionState::Serving
                 && deployment.leaving.is_none()
-                && (only.is_some() || !revision.is_staging())
+                && (scope.is_some() || !revision.is_staging())
         });
         let mut rollbacks = release.rollbacks.iter();
-        let rollback = rollbacks.find(|(name, _)| only.is_none_or(|only| only == *name));
+        let rollback = rollbacks.find(|(name, _)| scope.is_none_or(|scope| scope == *name));
 
         let (state, detail) = match (&release.outcome, rollback) {
             (outcome, _)
-                if is_serving && (only.is_some() || *outcome == ReleaseOutcome::Released) =>
+                if is_serving && (scope.is_some() || *outcome == ReleaseOutcome::Released) =>
             {
                 ("live", String::new())
             }
@@ -58,12 +60,15 @@ impl State {
                 self.unserved_status(release, &deployments, &revisions)
             }
         };
-        let revisions = revisions.iter().map(|(it, revision)| (it.name.clone(), revision.number));
+
+        let revisions = revisions
+            .iter()
+            .map(|(deployment, revision)| (deployment.name.clone(), revision.number));
         ReleaseStatus { state, detail, revisions: revisions.collect() }
     }
 
     fn open_status(&self, release: &Release) -> (&'static str, String) {
-        let wait = self.run_of_release(release).and_then(|run| {
+        let wait_reason = self.run_of_release(release).and_then(|run| {
             let stage =
                 run.pipeline.stages.iter().find(|stage| self.waits_for_person(run, stage))?;
             let Some(role) = run.awaited_approver(&stage.name) else {
@@ -75,7 +80,7 @@ impl State {
             let command = format!("runyard approve {}/{} --reason TEXT", run.name, stage.name);
             Some(format!("{reason}{separator}needs the {} role: `{command}`", role.as_str()))
         });
-        wait.map_or(("pending", String::new()), |wait| ("waiting", wait))
+        wait_reason.map_or(("pending", String::new()), |wait_reason| ("waiting", wait_reason))
     }
 
     /// Returns the status of a final release that no deployment serves now.
@@ -89,11 +94,14 @@ impl State {
         let has_alias = settled.is_some_and(|target| target.release == Some(release.number));
         let describe = |deployment| self.describe_next_release(deployment).unwrap_or_default();
 
-        let mut asking = deployments.iter().filter(|it| self.awaited_follow_request(it).is_some());
-        if has_alias && let Some(deployment) = asking.next() {
+        let mut awaiting_approval = deployments
+            .iter()
+            .filter(|deployment| self.awaited_follow_request(deployment).is_some());
+        if has_alias && let Some(deployment) = awaiting_approval.next() {
             return ("waiting", describe(deployment));
         }
-        if let Some((deployment, rolling)) = revisions.iter().find(|(_, it)| it.state.is_rolling())
+        if let Some((deployment, rolling)) =
+            revisions.iter().find(|(_, revision)| revision.state.is_rolling())
         {
             return (
                 if rolling.waits_for_person() { "waiting" } else { "pending" },

@@ -5,8 +5,9 @@ use std::sync::Arc;
 
 use runyard_pipeline::{ModelAt, ModelRef, Stage, StageKind};
 use runyard_planted::{Bug, planted};
-use runyard_types::{DeploymentName, ProjectName, TaskKey};
+use runyard_types::{DeploymentName, TaskKey};
 
+use super::DeploymentKey;
 use crate::entity::{
     Deployment, GateDecision, ModelRollback, Release, ReleaseOutcome, Revision, RevisionState, Run,
     TaskState, promoted_alias,
@@ -23,7 +24,7 @@ enum ReleaseTarget {
 }
 
 /// Returns the targets of the run's stages that `is_counted` selects and no `if:` keeps from running.
-fn targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<ReleaseTarget> {
+fn release_targets(run: &Run, is_counted: impl Fn(&Stage) -> bool) -> BTreeSet<ReleaseTarget> {
     let target = |stage: &Stage| {
         let target = match &stage.kind {
             StageKind::Deploy(deploy) => ReleaseTarget::Deployment(deploy.name.clone()),
@@ -64,7 +65,7 @@ impl State {
         let Ok(run) = self.run_of(task).cloned() else { return };
         if self.has_release_policy()
             && run.policy.no_promote.is_none()
-            && !targets(&run, |_| true).is_empty()
+            && !release_targets(&run, |_| true).is_empty()
         {
             let key = (run.project.clone(), run.name.clone());
             self.releases.asking_runs.insert_mut(key);
@@ -114,10 +115,10 @@ impl State {
 
     fn waits_only_for_person(&self, run: &Run) -> bool {
         let is_final = |name| run.stages.get(name).is_none_or(|progress| progress.is_final());
-        let mut due = (run.pipeline.stages.iter())
+        let mut due_stages = (run.pipeline.stages.iter())
             .filter(|stage| !is_final(&stage.name) && stage.needs.iter().all(is_final))
             .peekable();
-        due.peek().is_some() && due.all(|stage| self.waits_for_person(run, stage))
+        due_stages.peek().is_some() && due_stages.all(|stage| self.waits_for_person(run, stage))
     }
 
     /// Returns whether the run has its model, rather than waiting for permission to train one.
@@ -133,19 +134,20 @@ impl State {
 
     /// Names the newer run that takes over all that `run` has yet to change.
     fn successor_of(&self, run: &Run, releasing: &[Arc<Run>]) -> Option<String> {
-        let remaining = targets(run, |stage| !run.stage_state(stage).is_final());
+        let remaining = release_targets(run, |stage| !run.stage_state(stage).is_final());
         if remaining.is_empty() {
             return None;
         }
 
         let origin = run.origin();
-        let takes_over = |other: &&Arc<Run>| {
-            (&other.project, &other.name.pipeline) == (&run.project, &run.name.pipeline)
-                && other.policy.no_promote.is_none()
-                && other.cancelled.is_none()
-                && self.describe_newer(&run.project, &origin, &other.origin()).is_some()
-                && remaining.is_subset(&targets(other, |_| true))
+        let takes_over = |rival: &&Arc<Run>| {
+            (&rival.project, &rival.name.pipeline) == (&run.project, &run.name.pipeline)
+                && rival.policy.no_promote.is_none()
+                && rival.cancelled.is_none()
+                && self.describe_newer(&run.project, &origin, &rival.origin()).is_some()
+                && remaining.is_subset(&release_targets(rival, |_| true))
         };
+
         let groups = (run.policy.groups.iter())
             .filter_map(|group| self.ci.groups.get(&(run.project.clone(), group.name.clone())));
         let mut queued = groups.flatten().filter_map(|name| self.run(&run.project, name));
@@ -160,7 +162,7 @@ impl State {
         let is_overtaken_by = |holder: &_| self.rule_on_age(run, "", Some(holder)).is_err();
         let mut rivals = releasing.iter().filter(takes_over);
         if let Some(newer) =
-            rivals.find(|other| self.has_put_forward(other) && is_overtaken_by(&other.origin()))
+            rivals.find(|rival| self.has_put_forward(rival) && is_overtaken_by(&rival.origin()))
         {
             return Some(newer.name.to_string());
         }
@@ -181,7 +183,8 @@ impl State {
     }
 
     fn supersede_run(&mut self, ctx: &mut ApplyContext, run: &Run, newer: &str) {
-        let (project, reason) = (&run.project, format!("superseded by {newer}"));
+        let project = &run.project;
+        let reason = format!("superseded by {newer}");
         if let Ok(run) = self.run_mut(project, &run.name) {
             run.cancelled = Some(reason.clone());
             run.policy.was_superseded = true;
@@ -191,13 +194,16 @@ impl State {
 
         for (_, deploy) in run.deploy_stages() {
             let deployment = self.deployment(project, &deploy.name).cloned();
-            let owner = deployment.as_ref().and_then(|it| it.rolling()?.task.as_ref()?.run());
+            let owner = deployment
+                .as_ref()
+                .and_then(|deployment| deployment.rolling()?.task.as_ref()?.run());
             if let Some(deployment) = &deployment
                 && owner == Some(&run.name)
             {
                 self.stop_superseded_rollout(ctx, deployment, newer);
             }
         }
+
         let open = self.open_releases().filter(|release| release.belongs_to(run));
         for key in open.map(Release::key).collect::<Vec<_>>() {
             self.end_release(ctx, &key, ReleaseOutcome::Superseded(format!("by {newer}")));
@@ -210,7 +216,7 @@ impl State {
     pub(super) fn supersede_rollout(
         &mut self,
         ctx: &mut ApplyContext,
-        (project, name): (&ProjectName, &DeploymentName),
+        (project, name): DeploymentKey<'_>,
         newer: &str,
     ) -> Result<bool, CommandError> {
         let Some(deployment) = self.deployment(project, name).cloned() else { return Ok(false) };
@@ -233,15 +239,16 @@ impl State {
         newer: &str,
     ) {
         let Some(rolling) = deployment.rolling() else { return };
-        let (project, name, number) = (&deployment.project, &deployment.name, rolling.number);
+        let Deployment { project, name, .. } = deployment;
+        let number = rolling.number;
 
         // Otherwise an unrelated commit would complete what a person had stopped.
-        if let Some(user) =
-            rolling.progress.paused_by.as_ref().filter(|_| !deployment.is_restart(rolling))
+        if let Some(user) = &rolling.progress.paused_by
+            && !deployment.is_restart(rolling)
         {
             let cause = format!("by {newer}, which found it paused by {user}");
             let rollback = ModelRollback::new(name.clone(), number, self.clock.wall, cause);
-            self.add_hold(deployment, (rolling, deployment.standing()), rollback);
+            self.add_hold(deployment, rolling, deployment.standing(), rollback);
         }
 
         let reason = format!("superseded by {newer}");
@@ -262,11 +269,11 @@ impl State {
             .alias
             .as_ref()
             .and_then(|alias| self.alias(project, &rolling.spec.model, alias));
-        if let (None, Some(standing)) = (&rolling.task, deployment.standing())
+        if let (None, Some(serving)) = (&rolling.task, deployment.standing())
             && alias.is_some_and(|alias| alias.is_pending())
             && deployment.leaving.is_none()
         {
-            self.move_alias_back(ctx, (project, name), (rolling, standing), &reason);
+            self.move_alias_back(ctx, (project, name), rolling, serving, &reason);
         }
 
         if deployment.leaving.is_some() {
