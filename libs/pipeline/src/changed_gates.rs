@@ -16,29 +16,35 @@ impl Pipeline {
     /// or matrix values of its evaluation. A stage whose approval was weakened counts as a changed gate.
     pub fn changed_gates(&self, base: &Pipeline) -> Vec<StageName> {
         // Stages are in topological order, so one pass carries a change downstream.
-        let mut rerouted = BTreeSet::new();
+        let mut changed_preconditions = BTreeSet::new();
         for stage in &self.stages {
-            if !self.starts_as_in(base, stage) || stage.needs.iter().any(|n| rerouted.contains(n)) {
-                rerouted.insert(&stage.name);
+            if !self.has_same_preconditions(base, stage)
+                || stage.needs.iter().any(|need| changed_preconditions.contains(need))
+            {
+                changed_preconditions.insert(&stage.name);
             }
         }
+
         let gates: BTreeSet<&StageName> = (self.stages.iter().chain(&base.stages))
             .filter(|stage| matches!(stage.kind, StageKind::Gate(_)))
             .map(|stage| &stage.name)
             .collect();
-        let mut changed = self.weakened_approvals(base);
-        changed.extend(
+        let mut changed_gates = self.weakened_approvals(base);
+        changed_gates.extend(
             gates
                 .into_iter()
-                .filter(|gate| rerouted.contains(gate) || !self.judges_as_in(base, gate))
+                .filter(|gate| {
+                    changed_preconditions.contains(gate) || !self.has_same_checks(base, gate)
+                })
                 .cloned(),
         );
-        changed.into_iter().collect()
+        changed_gates.into_iter().collect()
     }
 
     /// Returns whether `stage` has the same dependencies and condition in `base`.
-    fn starts_as_in(&self, base: &Pipeline, stage: &Stage) -> bool {
+    fn has_same_preconditions(&self, base: &Pipeline, stage: &Stage) -> bool {
         let Some(old) = base.stage(stage.name.as_str()) else { return false };
+
         let condition = stage.condition.as_deref().and_then(|text| Expr::parse(text).ok());
         let same_params = condition.iter().flat_map(Expr::references).all(|(reference, _)| {
             if let Reference::BestValue { stage } = reference {
@@ -49,21 +55,28 @@ impl Pipeline {
             let [new, old] = [self, base].map(|pipeline| pipeline.params.get(name.as_str()));
             new.map(|param| &param.default) == old.map(|param| &param.default)
         });
+
         old.needs == stage.needs && old.condition == stage.condition && same_params
     }
 
     /// Returns whether the gate applies the same checks to the same results in `base`.
-    fn judges_as_in(&self, base: &Pipeline, gate: &StageName) -> bool {
-        let kinds = [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|s| &s.kind));
+    fn has_same_checks(&self, base: &Pipeline, gate: &StageName) -> bool {
+        let kinds =
+            [self, base].map(|pipeline| pipeline.stage(gate.as_str()).map(|stage| &stage.kind));
         let [Some(StageKind::Gate(new)), Some(StageKind::Gate(old))] = kinds else { return false };
+
         let evaluations = [self, base].map(|pipeline| pipeline.stage(new.results.as_str()));
-        let [Some(ours), Some(theirs)] = evaluations else { return false };
-        let [our_tasks, their_tasks] = [ours, theirs]
+        let [Some(new_evaluation), Some(old_evaluation)] = evaluations else { return false };
+        let [new_matrix, old_matrix] = [new_evaluation, old_evaluation]
             .map(|stage| stage.matrix.as_ref().map(|matrix| (&matrix.axes, &matrix.exclude)));
+
         new == old
-            && our_tasks == their_tasks
-            && ours.results == theirs.results
-            && ours.evaluates == theirs.evaluates
-            && ours.evaluates.iter().all(|name| ours.inputs.get(name) == theirs.inputs.get(name))
+            && new_matrix == old_matrix
+            && new_evaluation.results == old_evaluation.results
+            && new_evaluation.evaluates == old_evaluation.evaluates
+            && new_evaluation
+                .evaluates
+                .iter()
+                .all(|name| new_evaluation.inputs.get(name) == old_evaluation.inputs.get(name))
     }
 }

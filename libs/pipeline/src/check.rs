@@ -37,14 +37,24 @@ pub(crate) fn check(cx: &mut ReadContext<'_>, mut draft: PipelineDraft) -> Optio
     sizes::check(cx, &draft);
     variables::check(cx, &draft);
     launchers::check(cx, &draft);
-    let order = graph::order(cx, &draft)?;
+
+    let order = graph::dependency_order(cx, &draft)?;
     deployments::check(cx, &draft, &order);
+
     let name: PipelineName = draft.name?;
     let mut stages: Vec<Option<Stage>> =
-        draft.stages.into_iter().map(|draft| Some(graph::with_needs(draft))).collect();
+        draft.stages.into_iter().map(|draft| Some(graph::into_stage(draft))).collect();
     let stages = order.into_iter().filter_map(|index| stages[index].take()).collect();
     let params = draft.params.into_iter().map(|(name, (param, _))| (name, param)).collect();
     let concurrency = draft.concurrency.map(|(concurrency, _)| concurrency);
-    let (triggers, notify) = (draft.triggers, draft.notify);
-    Some(Pipeline { version: cx.version, name, params, stages, triggers, concurrency, notify })
+
+    Some(Pipeline {
+        version: cx.version,
+        name,
+        params,
+        stages,
+        triggers: draft.triggers,
+        concurrency,
+        notify: draft.notify,
+    })
 }

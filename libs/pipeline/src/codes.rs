@@ -370,7 +370,11 @@ impl<'de> Deserialize<'de> for Code {
 /// Returns the Markdown page for a code such as `RY0105` (case-insensitive), or `None` if the code
 /// is unknown.
 pub fn explain(code: &str) -> Option<&'static str> {
-    Code::ALL.iter().find(|known| known.as_str().eq_ignore_ascii_case(code)).map(|c| c.page())
+    Code::ALL
+        .iter()
+        .copied()
+        .find(|candidate| candidate.as_str().eq_ignore_ascii_case(code))
+        .map(Code::page)
 }
 
 /// Returns all codes that this crate can report, in ascending order.

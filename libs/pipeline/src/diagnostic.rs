@@ -49,9 +49,9 @@ pub struct Diagnostic {
 }
 
 /// Maximum number of characters of a source line that [`Diagnostic::render`] shows.
-const LINE_SHOWN_MAX: usize = 100;
+const LINE_CHARS_MAX: usize = 100;
 /// The number of characters shown before the marked span when the start of a line is truncated.
-const LINE_LEAD: usize = 20;
+const CONTEXT_CHARS: usize = 20;
 
 impl Diagnostic {
     /// Returns whether the source lines may be shown. They may not if they contain a secret.
@@ -68,15 +68,16 @@ impl Diagnostic {
             Severity::Error => "error",
             Severity::Warning => "warning",
         };
-        let _ = writeln!(out, "{kind}[{}]: {}", self.code, visible(&self.message));
-        let width = self.labels.iter().map(|l| l.line.to_string().len()).max().unwrap_or(1);
+        let _ = writeln!(out, "{kind}[{}]: {}", self.code, sanitize(&self.message));
+
+        let width = self.labels.iter().map(|label| label.line.to_string().len()).max().unwrap_or(1);
         for (index, label) in self.labels.iter().enumerate() {
             let arrow = if index == 0 { "-->" } else { ":::" };
             let _ = writeln!(
                 out,
                 "{:width$} {arrow} {}:{}:{}",
                 "",
-                visible(&self.file),
+                sanitize(&self.file),
                 label.line,
                 label.column
             );
@@ -84,8 +85,9 @@ impl Diagnostic {
                 render_line(&mut out, source, label, width);
             }
         }
+
         if let Some(help) = &self.help {
-            let _ = writeln!(out, "{:width$} = help: {}", "", visible(help));
+            let _ = writeln!(out, "{:width$} = help: {}", "", sanitize(help));
         }
         out
     }
@@ -94,23 +96,28 @@ impl Diagnostic {
 fn render_line(out: &mut String, source: &str, label: &Label, width: usize) {
     let Some(line) = source.lines().nth((label.line as usize).saturating_sub(1)) else { return };
     let column = (label.column as usize).saturating_sub(1);
-    let marked = source.get(label.span.clone()).unwrap_or("");
-    let marked = marked.lines().next().unwrap_or("").chars().count().max(1);
+    let marked_text = source.get(label.span.clone()).unwrap_or("");
+    let marked_chars = marked_text.lines().next().unwrap_or("").chars().count().max(1);
+
     // Show a long line starting shortly before the marked span.
-    let far = column + marked > LINE_SHOWN_MAX;
-    let skip = if far { column.saturating_sub(LINE_LEAD) } else { 0 };
-    let mut shown: String = line.chars().skip(skip).take(LINE_SHOWN_MAX).map(plain).collect();
-    if line.chars().nth(skip + LINE_SHOWN_MAX).is_some() {
-        shown.push('…');
+    let is_beyond_limit = column + marked_chars > LINE_CHARS_MAX;
+    let skipped_chars = if is_beyond_limit { column.saturating_sub(CONTEXT_CHARS) } else { 0 };
+    let mut visible_line: String =
+        line.chars().skip(skipped_chars).take(LINE_CHARS_MAX).map(sanitize_char).collect();
+    if line.chars().nth(skipped_chars + LINE_CHARS_MAX).is_some() {
+        visible_line.push('…');
     }
-    let lead = if skip > 0 { "…" } else { "" };
-    let marked = marked.min(LINE_SHOWN_MAX.saturating_sub(column - skip)).max(1);
+    let ellipsis = if skipped_chars > 0 { "…" } else { "" };
+    let marked_chars =
+        marked_chars.min(LINE_CHARS_MAX.saturating_sub(column - skipped_chars)).max(1);
+
     let _ = writeln!(out, "{:width$} |", "");
-    let _ = writeln!(out, "{:>width$} | {lead}{}", label.line, shown.trim_end());
-    let underline = "^".repeat(marked);
-    let text = visible(&label.text);
-    let before = " ".repeat(column - skip + usize::from(skip > 0));
-    let _ = writeln!(out, "{:width$} | {before}{underline} {text}", "").map(|()| {
+    let _ = writeln!(out, "{:>width$} | {ellipsis}{}", label.line, visible_line.trim_end());
+
+    let underline = "^".repeat(marked_chars);
+    let text = sanitize(&label.text);
+    let padding = " ".repeat(column - skipped_chars + usize::from(skipped_chars > 0));
+    let _ = writeln!(out, "{:width$} | {padding}{underline} {text}", "").map(|()| {
         let end = out.trim_end().len();
         out.truncate(end);
         out.push('\n');
@@ -119,7 +126,7 @@ fn render_line(out: &mut String, source: &str, label: &Label, width: usize) {
 
 /// Replaces characters that are unsafe to print: control characters, which could start an escape
 /// sequence, and invisible or bidirectional ones.
-fn plain(c: char) -> char {
+fn sanitize_char(c: char) -> char {
     match c {
         '\t' => ' ',
         c if c.is_control() => '\u{fffd}',
@@ -131,8 +138,8 @@ fn plain(c: char) -> char {
     }
 }
 
-fn visible(text: &str) -> String {
-    text.chars().map(plain).collect()
+fn sanitize(text: &str) -> String {
+    text.chars().map(sanitize_char).collect()
 }
 
 /// Source text with an index of line starts, for converting byte offsets to lines and columns.
@@ -151,11 +158,12 @@ impl<'a> SourceFile<'a> {
 
     /// Creates a label for the byte range `span`, clamped to the source.
     pub(crate) fn label(&self, span: Range<usize>, text: impl Into<String>) -> Label {
-        let start = self.floor(span.start);
-        let end = self.floor(span.end).max(start);
-        let line = self.line_starts.partition_point(|&s| s <= start).max(1);
+        let start = self.floor_char_boundary(span.start);
+        let end = self.floor_char_boundary(span.end).max(start);
+        let line = self.line_starts.partition_point(|&offset| offset <= start).max(1);
         let line_start = self.line_starts.get(line - 1).copied().unwrap_or(0);
-        let column = self.text.get(line_start..start).map_or(0, |t| t.chars().count());
+        let column = self.text.get(line_start..start).map_or(0, |prefix| prefix.chars().count());
+
         Label {
             span: start..end,
             line: to_u32(line),
@@ -165,7 +173,7 @@ impl<'a> SourceFile<'a> {
     }
 
     /// Returns the nearest character boundary at or before `offset`.
-    fn floor(&self, offset: usize) -> usize {
+    fn floor_char_boundary(&self, offset: usize) -> usize {
         let mut offset = offset.min(self.text.len());
         while !self.text.is_char_boundary(offset) {
             offset -= 1;
@@ -179,10 +187,10 @@ fn to_u32(value: usize) -> u32 {
 }
 
 /// Truncates user-supplied text for use in a message, and escapes its invisible characters.
-pub(crate) fn shown(text: &str) -> String {
-    const MAX: usize = 80;
-    let mut out = runyard_types::escape_invisible(text, MAX);
-    if text.chars().nth(MAX).is_some() {
+pub(crate) fn excerpt(text: &str) -> String {
+    const CHARS_MAX: usize = 80;
+    let mut out = runyard_types::escape_invisible(text, CHARS_MAX);
+    if text.chars().nth(CHARS_MAX).is_some() {
         out.push('…');
     }
     out
@@ -190,25 +198,29 @@ pub(crate) fn shown(text: &str) -> String {
 
 /// Returns the candidate most similar to `word`, if it is close enough for a "did you mean"
 /// suggestion.
-pub(crate) fn nearest<'c>(
+pub(crate) fn closest_match<'c>(
     word: &str,
     candidates: impl IntoIterator<Item = &'c str>,
 ) -> Option<&'c str> {
     if word.len() > 128 {
         return None;
     }
-    let lower = word.to_lowercase();
+
+    let lowercase = word.to_lowercase();
     let (similarity, best) = candidates
         .into_iter()
         .map(|candidate| {
             // Accept a one-letter typo even in words too short to score well on Jaro-Winkler
             // similarity.
-            let is_slip = lower.len() > 1 && strsim::osa_distance(&lower, candidate) <= 1;
-            let least = if is_slip { 0.85 } else { 0.0 };
-            (strsim::jaro_winkler(&lower, candidate).max(least), candidate)
+            let is_typo = lowercase.len() > 1 && strsim::osa_distance(&lowercase, candidate) <= 1;
+            let min_similarity = if is_typo { 0.85 } else { 0.0 };
+            (strsim::jaro_winkler(&lowercase, candidate).max(min_similarity), candidate)
         })
-        .fold((0.0, None), |best, (s, c)| if s > best.0 { (s, Some(c)) } else { best });
-    best.filter(|_| similarity >= 0.8)
+        .fold(
+            (0.0, None),
+            |best, (score, candidate)| if score > best.0 { (score, Some(candidate)) } else { best },
+        );
+    if similarity >= 0.8 { best } else { None }
 }
 
 #[cfg(test)]
@@ -267,9 +279,9 @@ mod tests {
 
     #[test]
     fn only_similar_names_are_suggested() {
-        assert_eq!(nearest("gpus", ["cpu", "gpu", "memory"]), Some("gpu"));
-        assert_eq!(nearest("Timeout", ["timeout"]), Some("timeout"));
-        assert_eq!(nearest("tga", ["branch", "tag"]), Some("tag"));
-        assert_eq!(nearest("zebra", ["cpu", "gpu", "memory"]), None);
+        assert_eq!(closest_match("gpus", ["cpu", "gpu", "memory"]), Some("gpu"));
+        assert_eq!(closest_match("Timeout", ["timeout"]), Some("timeout"));
+        assert_eq!(closest_match("tga", ["branch", "tag"]), Some("tag"));
+        assert_eq!(closest_match("zebra", ["cpu", "gpu", "memory"]), None);
     }
 }

@@ -34,6 +34,13 @@ pub fn deployment_variable(name: &DeploymentName) -> String {
     format!("RUNYARD_DEPLOYMENT_{}", variable_suffix(name.as_str()))
 }
 
+impl Stage {
+    /// Returns the name of each input's `RUNYARD_INPUT_X` variable.
+    pub fn input_variables(&self) -> BTreeMap<&Name, String> {
+        self.inputs.keys().map(|name| (name, input_variable(name))).collect()
+    }
+}
+
 /// Returns the environment variables for all parameters.
 pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, String> {
     values.iter().map(|(name, value)| (param_variable(name), value.to_string())).collect()
@@ -45,17 +52,19 @@ pub fn params_env(values: &BTreeMap<Name, ParamValue>) -> BTreeMap<String, Strin
 pub fn command_line(pipeline: &Pipeline, stage: &Stage, params: &BTreeMap<Name, String>) -> String {
     let run = stage.command().unwrap_or_default();
     let Some(args) = stage.args else { return run.to_owned() };
+
     let has_switches = pipeline.version >= 2 && args == Args::Flags;
     let mut command = run.trim_end().to_owned();
     for (name, value) in params {
-        let tuned = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
-        let written = tuned.map_or(name.as_str(), TuneParameter::written_name);
+        let hyperparameter = stage.tune.as_ref().and_then(|tune| tune.parameter(name.as_str()));
+        let written_name = hyperparameter.map_or(name.as_str(), TuneParameter::written_name);
         let is_bool = pipeline.params.get(name).is_some_and(|param| param.kind == ParamType::Bool)
-            || tuned.is_some_and(|parameter| parameter.is_switch);
+            || hyperparameter.is_some_and(|parameter| parameter.is_switch);
+
         if !(has_switches && is_bool && matches!(value.as_str(), "true" | "false")) {
-            command += &argument(args, name, written);
+            command += &format_argument(args, name, written_name);
         } else if value == "true" {
-            command += &format!(" --{written}");
+            command += &format!(" --{written_name}");
         }
     }
     command
@@ -67,18 +76,18 @@ pub fn command_with_args(run: &str, args: Option<Args>, params: &[Name]) -> Stri
     let Some(args) = args else { return run.to_owned() };
     let mut command = run.trim_end().to_owned();
     for name in params {
-        command += &argument(args, name, name.as_str());
+        command += &format_argument(args, name, name.as_str());
     }
     command
 }
 
 /// Formats a parameter as a reference to its environment variable, so that no value is ever parsed
 /// as shell code.
-fn argument(args: Args, name: &Name, written: &str) -> String {
+fn format_argument(args: Args, name: &Name, written_name: &str) -> String {
     let variable = param_variable(name);
     match args {
-        Args::Flags => format!(" --{written} \"${variable}\""),
-        Args::Hydra => format!(" {written}=\"${variable}\""),
+        Args::Flags => format!(" --{written_name} \"${variable}\""),
+        Args::Hydra => format!(" {written_name}=\"${variable}\""),
     }
 }
 

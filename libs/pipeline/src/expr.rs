@@ -124,8 +124,8 @@ impl Expr {
         }
         match self.eval(env)? {
             Value::Bool(value) => Ok(value),
-            other => {
-                let message = format!("a condition must be a bool, but this is {}", other.kind());
+            value => {
+                let message = format!("a condition must be a bool, but this is {}", value.kind());
                 Err(ExprError::new(ExprErrorKind::Type, self.ast.root_span(), message))
             }
         }

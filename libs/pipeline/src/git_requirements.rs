@@ -15,25 +15,31 @@ const DEFAULT_REF: &str = "HEAD";
 /// Returns the keys of the git requirements in `text` that do not name a full commit ID, sorted and
 /// without duplicates.
 pub fn find(text: &str) -> Vec<String> {
-    let keys: BTreeSet<String> = mentions(text).into_iter().map(|mention| mention.key).collect();
+    let keys: BTreeSet<String> =
+        find_mentions(text).into_iter().map(|mention| mention.key).collect();
     keys.into_iter().collect()
 }
 
 /// Returns `text` with each git requirement pinned to the commit that `commits` returns for its key.
 pub fn pin(text: &str, commits: impl Fn(&str) -> Option<String>) -> String {
-    let (mut pinned, mut copied) = (String::with_capacity(text.len()), 0);
-    for Mention { key, replaced, around: (before, after) } in mentions(text) {
-        let Some(commit) = commits(&key).filter(|_| replaced.start >= copied) else { continue };
-        pinned.extend([&text[copied..replaced.start], before, &commit, after]);
-        copied = replaced.end;
+    let mut pinned = String::with_capacity(text.len());
+    let mut copied_len = 0;
+    for Mention { key, commit_range, affixes: (before, after) } in find_mentions(text) {
+        let Some(commit) = commits(&key) else { continue };
+        if commit_range.start < copied_len {
+            continue;
+        }
+
+        pinned.extend([&text[copied_len..commit_range.start], before, &commit, after]);
+        copied_len = commit_range.end;
     }
-    pinned + &text[copied..]
+    pinned + &text[copied_len..]
 }
 
 /// Splits a key into its URL and its ref.
 pub fn split_key(key: &str) -> (&str, &str) {
     match ref_separator(key) {
-        Some(at) => (&key[..at], &key[at + 1..]),
+        Some(index) => (&key[..index], &key[index + 1..]),
         None => (key, DEFAULT_REF),
     }
 }
@@ -42,8 +48,8 @@ pub fn split_key(key: &str) -> (&str, &str) {
 pub fn without_credentials(key: &str) -> String {
     let Some((scheme, rest)) = key.split_once("://") else { return key.to_owned() };
     let authority = rest.split('/').next().unwrap_or_default();
-    let host = authority.rfind('@').map_or(0, |at| at + 1);
-    format!("{scheme}://{}", &rest[host..])
+    let host_start = authority.rfind('@').map_or(0, |index| index + 1);
+    format!("{scheme}://{}", &rest[host_start..])
 }
 
 /// Returns the names that `text` references as `${NAME}`.
@@ -60,70 +66,88 @@ pub fn is_commit(text: &str) -> bool {
 struct Mention {
     key: String,
     /// The bytes that the commit replaces.
-    replaced: Range<usize>,
+    commit_range: Range<usize>,
     /// The text to write before and after the commit.
-    around: (&'static str, &'static str),
+    affixes: (&'static str, &'static str),
 }
 
 impl Mention {
     fn new(
-        (url, name): (&str, Option<&str>),
-        replaced: Range<usize>,
-        around: (&'static str, &'static str),
+        url: &str,
+        git_ref: Option<&str>,
+        commit_range: Range<usize>,
+        affixes: (&'static str, &'static str),
     ) -> Option<Self> {
-        let name = name.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_REF);
-        (!is_commit(name)).then(|| Self { key: format!("{url}@{name}"), replaced, around })
+        let git_ref = git_ref.filter(|git_ref| !git_ref.is_empty()).unwrap_or(DEFAULT_REF);
+        (!is_commit(git_ref)).then(|| Self {
+            key: format!("{url}@{git_ref}"),
+            commit_range,
+            affixes,
+        })
     }
 }
 
 /// Returns the unpinned requirements in the order of their positions.
-fn mentions(text: &str) -> Vec<Mention> {
-    let mut found = Vec::new();
+fn find_mentions(text: &str) -> Vec<Mention> {
+    let mut mentions = Vec::new();
     let mut table = TomlSource::default();
-    let mut start = 0;
+    let mut line_start = 0;
     for line in text.split_inclusive('\n') {
         let code = without_comment(line);
-        pip_mentions(code, start, &mut found);
+        pip_mentions(code, line_start, &mut mentions);
+
         if code.trim_start().starts_with('[') {
-            found.extend(std::mem::take(&mut table).mention(("\nrev = \"", "\"")));
+            mentions.extend(std::mem::take(&mut table).mention(("\nrev = \"", "\"")));
         }
-        table.read(code, start);
-        let mut open = 0;
-        while let Some(at) = code[open..].find('{') {
-            open += at + 1;
-            let (mention, length) = inline_mention(&code[open..], start + open);
-            found.extend(mention);
-            open += length;
+        table.read(code, line_start);
+
+        let mut cursor = 0;
+        while let Some(index) = code[cursor..].find('{') {
+            cursor += index + 1;
+            let (mention, length) = inline_mention(&code[cursor..], line_start + cursor);
+            mentions.extend(mention);
+            cursor += length;
         }
-        start += line.len();
+        line_start += line.len();
     }
-    found.extend(table.mention(("\nrev = \"", "\"")));
-    found.sort_by_key(|mention| mention.replaced.start);
-    found
+
+    mentions.extend(table.mention(("\nrev = \"", "\"")));
+    mentions.sort_by_key(|mention| mention.commit_range.start);
+    mentions
 }
 
 /// Removes a comment, which starts at a `#` that begins the line or follows whitespace.
 fn without_comment(line: &str) -> &str {
-    let is_start = |at: &usize| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
-    line.match_indices('#').map(|(at, _)| at).find(is_start).map_or(line, |at| &line[..at])
+    let is_start =
+        |index: &usize| line[..*index].chars().next_back().is_none_or(char::is_whitespace);
+    line.match_indices('#')
+        .map(|(index, _)| index)
+        .find(is_start)
+        .map_or(line, |index| &line[..index])
 }
 
 /// Adds the `git+URL@REF` requirements of a line that starts at byte `offset`.
-fn pip_mentions(line: &str, offset: usize, found: &mut Vec<Mention>) {
-    let mut start = offset;
+fn pip_mentions(line: &str, offset: usize, mentions: &mut Vec<Mention>) {
+    let mut word_start = offset;
     for word in line.split_inclusive(is_delimiter) {
-        let begin = word.find("git+").map(|at| at + "git+".len());
-        if let Some(begin) = begin {
-            let rest = word[begin..].trim_end_matches(is_delimiter);
+        let url_start = word.find("git+").map(|index| index + "git+".len());
+        if let Some(url_start) = url_start {
+            let rest = word[url_start..].trim_end_matches(is_delimiter);
             let location = rest.split('#').next().unwrap_or_default().trim_end_matches('\\');
             if location.contains("://") || location.starts_with("${") {
-                let end = ref_separator(location).unwrap_or(location.len());
-                let replaced = start + begin + end..start + begin + location.len();
-                let parts = (&location[..end], location.get(end + 1..));
-                found.extend(Mention::new(parts, replaced, ("@", "")));
+                let url_len = ref_separator(location).unwrap_or(location.len());
+                let commit_range =
+                    word_start + url_start + url_len..word_start + url_start + location.len();
+                let git_ref = location.get(url_len + 1..);
+                mentions.extend(Mention::new(
+                    &location[..url_len],
+                    git_ref,
+                    commit_range,
+                    ("@", ""),
+                ));
             }
         }
-        start += word.len();
+        word_start += word.len();
     }
 }
 
@@ -133,26 +157,29 @@ fn is_delimiter(c: char) -> bool {
 
 /// Returns the position of the `@` before the ref: the last one in the URL's path, as in pip.
 fn ref_separator(location: &str) -> Option<usize> {
-    let path = match location.find("://") {
-        Some(at) => at + 3 + location[at + 3..].find('/')?,
+    let path_start = match location.find("://") {
+        Some(index) => index + 3 + location[index + 3..].find('/')?,
         None => 0,
     };
-    location[path..].rfind('@').map(|at| path + at)
+    location[path_start..].rfind('@').map(|index| path_start + index)
 }
 
 /// Reads the inline table whose content starts `rest`, at byte `offset`. Returns its requirement and
 /// the number of bytes read.
 fn inline_mention(rest: &str, offset: usize) -> (Option<Mention>, usize) {
-    let (mut source, mut start, mut quote) = (TomlSource::default(), 0, None);
-    for (at, c) in rest.char_indices() {
+    let mut source = TomlSource::default();
+    let mut start = 0;
+    let mut quote = None;
+
+    for (index, c) in rest.char_indices() {
         match (quote, c) {
             (None, '"' | '\'') => quote = Some(c),
             (Some(open), _) if open == c => quote = None,
             (None, ',' | '}' | '{') => {
-                source.read(&rest[start..at], offset + start);
-                start = at + 1;
+                source.read(&rest[start..index], offset + start);
+                start = index + 1;
                 if c != ',' {
-                    return (source.mention((", rev = \"", "\"")), at);
+                    return (source.mention((", rev = \"", "\"")), index);
                 }
             }
             _ => {}
@@ -165,7 +192,7 @@ fn inline_mention(rest: &str, offset: usize) -> (Option<Mention>, usize) {
 #[derive(Default)]
 struct TomlSource<'t> {
     url: Option<(&'t str, Range<usize>)>,
-    name: Option<(&'t str, Range<usize>)>,
+    git_ref: Option<(&'t str, Range<usize>)>,
 }
 
 impl<'t> TomlSource<'t> {
@@ -174,25 +201,27 @@ impl<'t> TomlSource<'t> {
         let Some((key, value)) = entry.split_once('=') else { return };
         let unquoted = |quote| value.trim().strip_prefix(quote)?.strip_suffix(quote);
         let Some(value) = unquoted('"').or_else(|| unquoted('\'')) else { return };
+
         let start = offset + entry.len() - entry.trim_start().len();
-        let found = Some((value, start..offset + entry.trim_end().len()));
+        let spanned_value = Some((value, start..offset + entry.trim_end().len()));
         match key.trim() {
-            "git" => self.url = found,
-            "branch" | "tag" | "rev" => self.name = found,
+            "git" => self.url = spanned_value,
+            "branch" | "tag" | "rev" => self.git_ref = spanned_value,
             _ => {}
         }
     }
 
-    /// Returns the table's requirement. `added` surrounds the commit in a table that has no ref.
-    fn mention(self, added: (&'static str, &'static str)) -> Option<Mention> {
+    /// Returns the table's requirement. `new_entry_affixes` surrounds the commit in a table that has no ref.
+    fn mention(self, new_entry_affixes: (&'static str, &'static str)) -> Option<Mention> {
         let (url, entry) = self.url?;
         // The pip notation has already found such a URL.
         if url.starts_with("git+") {
             return None;
         }
-        match self.name {
-            Some((name, entry)) => Mention::new((url, Some(name)), entry, ("rev = \"", "\"")),
-            None => Mention::new((url, None), entry.end..entry.end, added),
+
+        match self.git_ref {
+            Some((git_ref, entry)) => Mention::new(url, Some(git_ref), entry, ("rev = \"", "\"")),
+            None => Mention::new(url, None, entry.end..entry.end, new_entry_affixes),
         }
     }
 }

@@ -29,7 +29,7 @@ impl IncludeFilter {
         let mut includes = Vec::new();
         for pattern in patterns {
             let invalid = |reason: &str| {
-                format!("invalid pattern `{}`: {reason}", crate::diagnostic::shown(pattern))
+                format!("invalid pattern `{}`: {reason}", crate::diagnostic::excerpt(pattern))
             };
             let body = pattern.strip_prefix('!').unwrap_or(pattern);
             let rooted = rooted(body).map_err(invalid)?;

@@ -20,6 +20,7 @@ mod include;
 mod lookalikes;
 mod matrix;
 mod model;
+mod number;
 mod params;
 mod parse;
 mod patterns;

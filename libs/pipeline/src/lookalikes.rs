@@ -29,34 +29,37 @@ fn lookalike(c: char) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Returns one error for each line whose look-alikes cause some of `found`, or nothing if `found`
+/// Returns one error for each line whose look-alikes cause some of `diagnostics`, or nothing if `diagnostics`
 /// has other causes. `diagnose` returns the diagnostics of a text.
 pub(crate) fn blame(
     file_name: &str,
     source: &str,
-    found: &[Diagnostic],
+    diagnostics: &[Diagnostic],
     diagnose: impl Fn(&str) -> Vec<Diagnostic>,
 ) -> Vec<Diagnostic> {
-    let suspects = suspects(source);
+    let suspects = find_suspects(source);
     // The error about an invalid name already shows its characters.
-    let is_explained = |d: &Diagnostic| matches!(d.code, Code::BadName | Code::FileTooLarge);
-    if suspects.is_empty() || errors(found).all(is_explained) {
+    let is_explained =
+        |diagnostic: &Diagnostic| matches!(diagnostic.code, Code::BadName | Code::FileTooLarge);
+    if suspects.is_empty() || errors(diagnostics).all(is_explained) {
         return Vec::new();
     }
-    let best = badness(&diagnose(&repaired(source, None)));
-    if best >= badness(found) {
+
+    let repaired_badness = badness(&diagnose(&replace_lookalikes(source, None)));
+    if repaired_badness >= badness(diagnostics) {
         return Vec::new();
     }
+
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
-    for (line, at, c) in suspects {
-        let Some((name, plain)) = lookalike(c) else { continue };
-        if badness(&diagnose(&repaired(source, Some(line)))) > best {
+    for (line, offset, c) in suspects {
+        let Some((name, replacement)) = lookalike(c) else { continue };
+        if badness(&diagnose(&replace_lookalikes(source, Some(line)))) > repaired_badness {
             let message = format!("line {} contains {name} (U+{:04X})", line + 1, u32::from(c));
-            cx.error(Code::Syntax, &(at..at + c.len_utf8()), message);
-            cx.help(match plain {
+            cx.error(Code::Syntax, &(offset..offset + c.len_utf8()), message);
+            cx.help(match replacement {
                 "" => "delete it".to_owned(),
                 " " => "replace it with an ordinary space".to_owned(),
-                plain => format!("replace it with `{plain}`"),
+                replacement => format!("replace it with `{replacement}`"),
             });
         }
     }
@@ -65,54 +68,59 @@ pub(crate) fn blame(
 
 /// Returns the 0-based line, byte offset and value of the first look-alike of each line. One that
 /// is outside quotes is preferred, and comments are skipped.
-fn suspects(source: &str) -> Vec<(usize, usize, char)> {
-    let mut found = Vec::new();
-    let mut start = 0;
+fn find_suspects(source: &str) -> Vec<(usize, usize, char)> {
+    let mut suspects = Vec::new();
+    let mut line_start = 0;
     for (index, line) in source.split_inclusive('\n').enumerate() {
-        let (mut first, mut quote) = (None, None);
-        for (at, c) in line.char_indices() {
-            let is_byte_order_mark = start + at == 0 && c == '\u{feff}';
+        let mut suspect = None;
+        let mut quote = None;
+        for (offset, c) in line.char_indices() {
+            let is_byte_order_mark = line_start + offset == 0 && c == '\u{feff}';
             match (c, quote) {
-                ('#', None) if at == 0 || line[..at].ends_with(' ') => break,
+                ('#', None) if offset == 0 || line[..offset].ends_with(' ') => break,
                 ('"' | '\'', None) => quote = Some(c),
                 _ if quote == Some(c) => quote = None,
                 _ if is_byte_order_mark || lookalike(c).is_none() => {}
-                (_, Some(_)) => first = first.or(Some((index, start + at, c))),
+                (_, Some(_)) => suspect = suspect.or(Some((index, line_start + offset, c))),
                 (_, None) => {
-                    first = Some((index, start + at, c));
+                    suspect = Some((index, line_start + offset, c));
                     break;
                 }
             }
         }
-        found.extend(first);
-        if found.len() == LINES_TRIED_MAX {
+
+        suspects.extend(suspect);
+        if suspects.len() == LINES_TRIED_MAX {
             break;
         }
-        start += line.len();
+        line_start += line.len();
     }
-    found
+    suspects
 }
 
-/// Replaces the look-alikes on every line except `kept`.
-fn repaired(source: &str, kept: Option<usize>) -> String {
+/// Replaces the look-alikes on every line except `skipped_line`.
+fn replace_lookalikes(source: &str, skipped_line: Option<usize>) -> String {
     let mut out = String::with_capacity(source.len());
     for (index, line) in source.split_inclusive('\n').enumerate() {
         for c in line.chars() {
-            match lookalike(c).filter(|_| kept != Some(index)) {
-                Some((_, plain)) => out.push_str(plain),
-                None => out.push(c),
+            match lookalike(c) {
+                Some((_, replacement)) if skipped_line != Some(index) => out.push_str(replacement),
+                _ => out.push(c),
             }
         }
     }
     out
 }
 
-fn errors(found: &[Diagnostic]) -> impl Iterator<Item = &Diagnostic> {
-    found.iter().filter(|d| d.severity == Severity::Error)
+fn errors(diagnostics: &[Diagnostic]) -> impl Iterator<Item = &Diagnostic> {
+    diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error)
 }
 
 /// Ranks outcomes: a syntax error is worse than any other errors, and worse the earlier it is.
-fn badness(found: &[Diagnostic]) -> (u32, usize) {
-    let syntax = found.iter().find(|d| d.code == Code::Syntax).and_then(|d| d.labels.first());
-    (syntax.map_or(0, |label| u32::MAX - label.line), errors(found).count())
+fn badness(diagnostics: &[Diagnostic]) -> (u32, usize) {
+    let syntax_label = diagnostics
+        .iter()
+        .find(|diagnostic| diagnostic.code == Code::Syntax)
+        .and_then(|diagnostic| diagnostic.labels.first());
+    (syntax_label.map_or(0, |label| u32::MAX - label.line), errors(diagnostics).count())
 }

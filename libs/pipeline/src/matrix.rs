@@ -64,29 +64,36 @@ pub(crate) fn expand(matrix: &Matrix) -> Result<Vec<Point>, MatrixError> {
     let Some(count) = count.filter(|count| *count <= STAGE_TASKS_MAX) else {
         return Err(MatrixError::TooLarge(count));
     };
+
     let mut points = Vec::new();
     let mut labels = std::collections::BTreeSet::new();
     for number in 0..count {
-        let values = point(matrix, number);
+        let values = axis_values(matrix, number);
         let is_excluded = |excluded: &BTreeMap<Name, String>| {
             excluded.iter().all(|(axis, value)| values.get(axis) == Some(value))
         };
         if matrix.exclude.iter().any(is_excluded) {
             continue;
         }
+
         let index = u32::try_from(points.len()).expect("at most 4,096 points");
-        let plain = label(&values);
+        let base_label = format_label(&values);
         // Disambiguate labels that became equal when they were sanitized for use as directory
         // names.
-        let label = if labels.insert(plain.clone()) { plain } else { format!("{plain}~{index}") };
+        let label = if labels.insert(base_label.clone()) {
+            base_label
+        } else {
+            format!("{base_label}~{index}")
+        };
         points.push(Point { index, label, values });
     }
+
     if points.is_empty() { Err(MatrixError::Empty) } else { Ok(points) }
 }
 
 /// Returns the axis values of point `number`, treating it as a mixed-radix number with one digit
 /// per axis.
-fn point(matrix: &Matrix, mut number: u64) -> BTreeMap<Name, String> {
+fn axis_values(matrix: &Matrix, mut number: u64) -> BTreeMap<Name, String> {
     let mut values = BTreeMap::new();
     for (axis, choices) in matrix.axes.iter().rev() {
         // `len` is nonzero: an empty axis makes the product 0, so this function is never called.
@@ -97,10 +104,10 @@ fn point(matrix: &Matrix, mut number: u64) -> BTreeMap<Name, String> {
     values
 }
 
-fn label(values: &BTreeMap<Name, String>) -> String {
+fn format_label(values: &BTreeMap<Name, String>) -> String {
     let parts: Vec<_> = values.iter().map(|(axis, value)| format!("{axis}={value}")).collect();
-    let safe = |c: char| c.is_ascii_alphanumeric() || "=,._+-".contains(c);
-    let label: String = parts.join(",").chars().map(|c| if safe(c) { c } else { '_' }).collect();
+    let is_safe = |c: char| c.is_ascii_alphanumeric() || "=,._+-".contains(c);
+    let label: String = parts.join(",").chars().map(|c| if is_safe(c) { c } else { '_' }).collect();
     label.chars().take(LABEL_BYTES_MAX).collect()
 }
 

@@ -29,14 +29,14 @@ pub struct Parsed {
 /// [`Severity::Error`](crate::Severity::Error). If the text is not valid YAML, only that error is
 /// reported. If characters such as a no-break space cause errors, only they are reported.
 pub fn parse(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
-    parse_as_typed(file_name, source).map_err(|found| {
-        let diagnose = |text: &str| parse_as_typed(file_name, text).err().unwrap_or_default();
-        let causes = lookalikes::blame(file_name, source, &found, diagnose);
-        if causes.is_empty() { found } else { causes }
+    parse_verbatim(file_name, source).map_err(|diagnostics| {
+        let diagnose = |text: &str| parse_verbatim(file_name, text).err().unwrap_or_default();
+        let lookalike_errors = lookalikes::blame(file_name, source, &diagnostics, diagnose);
+        if lookalike_errors.is_empty() { diagnostics } else { lookalike_errors }
     })
 }
 
-fn parse_as_typed(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
+fn parse_verbatim(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnostic>> {
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let node = match yaml::read(source) {
         Ok(node) => node,
@@ -45,13 +45,15 @@ fn parse_as_typed(file_name: &str, source: &str) -> Result<Parsed, Vec<Diagnosti
             return Err(cx.finish());
         }
     };
-    let draft = read::root(&mut cx, &node);
+
+    let draft = read::read_root(&mut cx, &node);
     let pipeline = check::check(&mut cx, draft);
-    let refused = cx.has_errors();
+
+    let has_errors = cx.has_errors();
     let files = std::mem::take(&mut cx.files);
     let diagnostics = cx.finish();
     match pipeline {
-        Some(pipeline) if !refused => Ok(Parsed { pipeline, warnings: diagnostics, files }),
+        Some(pipeline) if !has_errors => Ok(Parsed { pipeline, warnings: diagnostics, files }),
         _ => Err(diagnostics),
     }
 }
@@ -64,12 +66,13 @@ pub fn missing_secrets(
     missing: &BTreeSet<SecretName>,
 ) -> Vec<Diagnostic> {
     let Ok(node) = yaml::read(source) else { return Vec::new() };
-    let draft = read::root(&mut ReadContext::new(SourceFile::new(file_name, source)), &node);
+    let draft = read::read_root(&mut ReadContext::new(SourceFile::new(file_name, source)), &node);
+
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
-    let mut named = draft.notify_secrets;
-    named.extend(draft.secrets);
-    for (name, place) in named.iter().filter(|(name, _)| missing.contains(name)) {
-        cx.error(Code::UnknownSecret, place, format!("the project has no secret `{name}`"));
+    let mut secret_spans = draft.notify_secrets;
+    secret_spans.extend(draft.secrets);
+    for (name, span) in secret_spans.iter().filter(|(name, _)| missing.contains(name)) {
+        cx.error(Code::UnknownSecret, span, format!("the project has no secret `{name}`"));
         cx.help(format!("a project admin can set it with `runyard secrets set {name}`"));
     }
     cx.finish()

@@ -15,28 +15,34 @@ const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 
 impl Pipeline {
     /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
-    /// source and `include` share them. `in_place` returns where the data of a dataset input lies,
+    /// source and `include` share them. `in_place_location` returns where the data of a dataset input lies,
     /// if its version is in place.
     ///
     /// A pipeline that already has built-in stages is left as it is.
-    pub fn add_preparation_stages<'a>(&mut self, in_place: impl Fn(&Source) -> Option<&'a str>) {
+    pub fn add_preparation_stages<'a>(
+        &mut self,
+        in_place_location: impl Fn(&Source) -> Option<&'a str>,
+    ) {
         if self.stages.iter().any(|stage| stage.preparation.is_some()) {
             return;
         }
+
         let mut expansion = StageExpansion::default();
         for mut stage in std::mem::take(&mut self.stages) {
             let mut needs: BTreeSet<_> = stage.needs.iter().cloned().collect();
             for (name, input) in &stage.inputs {
-                let mut earlier = Vec::new();
-                for step in steps(input, in_place(&input.source)) {
-                    let added = expansion.provide(&stage, (name, input), step, &earlier);
-                    earlier.push(added);
+                let mut preparations = Vec::new();
+                for step in required_steps(input, in_place_location(&input.source)) {
+                    let preparation =
+                        expansion.get_or_add(&stage, name, input, step, &preparations);
+                    preparations.push(preparation);
                 }
-                needs.extend(earlier);
+                needs.extend(preparations);
             }
             stage.needs = needs.into_iter().collect();
             expansion.stages.push(stage);
         }
+
         self.stages = expansion.stages;
     }
 
@@ -60,34 +66,37 @@ impl Pipeline {
     ) -> Option<&Stage> {
         let built_in = stage.needs.iter().filter(|need| Preparation::is_stage_name(need));
         built_in.filter_map(|need| self.stage(need.as_str())).find(|need| {
-            need.preparation.as_ref().is_some_and(|it| it.step == step && it.serves(input))
+            need.preparation
+                .as_ref()
+                .is_some_and(|preparation| preparation.step == step && preparation.serves(input))
         })
     }
 
     /// Returns the built-in stages that `stages` need.
     pub fn preparations_of(&self, stages: &BTreeSet<StageName>) -> BTreeSet<StageName> {
-        let named = self.stages.iter().filter(|stage| stages.contains(&stage.name));
-        let needs = named.flat_map(|stage| &stage.needs);
+        let consumers = self.stages.iter().filter(|stage| stages.contains(&stage.name));
+        let needs = consumers.flat_map(|stage| &stage.needs);
         needs.filter(|need| Preparation::is_stage_name(need)).cloned().collect()
     }
 
     /// Lets the built-in stages that only the `deselected` stages need reuse their last results.
     pub fn reuse_preparations_of(&mut self, deselected: &BTreeSet<StageName>) {
-        let own = self.stages.iter().filter(|stage| stage.preparation.is_none());
+        let user_stages = self.stages.iter().filter(|stage| stage.preparation.is_none());
         let selected =
-            own.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
-        let wanted = self.preparations_of(&selected.collect());
+            user_stages.map(|stage| stage.name.clone()).filter(|name| !deselected.contains(name));
+        let needed_by_selected = self.preparations_of(&selected.collect());
+
         for stage in &mut self.stages {
             if let Some(preparation) = &mut stage.preparation {
-                preparation.reuses_result = !wanted.contains(&stage.name);
+                preparation.reuses_result = !needed_by_selected.contains(&stage.name);
             }
         }
     }
 }
 
 /// Returns the steps that `input` needs, in order.
-fn steps(input: &Input, in_place: Option<&str>) -> Vec<PreparationStep> {
-    let mut steps = match in_place {
+fn required_steps(input: &Input, in_place_location: Option<&str>) -> Vec<PreparationStep> {
+    let mut steps = match in_place_location {
         None if matches!(input.source, Source::Remote(_)) => {
             vec![PreparationStep::Pin, PreparationStep::Fetch]
         }
@@ -98,6 +107,7 @@ fn steps(input: &Input, in_place: Option<&str>) -> Vec<PreparationStep> {
         }
         Some(_) => vec![PreparationStep::Verify, PreparationStep::Fetch],
     };
+
     if !input.checks.is_empty() {
         steps.push(PreparationStep::Check);
     }
@@ -112,16 +122,17 @@ struct StageExpansion {
     positions: BTreeMap<String, usize>,
     names: BTreeSet<StageName>,
     /// How many names were tried for each stem and step.
-    tried: BTreeMap<(String, PreparationStep), u32>,
+    name_attempts: BTreeMap<(String, PreparationStep), u32>,
 }
 
 impl StageExpansion {
     /// Returns the name of the stage that does `step` for an input of `consumer`, and adds that
     /// stage if it is new.
-    fn provide(
+    fn get_or_add(
         &mut self,
         consumer: &Stage,
-        (name, input): (&Name, &Input),
+        input_name: &Name,
+        input: &Input,
         step: PreparationStep,
         needs: &[StageName],
     ) -> StageName {
@@ -129,26 +140,30 @@ impl StageExpansion {
         let input = Input { at: None, checks, ..input.clone() };
         let preparation = Preparation { step, input, reuses_result: false, recorded: None };
         let definition = serde_json::to_string(&preparation).expect("all keys are strings");
+
         if let Some(&position) = self.positions.get(&definition) {
             let stage = &mut self.stages[position];
             share_with(stage, consumer);
             return stage.name.clone();
         }
-        let name = self.free_name(name, step);
+
+        let name = self.unused_name(input_name, step);
         self.positions.insert(definition, self.stages.len());
         self.stages.push(built_in_stage(name.clone(), preparation, needs, consumer));
         name
     }
 
     /// Returns an unused name such as `data.fetch` or `data-2.fetch`.
-    fn free_name(&mut self, input: &Name, step: PreparationStep) -> StageName {
+    fn unused_name(&mut self, input: &Name, step: PreparationStep) -> StageName {
         let stem: String = input.as_str().chars().take(STEM_BYTES_MAX).collect();
         let stem = stem.trim_end_matches(['.', '_', '-']);
-        let tried = self.tried.entry((stem.to_owned(), step)).or_default();
+
+        let name_attempts = self.name_attempts.entry((stem.to_owned(), step)).or_default();
         loop {
-            *tried += 1;
-            let number = if *tried == 1 { String::new() } else { format!("-{tried}") };
-            let name = StageName::new(&format!("{stem}{number}.{}", step.as_str()))
+            *name_attempts += 1;
+            let suffix =
+                if *name_attempts == 1 { String::new() } else { format!("-{name_attempts}") };
+            let name = StageName::new(&format!("{stem}{suffix}.{}", step.as_str()))
                 .expect("the stem is a valid name, and short enough");
             if self.names.insert(name.clone()) {
                 return name;
@@ -166,13 +181,14 @@ fn built_in_stage(
 ) -> Stage {
     let mut resources = Resources::default();
     resources.cpu = CpuMilli(resources.cpu.0.min(consumer.resources.cpu.0));
-    if let Some(theirs) = &consumer.resources.constraints {
+    if let Some(consumer_constraints) = &consumer.resources.constraints {
         // The source may be reachable only from the nodes that the consumer selects.
-        resources.constrain(|own| {
-            own.tolerations.clone_from(&theirs.tolerations);
-            own.labels.clone_from(&theirs.labels);
+        resources.constrain(|constraints| {
+            constraints.tolerations.clone_from(&consumer_constraints.tolerations);
+            constraints.labels.clone_from(&consumer_constraints.labels);
         });
     }
+
     let output = preparation.output().map(|name| {
         let output = Output {
             path: name.to_owned(),
@@ -185,6 +201,7 @@ fn built_in_stage(
     });
     let mut needs = needs.to_vec();
     needs.sort();
+
     Stage {
         name,
         kind: StageKind::Task,
@@ -226,11 +243,17 @@ fn built_in_stage(
 fn share_with(stage: &mut Stage, consumer: &Stage) {
     stage.priority = stage.priority.max(consumer.priority);
     stage.resources.cpu = CpuMilli(stage.resources.cpu.0.min(consumer.resources.cpu.0));
-    let theirs = consumer.resources.constraints.as_deref().cloned().unwrap_or_default();
-    stage.resources.constrain(|own| {
-        own.tolerations.extend(theirs.tolerations);
-        own.labels.retain(|key, values| {
-            theirs.labels.get(key).map(|more| values.extend(more.iter().cloned())).is_some()
+
+    let consumer_constraints =
+        consumer.resources.constraints.as_deref().cloned().unwrap_or_default();
+    stage.resources.constrain(|constraints| {
+        constraints.tolerations.extend(consumer_constraints.tolerations);
+        constraints.labels.retain(|key, values| {
+            consumer_constraints
+                .labels
+                .get(key)
+                .map(|consumer_values| values.extend(consumer_values.iter().cloned()))
+                .is_some()
         });
     });
 }

@@ -1,5 +1,7 @@
 //! The first pass over a pipeline file: converts the YAML tree into typed drafts. Each reader
 //! reports problems and continues.
+//!
+//! The `subject` parameter of a reader names its value in messages, such as "`timeout`" or "a stage".
 
 mod approval;
 mod checkpoint;
@@ -36,9 +38,8 @@ mod tune;
 pub(crate) use context::ReadContext;
 pub(crate) use draft::{LinkKind, PipelineDraft, StageDraft, StageLink, StagePart, TrialReference};
 pub use gate_check::METHODS;
-pub(crate) use root::root;
-pub(crate) use scalar::parse_float;
-pub(crate) use tune::{json_text, tune};
+pub(crate) use root::read_root;
+pub(crate) use tune::{json_text, read_tune};
 
 /// The shapes of all maps in a pipeline file, for the test that checks the JSON schema against the
 /// parser.

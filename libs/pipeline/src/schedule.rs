@@ -22,47 +22,49 @@ const NICKNAMES: &[&str] =
     &["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
 
 impl Schedule {
-    /// Returns the first firing after `ms`, or `None` if there is none or the schedule is invalid.
-    pub fn next_after(&self, ms: u64) -> Option<u64> {
-        Firings::of(self)?.next_after(ms)
+    /// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is invalid.
+    pub fn next_after(&self, time_ms: u64) -> Option<u64> {
+        CompiledSchedule::from_schedule(self)?.next_after(time_ms)
     }
 
     /// Returns the newest firing in `(after_ms, until_ms]`. The cost grows with the logarithm of
     /// the interval's length.
     pub fn last_in(&self, after_ms: u64, until_ms: u64) -> Option<u64> {
-        let firings = Firings::of(self)?;
-        let next = |ms| firings.next_after(ms).filter(|next| *next <= until_ms);
+        let schedule = CompiledSchedule::from_schedule(self)?;
+        let next_firing =
+            |time_ms| schedule.next_after(time_ms).filter(|next_firing| *next_firing <= until_ms);
+
         // Bisecting with the forward search gives both methods the same firings around a
-        // daylight-saving change. `last` is a firing, and there is none in `(end, until_ms]`.
-        let mut last = next(after_ms)?;
+        // daylight-saving change. `last_firing` is a firing, and there is none in `(end, until_ms]`.
+        let mut last_firing = next_firing(after_ms)?;
         let mut end = until_ms;
-        while last < end {
-            let middle = last + (end - last) / 2;
-            match next(middle) {
-                Some(later) => last = later,
+        while last_firing < end {
+            let middle = last_firing + (end - last_firing) / 2;
+            match next_firing(middle) {
+                Some(firing) => last_firing = firing,
                 None => end = middle,
             }
         }
-        Some(last)
+        Some(last_firing)
     }
 }
 
 /// A parsed schedule.
-struct Firings {
+struct CompiledSchedule {
     cron: Cron,
     zone: TimeZone,
 }
 
-impl Firings {
-    fn of(schedule: &Schedule) -> Option<Self> {
+impl CompiledSchedule {
+    fn from_schedule(schedule: &Schedule) -> Option<Self> {
         Some(Self { cron: parse_cron(&schedule.cron).ok()?, zone: time_zone(&schedule.tz)? })
     }
 
-    fn next_after(&self, ms: u64) -> Option<u64> {
-        let start = Timestamp::from_second(i64::try_from(ms / 1_000).ok()?).ok()?;
+    fn next_after(&self, time_ms: u64) -> Option<u64> {
+        let start = Timestamp::from_second(i64::try_from(time_ms / 1_000).ok()?).ok()?;
         let start = jiff::ZonedDateTime::new(start, self.zone.clone());
         let next = self.cron.find_next_occurrence(&start, false).ok()?;
-        u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > ms)
+        u64::try_from(next.timestamp().as_millisecond()).ok().filter(|next| *next > time_ms)
     }
 }
 
@@ -71,15 +73,17 @@ pub(crate) fn parse_cron(text: &str) -> Result<Cron, String> {
     if text.len() > CRON_BYTES_MAX || !text.is_ascii() {
         return Err(format!("expected at most {CRON_BYTES_MAX} ASCII characters"));
     }
+
     let text = text.trim();
-    let fields = text.split_whitespace().count();
+    let field_count = text.split_whitespace().count();
     if text.starts_with('@') {
         if !NICKNAMES.iter().any(|name| name.eq_ignore_ascii_case(text)) {
             return Err(format!("the supported names are {}", NICKNAMES.join(", ")));
         }
-    } else if fields != 5 {
-        return Err(format!("expected 5 fields, found {fields}"));
+    } else if field_count != 5 {
+        return Err(format!("expected 5 fields, found {field_count}"));
     }
+
     let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
     parser.parse(text).map_err(|error| error.to_string())
 }

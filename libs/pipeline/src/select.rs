@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use runyard_types::StageName;
 
-use crate::diagnostic::{nearest, shown};
+use crate::diagnostic::{closest_match, excerpt};
 use crate::expr::{Expr, Reference, Template};
 use crate::model::{Pipeline, Stage, StageKind};
 
@@ -35,25 +35,26 @@ pub enum SelectError {
 
 /// Returns the stages whose outputs, results, metrics or values `stage` uses.
 fn data_dependencies(stage: &Stage) -> BTreeSet<StageName> {
-    let mut from: BTreeSet<_> =
+    let mut dependencies: BTreeSet<_> =
         stage.inputs.values().filter_map(|input| input.source.stage()).cloned().collect();
     if let StageKind::Gate(gate) = &stage.kind {
-        from.insert(gate.results.clone());
-        from.extend(gate.promote.as_ref().map(|promote| promote.stage.clone()));
+        dependencies.insert(gate.results.clone());
+        dependencies.extend(gate.promote.as_ref().map(|promote| promote.stage.clone()));
     }
-    let mut name = |reference: &Reference| {
+
+    let mut add_reference = |reference: &Reference| {
         if let Some(stage) = reference.stage() {
-            from.extend(StageName::new(stage));
+            dependencies.extend(StageName::new(stage));
         }
     };
     // All expressions were validated with the file, so parse errors can be ignored here.
     if let Some(Ok(condition)) = stage.condition.as_deref().map(Expr::parse) {
-        condition.references().for_each(|(reference, _)| name(reference));
+        condition.references().for_each(|(reference, _)| add_reference(reference));
     }
-    for text in stage.env.values().filter_map(|text| Template::parse(text).ok()) {
-        text.references().for_each(|(reference, _)| name(reference));
+    for template in stage.env.values().filter_map(|text| Template::parse(text).ok()) {
+        template.references().for_each(|(reference, _)| add_reference(reference));
     }
-    from
+    dependencies
 }
 
 impl Pipeline {
@@ -68,12 +69,21 @@ impl Pipeline {
             if !stages.is_empty() || !from.is_empty() {
                 return Err(SelectError::OnlyWithOthers);
             }
-            return self.named(only);
+            return self.lookup_all(only);
         }
-        let all = || self.stages.iter().map(|stage| stage.name.clone()).collect();
-        let up = if stages.is_empty() { all() } else { self.with_needs(self.named(stages)?) };
-        let down = if from.is_empty() { all() } else { self.with_dependants(self.named(from)?) };
-        Ok(up.intersection(&down).cloned().collect())
+
+        let all_stages = || self.stages.iter().map(|stage| stage.name.clone()).collect();
+        let upstream = if stages.is_empty() {
+            all_stages()
+        } else {
+            self.with_needs(self.lookup_all(stages)?)
+        };
+        let downstream = if from.is_empty() {
+            all_stages()
+        } else {
+            self.with_dependants(self.lookup_all(from)?)
+        };
+        Ok(upstream.intersection(&downstream).cloned().collect())
     }
 
     /// Returns the stages on any dependency path from `from` to `to`, inclusive.
@@ -82,74 +92,77 @@ impl Pipeline {
     /// Fails on an unknown name, or with [`SelectError::NotConnected`].
     pub fn stages_between(&self, from: &str, to: &str) -> Result<BTreeSet<StageName>, SelectError> {
         let (from, to) = (self.lookup(from)?, self.lookup(to)?);
-        let up = self.with_needs(BTreeSet::from([to.clone()]));
-        if !up.contains(&from) {
+        let upstream = self.with_needs(BTreeSet::from([to.clone()]));
+        if !upstream.contains(&from) {
             return Err(SelectError::NotConnected { from, to });
         }
-        let down = self.with_dependants(BTreeSet::from([from]));
-        Ok(up.intersection(&down).cloned().collect())
+
+        let downstream = self.with_dependants(BTreeSet::from([from]));
+        Ok(upstream.intersection(&downstream).cloned().collect())
     }
 
-    /// Returns the upstream stages outside `chosen` whose results the chosen stages use, directly
+    /// Returns the upstream stages outside `selected` whose results the selected stages use, directly
     /// or transitively: as inputs, in a gate or promotion, or in an expression. A run of only
-    /// `chosen` must take these from the cache.
-    pub fn lenders(&self, chosen: &BTreeSet<StageName>) -> BTreeSet<StageName> {
-        let mut taken = chosen.clone();
+    /// `selected` must take these from the cache.
+    pub fn lenders(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
+        let mut included = selected.clone();
         // Stages are in topological order, so one reverse pass finds all of them.
         for stage in self.stages.iter().rev() {
-            if taken.contains(&stage.name) {
-                taken.extend(data_dependencies(stage).into_iter().filter(|from| {
-                    self.stage(from.as_str()).is_some_and(|from| from.run.is_some())
+            if included.contains(&stage.name) {
+                included.extend(data_dependencies(stage).into_iter().filter(|dependency| {
+                    self.stage(dependency.as_str())
+                        .is_some_and(|dependency| dependency.run.is_some())
                 }));
             }
         }
-        &taken - chosen
+        &included - selected
     }
 
     fn lookup(&self, name: &str) -> Result<StageName, SelectError> {
         match self.stage(name) {
             Some(stage) => Ok(stage.name.clone()),
             None => {
-                let near = nearest(name, self.stages.iter().map(|stage| stage.name.as_str()));
-                let suggestion = near.map(str::to_owned);
-                Err(SelectError::Unknown { name: shown(name), suggestion })
+                let closest =
+                    closest_match(name, self.stages.iter().map(|stage| stage.name.as_str()));
+                let suggestion = closest.map(str::to_owned);
+                Err(SelectError::Unknown { name: excerpt(name), suggestion })
             }
         }
     }
 
-    fn named(&self, names: &[String]) -> Result<BTreeSet<StageName>, SelectError> {
+    fn lookup_all(&self, names: &[String]) -> Result<BTreeSet<StageName>, SelectError> {
         names.iter().map(|name| self.lookup(name)).collect()
     }
 
-    /// Adds all transitive dependencies to `taken`. Stages are in topological order, so one reverse
+    /// Adds all transitive dependencies to `included`. Stages are in topological order, so one reverse
     /// pass is enough.
-    fn with_needs(&self, mut taken: BTreeSet<StageName>) -> BTreeSet<StageName> {
+    fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in self.stages.iter().rev() {
-            if taken.contains(&stage.name) {
-                taken.extend(stage.needs.iter().cloned());
+            if included.contains(&stage.name) {
+                included.extend(stage.needs.iter().cloned());
             }
         }
-        taken
+        included
     }
 
-    fn with_dependants(&self, mut taken: BTreeSet<StageName>) -> BTreeSet<StageName> {
+    fn with_dependants(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in &self.stages {
-            if stage.needs.iter().any(|need| taken.contains(need)) {
-                taken.insert(stage.name.clone());
+            if stage.needs.iter().any(|need| included.contains(need)) {
+                included.insert(stage.name.clone());
             }
         }
-        taken
+        included
     }
 
     /// Returns the direct dependants of each stage.
     pub fn dependants(&self) -> BTreeMap<StageName, Vec<StageName>> {
-        let mut map: BTreeMap<StageName, Vec<StageName>> =
+        let mut dependants: BTreeMap<StageName, Vec<StageName>> =
             self.stages.iter().map(|stage| (stage.name.clone(), Vec::new())).collect();
         for stage in &self.stages {
             for need in &stage.needs {
-                map.entry(need.clone()).or_default().push(stage.name.clone());
+                dependants.entry(need.clone()).or_default().push(stage.name.clone());
             }
         }
-        map
+        dependants
     }
 }

@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::codes::Code;
-use crate::diagnostic::{Diagnostic, SourceFile, shown};
+use crate::diagnostic::{Diagnostic, SourceFile, excerpt};
 use crate::lookalikes;
 use crate::model::{Args, Distribution, TuneMethod, TuneParameter};
 use crate::read::{self, ReadContext};
 use crate::yaml::{self, MapEntry, YamlNode, YamlValue};
 
 /// The keys that are converted.
-const CONVERTED: &[&str] =
+const CONVERTED_KEYS: &[&str] =
     &["program", "command", "method", "metric", "parameters", "early_terminate", "run_cap"];
 /// The keys that only label a sweep in W&B.
-const LABELS: &[&str] = &["name", "description", "project", "entity", "kind", "apiVersion"];
+const LABEL_KEYS: &[&str] = &["name", "description", "project", "entity", "kind", "apiVersion"];
 
 /// A W&B sweep, as the parts of a stage.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct WandbSweep {
     pub notes: Vec<String>,
 }
 
-/// A message to the user about a conversion.
+/// The messages to the user about a conversion; see the fields of [`WandbSweep`].
 #[derive(Debug, Default)]
 struct ConversionRemarks {
     gaps: Vec<String>,
@@ -51,14 +51,14 @@ struct ConversionRemarks {
 /// # Errors
 /// Returns all diagnostics if the file is invalid, or describes a sweep that `tune:` would reject.
 pub fn convert_wandb_sweep(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
-    convert_as_typed(file_name, source).map_err(|found| {
-        let diagnose = |text: &str| convert_as_typed(file_name, text).err().unwrap_or_default();
-        let causes = lookalikes::blame(file_name, source, &found, diagnose);
-        if causes.is_empty() { found } else { causes }
+    convert_verbatim(file_name, source).map_err(|diagnostics| {
+        let diagnose = |text: &str| convert_verbatim(file_name, text).err().unwrap_or_default();
+        let lookalike_errors = lookalikes::blame(file_name, source, &diagnostics, diagnose);
+        if lookalike_errors.is_empty() { diagnostics } else { lookalike_errors }
     })
 }
 
-fn convert_as_typed(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
+fn convert_verbatim(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Diagnostic>> {
     let mut cx = ReadContext::new(SourceFile::new(file_name, source));
     let sweep = match yaml::read(source) {
         Ok(root) => convert(&mut cx, &root),
@@ -67,7 +67,11 @@ fn convert_as_typed(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Dia
             None
         }
     };
-    let Some(mut sweep) = sweep.filter(|_| !cx.has_errors()) else { return Err(cx.finish()) };
+
+    let mut sweep = match sweep {
+        Some(sweep) if !cx.has_errors() => sweep,
+        _ => return Err(cx.finish()),
+    };
     for warning in cx.finish() {
         sweep.gaps.push(format!("{}: {}", warning.message, warning.help.unwrap_or_default()));
     }
@@ -75,36 +79,38 @@ fn convert_as_typed(file_name: &str, source: &str) -> Result<WandbSweep, Vec<Dia
 }
 
 fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
-    let top = cx.entries(root, "a W&B sweep file")?;
+    let root_entries = cx.entries(root, "a W&B sweep file")?;
     let mut remarks = ConversionRemarks::default();
-    let Some(written) = field(top, "parameters") else {
+    let Some(original_parameters) = field(root_entries, "parameters") else {
         cx.error(Code::MissingKey, &root.span, "the file has no `parameters` at its top level");
         cx.help("pass the file that you would give to `wandb sweep`");
         return None;
     };
-    for entry in top.iter().filter(|entry| !CONVERTED.contains(&entry.key.as_str())) {
-        let key = shown(&entry.key);
-        match LABELS.contains(&entry.key.as_str()) {
-            true => {
-                remarks.notes.push(format!("`{key}` only labels the sweep in W&B, and is left out"))
-            }
-            false => remarks
-                .gaps
-                .push(format!("`{key}` was not carried over: check whether you need it")),
+
+    for entry in root_entries.iter().filter(|entry| !CONVERTED_KEYS.contains(&entry.key.as_str())) {
+        let key = excerpt(&entry.key);
+        if LABEL_KEYS.contains(&entry.key.as_str()) {
+            remarks.notes.push(format!("`{key}` only labels the sweep in W&B, and is left out"));
+        } else {
+            remarks.gaps.push(format!("`{key}` was not carried over: check whether you need it"));
         }
     }
-    let program = field(top, "program").and_then(|node| cx.filled(node, "`program`"));
-    let template = command::CommandTemplate::read(cx, top, program, &mut remarks);
-    let program = program.or_else(|| template.script()).map(str::to_owned);
-    let mut tune = settings::settings(cx, top, &root.span, &mut remarks);
-    let parameters = parameters::respelled(cx.source.text, written, template.spelling());
-    tune.push(entry("parameters", &written.span, parameters.value.clone()));
-    let node = YamlNode { span: root.span.clone(), value: YamlValue::Map(tune.clone()) };
-    let checked = read::tune(cx, &node, false, &mut BTreeMap::new())?;
 
-    let is_stepped = |p: &&TuneParameter| matches!(p.distribution, Distribution::Uniform { .. });
-    if let Some(stepped) = checked.parameters.iter().find(is_stepped)
-        && checked.method == TuneMethod::Grid
+    let program = field(root_entries, "program").and_then(|node| cx.non_blank(node, "`program`"));
+    let template = command::CommandTemplate::read(cx, root_entries, program, &mut remarks);
+    let program = program.or_else(|| template.script()).map(str::to_owned);
+
+    let mut tune = settings::settings(cx, root_entries, &root.span, &mut remarks);
+    let parameters =
+        parameters::respelled(cx.source.text, original_parameters, template.spelling());
+    tune.push(entry("parameters", &original_parameters.span, parameters.value.clone()));
+    let node = YamlNode { span: root.span.clone(), value: YamlValue::Map(tune.clone()) };
+    let validated_tune = read::read_tune(cx, &node, false, &mut BTreeMap::new())?;
+
+    let is_stepped =
+        |parameter: &&TuneParameter| matches!(parameter.distribution, Distribution::Uniform { .. });
+    if let Some(stepped) = validated_tune.parameters.iter().find(is_stepped)
+        && validated_tune.method == TuneMethod::Grid
     {
         remarks.gaps.push(format!(
             "the grid tries each multiple of `q` in the range of `{}`, whereas W&B steps from `min` and \
@@ -112,16 +118,19 @@ fn convert(cx: &mut ReadContext<'_>, root: &YamlNode) -> Option<WandbSweep> {
             stepped.written_name()
         ));
     }
-    if checked.parameters.iter().any(|parameter| !parameter.when.is_empty()) {
-        cx.error(Code::UnknownKey, &written.span, "`when` is not a key of a W&B sweep");
+    if validated_tune.parameters.iter().any(|parameter| !parameter.when.is_empty()) {
+        cx.error(Code::UnknownKey, &original_parameters.span, "`when` is not a key of a W&B sweep");
         cx.help("remove it, and add it to the generated pipeline");
     }
-    let flat = parameters::flattened(&parameters, &mut remarks);
-    let (run, args) = template.render(&checked, &flat, &mut remarks);
+
+    let flat_parameters = parameters::flattened(&parameters, &mut remarks);
+    let (run, args) = template.render(&validated_tune, &flat_parameters, &mut remarks);
     let settings = tune.iter().filter(|entry| entry.key != "parameters");
-    let mut lines: Vec<_> = settings.map(|entry| line(&entry.key, &entry.node)).collect();
+    let mut lines: Vec<_> = settings.map(|entry| format_entry(&entry.key, &entry.node)).collect();
     lines.push("parameters:".to_owned());
-    lines.extend(flat.iter().map(|(name, node)| format!("  {}", line(name, node))));
+    lines.extend(
+        flat_parameters.iter().map(|(name, node)| format!("  {}", format_entry(name, node))),
+    );
     Some(WandbSweep { program, run, args, tune: lines, gaps: remarks.gaps, notes: remarks.notes })
 }
 
@@ -137,30 +146,30 @@ fn entry(key: &str, span: &Range<usize>, value: YamlValue) -> MapEntry {
     MapEntry { key: key.to_owned(), key_span: span.clone(), node }
 }
 
-fn line(key: &str, node: &YamlNode) -> String {
-    format!("{}: {}", string(key), flow(node))
+fn format_entry(key: &str, node: &YamlNode) -> String {
+    format!("{}: {}", format_string(key), format_flow(node))
 }
 
-/// Formats a node as YAML on one line.
-fn flow(node: &YamlNode) -> String {
+/// Formats a node as YAML on one line. Unlike a serializer, it keeps numbers as written.
+fn format_flow(node: &YamlNode) -> String {
     match &node.value {
         YamlValue::Null => "null".to_owned(),
         YamlValue::Bool(value) => value.to_string(),
         YamlValue::Number(text) => text.clone(),
-        YamlValue::Text(text) => string(text),
+        YamlValue::Text(text) => format_string(text),
         YamlValue::List(items) => {
-            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
+            format!("[{}]", items.iter().map(format_flow).collect::<Vec<_>>().join(", "))
         }
         YamlValue::Map(entries) => {
             let entries: Vec<_> =
-                entries.iter().map(|entry| line(&entry.key, &entry.node)).collect();
+                entries.iter().map(|entry| format_entry(&entry.key, &entry.node)).collect();
             format!("{{ {} }}", entries.join(", "))
         }
     }
 }
 
 /// Formats a string without quotes if YAML reads it back as that string.
-fn string(text: &str) -> String {
+fn format_string(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphabetic())
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./".contains(&b))
         && !["true", "false", "null"].contains(&text.to_ascii_lowercase().as_str());

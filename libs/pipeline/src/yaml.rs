@@ -13,7 +13,7 @@ use std::ops::Range;
 use serde_saphyr::granit_parser::{self, Event, Marker, Parser, ScalarStyle, ScanError, Tag};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 
 /// Maximum file size, in bytes. Larger files are not parsed at all.
 pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
@@ -69,6 +69,7 @@ pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
         );
         return Err(YamlError { code: Code::FileTooLarge, message, span: 0..0 });
     }
+
     let options = granit_parser::options! {
         emit_comments: false,
         flow_nesting_limit: DEPTH_MAX + 1,
@@ -78,8 +79,9 @@ pub(crate) fn read(source: &str) -> Result<YamlNode, YamlError> {
     for event in Parser::new_from_str_with_options(source, options) {
         let (event, span) = event.map_err(|error| scan_error(source, &error))?;
         let span = offset(source, &span.start)..offset(source, &span.end);
-        builder.event(event, span)?;
+        builder.handle_event(event, span)?;
     }
+
     Ok(builder.root.unwrap_or(YamlNode { span: 0..0, value: YamlValue::Null }))
 }
 
@@ -95,6 +97,7 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
     if matches!(error.kind(), granit_parser::ErrorKind::RecursionLimitExceeded) {
         return too_complex_error(span);
     }
+
     // Strip the position from the library's message, because the diagnostic's label already shows
     // it.
     let text = error.to_string();
@@ -105,10 +108,10 @@ fn scan_error(source: &str, error: &ScanError) -> YamlError {
         }
         sentence => sentence,
     };
-    syntax(span, format!("invalid YAML: {}", shown(sentence)))
+    syntax_error(span, format!("invalid YAML: {}", excerpt(sentence)))
 }
 
-fn syntax(span: Range<usize>, message: impl Into<String>) -> YamlError {
+fn syntax_error(span: Range<usize>, message: impl Into<String>) -> YamlError {
     YamlError { code: Code::Syntax, message: message.into(), span }
 }
 
@@ -130,12 +133,13 @@ struct TreeSize {
 /// A map or list that is still being parsed.
 struct OpenCollection {
     span: Range<usize>,
+    /// The parser's ID of the collection's anchor, or 0 if it has none.
     anchor: usize,
     /// The size of the tree when this collection started.
-    before: TreeSize,
+    size_before: TreeSize,
     /// The height of this collection's subtree so far.
     height: usize,
-    parts: CollectionItems,
+    contents: CollectionItems,
 }
 
 enum CollectionItems {
@@ -143,7 +147,7 @@ enum CollectionItems {
     Map {
         entries: Vec<MapEntry>,
         /// The values of merge keys (`<<`), which supply keys that `entries` lacks.
-        merged: Vec<YamlNode>,
+        merge_sources: Vec<YamlNode>,
         key: Option<MapKey>,
     },
 }
@@ -157,133 +161,153 @@ struct MapKey {
 /// A completed node with an anchor, which aliases can repeat.
 struct AnchoredNode {
     node: YamlNode,
-    cost: TreeSize,
+    size: TreeSize,
     height: usize,
 }
 
 #[derive(Default)]
 struct YamlTreeBuilder {
-    open: Vec<OpenCollection>,
+    open_collections: Vec<OpenCollection>,
     anchors: BTreeMap<usize, AnchoredNode>,
-    cost: TreeSize,
+    size: TreeSize,
     root: Option<YamlNode>,
 }
 
 impl YamlTreeBuilder {
-    fn event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), YamlError> {
+    fn handle_event(&mut self, event: Event<'_>, span: Range<usize>) -> Result<(), YamlError> {
         match event {
-            Event::DocumentStart(..) if self.root.is_some() => Err(syntax(
+            Event::DocumentStart(..) if self.root.is_some() => Err(syntax_error(
                 span,
                 "unexpected second YAML document; a pipeline file must contain only one",
             )),
             Event::Scalar(text, style, anchor, tag) => {
                 let is_text = is_string_tag(tag.as_deref(), &span)?;
-                let before = self.cost;
+                let size_before = self.size;
                 self.charge(TreeSize { nodes: 1, bytes: text.len() }, &span)?;
                 let is_plain = style == ScalarStyle::Plain && !is_text;
-                self.value(
+                self.add_node(
                     YamlNode { span, value: scalar(text.into_owned(), is_plain) },
                     anchor,
-                    before,
+                    size_before,
                     0,
                 )
             }
             Event::SequenceStart(_, anchor, tag) => {
                 is_string_tag(tag.as_deref(), &span)?;
-                self.begin(span, anchor, CollectionItems::List(Vec::new()))
+                self.begin_collection(span, anchor, CollectionItems::List(Vec::new()))
             }
             Event::MappingStart(_, anchor, tag) => {
                 is_string_tag(tag.as_deref(), &span)?;
-                let parts =
-                    CollectionItems::Map { entries: Vec::new(), merged: Vec::new(), key: None };
-                self.begin(span, anchor, parts)
+                let contents = CollectionItems::Map {
+                    entries: Vec::new(),
+                    merge_sources: Vec::new(),
+                    key: None,
+                };
+                self.begin_collection(span, anchor, contents)
             }
-            Event::SequenceEnd | Event::MappingEnd => self.end(),
-            Event::Alias(id) => self.alias(id, span),
+            Event::SequenceEnd | Event::MappingEnd => self.end_collection(),
+            Event::Alias(id) => self.expand_alias(id, span),
             // The library may add event kinds. None of the remaining ones currently carries data.
             _ => Ok(()),
         }
     }
 
-    fn charge(&mut self, cost: TreeSize, span: &Range<usize>) -> Result<(), YamlError> {
-        self.cost.nodes = self.cost.nodes.saturating_add(cost.nodes);
-        self.cost.bytes = self.cost.bytes.saturating_add(cost.bytes);
-        if self.cost.nodes > NODES_MAX || self.cost.bytes > TEXT_BYTES_MAX {
+    fn charge(&mut self, size: TreeSize, span: &Range<usize>) -> Result<(), YamlError> {
+        self.size.nodes = self.size.nodes.saturating_add(size.nodes);
+        self.size.bytes = self.size.bytes.saturating_add(size.bytes);
+        if self.size.nodes > NODES_MAX || self.size.bytes > TEXT_BYTES_MAX {
             return Err(too_complex_error(span.clone()));
         }
         Ok(())
     }
 
-    fn begin(
+    fn begin_collection(
         &mut self,
         span: Range<usize>,
         anchor: usize,
-        parts: CollectionItems,
+        contents: CollectionItems,
     ) -> Result<(), YamlError> {
-        if self.open.len() >= DEPTH_MAX {
+        if self.open_collections.len() >= DEPTH_MAX {
             return Err(too_complex_error(span));
         }
-        let before = self.cost;
+
+        let size_before = self.size;
         self.charge(TreeSize { nodes: 1, bytes: 0 }, &span)?;
-        self.open.push(OpenCollection { span, anchor, before, height: 1, parts });
+        self.open_collections.push(OpenCollection {
+            span,
+            anchor,
+            size_before,
+            height: 1,
+            contents,
+        });
         Ok(())
     }
 
-    fn end(&mut self) -> Result<(), YamlError> {
-        let Some(open) = self.open.pop() else { return Ok(()) };
-        let value = match open.parts {
+    fn end_collection(&mut self) -> Result<(), YamlError> {
+        let Some(collection) = self.open_collections.pop() else { return Ok(()) };
+        let value = match collection.contents {
             CollectionItems::List(items) => YamlValue::List(items),
-            CollectionItems::Map { mut entries, merged, .. } => {
-                merge(&mut entries, merged)?;
+            CollectionItems::Map { mut entries, merge_sources, .. } => {
+                merge(&mut entries, merge_sources)?;
                 YamlValue::Map(entries)
             }
         };
-        self.value(YamlNode { span: open.span, value }, open.anchor, open.before, open.height)
+        self.add_node(
+            YamlNode { span: collection.span, value },
+            collection.anchor,
+            collection.size_before,
+            collection.height,
+        )
     }
 
-    fn alias(&mut self, id: usize, span: Range<usize>) -> Result<(), YamlError> {
+    fn expand_alias(&mut self, id: usize, span: Range<usize>) -> Result<(), YamlError> {
         let Some(anchored) = self.anchors.get(&id) else {
-            return Err(syntax(span, "recursive alias: it refers to a value that contains it"));
+            return Err(syntax_error(
+                span,
+                "recursive alias: it refers to a value that contains it",
+            ));
         };
-        let (cost, height) = (anchored.cost, anchored.height);
-        if self.open.len() + height > DEPTH_MAX {
+        let (size, height) = (anchored.size, anchored.height);
+        if self.open_collections.len() + height > DEPTH_MAX {
             return Err(too_complex_error(span));
         }
-        let before = self.cost;
+
+        let size_before = self.size;
         // Charge the budget before copying.
-        self.charge(cost, &span)?;
+        self.charge(size, &span)?;
         let node = self.anchors.get(&id).map(|anchored| anchored.node.clone());
-        node.map_or(Ok(()), |node| self.value(node, 0, before, height))
+        node.map_or(Ok(()), |node| self.add_node(node, 0, size_before, height))
     }
 
     /// Adds a completed node to the innermost open collection, or makes it the root.
-    fn value(
+    fn add_node(
         &mut self,
         mut node: YamlNode,
         anchor: usize,
-        before: TreeSize,
+        size_before: TreeSize,
         height: usize,
     ) -> Result<(), YamlError> {
         if anchor > 0 {
-            let cost = TreeSize {
-                nodes: self.cost.nodes - before.nodes,
-                bytes: self.cost.bytes - before.bytes,
+            let size = TreeSize {
+                nodes: self.size.nodes - size_before.nodes,
+                bytes: self.size.bytes - size_before.bytes,
             };
             // The copy stored for the anchor also counts against the budget.
             let span = node.span.clone();
-            self.charge(cost, &span)?;
-            self.anchors.insert(anchor, AnchoredNode { node: node.clone(), cost, height });
+            self.charge(size, &span)?;
+            self.anchors.insert(anchor, AnchoredNode { node: node.clone(), size, height });
         }
-        let Some(open) = self.open.last_mut() else {
+
+        let Some(collection) = self.open_collections.last_mut() else {
             self.root = Some(node);
             return Ok(());
         };
-        open.height = open.height.max(height + 1);
-        match &mut open.parts {
+        collection.height = collection.height.max(height + 1);
+        match &mut collection.contents {
             CollectionItems::List(items) => items.push(node),
-            CollectionItems::Map { entries, merged, key } => match key.take() {
+            CollectionItems::Map { entries, merge_sources, key } => match key.take() {
                 None => *key = Some(as_key(node)?),
-                Some(MapKey { is_merge: true, .. }) => merged.push(node),
+                Some(MapKey { is_merge: true, .. }) => merge_sources.push(node),
                 Some(MapKey { text, span, .. }) => {
                     // A collection's own span only marks where it starts, so its key is a more
                     // useful location in diagnostics.
@@ -307,7 +331,7 @@ fn is_string_tag(tag: Option<&Tag>, span: &Range<usize>) -> Result<bool, YamlErr
     if tag.is_yaml_core_schema() {
         return Ok(tag.is_yaml_core_schema_tag("str"));
     }
-    Err(syntax(span.clone(), "YAML tags (`!name`) are not supported in a pipeline file"))
+    Err(syntax_error(span.clone(), "YAML tags (`!name`) are not supported in a pipeline file"))
 }
 
 /// Resolves a scalar by the YAML 1.2 core schema, in which `on` and `yes` are strings.
@@ -326,11 +350,11 @@ fn scalar(text: String, is_plain: bool) -> YamlValue {
 
 fn is_number(text: &str) -> bool {
     let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
-    let special = [".inf", ".Inf", ".INF", ".nan", ".NaN", ".NAN"];
-    let plain = unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
+    let special_values = [".inf", ".Inf", ".INF", ".nan", ".NaN", ".NAN"];
+    let is_decimal = unsigned.starts_with(|c: char| c.is_ascii_digit() || c == '.')
         && text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b))
         && text.parse::<f64>().is_ok();
-    plain || special.contains(&unsigned)
+    is_decimal || special_values.contains(&unsigned)
 }
 
 fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
@@ -344,29 +368,31 @@ fn as_key(node: YamlNode) -> Result<MapKey, YamlError> {
         YamlValue::Bool(value) => Ok(MapKey { text: value.to_string(), span, is_merge: false }),
         YamlValue::Null => Ok(MapKey { text: String::new(), span, is_merge: false }),
         YamlValue::List(_) | YamlValue::Map(_) => {
-            Err(syntax(span, "a key must be a string, not a list or map"))
+            Err(syntax_error(span, "a key must be a string, not a list or map"))
         }
     }
 }
 
 /// Applies merge keys (`<<`), adding the entries whose keys are not already present.
-fn merge(entries: &mut Vec<MapEntry>, merged: Vec<YamlNode>) -> Result<(), YamlError> {
-    if merged.is_empty() {
+fn merge(entries: &mut Vec<MapEntry>, merge_sources: Vec<YamlNode>) -> Result<(), YamlError> {
+    if merge_sources.is_empty() {
         return Ok(());
     }
+
     let mut keys: BTreeSet<String> = entries.iter().map(|entry| entry.key.clone()).collect();
     let mut maps = Vec::new();
-    for node in merged {
+    for node in merge_sources {
         match node.value {
             YamlValue::List(items) => maps.extend(items),
             _ => maps.push(node),
         }
     }
+
     for node in maps {
-        let YamlValue::Map(more) = node.value else {
-            return Err(syntax(node.span, "`<<` expects a map or a list of maps"));
+        let YamlValue::Map(source_entries) = node.value else {
+            return Err(syntax_error(node.span, "`<<` expects a map or a list of maps"));
         };
-        entries.extend(more.into_iter().filter(|entry| keys.insert(entry.key.clone())));
+        entries.extend(source_entries.into_iter().filter(|entry| keys.insert(entry.key.clone())));
     }
     Ok(())
 }

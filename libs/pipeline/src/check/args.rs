@@ -1,7 +1,7 @@
 //! Rejects an `args:` whose parameters might not reach the stage's program.
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::env::param_variable;
 use crate::read::{PipelineDraft, ReadContext, StagePart};
 use crate::script::{args_obstacle, interpreter_name, is_shell, shebang};
@@ -10,27 +10,32 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in draft.stages.iter().filter(|stage| stage.stage.args.is_some()) {
         // Without parameters, nothing is appended. Version 1 accepts misplaced ones, except in a
         // sweep, whose trials would all run with the same defaults.
-        let param = draft.param_names.first().filter(|_| cx.version >= 2).map(|(name, _)| name);
-        let param = stage.hyperparameters().next().map(|(name, _)| name).or(param);
+        let run_param =
+            if cx.version >= 2 { draft.param_names.first().map(|(name, _)| name) } else { None };
+        let param = stage.hyperparameters().next().map(|(name, _)| name).or(run_param);
         let Some(variable) = param.map(param_variable) else { continue };
         let Some(run) = stage.stage.run.as_deref() else { continue };
+
         let name = &stage.stage.name;
         let interpreter = stage.stage.shell.as_deref().or(shebang(run)).map(interpreter_name);
         if let Some(program) = interpreter.filter(|program| cx.version >= 2 && !is_shell(program)) {
             let message = format!(
                 "`args` needs a shell command, but stage `{name}` runs with `{}`",
-                shown(program)
+                excerpt(program)
             );
-            cx.error(Code::ArgsMisplaced, &stage.spot(&StagePart::Args), message);
+            cx.error(Code::ArgsMisplaced, &stage.span_of(&StagePart::Args), message);
             cx.help(format!("set `args: none`, and read variables such as `{variable}`"));
         } else if let Some(obstacle) = args_obstacle(run) {
             let message = format!(
                 "`args` cannot be appended to the command of stage `{name}`, which has {}",
-                obstacle.what
+                obstacle.description
             );
-            let span = cx.inner_line(&stage.spot(&StagePart::Run), run, &obstacle.span);
+            let span = cx.inner_line_span(&stage.span_of(&StagePart::Run), run, &obstacle.span);
             cx.error(Code::ArgsMisplaced, &span, message);
-            cx.also(&stage.spot(&StagePart::Args), "appends the parameters to the end of `run`");
+            cx.related(
+                &stage.span_of(&StagePart::Args),
+                "appends the parameters to the end of `run`",
+            );
             cx.help(format!(
                 "make `run` a single command with nothing after it, or set `args: none` and write \
                  variables such as `\"${variable}\"` where they belong"

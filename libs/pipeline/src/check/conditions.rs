@@ -8,14 +8,14 @@ use runyard_types::{Name, SetMetric};
 
 use super::metrics::is_share;
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Check, Gate, IfNone, Inconclusive, OnFail, Results};
 use crate::read::{ReadContext, StageDraft};
 
 /// The endings of files that hold rows. A `.json` file may hold aggregate metrics instead.
-const ROW_FILES: &[&str] = &[".csv", ".tsv", ".jsonl", ".parquet"];
+const ROW_FILE_SUFFIXES: &[&str] = &[".csv", ".tsv", ".jsonl", ".parquet"];
 
-/// One check with what surrounds it.
+/// One check, with its gate and the results that it reads.
 struct CheckInGate<'a> {
     stage: &'a StageDraft,
     gate: &'a Gate,
@@ -27,27 +27,27 @@ struct CheckInGate<'a> {
 pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, results: &Results) {
     for (name, check) in &gate.checks {
         let check = CheckInGate { stage, gate, results, name, check };
-        check.share_bounds(cx);
-        check.method(cx);
-        check.set_metric_options(cx);
-        check.needs_rows(cx);
-        check.superiority(cx);
+        check.check_share_bounds(cx);
+        check.check_method(cx);
+        check.check_set_metric_options(cx);
+        check.warn_if_rows_missing(cx);
+        check.warn_if_improvement_optional(cx);
     }
 }
 
 impl CheckInGate<'_> {
-    fn spot(&self, key: &'static str) -> Range<usize> {
-        self.stage.check_spot(self.name, key)
+    fn span_of(&self, key: &'static str) -> Range<usize> {
+        self.stage.check_key_span(self.name, key)
     }
 
     /// Reports a condition that cannot hold.
-    fn report(&self, cx: &mut ReadContext<'_>, key: &'static str, is_certain: bool, why: &str) {
+    fn report(&self, cx: &mut ReadContext<'_>, key: &'static str, is_certain: bool, reason: &str) {
         if is_certain && self.check.on_fail == OnFail::Reject {
-            let message = format!("check `{}` can never pass: {why}", self.name);
-            cx.error(Code::GateCannotPass, &self.spot(key), message);
+            let message = format!("check `{}` can never pass: {reason}", self.name);
+            cx.error(Code::GateCannotPass, &self.span_of(key), message);
         } else {
-            let message = format!("check `{}` is unlikely to pass: {why}", self.name);
-            cx.warn(Code::CheckUnlikelyToPass, &self.spot(key), message);
+            let message = format!("check `{}` is unlikely to pass: {reason}", self.name);
+            cx.warn(Code::CheckUnlikelyToPass, &self.span_of(key), message);
         }
     }
 
@@ -60,39 +60,50 @@ impl CheckInGate<'_> {
         !self.results.files.is_empty() && self.results.files.iter().all(matches)
     }
 
-    fn share_bounds(&self, cx: &mut ReadContext<'_>) {
+    fn check_share_bounds(&self, cx: &mut ReadContext<'_>) {
         let Check { metric, min, max, .. } = self.check;
         if !is_share(metric) {
             return;
         }
+
         // A user's own column named `correct` or `f1` may hold counts or percentages.
         let is_computed = ["accuracy", "correct"].contains(&metric.as_str())
             || SetMetric::parse(metric).is_some();
         let has_predictions = self.results.columns.keys().any(|role| role.starts_with("y_"));
         let is_certain = is_computed && has_predictions;
         let usually = if is_certain { "" } else { "usually " };
-        let range = format!("`{}` {usually}lies between 0 and 1", shown(metric));
-        let percent = |key: &str, bound: f64| format!("for a percentage, write `{key}: {bound}%`");
+        let range_text = format!("`{}` {usually}lies between 0 and 1", excerpt(metric));
+        let percent_help =
+            |key: &str, bound: f64| format!("for a percentage, write `{key}: {bound}%`");
+
         if let Some(min) = min.filter(|min| *min > 1.0) {
-            self.report(cx, "min", is_certain, &range);
+            self.report(cx, "min", is_certain, &range_text);
             let remedy =
-                if min <= 100.0 { percent("min", min) } else { "use a `min` below 1".into() };
+                if min <= 100.0 { percent_help("min", min) } else { "use a `min` below 1".into() };
             cx.help(format!("{remedy}; if the column holds another unit, rename it"));
         } else if max.is_some_and(|max| max < 0.0) {
-            self.report(cx, "max", is_certain, &range);
+            self.report(cx, "max", is_certain, &range_text);
             cx.help("use a `max` above 0");
         } else if let Some(max) = max.filter(|max| *max > 1.0) {
-            cx.warn(Code::MetricUnit, &self.spot("max"), format!("`max` limits nothing: {range}"));
-            cx.help(if max <= 100.0 { percent("max", max) } else { "use a `max` below 1".into() });
+            cx.warn(
+                Code::MetricUnit,
+                &self.span_of("max"),
+                format!("`max` limits nothing: {range_text}"),
+            );
+            cx.help(if max <= 100.0 {
+                percent_help("max", max)
+            } else {
+                "use a `max` below 1".into()
+            });
         } else if *min == Some(1.0) {
-            self.perfect_bound(cx, "min", "99%");
+            self.warn_perfect_bound(cx, "min", "99%");
         } else if *max == Some(0.0) {
-            self.perfect_bound(cx, "max", "1%");
+            self.warn_perfect_bound(cx, "max", "1%");
         }
     }
 
     /// Warns of a bound at the end of a share's range, which is at best inconclusive.
-    fn perfect_bound(&self, cx: &mut ReadContext<'_>, key: &'static str, example: &str) {
+    fn warn_perfect_bound(&self, cx: &mut ReadContext<'_>, key: &'static str, example: &str) {
         let has_interval = self.check.stat == "mean" && !self.files_end_with(&[".json"]);
         if has_interval && self.gate.inconclusive != Inconclusive::Allow {
             self.report(cx, key, false, "no confidence interval can show that a share is perfect");
@@ -102,67 +113,78 @@ impl CheckInGate<'_> {
         }
     }
 
-    fn method(&self, cx: &mut ReadContext<'_>) {
+    fn check_method(&self, cx: &mut ReadContext<'_>) {
         let Some(method) = self.check.method.as_deref() else { return };
+
         let is_mean = self.check.stat == "mean";
         // Aggregate metrics use no method, and `if-none: absolute` lets a first model skip margins.
         let must_compare = self.check.margin.is_some()
             && (self.gate.against.as_ref()).is_some_and(|against| {
                 against.if_none == IfNone::Block || against.anchor.is_some()
             });
-        let has_rows =
-            must_compare || !self.results.columns.is_empty() || self.files_end_with(ROW_FILES);
+        let has_rows = must_compare
+            || !self.results.columns.is_empty()
+            || self.files_end_with(ROW_FILE_SUFFIXES);
+
         let has_bound = self.check.min.is_some() || self.check.max.is_some();
-        let of_bound = misfit(method, is_mean, false).filter(|_| has_bound);
-        let of_margin = misfit(method, is_mean, true).filter(|_| self.check.margin.is_some());
-        let Some(why) = of_bound.or(of_margin) else { return };
-        let is_certain = if of_bound.is_some() { has_rows } else { must_compare };
-        self.report(cx, "method", is_certain, &format!("`{method}` {why}"));
+        let has_margin = self.check.margin.is_some();
+        let (reason, is_certain) =
+            if has_bound && let Some(reason) = method_mismatch(method, is_mean, false) {
+                (reason, has_rows)
+            } else if has_margin && let Some(reason) = method_mismatch(method, is_mean, true) {
+                (reason, must_compare)
+            } else {
+                return;
+            };
+
+        self.report(cx, "method", is_certain, &format!("`{method}` {reason}"));
         cx.help("remove `method`, so that each condition gets a method that fits it");
     }
 
-    fn set_metric_options(&self, cx: &mut ReadContext<'_>) {
+    fn check_set_metric_options(&self, cx: &mut ReadContext<'_>) {
         let key = match (self.check.stat.as_str(), &self.check.method) {
             ("mean", None) => return,
             ("mean", Some(_)) => "method",
             _ => "stat",
         };
+
         if SetMetric::parse(&self.check.metric).is_some() {
-            let metric = shown(&self.check.metric);
-            let why = format!("`{metric}` is computed over all examples and takes no `{key}`");
-            self.report(cx, key, false, &why);
+            let metric = excerpt(&self.check.metric);
+            let reason = format!("`{metric}` is computed over all examples and takes no `{key}`");
+            self.report(cx, key, false, &reason);
             cx.help(format!("remove `{key}`, unless the results have a column named `{metric}`"));
         }
     }
 
     /// Warns of a check that needs rows if the results seem to hold only aggregate metrics.
-    fn needs_rows(&self, cx: &mut ReadContext<'_>) {
+    fn warn_if_rows_missing(&self, cx: &mut ReadContext<'_>) {
         let Check { margin, by, stat, .. } = self.check;
         let keys = [("margin", margin.is_some()), ("by", by.is_some()), ("stat", stat != "mean")];
         let Some((key, _)) = keys.into_iter().find(|(_, is_set)| *is_set) else { return };
+
         if self.files_end_with(&["metrics.json"]) && self.results.columns.is_empty() {
-            let why =
+            let reason =
                 format!("`{key}` needs one row per example, which a `metrics.json` rarely has");
-            self.report(cx, key, false, &why);
+            self.report(cx, key, false, &reason);
             cx.help(format!("write the rows and list them under `results`, or remove `{key}`"));
         }
     }
 
-    fn superiority(&self, cx: &mut ReadContext<'_>) {
+    fn warn_if_improvement_optional(&self, cx: &mut ReadContext<'_>) {
         if self.check.margin == Some(0.0)
             && self.check.on_fail == OnFail::Reject
             && self.gate.inconclusive == Inconclusive::Allow
         {
             let message = "`margin: 0` asks for a better model, but `inconclusive: allow` passes \
                            any model that is not clearly worse";
-            cx.warn(Code::ImprovementNotRequired, &self.spot("margin"), message);
+            cx.warn(Code::ImprovementNotRequired, &self.span_of("margin"), message);
             cx.help("to require an improvement, set `inconclusive` to `block` or `ask`");
         }
     }
 }
 
 /// Returns why a method cannot serve a bound or a margin, whatever the data.
-fn misfit(method: &str, is_mean: bool, is_margin: bool) -> Option<&'static str> {
+fn method_mismatch(method: &str, is_mean: bool, is_margin: bool) -> Option<&'static str> {
     match method {
         "order-statistics" => is_mean.then_some("requires a quantile, such as `stat: p95`"),
         "percentile" => {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::variables::{mentions, warn_unset};
+use super::variables::{mentioned_variables, warn_unset};
 use crate::codes::Code;
 use crate::env::deployment_variable;
 use crate::model::{Deploy, Protocol, StageKind};
@@ -25,21 +25,28 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft, order: &[us
     });
     let mut served: Vec<_> = served.collect();
     reject_shared_hosts(cx, &served);
+
     served.sort_by(|a, b| a.variable.cmp(&b.variable));
     // For each stage, which elements of `served` are the stage itself or upstream of it.
-    let mut reached: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
+    let mut upstream_masks: BTreeMap<&str, Vec<bool>> = BTreeMap::new();
     for stage in order.iter().map(|index| &draft.stages[*index]) {
-        let mut flags: Vec<_> = served.iter().map(|it| std::ptr::eq(it.stage, stage)).collect();
-        for theirs in stage.links.iter().filter_map(|link| reached.get(link.to.as_str())) {
-            flags.iter_mut().zip(theirs).for_each(|(own, theirs)| *own |= theirs);
+        let mut mask: Vec<_> =
+            served.iter().map(|deployment| std::ptr::eq(deployment.stage, stage)).collect();
+        for need_mask in stage.links.iter().filter_map(|link| upstream_masks.get(link.to.as_str()))
+        {
+            mask.iter_mut().zip(need_mask).for_each(|(bit, need_bit)| *bit |= need_bit);
         }
+
         if let Some(run) = &stage.stage.run {
-            let upstream: Vec<_> =
-                served.iter().zip(&flags).filter_map(|(it, flag)| flag.then_some(it)).collect();
+            let upstream: Vec<_> = served
+                .iter()
+                .zip(&mask)
+                .filter_map(|(deployment, is_upstream)| is_upstream.then_some(deployment))
+                .collect();
             reject_shared_variable(cx, &upstream);
             warn_unset_variables(cx, stage, run, &upstream, &served);
         }
-        reached.insert(stage.stage.name.as_str(), flags);
+        upstream_masks.insert(stage.stage.name.as_str(), mask);
     }
 }
 
@@ -76,8 +83,8 @@ fn report_collision(
 ) {
     let (a, b) = (&first.deploy.name, &second.deploy.name);
     let message = format!("the deployments `{a}` and `{b}` both {predicate}");
-    cx.error(Code::NamesCollide, &second.stage.spot(&StagePart::Deployment), message);
-    cx.also(&first.stage.spot(&StagePart::Deployment), "conflicts with this deployment");
+    cx.error(Code::NamesCollide, &second.stage.span_of(&StagePart::Deployment), message);
+    cx.related(&first.stage.span_of(&StagePart::Deployment), "conflicts with this deployment");
 }
 
 fn warn_unset_variables(
@@ -89,25 +96,37 @@ fn warn_unset_variables(
 ) {
     /// Each warning searches the command, so their number is bounded.
     const WARNINGS_MAX: usize = 8;
+
     // After an error, `served` may lack the deployment that the command means.
     if cx.has_errors() {
         return;
     }
-    let mut unset: BTreeSet<_> =
-        mentions(run, true).filter(|word| word.starts_with("RUNYARD_DEPLOYMENT_")).collect();
+
+    let mut unset_variables: BTreeSet<_> = mentioned_variables(run, true)
+        .filter(|variable| variable.starts_with("RUNYARD_DEPLOYMENT_"))
+        .collect();
     for deployment in upstream {
-        unset.remove(deployment.variable.as_str());
+        unset_variables.remove(deployment.variable.as_str());
     }
-    for word in unset.into_iter().take(WARNINGS_MAX) {
-        warn_unset(cx, stage, run, word);
-        cx.help(match (served.iter().find(|it| it.variable == word), upstream.first()) {
-            (Some(meant), _) => format!("add `{}` to `needs`", meant.stage.stage.name),
-            (None, Some(other)) => {
-                format!("the URL of deployment `{}` is in `${}`", other.deploy.name, other.variable)
-            }
-            (None, None) => {
-                "a stage gets the URLs of the HTTP and gRPC deployments that it `needs`".into()
-            }
-        });
+
+    for variable in unset_variables.into_iter().take(WARNINGS_MAX) {
+        warn_unset(cx, stage, run, variable);
+        cx.help(
+            match (
+                served.iter().find(|deployment| deployment.variable == variable),
+                upstream.first(),
+            ) {
+                (Some(intended), _) => format!("add `{}` to `needs`", intended.stage.stage.name),
+                (None, Some(available)) => {
+                    format!(
+                        "the URL of deployment `{}` is in `${}`",
+                        available.deploy.name, available.variable
+                    )
+                }
+                (None, None) => {
+                    "a stage gets the URLs of the HTTP and gRPC deployments that it `needs`".into()
+                }
+            },
+        );
     }
 }

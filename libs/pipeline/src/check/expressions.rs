@@ -7,7 +7,7 @@ use std::ops::Range;
 use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::expr::{Expr, ExprError, ExprErrorKind, Reference, Template, Type};
 use crate::model::Param;
 use crate::read::{
@@ -24,20 +24,26 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
     let sweeps = draft.stages.iter().filter(|stage| stage.is_sweep());
     let sweeps: BTreeMap<_, _> =
         sweeps.map(|stage| (stage.stage.name.clone(), hyperparameter_types(stage))).collect();
-    let scope =
-        ExprScope { params: &draft.params, names: &draft.param_names, sweeps: &sweeps, own: None };
+    let scope = ExprScope {
+        params: &draft.params,
+        param_names: &draft.param_names,
+        sweeps: &sweeps,
+        stage_hyperparameters: None,
+    };
+
     if let Some((concurrency, span)) = &draft.concurrency {
-        group(cx, &scope, &concurrency.group, span);
+        check_concurrency_group(cx, &scope, &concurrency.group, span);
     }
+
     for stage in &mut draft.stages {
-        let scope = ExprScope { own: sweeps.get(&stage.stage.name), ..scope };
+        let scope = ExprScope { stage_hyperparameters: sweeps.get(&stage.stage.name), ..scope };
         if let Some(text) = stage.stage.condition.clone() {
-            let span = stage.spot(&StagePart::Condition);
-            condition(cx, &scope, stage, &text, &span);
+            let span = stage.span_of(&StagePart::Condition);
+            check_condition(cx, &scope, stage, &text, &span);
         }
         for (key, text) in stage.stage.env.clone() {
-            let span = stage.spot(&StagePart::Env(key));
-            variable(cx, &scope, stage, &text, &span);
+            let span = stage.span_of(&StagePart::Env(key));
+            check_env_value(cx, &scope, stage, &text, &span);
         }
     }
 }
@@ -45,29 +51,29 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &mut PipelineDraft) {
 /// Returns the type of each hyperparameter. That of a conditional one is unknown, because a trial
 /// that lacks it has the run's parameter or an empty string instead.
 fn hyperparameter_types(stage: &StageDraft) -> BTreeMap<Name, Type> {
-    let kind = |name: &Name| {
+    let type_of = |name: &Name| {
         let parameter = stage.stage.tune.as_ref()?.parameter(name.as_str())?;
-        parameter.kind().filter(|_| parameter.when.is_empty()).map(Type::from)
+        if parameter.when.is_empty() { parameter.kind().map(Type::from) } else { None }
     };
     stage
         .hyperparameters()
-        .map(|(name, _)| (name.clone(), kind(name).unwrap_or(Type::Any)))
+        .map(|(name, _)| (name.clone(), type_of(name).unwrap_or(Type::Any)))
         .collect()
 }
 
 #[derive(Clone, Copy)]
 struct ExprScope<'d> {
     params: &'d BTreeMap<Name, (Param, Range<usize>)>,
-    names: &'d [(Name, Range<usize>)],
+    param_names: &'d [(Name, Range<usize>)],
     /// The hyperparameters of each sweep.
     sweeps: &'d BTreeMap<StageName, BTreeMap<Name, Type>>,
     /// The hyperparameters of the expression's own stage, which hide parameters of the same name.
-    own: Option<&'d BTreeMap<Name, Type>>,
+    stage_hyperparameters: Option<&'d BTreeMap<Name, Type>>,
 }
 
 impl ExprScope<'_> {
     fn hyperparameter(&self, name: &str) -> Option<Type> {
-        self.own?.get(name).copied()
+        self.stage_hyperparameters?.get(name).copied()
     }
 
     fn type_of(&self, reference: &Reference) -> Type {
@@ -89,7 +95,7 @@ impl ExprScope<'_> {
     }
 }
 
-fn condition(
+fn check_condition(
     cx: &mut ReadContext<'_>,
     scope: &ExprScope<'_>,
     stage: &mut StageDraft,
@@ -105,31 +111,38 @@ fn condition(
         cx.help("remove `${{` and `}}`");
         return;
     }
+
     let expr = match Expr::parse(text) {
         Ok(expr) => expr,
-        Err(error) => return report(cx, &error, text, span),
+        Err(error) => return report_error(cx, &error, text, span),
     };
-    for (reference, at) in expr.references() {
-        let place = cx.inner(span, text, &at);
+
+    for (reference, range) in expr.references() {
+        let reference_span = cx.inner_span(span, text, &range);
         if let Reference::Matrix(axis) = reference {
-            let message = format!("`matrix.{}` is not available in `if`", shown(axis));
-            cx.error(Code::UnknownName, &place, message);
+            let message = format!("`matrix.{}` is not available in `if`", excerpt(axis));
+            cx.error(Code::UnknownName, &reference_span, message);
             cx.help("a condition is evaluated once for the whole stage; use `exclude` to skip matrix combinations");
         } else if let Reference::Param(name) = reference
             && scope.hyperparameter(name).is_some()
         {
             let message = format!("the hyperparameter `{name}` is not available in `if`");
-            cx.error(Code::UnknownName, &place, message);
+            cx.error(Code::UnknownName, &reference_span, message);
             cx.help("a condition is evaluated once for the whole sweep; use `when` to skip combinations");
         } else {
-            known(cx, scope, stage, reference, place);
+            check_reference(cx, scope, stage, reference, reference_span);
         }
     }
+
     match expr.infer(&|reference| scope.type_of(reference)) {
         Ok(Type::Bool | Type::Any) => {}
-        Ok(other) => {
-            cx.error(Code::ExpressionType, span, format!("`if` must be a bool, but it is {other}"));
-            cx.help(match other {
+        Ok(actual) => {
+            cx.error(
+                Code::ExpressionType,
+                span,
+                format!("`if` must be a bool, but it is {actual}"),
+            );
+            cx.help(match actual {
                 Type::String => {
                     "add a comparison, such as `… == \"main\"`, or `… != \"\"` to test for a non-empty string"
                 }
@@ -137,11 +150,11 @@ fn condition(
                 _ => "add a comparison, such as `… > 0`",
             });
         }
-        Err(error) => report(cx, &error, text, span),
+        Err(error) => report_error(cx, &error, text, span),
     }
 }
 
-fn variable(
+fn check_env_value(
     cx: &mut ReadContext<'_>,
     scope: &ExprScope<'_>,
     stage: &mut StageDraft,
@@ -150,47 +163,58 @@ fn variable(
 ) {
     let template = match Template::parse(text) {
         Ok(template) => template,
-        Err(error) => return report(cx, &error, text, span),
+        Err(error) => return report_error(cx, &error, text, span),
     };
-    for (reference, at) in template.references() {
-        let place = cx.inner(span, text, &at);
-        known(cx, scope, stage, reference, place);
+
+    for (reference, range) in template.references() {
+        let reference_span = cx.inner_span(span, text, &range);
+        check_reference(cx, scope, stage, reference, reference_span);
     }
     check_types(cx, scope, &template, text, span);
 }
 
 /// Checks the name of the concurrency group, which is rendered before any stage runs.
-fn group(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, text: &str, span: &Range<usize>) {
-    const AVAILABLE: &str = "the group is chosen when the run is submitted, so it can use only \
+fn check_concurrency_group(
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
+    text: &str,
+    span: &Range<usize>,
+) {
+    const AVAILABLE_NAMES_HELP: &str = "the group is chosen when the run is submitted, so it can use only \
                              `params.*`, `git.*` and `trigger.*`";
+
     let template = match Template::parse(text) {
         Ok(template) => template,
-        Err(error) => return report(cx, &error, text, span),
+        Err(error) => return report_error(cx, &error, text, span),
     };
-    for (reference, at) in template.references() {
-        let place = cx.inner(span, text, &at);
+
+    for (reference, range) in template.references() {
+        let reference_span = cx.inner_span(span, text, &range);
         match reference {
-            Reference::Param(name) => known_param(cx, scope, name, &place),
-            Reference::Git(name) => known_field(cx, "git", name, GIT_NAMES, &place),
-            Reference::Trigger(name) => known_field(cx, "trigger", name, TRIGGER_NAMES, &place),
+            Reference::Param(name) => check_param(cx, scope, name, &reference_span),
+            Reference::Git(name) => check_field(cx, "git", name, GIT_NAMES, &reference_span),
+            Reference::Trigger(name) => {
+                check_field(cx, "trigger", name, TRIGGER_NAMES, &reference_span)
+            }
             Reference::Matrix(_)
             | Reference::Metric { .. }
             | Reference::StageValue { .. }
             | Reference::BestParam { .. }
             | Reference::BestValue { .. } => {
-                let name = shown(&reference.to_string());
+                let name = excerpt(&reference.to_string());
                 cx.error(
                     Code::UnknownName,
-                    &place,
+                    &reference_span,
                     format!("`{name}` is not available in `group`"),
                 );
-                cx.help(AVAILABLE);
+                cx.help(AVAILABLE_NAMES_HELP);
             }
         }
     }
+
     if template.expressions().any(|(expr, _)| expr.asks_status()) {
         cx.error(Code::UnknownName, span, "status functions are not available in `group`");
-        cx.help(AVAILABLE);
+        cx.help(AVAILABLE_NAMES_HELP);
     }
     check_types(cx, scope, &template, text, span);
 }
@@ -203,7 +227,7 @@ fn check_types(
     text: &str,
     span: &Range<usize>,
 ) {
-    for (expr, at) in template.expressions() {
+    for (expr, offset) in template.expressions() {
         match expr.infer(&|reference| scope.type_of(reference)) {
             Ok(Type::List) => {
                 cx.error(Code::ExpressionType, span, "cannot convert a list to a string");
@@ -211,45 +235,48 @@ fn check_types(
             }
             Ok(_) => {}
             Err(mut error) => {
-                error.span = error.span.start + at..error.span.end + at;
-                report(cx, &error, text, span);
+                error.span = error.span.start + offset..error.span.end + offset;
+                report_error(cx, &error, text, span);
             }
         }
     }
 }
 
-fn report(cx: &mut ReadContext<'_>, error: &ExprError, text: &str, span: &Range<usize>) {
+fn report_error(cx: &mut ReadContext<'_>, error: &ExprError, text: &str, span: &Range<usize>) {
     let code = match error.kind {
         ExprErrorKind::Syntax => Code::ExpressionSyntax,
         ExprErrorKind::Limit => Code::ExpressionLimit,
         ExprErrorKind::Undefined => Code::UnknownName,
         ExprErrorKind::Type | ExprErrorKind::Arithmetic => Code::ExpressionType,
     };
-    let place = cx.inner(span, text, &error.span);
-    cx.error(code, &place, format!("invalid expression: {}", error.message));
+
+    let error_span = cx.inner_span(span, text, &error.span);
+    cx.error(code, &error_span, format!("invalid expression: {}", error.message));
     if error.kind == ExprErrorKind::Type {
         cx.help("there are no implicit conversions: use the same type on both sides (`0.1` is a number, \
              `\"0.1\"` a string), or convert one with `int(…)`, `float(…)` or `string(…)`");
     }
 }
 
-fn known(
+fn check_reference(
     cx: &mut ReadContext<'_>,
     scope: &ExprScope<'_>,
     stage: &mut StageDraft,
     reference: &Reference,
-    place: Range<usize>,
+    reference_span: Range<usize>,
 ) {
     match reference {
-        Reference::Param(name) => known_param(cx, scope, name, &place),
-        Reference::Git(name) => known_field(cx, "git", name, GIT_NAMES, &place),
-        Reference::Trigger(name) => known_field(cx, "trigger", name, TRIGGER_NAMES, &place),
+        Reference::Param(name) => check_param(cx, scope, name, &reference_span),
+        Reference::Git(name) => check_field(cx, "git", name, GIT_NAMES, &reference_span),
+        Reference::Trigger(name) => {
+            check_field(cx, "trigger", name, TRIGGER_NAMES, &reference_span)
+        }
         Reference::Matrix(axis) => {
             let axes = stage.stage.matrix.as_ref().map(|matrix| &matrix.axes);
             let names = || axes.into_iter().flat_map(|axes| axes.keys().map(Name::as_str));
-            if !names().any(|known| known == axis) {
-                let message = format!("the stage has no matrix axis `{}`", shown(axis));
-                cx.error(Code::UnknownName, &place, message);
+            if !names().any(|name| name == axis) {
+                let message = format!("the stage has no matrix axis `{}`", excerpt(axis));
+                cx.error(Code::UnknownName, &reference_span, message);
                 cx.suggest(axis, names());
             }
         }
@@ -266,18 +293,36 @@ fn known(
                     Reference::BestValue { .. } => Some(TrialReference::BestValue),
                     _ => None,
                 };
-                stage.links.push(StageLink { to, output: None, trials, span: place, kind });
+                stage.links.push(StageLink {
+                    to,
+                    output: None,
+                    trials,
+                    span: reference_span,
+                    kind,
+                });
             }
-            Err(error) => cx.error(Code::BadName, &place, error.to_string()),
+            Err(error) => cx.error(Code::BadName, &reference_span, error.to_string()),
         },
     }
 }
 
-fn known_param(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, name: &str, place: &Range<usize>) {
-    let own = || scope.own.into_iter().flat_map(BTreeMap::keys);
-    let names = || scope.names.iter().map(|(name, _)| name).chain(own()).map(Name::as_str);
-    if !names().any(|known| known == name) {
-        cx.error(Code::UnknownName, place, format!("unknown parameter `{}`", shown(name)));
+fn check_param(
+    cx: &mut ReadContext<'_>,
+    scope: &ExprScope<'_>,
+    name: &str,
+    reference_span: &Range<usize>,
+) {
+    let hyperparameters = || scope.stage_hyperparameters.into_iter().flat_map(BTreeMap::keys);
+    let names = || {
+        scope.param_names.iter().map(|(name, _)| name).chain(hyperparameters()).map(Name::as_str)
+    };
+
+    if !names().any(|declared_name| declared_name == name) {
+        cx.error(
+            Code::UnknownName,
+            reference_span,
+            format!("unknown parameter `{}`", excerpt(name)),
+        );
         if let Some((sweep, _)) = scope.sweeps.iter().find(|(_, types)| types.contains_key(name)) {
             cx.help(format!(
                 "only the trials of `{sweep}` have it; use `{sweep}.best.params.{name}`"
@@ -288,15 +333,19 @@ fn known_param(cx: &mut ReadContext<'_>, scope: &ExprScope<'_>, name: &str, plac
     }
 }
 
-fn known_field(
+fn check_field(
     cx: &mut ReadContext<'_>,
     root: &str,
     name: &str,
     fields: &[&str],
-    place: &Range<usize>,
+    reference_span: &Range<usize>,
 ) {
     if !fields.contains(&name) {
-        cx.error(Code::UnknownName, place, format!("unknown field `{root}.{}`", shown(name)));
+        cx.error(
+            Code::UnknownName,
+            reference_span,
+            format!("unknown field `{root}.{}`", excerpt(name)),
+        );
         if !cx.suggest(name, fields.iter().copied()) {
             cx.help(format!("available fields: {}", fields.join(", ")));
         }

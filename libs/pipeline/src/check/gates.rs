@@ -9,27 +9,31 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     for stage in &draft.stages {
         let StageKind::Gate(gate) = &stage.stage.kind else { continue };
         metrics::check(cx, stage, gate);
-        let Some(judged) = draft.stages.iter().find(|s| s.stage.name == gate.results) else {
+
+        let Some(evaluation) =
+            draft.stages.iter().find(|candidate| candidate.stage.name == gate.results)
+        else {
             continue;
         };
-        if judged.stage.kind != StageKind::Evaluation {
+        if evaluation.stage.kind != StageKind::Evaluation {
             let message = format!(
                 "`{}` is a {} stage, which has no results",
                 gate.results,
-                judged.stage.kind.noun()
+                evaluation.stage.kind.noun()
             );
-            cx.error(Code::WrongStage, &stage.spot(&StagePart::GateResults), message);
-            cx.also(&judged.span, "stage defined here");
+            cx.error(Code::WrongStage, &stage.span_of(&StagePart::GateResults), message);
+            cx.related(&evaluation.span, "stage defined here");
             cx.help("declare its results file: `results: rows.csv`");
             continue;
         }
+
         if let Some(against) = &gate.against {
-            check_evaluation_comparable(cx, stage, judged, against);
-            absolute(cx, stage, gate, against);
+            check_evaluation_comparable(cx, stage, evaluation, against);
+            check_first_model_testable(cx, stage, gate, against);
         }
-        conditions::check(cx, stage, gate, &judged.stage.results.clone().unwrap_or_default());
-        promoted(cx, stage, judged, gate);
-        reject_matrix_model_gate(cx, draft, stage, judged, gate);
+        conditions::check(cx, stage, gate, &evaluation.stage.results.clone().unwrap_or_default());
+        check_promoted_model(cx, stage, evaluation, gate);
+        reject_matrix_model_gate(cx, draft, stage, evaluation, gate);
     }
 }
 
@@ -38,77 +42,94 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 fn check_evaluation_comparable(
     cx: &mut ReadContext<'_>,
     stage: &StageDraft,
-    judged: &StageDraft,
+    evaluation: &StageDraft,
     against: &Against,
 ) {
     if against.stored_allow {
         return;
     }
-    if judged.stage.evaluates.len() == 1 {
+    if evaluation.stage.evaluates.len() == 1 {
         return;
     }
     // An `evaluates` block that failed to parse has already been reported.
-    if judged.stage.evaluates.is_empty() && judged.stage.inputs.len() < input_spots(judged) {
+    if evaluation.stage.evaluates.is_empty()
+        && evaluation.stage.inputs.len() < written_input_count(evaluation)
+    {
         return;
     }
-    let message = match judged.stage.evaluates.len() {
+
+    let message = match evaluation.stage.evaluates.len() {
         0 => format!(
             "cannot run `{}` on `{}`: the stage does not declare which model it evaluates",
-            judged.stage.name, against.model
+            evaluation.stage.name, against.model
         ),
-        n => format!(
-            "`{}` evaluates {n} models, so it is ambiguous which one `{}` replaces",
-            judged.stage.name, against.model
+        count => format!(
+            "`{}` evaluates {count} models, so it is ambiguous which one `{}` replaces",
+            evaluation.stage.name, against.model
         ),
     };
-    cx.error(Code::WrongStage, &stage.spot(&StagePart::Against), message);
-    cx.also(&judged.span, "evaluation defined here");
+    cx.error(Code::WrongStage, &stage.span_of(&StagePart::Against), message);
+    cx.related(&evaluation.span, "evaluation defined here");
     cx.help("declare exactly one model in that stage: `evaluates: { model: train.model }`");
 }
 
-fn input_spots(stage: &StageDraft) -> usize {
-    stage.spans.keys().filter(|spot| matches!(spot, StagePart::Input(_))).count()
+fn written_input_count(stage: &StageDraft) -> usize {
+    stage.spans.keys().filter(|part| matches!(part, StagePart::Input(_))).count()
 }
 
-fn absolute(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate, against: &Against) {
-    let holds = |check: &Check| {
+fn check_first_model_testable(
+    cx: &mut ReadContext<'_>,
+    stage: &StageDraft,
+    gate: &Gate,
+    against: &Against,
+) {
+    let rejects_without_baseline = |check: &Check| {
         let is_anchored = check.margin.is_some() && against.anchor.is_some();
         check.on_fail == OnFail::Reject
             && (check.min.is_some() || check.max.is_some() || is_anchored)
     };
-    if against.if_none == IfNone::Absolute && !gate.checks.values().any(holds) {
+
+    if against.if_none == IfNone::Absolute && !gate.checks.values().any(rejects_without_baseline) {
         let message = format!(
             "if `{}` does not exist yet, the first model cannot be tested: no rejecting check has a `min` \
              or `max`",
             against.model
         );
-        cx.warn(Code::NothingAbsolute, &stage.spot(&StagePart::Checks), message);
+        cx.warn(Code::NothingAbsolute, &stage.span_of(&StagePart::Checks), message);
         cx.help("add a `min` or `max` to a check, or set `if-none: block`");
     }
 }
 
-fn promoted(cx: &mut ReadContext<'_>, stage: &StageDraft, judged: &StageDraft, gate: &Gate) {
+fn check_promoted_model(
+    cx: &mut ReadContext<'_>,
+    stage: &StageDraft,
+    evaluation: &StageDraft,
+    gate: &Gate,
+) {
     let Some(promote) = &gate.promote else { return };
-    let is_it = |source: &Source| {
+
+    let is_promoted_output = |source: &Source| {
         matches!(source, Source::Output { stage, output } | Source::BestTrial { stage, output }
             if *stage == promote.stage && *output == promote.output)
     };
-    let evaluates = &judged.stage.evaluates;
-    let judged_it = judged.stage.inputs.iter().any(|(name, input)| {
-        is_it(&input.source) && (evaluates.is_empty() || evaluates.contains(name))
+    let evaluates = &evaluation.stage.evaluates;
+    let is_evaluated = evaluation.stage.inputs.iter().any(|(name, input)| {
+        is_promoted_output(&input.source) && (evaluates.is_empty() || evaluates.contains(name))
     });
     // Inputs that failed to parse have already been reported.
-    if judged_it || judged.stage.inputs.len() < input_spots(judged) {
+    if is_evaluated || evaluation.stage.inputs.len() < written_input_count(evaluation) {
         return;
     }
-    let is_best = stage.links.iter().any(|l| l.kind == LinkKind::Promote && l.trials.is_some());
-    let best = if is_best { ".best" } else { "" };
+
+    let is_best =
+        stage.links.iter().any(|link| link.kind == LinkKind::Promote && link.trials.is_some());
+    let best_infix = if is_best { ".best" } else { "" };
     let message = format!(
-        "the gate promotes `{}{best}.{}`, but `{}` does not evaluate it",
-        promote.stage, promote.output, judged.stage.name
+        "the gate promotes `{}{best_infix}.{}`, but `{}` does not evaluate it",
+        promote.stage, promote.output, evaluation.stage.name
     );
-    cx.error(Code::WrongStage, &stage.spot(&StagePart::Promote), message);
-    cx.also(&judged.span, "evaluation defined here");
+    cx.error(Code::WrongStage, &stage.span_of(&StagePart::Promote), message);
+    cx.related(&evaluation.span, "evaluation defined here");
     cx.help("a gate can only promote what was evaluated: promote an input of the evaluation");
 }
 
@@ -118,25 +139,28 @@ fn reject_matrix_model_gate(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
     stage: &StageDraft,
-    judged: &StageDraft,
+    evaluation: &StageDraft,
     gate: &Gate,
 ) {
-    let promoted = gate.promote.as_ref().map(|promote| (&promote.stage, StagePart::Promote));
-    let compared = judged.stage.evaluates.iter().filter_map(|name| {
-        match &judged.stage.inputs.get(name)?.source {
+    let promoted_source = gate.promote.as_ref().map(|promote| (&promote.stage, StagePart::Promote));
+    let compared_sources = evaluation.stage.evaluates.iter().filter_map(|name| {
+        match &evaluation.stage.inputs.get(name)?.source {
             Source::Output { stage, .. } if gate.against.is_some() => {
                 Some((stage, StagePart::Against))
             }
             _ => None,
         }
     });
-    let many = promoted.into_iter().chain(compared).find_map(|(name, spot)| {
-        let from = draft.stages.iter().find(|s| s.stage.name == *name)?;
-        from.stage.matrix.is_some().then_some((from, spot))
-    });
-    let Some((from, spot)) = many else { return };
-    let message = format!("`{}` has a matrix, so it produces multiple models", from.stage.name);
-    cx.error(Code::WrongStage, &stage.spot(&spot), message);
-    cx.also(&from.span, "stage defined here");
+
+    let matrix_producer =
+        promoted_source.into_iter().chain(compared_sources).find_map(|(name, part)| {
+            let producer = draft.stages.iter().find(|candidate| candidate.stage.name == *name)?;
+            producer.stage.matrix.is_some().then_some((producer, part))
+        });
+    let Some((producer, part)) = matrix_producer else { return };
+
+    let message = format!("`{}` has a matrix, so it produces multiple models", producer.stage.name);
+    cx.error(Code::WrongStage, &stage.span_of(&part), message);
+    cx.related(&producer.span, "stage defined here");
     cx.help("select one model in a separate stage, then evaluate and promote that stage's output");
 }

@@ -9,51 +9,58 @@ use crate::model::Stage;
 use crate::read::{PipelineDraft, ReadContext, StageDraft};
 
 /// Converts a draft into a stage whose `needs` lists all its explicit and implicit dependencies.
-pub(super) fn with_needs(draft: StageDraft) -> Stage {
+pub(super) fn into_stage(draft: StageDraft) -> Stage {
     let needs: BTreeSet<_> = draft.links.into_iter().map(|link| link.to).collect();
     Stage { needs: needs.into_iter().collect(), ..draft.stage }
 }
 
 /// Returns the stage indices in dependency order, with ties in file order. Reports a cycle and
 /// returns `None` if there is one.
-pub(super) fn order(cx: &mut ReadContext<'_>, draft: &PipelineDraft) -> Option<Vec<usize>> {
-    let index: BTreeMap<_, _> =
-        draft.stages.iter().enumerate().map(|(i, s)| (s.stage.name.as_str(), i)).collect();
+pub(super) fn dependency_order(
+    cx: &mut ReadContext<'_>,
+    draft: &PipelineDraft,
+) -> Option<Vec<usize>> {
+    let index_by_name: BTreeMap<_, _> =
+        draft.stages.iter().enumerate().map(|(i, stage)| (stage.stage.name.as_str(), i)).collect();
     let needs: Vec<Vec<usize>> = draft
         .stages
         .iter()
         .map(|stage| {
-            let to = stage.links.iter().filter_map(|link| index.get(link.to.as_str()).copied());
-            to.collect::<BTreeSet<_>>().into_iter().collect()
+            let targets =
+                stage.links.iter().filter_map(|link| index_by_name.get(link.to.as_str()).copied());
+            targets.collect::<BTreeSet<_>>().into_iter().collect()
         })
         .collect();
+
     match topological_sort(&needs) {
         Ok(order) => Some(order),
-        Err(circle) => {
-            report(cx, draft, &circle);
+        Err(cycle) => {
+            report_cycle(cx, draft, &cycle);
             None
         }
     }
 }
 
 /// Reports a dependency cycle, with the source location of each edge.
-fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
+fn report_cycle(cx: &mut ReadContext<'_>, draft: &PipelineDraft, cycle: &[usize]) {
     let name = |index: usize| &draft.stages[index].stage.name;
-    let path: Vec<_> = circle.iter().chain(circle.first()).map(|i| name(*i).as_str()).collect();
-    let message = match circle {
-        [one] => format!("stage `{}` depends on itself", name(*one)),
-        _ => format!("dependency cycle: {}", shorten(&path)),
+    let path: Vec<_> = cycle.iter().chain(cycle.first()).map(|i| name(*i).as_str()).collect();
+    let message = match cycle {
+        [index] => format!("stage `{}` depends on itself", name(*index)),
+        _ => format!("dependency cycle: {}", format_cycle(&path)),
     };
-    let mut edges = circle.iter().zip(circle.iter().cycle().skip(1)).filter_map(|(from, to)| {
+
+    let mut edges = cycle.iter().zip(cycle.iter().cycle().skip(1)).filter_map(|(from, to)| {
         let stage = &draft.stages[*from];
         let link = stage.links.iter().find(|link| link.to == draft.stages[*to].stage.name)?;
         Some((link, format!("`{}` {} `{}`", name(*from), link.kind.verb(), name(*to))))
     });
-    let Some((first, text)) = edges.next() else { return };
-    cx.error(Code::Cycle, &first.span, message);
+    let Some((first_link, text)) = edges.next() else { return };
+
+    cx.error(Code::Cycle, &first_link.span, message);
     cx.note(text);
     for (link, text) in edges.take(EDGES_SHOWN - 1) {
-        cx.also(&link.span, text);
+        cx.related(&link.span, text);
     }
     cx.help("remove one of these dependencies");
 }
@@ -61,61 +68,68 @@ fn report(cx: &mut ReadContext<'_>, draft: &PipelineDraft, circle: &[usize]) {
 /// Maximum number of a cycle's edges to show with their source locations.
 const EDGES_SHOWN: usize = 10;
 
-fn shorten(path: &[&str]) -> String {
+fn format_cycle(path: &[&str]) -> String {
     if path.len() <= EDGES_SHOWN + 1 {
         return path.join(" -> ");
     }
+
     let (head, tail) = (&path[..EDGES_SHOWN - 2], &path[path.len() - 2..]);
-    let left_out = path.len() - head.len() - tail.len();
-    format!("{} -> ({left_out} more) -> {}", head.join(" -> "), tail.join(" -> "))
+    let omitted_count = path.len() - head.len() - tail.len();
+    format!("{} -> ({omitted_count} more) -> {}", head.join(" -> "), tail.join(" -> "))
 }
 
 /// Sorts `0..needs.len()` topologically, taking the smallest index first when there is a choice. On
 /// failure, returns a cycle in which each member depends on the next. Runs in O((V + E) log V)
 /// without recursion.
 pub(crate) fn topological_sort(needs: &[Vec<usize>]) -> Result<Vec<usize>, Vec<usize>> {
-    let mut waiting: Vec<usize> = needs.iter().map(Vec::len).collect();
+    let mut unmet_counts: Vec<usize> = needs.iter().map(Vec::len).collect();
     let mut dependants: Vec<Vec<usize>> = vec![Vec::new(); needs.len()];
-    for (index, list) in needs.iter().enumerate() {
-        for need in list {
+    for (index, stage_needs) in needs.iter().enumerate() {
+        for need in stage_needs {
             dependants[*need].push(index);
         }
     }
-    let ready = waiting.iter().enumerate().filter(|(_, count)| **count == 0);
+
+    let ready = unmet_counts.iter().enumerate().filter(|(_, count)| **count == 0);
     let mut ready: BinaryHeap<_> = ready.map(|(index, _)| Reverse(index)).collect();
     let mut order = Vec::with_capacity(needs.len());
     while let Some(Reverse(index)) = ready.pop() {
         order.push(index);
         for dependant in &dependants[index] {
-            waiting[*dependant] -= 1;
-            if waiting[*dependant] == 0 {
+            unmet_counts[*dependant] -= 1;
+            if unmet_counts[*dependant] == 0 {
                 ready.push(Reverse(*dependant));
             }
         }
     }
+
     if order.len() == needs.len() {
         return Ok(order);
     }
-    Err(circle(needs, &waiting))
+    Err(find_cycle(needs, &unmet_counts))
 }
 
 /// Finds a cycle by following unmet dependencies until a stage repeats. Every unsorted stage has an
 /// unmet dependency.
-fn circle(needs: &[Vec<usize>], waiting: &[usize]) -> Vec<usize> {
-    let mut position: BTreeMap<usize, usize> = BTreeMap::new();
+fn find_cycle(needs: &[Vec<usize>], unmet_counts: &[usize]) -> Vec<usize> {
+    let mut path_positions: BTreeMap<usize, usize> = BTreeMap::new();
     let mut path = Vec::new();
-    let mut next = waiting.iter().position(|count| *count > 0);
+    let mut next = unmet_counts.iter().position(|count| *count > 0);
     while let Some(index) = next {
-        if let Some(start) = position.get(&index) {
-            let mut circle = path.split_off(*start);
+        if let Some(start) = path_positions.get(&index) {
+            let mut cycle = path.split_off(*start);
             // Start the cycle at the stage that comes first in the file.
-            let first = circle.iter().enumerate().min_by_key(|(_, i)| **i).map_or(0, |(p, _)| p);
-            circle.rotate_left(first);
-            return circle;
+            let first = cycle
+                .iter()
+                .enumerate()
+                .min_by_key(|(_, i)| **i)
+                .map_or(0, |(position, _)| position);
+            cycle.rotate_left(first);
+            return cycle;
         }
-        position.insert(index, path.len());
+        path_positions.insert(index, path.len());
         path.push(index);
-        next = needs[index].iter().copied().find(|need| waiting[*need] > 0);
+        next = needs[index].iter().copied().find(|need| unmet_counts[*need] > 0);
     }
     path
 }

@@ -12,11 +12,13 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
 }
 
 fn check_stage(cx: &mut ReadContext<'_>, stage: &StageDraft) {
-    let first = stage.stage.run.as_deref().and_then(|run| run.split_whitespace().next());
-    let Some(program @ ("torchrun" | "accelerate" | "deepspeed" | "mpirun" | "mpiexec")) = first
+    let first_word = stage.stage.run.as_deref().and_then(|run| run.split_whitespace().next());
+    let Some(program @ ("torchrun" | "accelerate" | "deepspeed" | "mpirun" | "mpiexec")) =
+        first_word
     else {
         return;
     };
+
     let (message, help) = match stage.stage.launch {
         Launch::None if program == "torchrun" => (
             "`run` begins with `torchrun`, but Runyard can start these processes itself".to_owned(),
@@ -34,6 +36,7 @@ fn check_stage(cx: &mut ReadContext<'_>, stage: &StageDraft) {
             format!("remove `{program}` from the command, e.g. `python train.py`"),
         ),
     };
-    cx.warn(Code::TorchrunInRun, &stage.spot(&StagePart::Run), message);
+
+    cx.warn(Code::TorchrunInRun, &stage.span_of(&StagePart::Run), message);
     cx.help(help);
 }

@@ -10,6 +10,7 @@ use crate::read::{LinkKind, PipelineDraft, ReadContext, StageDraft};
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
     let stages: BTreeMap<&str, &StageDraft> =
         draft.stages.iter().map(|stage| (stage.stage.name.as_str(), stage)).collect();
+
     for stage in &draft.stages {
         for link in &stage.links {
             let Some(target) = stages.get(link.to.as_str()) else {
@@ -23,6 +24,7 @@ pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
                 }
                 continue;
             };
+
             if super::sweeps::check_link(cx, link, target)
                 && let Some(output) = &link.output
             {
@@ -41,14 +43,16 @@ fn check_output_declared(
     if target.declares_output(output) {
         return;
     }
+
     let message = format!("stage `{}` has no output `{output}`", target.stage.name);
     cx.error(Code::UnknownOutput, span, message);
-    cx.also(&target.span, "stage defined here");
+    cx.related(&target.span, "stage defined here");
+
     let outputs: Vec<_> = target.stage.outputs.keys().map(Name::as_str).collect();
     if !cx.suggest(output.as_str(), outputs.iter().copied()) {
         cx.help(match outputs.as_slice() {
             [] => format!("declare it: `outputs: {{ {output}: PATH }}`"),
-            some => format!("available outputs: {}", some.join(", ")),
+            names => format!("available outputs: {}", names.join(", ")),
         });
     }
 }

@@ -7,72 +7,83 @@ use std::ops::Range;
 use runyard_types::{KnownMetric, Name};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Anchor, Check, Gate, Goal};
 use crate::read::{ReadContext, StageDraft, StagePart};
 
 /// Metrics that are computed from predictions and have names long enough to recognize a typo.
-const COMPUTED: &[&str] =
+const COMPUTED_METRICS: &[&str] =
     &["correct", "accuracy", "balanced_accuracy", "log_loss", "absolute_error", "squared_error"];
 /// Computed metrics that also take one of [`AVERAGES`].
-const AVERAGED: &[&str] = &["f1", "precision", "recall", "roc_auc", "average_precision"];
+const AVERAGED_METRICS: &[&str] = &["f1", "precision", "recall", "roc_auc", "average_precision"];
 const AVERAGES: &[&str] = &["macro", "micro", "weighted"];
 /// Words that show that a metric is a time.
 const TIME_WORDS: &[&str] = &["latency", "ms", "seconds", "duration"];
 
 pub(super) fn check(cx: &mut ReadContext<'_>, stage: &StageDraft, gate: &Gate) {
     for (name, check) in &gate.checks {
-        spelling(cx, stage, name, check);
-        direction(cx, stage, name, check);
+        check_spelling(cx, stage, name, check);
+        check_direction(cx, stage, name, check);
         if let Some(margin) = check.margin {
-            margin_unit(cx, &stage.check_spot(name, "margin"), margin, &check.metric);
+            check_margin_unit(cx, &stage.check_key_span(name, "margin"), margin, &check.metric);
         }
     }
+
     if let Some(anchor) = gate.against.as_ref().and_then(|against| against.anchor.as_ref()) {
-        anchor_unit(cx, &stage.spot(&StagePart::AnchorMargin), anchor, gate);
+        check_anchor_unit(cx, &stage.span_of(&StagePart::AnchorMargin), anchor, gate);
     }
 }
 
 pub(super) fn is_share(metric: &str) -> bool {
-    KnownMetric::of(metric).is_some_and(|known| known.is_share)
+    KnownMetric::of(metric).is_some_and(|properties| properties.is_share)
 }
 
-fn spelling(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
-    let Some(meant) = misspelled(&check.metric) else { return };
+fn check_spelling(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
+    let Some(correction) = spelling_correction(&check.metric) else { return };
     let message = format!(
         "`{}` is not computed from predictions, so the results must have a column with that name",
-        shown(&check.metric)
+        excerpt(&check.metric)
     );
-    cx.warn(Code::MetricSpelling, &stage.check_spot(name, "metric"), message);
-    cx.help(format!("did you mean `{meant}`?"));
+    cx.warn(Code::MetricSpelling, &stage.check_key_span(name, "metric"), message);
+    cx.help(format!("did you mean `{correction}`?"));
 }
 
 /// Returns the computed metric that is one typo away from an unknown `metric`.
-fn misspelled(metric: &str) -> Option<String> {
+fn spelling_correction(metric: &str) -> Option<String> {
     let (base, class) = metric.split_at(metric.find(':').unwrap_or(metric.len()));
     if !(5..=32).contains(&base.len()) || KnownMetric::of(metric).is_some() {
         return None;
     }
-    let typed = base.to_lowercase().replace('-', "_");
-    let averaged = AVERAGED.iter().flat_map(|base| {
-        AVERAGES.iter().flat_map(move |how| [format!("{base}_{how}"), format!("{how}_{base}")])
+
+    let normalized = base.to_lowercase().replace('-', "_");
+    let averaged = AVERAGED_METRICS.iter().flat_map(|base| {
+        AVERAGES
+            .iter()
+            .flat_map(move |average| [format!("{base}_{average}"), format!("{average}_{base}")])
     });
+
     // `f2_macro` and `recall5` are other metrics, not typos.
     let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
-    let mut known = COMPUTED.iter().chain(AVERAGED).map(|name| (*name).to_owned()).chain(averaged);
-    let meant = known.find(|known| {
-        strsim::osa_distance(&typed, known) == 1 && digits(known) == digits(&typed)
+    let mut candidates = COMPUTED_METRICS
+        .iter()
+        .chain(AVERAGED_METRICS)
+        .map(|name| (*name).to_owned())
+        .chain(averaged);
+    let correction = candidates.find(|candidate| {
+        strsim::osa_distance(&normalized, candidate) == 1
+            && digits(candidate) == digits(&normalized)
     })?;
-    Some(format!("{meant}{}", shown(class)))
+    Some(format!("{correction}{}", excerpt(class)))
 }
 
-fn direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
-    let goal = stage.spans.get(&StagePart::CheckKey(name.clone(), "goal"));
-    let metric = shown(&check.metric);
+fn check_direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &Check) {
+    let goal_span = stage.spans.get(&StagePart::CheckKey(name.clone(), "goal"));
+    let metric = excerpt(&check.metric);
     let is_min = check.goal == Goal::Min;
     let (assumed, opposite) = if is_min { ("lower", "higher") } else { ("higher", "lower") };
-    match (KnownMetric::of(&check.metric), goal) {
-        (Some(known), Some(span)) if known.lower_is_better != is_min => {
+
+    match (KnownMetric::of(&check.metric), goal_span) {
+        (Some(properties), Some(span)) if properties.lower_is_better != is_min => {
             let message = format!(
                 "`goal` says that {assumed} is better, but a {opposite} `{metric}` usually is"
             );
@@ -83,7 +94,7 @@ fn direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &
             let message = format!(
                 "check `{name}` has a `margin` but no `goal`, so a {assumed} `{metric}` counts as better"
             );
-            cx.warn(Code::MetricDirection, &stage.check_spot(name, "margin"), message);
+            cx.warn(Code::MetricDirection, &stage.check_key_span(name, "margin"), message);
             cx.help("add `goal: max` if higher is better, or `goal: min` if lower is better");
         }
         _ => {}
@@ -91,22 +102,23 @@ fn direction(cx: &mut ReadContext<'_>, stage: &StageDraft, name: &Name, check: &
 }
 
 /// Warns of a margin that was probably meant in another unit.
-fn margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metric: &str) {
-    let written = cx.source.text.get(span.clone()).unwrap_or("");
-    let in_points = written.trim_end_matches(['"', '\'']).ends_with("pt");
+fn check_margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metric: &str) {
+    let source_text = cx.source.text.get(span.clone()).unwrap_or("");
+    let is_in_points = source_text.trim_end_matches(['"', '\'']).ends_with("pt");
     let lowercase = metric.to_lowercase();
     let is_time = lowercase.split(['_', '-', '/', '.']).any(|word| TIME_WORDS.contains(&word));
+
     if margin >= 1.0 && is_share(metric) {
         let message = format!(
             "a margin of {margin} lets any model pass if `{}` lies between 0 and 1",
-            shown(metric)
+            excerpt(metric)
         );
         cx.warn(Code::MetricUnit, span, message);
         cx.help(format!("for percentage points, write `{margin}pt`"));
-    } else if in_points && is_time && margin > 0.0 {
+    } else if is_in_points && is_time && margin > 0.0 {
         let message = format!(
             "this margin means {margin} in the unit of `{}`, not a relative change",
-            shown(metric)
+            excerpt(metric)
         );
         cx.warn(Code::MetricUnit, span, message);
         cx.help("write the margin as a plain number in the metric's unit");
@@ -114,20 +126,25 @@ fn margin_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, margin: f64, metri
 }
 
 /// Checks the anchor's one margin against every metric that it applies to.
-fn anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anchor, gate: &Gate) {
-    let compared = gate.checks.values().filter(|check| check.margin.is_some());
-    let mut metrics = compared.map(|check| check.metric.as_str());
-    let Some(first) = metrics.next() else { return };
-    let other = metrics.find(|other| *other != first && !(is_share(first) && is_share(other)));
+fn check_anchor_unit(cx: &mut ReadContext<'_>, span: &Range<usize>, anchor: &Anchor, gate: &Gate) {
+    let margin_checks = gate.checks.values().filter(|check| check.margin.is_some());
+    let mut metrics = margin_checks.map(|check| check.metric.as_str());
+    let Some(first_metric) = metrics.next() else { return };
+
+    let other_metric = metrics.find(|other_metric| {
+        *other_metric != first_metric && !(is_share(first_metric) && is_share(other_metric))
+    });
     // A margin of 0 means the same in every unit.
-    let Some(other) = other.filter(|_| anchor.margin > 0.0) else {
-        return margin_unit(cx, span, anchor.margin, first);
+    let other_metric = match other_metric {
+        Some(metric) if anchor.margin > 0.0 => metric,
+        _ => return check_margin_unit(cx, span, anchor.margin, first_metric),
     };
+
     let message = format!(
         "the anchor's margin of {} applies to both `{}` and `{}`, whose units may differ",
         anchor.margin,
-        shown(first),
-        shown(other)
+        excerpt(first_metric),
+        excerpt(other_metric)
     );
     cx.warn(Code::MetricUnit, span, message);
     cx.help(

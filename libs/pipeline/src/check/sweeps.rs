@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
+use crate::env::param_variable;
 use crate::model::{Source, StageKind};
 use crate::read::{
     LinkKind, PipelineDraft, ReadContext, StageDraft, StageLink, StagePart, TrialReference,
@@ -16,26 +17,34 @@ use crate::read::{
 pub(super) fn resolve(draft: &mut PipelineDraft) {
     let sweeps = draft.stages.iter().filter(|stage| stage.is_sweep());
     let sweeps: BTreeSet<StageName> = sweeps.map(|stage| stage.stage.name.clone()).collect();
-    let of_best = |stage: &StageName, output: &Name| {
-        let rest = output.as_str().strip_prefix("best.").filter(|_| sweeps.contains(stage))?;
+    let best_trial_output = |stage: &StageName, output: &Name| {
+        if !sweeps.contains(stage) {
+            return None;
+        }
+        let rest = output.as_str().strip_prefix("best.")?;
         Name::new(rest.strip_prefix("outputs.").unwrap_or(rest)).ok()
     };
+
     for stage in &mut draft.stages {
         for link in stage.links.iter_mut().filter(|link| link.trials.is_none()) {
-            if let Some(output) = link.output.as_ref().and_then(|name| of_best(&link.to, name)) {
+            if let Some(output) =
+                link.output.as_ref().and_then(|name| best_trial_output(&link.to, name))
+            {
                 (link.output, link.trials) = (Some(output), Some(TrialReference::BestOutput));
             }
         }
+
         for input in stage.stage.inputs.values_mut() {
             if let Source::Output { stage, output } = &input.source
-                && let Some(output) = of_best(stage, output)
+                && let Some(output) = best_trial_output(stage, output)
             {
                 input.source = Source::BestTrial { stage: stage.clone(), output };
             }
         }
+
         if let StageKind::Gate(gate) = &mut stage.stage.kind
             && let Some(promote) = &mut gate.promote
-            && let Some(output) = of_best(&promote.stage, &promote.output)
+            && let Some(output) = best_trial_output(&promote.stage, &promote.output)
         {
             promote.output = output;
         }
@@ -45,27 +54,31 @@ pub(super) fn resolve(draft: &mut PipelineDraft) {
 /// Checks that a link names trials if and only if its target is a sweep. Returns whether the
 /// link's output remains to be checked.
 pub(super) fn check_link(cx: &mut ReadContext<'_>, link: &StageLink, target: &StageDraft) -> bool {
-    let (sweep, output) = (&link.to, link.output.as_ref().map_or("", Name::as_str));
+    let sweep = &link.to;
+    let output = link.output.as_ref().map_or("", Name::as_str);
     let is_declared = link.output.as_ref().is_some_and(|output| target.declares_output(output));
+
     if !target.is_sweep() {
         if link.trials.is_none() && (is_declared || !output.starts_with("best.")) {
             return true;
         }
+
         let message = format!("stage `{sweep}` has no trials, because it has no `tune`");
         cx.error(Code::SweepReference, &link.span, message);
-        cx.also(&target.span, "stage defined here");
+        cx.related(&target.span, "stage defined here");
         cx.help(format!(
             "use `{sweep}.OUTPUT`, `{sweep}.metrics[\"NAME\"]` or `{sweep}.values.KEY`"
         ));
         return false;
     }
+
     let tune = target.stage.tune.as_deref();
     let (message, help) = match &link.trials {
         None if matches!(link.kind, LinkKind::Needs | LinkKind::Results) => return true,
         None => {
             let message =
                 format!("`{sweep}` is a sweep, so the reference must choose among its trials");
-            (message, choose_trials(link, if is_declared { output } else { "OUTPUT" }))
+            (message, trial_selection_help(link, if is_declared { output } else { "OUTPUT" }))
         }
         Some(TrialReference::BestOutput)
             if !is_declared && (output == "value" || output.starts_with("params.")) =>
@@ -78,7 +91,7 @@ pub(super) fn check_link(cx: &mut ReadContext<'_>, link: &StageLink, target: &St
         Some(TrialReference::BestParam(name)) => {
             let names: Vec<_> = target.hyperparameters().map(|(name, _)| name.as_str()).collect();
             if tune.is_some() && !names.contains(&name.as_str()) {
-                let message = format!("sweep `{sweep}` has no hyperparameter `{}`", shown(name));
+                let message = format!("sweep `{sweep}` has no hyperparameter `{}`", excerpt(name));
                 cx.error(Code::UnknownName, &link.span, message);
                 if !cx.suggest(name, names.iter().copied()) {
                     cx.help(format!("available hyperparameters: {}", names.join(", ")));
@@ -102,13 +115,14 @@ pub(super) fn check_link(cx: &mut ReadContext<'_>, link: &StageLink, target: &St
         },
         Some(TrialReference::BestOutput | TrialReference::BestValue) => return true,
     };
+
     cx.error(Code::SweepReference, &link.span, message);
     cx.help(help);
     false
 }
 
 /// Returns the remedy for a reference that treats a sweep as a single task.
-fn choose_trials(link: &StageLink, output: &str) -> String {
+fn trial_selection_help(link: &StageLink, output: &str) -> String {
     let sweep = &link.to;
     match link.kind {
         LinkKind::Expression => format!("use `{sweep}.best.value` or `{sweep}.best.params.NAME`"),
@@ -122,43 +136,51 @@ fn choose_trials(link: &StageLink, output: &str) -> String {
 /// Rejects a hyperparameter that has the variable of a run parameter with another name, and a gate
 /// that compares several trials with one model.
 pub(super) fn check(cx: &mut ReadContext<'_>, draft: &PipelineDraft) {
-    let variable = crate::env::param_variable;
-    let params: BTreeMap<_, _> = draft.param_names.iter().map(|p| (variable(&p.0), p)).collect();
+    let params: BTreeMap<_, _> =
+        draft.param_names.iter().map(|(name, span)| (param_variable(name), (name, span))).collect();
+
     for stage in &draft.stages {
         for (name, span) in stage.hyperparameters() {
-            let variable = variable(name);
-            let Some((other, place)) = params.get(&variable).filter(|p| p.0 != *name) else {
+            let variable = param_variable(name);
+            let Some((param_name, param_span)) =
+                params.get(&variable).filter(|(param_name, _)| *param_name != name)
+            else {
                 continue;
             };
+
             let message = format!(
-                "the hyperparameter `{name}` and the parameter `{other}` both map to `${variable}`"
+                "the hyperparameter `{name}` and the parameter `{param_name}` both map to `${variable}`"
             );
             cx.error(Code::NamesCollide, span, message);
-            cx.also(place, "conflicts with this name");
+            cx.related(param_span, "conflicts with this name");
             cx.help("use the same name to override the parameter in trials, or rename one of them");
         }
-        reject_comparison_of_several(cx, draft, stage);
+        reject_top_trials_comparison(cx, draft, stage);
     }
 }
 
-fn reject_comparison_of_several(
+fn reject_top_trials_comparison(
     cx: &mut ReadContext<'_>,
     draft: &PipelineDraft,
     gate: &StageDraft,
 ) {
     let StageKind::Gate(settings) = &gate.stage.kind else { return };
     let Some(against) = &settings.against else { return };
-    let Some(judged) = draft.stages.iter().find(|s| s.stage.name == settings.results) else {
+    let Some(evaluation) = draft.stages.iter().find(|stage| stage.stage.name == settings.results)
+    else {
         return;
     };
-    for input in judged.stage.evaluates.iter().filter_map(|name| judged.stage.inputs.get(name)) {
+
+    for input in
+        evaluation.stage.evaluates.iter().filter_map(|name| evaluation.stage.inputs.get(name))
+    {
         if let Source::TopTrials { stage, .. } = &input.source {
             let message = format!(
                 "`{}` holds several models, so it cannot be compared with `{}`",
                 input.source, against.model
             );
-            cx.error(Code::SweepReference, &gate.spot(&StagePart::Against), message);
-            cx.also(&judged.span, "evaluation defined here");
+            cx.error(Code::SweepReference, &gate.span_of(&StagePart::Against), message);
+            cx.related(&evaluation.span, "evaluation defined here");
             cx.help(format!(
                 "evaluate `{stage}.best.OUTPUT`, or combine the models in another stage"
             ));

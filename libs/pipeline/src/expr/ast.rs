@@ -80,10 +80,10 @@ pub(super) enum ExprNode {
     Not(NodeId),
     Negate(NodeId),
     Binary(BinaryOp, NodeId, NodeId),
-    Choose {
+    Conditional {
         condition: NodeId,
-        yes: NodeId,
-        no: NodeId,
+        if_true: NodeId,
+        if_false: NodeId,
     },
     List(Vec<NodeId>),
     Index(NodeId, NodeId),
@@ -155,8 +155,11 @@ impl Function {
         ("string", Function::ToString),
     ];
 
-    pub(super) fn named(name: &str) -> Option<Self> {
-        Self::ALL.iter().find(|(known, _)| *known == name).map(|(_, function)| *function)
+    pub(super) fn from_name(name: &str) -> Option<Self> {
+        Self::ALL
+            .iter()
+            .find(|(function_name, _)| *function_name == name)
+            .map(|(_, function)| *function)
     }
 
     pub(super) fn arity(self) -> usize {
@@ -184,22 +187,28 @@ impl Ast {
     /// Appends a node whose children have already been added. Fails if the tree would be deeper
     /// than `DEPTH_MAX`.
     pub(super) fn push(&mut self, node: ExprNode, span: Range<usize>) -> Result<NodeId, ExprError> {
-        let below =
+        let height_above =
             |ids: &[NodeId]| ids.iter().map(|id| self.item(*id).height + 1).max().unwrap_or(0);
         let height = match &node {
             ExprNode::Literal(_) | ExprNode::Name(_) | ExprNode::Status(_) | ExprNode::Always => 0,
-            ExprNode::Not(operand) | ExprNode::Negate(operand) => below(&[*operand]),
+            ExprNode::Not(operand) | ExprNode::Negate(operand) => height_above(&[*operand]),
             // The left side of an operator chain is walked in a loop, so it adds no depth.
-            ExprNode::Binary(_, left, right) => self.item(*left).height.max(below(&[*right])),
-            ExprNode::Choose { condition, yes, no } => below(&[*condition, *yes, *no]),
-            ExprNode::List(items) => below(items),
-            ExprNode::Index(list, index) => below(&[*list, *index]),
-            ExprNode::Call(_, arguments) => below(arguments),
+            ExprNode::Binary(_, left, right) => {
+                self.item(*left).height.max(height_above(&[*right]))
+            }
+            ExprNode::Conditional { condition, if_true, if_false } => {
+                height_above(&[*condition, *if_true, *if_false])
+            }
+            ExprNode::List(items) => height_above(items),
+            ExprNode::Index(list, index) => height_above(&[*list, *index]),
+            ExprNode::Call(_, arguments) => height_above(arguments),
         };
+
         if height > DEPTH_MAX {
             let message = format!("the expression is nested deeper than {DEPTH_MAX} levels");
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
+
         let id = NodeId(
             u32::try_from(self.items.len()).expect("a 4 KiB source has fewer than 2^32 nodes"),
         );

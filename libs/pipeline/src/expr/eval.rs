@@ -20,7 +20,7 @@ struct Evaluator<'a> {
     steps: usize,
 }
 
-fn at(span: Range<usize>) -> impl FnOnce(OpError) -> ExprError {
+fn with_span(span: Range<usize>) -> impl FnOnce(OpError) -> ExprError {
     move |(kind, message)| ExprError::new(kind, span, message)
 }
 
@@ -33,6 +33,7 @@ impl Evaluator<'_> {
                 format!("the expression exceeded the limit of {STEPS_MAX} evaluation steps");
             return Err(ExprError::new(ExprErrorKind::Limit, span, message));
         }
+
         match self.ast.node(id) {
             ExprNode::Literal(value) => Ok(value.clone()),
             ExprNode::Name(reference) => self.env.get(reference).ok_or_else(|| {
@@ -50,9 +51,9 @@ impl Evaluator<'_> {
             }
             ExprNode::Negate(operand) => self.negate(*operand),
             ExprNode::Binary(..) => self.chain(id),
-            ExprNode::Choose { condition, yes, no } => {
-                let chosen = if self.bool(*condition, "`?`")? { yes } else { no };
-                self.value(*chosen)
+            ExprNode::Conditional { condition, if_true, if_false } => {
+                let branch = if self.bool(*condition, "`?`")? { if_true } else { if_false };
+                self.value(*branch)
             }
             ExprNode::List(items) => {
                 let items = items.iter().map(|item| self.value(*item));
@@ -60,9 +61,11 @@ impl Evaluator<'_> {
             }
             ExprNode::Index(list, index) => self.index(*list, *index),
             ExprNode::Call(function, arguments) => {
-                let arguments: Vec<_> =
-                    arguments.iter().map(|a| self.value(*a)).collect::<Result<_, _>>()?;
-                ops::call(*function, &arguments).map_err(at(span))
+                let arguments: Vec<_> = arguments
+                    .iter()
+                    .map(|argument| self.value(*argument))
+                    .collect::<Result<_, _>>()?;
+                ops::call(*function, &arguments).map_err(with_span(span))
             }
         }
     }
@@ -75,31 +78,33 @@ impl Evaluator<'_> {
             pending.push((*op, *right, self.ast.span(leftmost)));
             leftmost = *left;
         }
+
         let mut value = self.value(leftmost)?;
         while let Some((op, right, span)) = pending.pop() {
-            let decided = match (op, &value) {
+            let short_circuits = match (op, &value) {
                 (BinaryOp::Or, Value::Bool(true)) | (BinaryOp::And, Value::Bool(false)) => true,
                 (BinaryOp::Or | BinaryOp::And, Value::Bool(_)) => false,
-                (BinaryOp::Or | BinaryOp::And, other) => {
+                (BinaryOp::Or | BinaryOp::And, operand) => {
                     let message =
-                        format!("`{}` expects bools, but this is {}", op.symbol(), other.kind());
+                        format!("`{}` expects bools, but this is {}", op.symbol(), operand.kind());
                     return Err(ExprError::new(ExprErrorKind::Type, span, message));
                 }
                 _ => false,
             };
-            if !decided {
+
+            if !short_circuits {
                 let right = self.value(right)?;
-                value = ops::binary(op, value, right).map_err(at(span))?;
+                value = ops::binary(op, value, right).map_err(with_span(span))?;
             }
         }
         Ok(value)
     }
 
-    fn bool(&mut self, id: NodeId, what: &str) -> Result<bool, ExprError> {
+    fn bool(&mut self, id: NodeId, operator: &str) -> Result<bool, ExprError> {
         match self.value(id)? {
             Value::Bool(value) => Ok(value),
-            other => {
-                let message = format!("{what} expects a bool, but this is {}", other.kind());
+            operand => {
+                let message = format!("{operator} expects a bool, but this is {}", operand.kind());
                 Err(ExprError::new(ExprErrorKind::Type, self.ast.span(id), message))
             }
         }
@@ -112,8 +117,8 @@ impl Evaluator<'_> {
                 ExprError::new(ExprErrorKind::Arithmetic, span, "the result of `-` overflows")
             }),
             Value::Float(value) => Ok(Value::Float(-value)),
-            other => {
-                let message = format!("`-` expects a number, but this is {}", other.kind());
+            operand => {
+                let message = format!("`-` expects a number, but this is {}", operand.kind());
                 Err(ExprError::new(ExprErrorKind::Type, span, message))
             }
         }
@@ -123,10 +128,11 @@ impl Evaluator<'_> {
         let items = self.value(list)?;
         let position = self.value(index)?;
         let span = self.ast.span(index);
+
         match (items, position) {
             (Value::List(mut items), Value::Int(position)) => {
-                let found = usize::try_from(position).ok().filter(|p| *p < items.len());
-                found.map(|p| items.swap_remove(p)).ok_or_else(|| {
+                let valid_index = usize::try_from(position).ok().filter(|i| *i < items.len());
+                valid_index.map(|i| items.swap_remove(i)).ok_or_else(|| {
                     let message = format!(
                         "index {position} is out of range for a list of length {}",
                         items.len()

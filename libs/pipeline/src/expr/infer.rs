@@ -6,38 +6,38 @@ use crate::expr::{ExprError, ExprErrorKind, Reference, Type};
 
 pub(super) fn infer(ast: &Ast, types: &dyn Fn(&Reference) -> Type) -> Result<Type, ExprError> {
     let Some(root) = ast.root() else { return Ok(Type::Any) };
-    kind(ast, types, root)
+    node_type(ast, types, root)
 }
 
-fn demand(
+fn expect_type(
     ast: &Ast,
     id: NodeId,
-    found: Type,
+    actual: Type,
     allowed: &[Type],
-    what: &str,
+    expectation: &str,
 ) -> Result<(), ExprError> {
-    if found == Type::Any || allowed.contains(&found) {
+    if actual == Type::Any || allowed.contains(&actual) {
         return Ok(());
     }
-    let message = format!("{what}, but this is {found}");
+    let message = format!("{expectation}, but this is {actual}");
     Err(ExprError::new(ExprErrorKind::Type, ast.span(id), message))
 }
 
 /// Infers the type of a node. As in the evaluator, the parser's nesting limit bounds the recursion.
-fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Type, ExprError> {
-    let of = |id: NodeId| kind(ast, types, id);
+fn node_type(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Type, ExprError> {
+    let type_of = |id: NodeId| node_type(ast, types, id);
     match ast.node(id) {
         ExprNode::Literal(value) => Ok(value.kind()),
         ExprNode::Name(reference) => Ok(types(reference)),
         ExprNode::Status(_) | ExprNode::Always => Ok(Type::Bool),
         ExprNode::Not(operand) => {
-            demand(ast, *operand, of(*operand)?, &[Type::Bool], "`!` expects a bool")?;
+            expect_type(ast, *operand, type_of(*operand)?, &[Type::Bool], "`!` expects a bool")?;
             Ok(Type::Bool)
         }
         ExprNode::Negate(operand) => {
-            let found = of(*operand)?;
-            demand(ast, *operand, found, &[Type::Int, Type::Float], "`-` expects a number")?;
-            Ok(found)
+            let actual = type_of(*operand)?;
+            expect_type(ast, *operand, actual, &[Type::Int, Type::Float], "`-` expects a number")?;
+            Ok(actual)
         }
         ExprNode::Binary(..) => {
             let mut pending = Vec::new();
@@ -46,31 +46,39 @@ fn kind(ast: &Ast, types: &dyn Fn(&Reference) -> Type, id: NodeId) -> Result<Typ
                 pending.push((*op, *right, ast.span(leftmost)));
                 leftmost = *left;
             }
-            let mut left = of(leftmost)?;
+
+            let mut left = type_of(leftmost)?;
             while let Some((op, right, span)) = pending.pop() {
-                left = binary_type(op, left, of(right)?)
+                left = binary_type(op, left, type_of(right)?)
                     .map_err(|(kind, message)| ExprError::new(kind, span, message))?;
             }
             Ok(left)
         }
-        ExprNode::Choose { condition, yes, no } => {
-            demand(ast, *condition, of(*condition)?, &[Type::Bool], "`?` expects a bool")?;
-            let (yes, no) = (of(*yes)?, of(*no)?);
-            Ok(if yes == no { yes } else { Type::Any })
+        ExprNode::Conditional { condition, if_true, if_false } => {
+            expect_type(
+                ast,
+                *condition,
+                type_of(*condition)?,
+                &[Type::Bool],
+                "`?` expects a bool",
+            )?;
+            let (if_true, if_false) = (type_of(*if_true)?, type_of(*if_false)?);
+            Ok(if if_true == if_false { if_true } else { Type::Any })
         }
         ExprNode::List(items) => {
             for item in items {
-                of(*item)?;
+                type_of(*item)?;
             }
             Ok(Type::List)
         }
         ExprNode::Index(list, index) => {
-            demand(ast, *list, of(*list)?, &[Type::List], "`[ ]` expects a list")?;
-            demand(ast, *index, of(*index)?, &[Type::Int], "`[ ]` expects an int index")?;
+            expect_type(ast, *list, type_of(*list)?, &[Type::List], "`[ ]` expects a list")?;
+            expect_type(ast, *index, type_of(*index)?, &[Type::Int], "`[ ]` expects an int index")?;
             Ok(Type::Any)
         }
         ExprNode::Call(function, arguments) => {
-            let arguments: Vec<_> = arguments.iter().map(|a| of(*a)).collect::<Result<_, _>>()?;
+            let arguments: Vec<_> =
+                arguments.iter().map(|argument| type_of(*argument)).collect::<Result<_, _>>()?;
             call_type(*function, &arguments)
                 .map_err(|(kind, message)| ExprError::new(kind, ast.span(id), message))
         }

@@ -16,29 +16,38 @@ pub(super) fn parse(source: &str) -> Result<Ast, ExprError> {
         );
         return Err(ExprError::new(ExprErrorKind::Limit, 0..source.len(), message));
     }
-    let mut parser =
-        Parser { tokens: tokens(source)?, at: 0, end: source.len(), depth: 0, ast: Ast::default() };
+
+    let mut parser = Parser {
+        tokens: tokens(source)?,
+        position: 0,
+        end: source.len(),
+        depth: 0,
+        ast: Ast::default(),
+    };
     parser.expression(0)?;
-    match parser.tokens.get(parser.at) {
+
+    match parser.tokens.get(parser.position) {
         None => Ok(parser.ast),
-        Some((_, span)) => Err(syntax(span.clone(), "expected the end of the expression")),
+        Some((_, span)) => Err(syntax_error(span.clone(), "expected the end of the expression")),
     }
 }
 
-fn syntax(span: Range<usize>, message: impl Into<String>) -> ExprError {
+fn syntax_error(span: Range<usize>, message: impl Into<String>) -> ExprError {
     ExprError::new(ExprErrorKind::Syntax, span, message)
 }
 
 struct Parser {
     tokens: Vec<(Token, Range<usize>)>,
-    at: usize,
+    /// The index of the next token.
+    position: usize,
+    /// The length of the source, in bytes.
     end: usize,
     depth: usize,
     ast: Ast,
 }
 
 /// The binding power of `? :`, which has the lowest precedence.
-const CHOOSE_POWER: u8 = 1;
+const CONDITIONAL_POWER: u8 = 1;
 
 fn operator(token: &Token) -> Option<(BinaryOp, u8)> {
     Some(match token {
@@ -62,25 +71,26 @@ fn operator(token: &Token) -> Option<(BinaryOp, u8)> {
 
 impl Parser {
     fn peek(&self) -> Option<&Token> {
-        self.tokens.get(self.at).map(|(token, _)| token)
+        self.tokens.get(self.position).map(|(token, _)| token)
     }
 
     /// Returns the span of the next token, or an empty span at the end of the source.
-    fn here(&self) -> Range<usize> {
-        self.tokens.get(self.at).map_or(self.end..self.end, |(_, span)| span.clone())
+    fn next_span(&self) -> Range<usize> {
+        self.tokens.get(self.position).map_or(self.end..self.end, |(_, span)| span.clone())
     }
 
     fn eat(&mut self, symbol: &str) -> bool {
-        let found = matches!(self.peek(), Some(Token::Symbol(s)) if *s == symbol);
-        self.at += usize::from(found);
-        found
+        let is_next =
+            matches!(self.peek(), Some(Token::Symbol(next_symbol)) if *next_symbol == symbol);
+        self.position += usize::from(is_next);
+        is_next
     }
 
     fn expect(&mut self, symbol: &str) -> Result<(), ExprError> {
         if self.eat(symbol) {
             return Ok(());
         }
-        Err(syntax(self.here(), format!("expected `{symbol}`")))
+        Err(syntax_error(self.next_span(), format!("expected `{symbol}`")))
     }
 
     /// Runs `parse` one nesting level deeper, enforcing the depth limit.
@@ -90,8 +100,9 @@ impl Parser {
     ) -> Result<T, ExprError> {
         if self.depth >= DEPTH_MAX {
             let message = format!("the expression is nested deeper than {DEPTH_MAX} levels");
-            return Err(ExprError::new(ExprErrorKind::Limit, self.here(), message));
+            return Err(ExprError::new(ExprErrorKind::Limit, self.next_span(), message));
         }
+
         self.depth += 1;
         let result = parse(self);
         self.depth -= 1;
@@ -105,32 +116,36 @@ impl Parser {
             if op_power <= power {
                 return Ok(left);
             }
-            self.at += 1;
+            self.position += 1;
             let right = self.expression(op_power)?;
             let span = self.ast.span(left).start..self.ast.span(right).end;
             left = self.ast.push(ExprNode::Binary(op, left, right), span)?;
         }
-        if power < CHOOSE_POWER && self.eat("?") {
-            let yes = self.nested(|p| p.expression(0))?;
+
+        if power < CONDITIONAL_POWER && self.eat("?") {
+            let if_true = self.nested(|parser| parser.expression(0))?;
             self.expect(":")?;
-            let no = self.nested(|p| p.expression(0))?;
-            let span = self.ast.span(left).start..self.ast.span(no).end;
-            left = self.ast.push(ExprNode::Choose { condition: left, yes, no }, span)?;
+            let if_false = self.nested(|parser| parser.expression(0))?;
+            let span = self.ast.span(left).start..self.ast.span(if_false).end;
+            left = self
+                .ast
+                .push(ExprNode::Conditional { condition: left, if_true, if_false }, span)?;
         }
         Ok(left)
     }
 
     fn unary(&mut self) -> Result<NodeId, ExprError> {
-        let start = self.here().start;
-        let negate = match self.peek() {
+        let start = self.next_span().start;
+        let is_minus = match self.peek() {
             Some(Token::Symbol("!")) => false,
             Some(Token::Symbol("-")) => true,
             _ => return self.postfix(),
         };
-        self.at += 1;
+        self.position += 1;
+
         let operand = self.nested(Self::unary)?;
         let span = start..self.ast.span(operand).end;
-        let node = if negate { ExprNode::Negate(operand) } else { ExprNode::Not(operand) };
+        let node = if is_minus { ExprNode::Negate(operand) } else { ExprNode::Not(operand) };
         self.ast.push(node, span)
     }
 
@@ -140,13 +155,13 @@ impl Parser {
         loop {
             let start = self.ast.span(value).start;
             if self.eat("[") {
-                let index = self.nested(|p| p.expression(0))?;
+                let index = self.nested(|parser| parser.expression(0))?;
                 self.expect("]")?;
-                let end = self.tokens[self.at - 1].1.end;
+                let end = self.tokens[self.position - 1].1.end;
                 value = self.ast.push(ExprNode::Index(value, index), start..end)?;
             } else if self.eat(".") {
                 let (name, span) = self.word("a method")?;
-                let Some(function) = Function::named(&name) else {
+                let Some(function) = Function::from_name(&name) else {
                     return Err(unknown_function(span, &name));
                 };
                 self.expect("(")?;
@@ -157,37 +172,38 @@ impl Parser {
         }
     }
 
-    fn word(&mut self, what: &str) -> Result<(String, Range<usize>), ExprError> {
-        match self.tokens.get(self.at) {
+    fn word(&mut self, expected: &str) -> Result<(String, Range<usize>), ExprError> {
+        match self.tokens.get(self.position) {
             Some((Token::Word(word), span)) => {
-                let found = (word.clone(), span.clone());
-                self.at += 1;
-                Ok(found)
+                let spanned_word = (word.clone(), span.clone());
+                self.position += 1;
+                Ok(spanned_word)
             }
-            _ => Err(syntax(self.here(), format!("expected {what}"))),
+            _ => Err(syntax_error(self.next_span(), format!("expected {expected}"))),
         }
     }
 
     fn primary(&mut self) -> Result<NodeId, ExprError> {
-        let Some((token, span)) = self.tokens.get(self.at).cloned() else {
-            return Err(syntax(self.here(), "expected a value"));
+        let Some((token, span)) = self.tokens.get(self.position).cloned() else {
+            return Err(syntax_error(self.next_span(), "expected a value"));
         };
-        self.at += 1;
+        self.position += 1;
+
         let value = match token {
             Token::Int(value) => Value::Int(value),
             Token::Float(value) => Value::Float(value),
             Token::Text(value) => Value::String(value),
             Token::Symbol("(") => {
-                let inner = self.nested(|p| p.expression(0))?;
+                let inner = self.nested(|parser| parser.expression(0))?;
                 self.expect(")")?;
                 return Ok(inner);
             }
             Token::Symbol("[") => {
                 let items = self.list("]")?;
-                let end = self.tokens[self.at - 1].1.end;
+                let end = self.tokens[self.position - 1].1.end;
                 return self.ast.push(ExprNode::List(items), span.start..end);
             }
-            Token::Symbol(_) => return Err(syntax(span, "expected a value")),
+            Token::Symbol(_) => return Err(syntax_error(span, "expected a value")),
             Token::Word(word) => match word.as_str() {
                 "true" => Value::Bool(true),
                 "false" => Value::Bool(false),
@@ -204,8 +220,9 @@ impl Parser {
         if self.eat(close) {
             return Ok(items);
         }
+
         loop {
-            items.push(self.nested(|p| p.expression(0))?);
+            items.push(self.nested(|parser| parser.expression(0))?);
             if self.eat(close) {
                 return Ok(items);
             }
@@ -219,14 +236,15 @@ impl Parser {
             "failure" => ExprNode::Status(Status::Failure),
             "always" => ExprNode::Always,
             _ => {
-                let Some(function) = Function::named(name) else {
+                let Some(function) = Function::from_name(name) else {
                     return Err(unknown_function(span, name));
                 };
                 return self.call(function, Vec::new(), span.start, span);
             }
         };
+
         self.expect(")")?;
-        let end = self.tokens[self.at - 1].1.end;
+        let end = self.tokens[self.position - 1].1.end;
         self.ast.push(node, span.start..end)
     }
 
@@ -237,7 +255,7 @@ impl Parser {
         function: Function,
         mut arguments: Vec<NodeId>,
         start: usize,
-        name: Range<usize>,
+        name_span: Range<usize>,
     ) -> Result<NodeId, ExprError> {
         arguments.extend(self.list(")")?);
         if arguments.len() != function.arity() {
@@ -246,9 +264,10 @@ impl Parser {
                 function.arity(),
                 arguments.len()
             );
-            return Err(syntax(name, message));
+            return Err(syntax_error(name_span, message));
         }
-        let end = self.tokens[self.at - 1].1.end;
+
+        let end = self.tokens[self.position - 1].1.end;
         self.ast.push(ExprNode::Call(function, arguments), start..end)
     }
 
@@ -264,31 +283,33 @@ impl Parser {
                 let is_trigger = root == "trigger";
                 let stage = if root == "stages" { self.member("stages[\"train\"]")? } else { root };
                 let example = "train.metrics[\"acc\"]";
-                let kind = self.member(if is_trigger { "trigger.kind" } else { example })?;
-                let kind_end = self.tokens[self.at - 1].1.end;
-                match kind.as_str() {
+                let field = self.member(if is_trigger { "trigger.kind" } else { example })?;
+                let field_end = self.tokens[self.position - 1].1.end;
+
+                match field.as_str() {
                     "metrics" => Reference::Metric { stage, name: self.member(example)? },
                     "values" => {
                         Reference::StageValue { stage, key: self.member("train.values.k")? }
                     }
                     "best" => self.best_trial(stage, span.start)?,
-                    _ if is_trigger => Reference::Trigger(kind),
+                    _ if is_trigger => Reference::Trigger(field),
                     _ => {
                         let roots = ["params", "git", "trigger", "matrix", "stages"];
-                        let message = match crate::diagnostic::nearest(&stage, roots) {
+                        let message = match crate::diagnostic::closest_match(&stage, roots) {
                             Some(root) if root != stage => {
                                 format!("unknown name `{stage}`; did you mean `{root}`?")
                             }
                             _ => format!(
-                                "`{stage}` has no field `{kind}`; expected `metrics`, `values` or `best`"
+                                "`{stage}` has no field `{field}`; expected `metrics`, `values` or `best`"
                             ),
                         };
-                        return Err(syntax(span.start..kind_end, message));
+                        return Err(syntax_error(span.start..field_end, message));
                     }
                 }
             }
         };
-        let end = self.tokens[self.at - 1].1.end;
+
+        let end = self.tokens[self.position - 1].1.end;
         self.ast.push(ExprNode::Name(reference), span.start..end)
     }
 
@@ -298,10 +319,10 @@ impl Parser {
         match self.member(example)?.as_str() {
             "value" => Ok(Reference::BestValue { stage }),
             "params" => Ok(Reference::BestParam { stage, name: self.member(example)? }),
-            other => {
+            field => {
                 let message =
-                    format!("`best` has no field `{other}`; expected `value` or `params`");
-                Err(syntax(start..self.tokens[self.at - 1].1.end, message))
+                    format!("`best` has no field `{field}`; expected `value` or `params`");
+                Err(syntax_error(start..self.tokens[self.position - 1].1.end, message))
             }
         }
     }
@@ -311,25 +332,29 @@ impl Parser {
         if self.eat(".") {
             return self.word("a name").map(|(word, _)| word);
         }
-        let here = self.here();
+
+        let next_span = self.next_span();
         if self.eat("[") {
             if let Some(Token::Text(name)) = self.peek().cloned() {
-                self.at += 1;
+                self.position += 1;
                 self.expect("]")?;
                 return Ok(name);
             }
-            return Err(syntax(self.here(), "expected a quoted name"));
+            return Err(syntax_error(self.next_span(), "expected a quoted name"));
         }
-        Err(syntax(here, format!("incomplete reference; expected a form such as `{example}`")))
+        Err(syntax_error(
+            next_span,
+            format!("incomplete reference; expected a form such as `{example}`"),
+        ))
     }
 }
 
 fn unknown_function(span: Range<usize>, name: &str) -> ExprError {
-    let known = Function::ALL.iter().map(|(known, _)| *known);
-    let all = known.chain(["success", "failure", "always"]);
-    let message = match crate::diagnostic::nearest(name, all) {
-        Some(near) => format!("unknown function `{name}`; did you mean `{near}`?"),
+    let functions = Function::ALL.iter().map(|(function_name, _)| *function_name);
+    let candidates = functions.chain(["success", "failure", "always"]);
+    let message = match crate::diagnostic::closest_match(name, candidates) {
+        Some(suggestion) => format!("unknown function `{name}`; did you mean `{suggestion}`?"),
         None => format!("unknown function `{name}`"),
     };
-    syntax(span, message)
+    syntax_error(span, message)
 }

@@ -26,22 +26,24 @@ impl Template {
     /// Fails like [`Expr::parse`], with spans in `text`, and also on an unclosed `${{`.
     pub fn parse(text: &str) -> Result<Self, ExprError> {
         let mut parts = Vec::new();
-        let mut at = 0;
-        while let Some(open) = text[at..].find("${{").map(|found| at + found) {
-            if open > at {
-                parts.push(TemplateSegment::Text(text[at..open].to_owned()));
+        let mut offset = 0;
+        while let Some(open) = text[offset..].find("${{").map(|distance| offset + distance) {
+            if open > offset {
+                parts.push(TemplateSegment::Text(text[offset..open].to_owned()));
             }
+
             let start = open + 3;
-            let Some(end) = closing(text, start) else {
+            let Some(end) = find_closing_braces(text, start) else {
                 let message = "unclosed `${{`; expected `}}`";
                 return Err(ExprError::new(ExprErrorKind::Syntax, open..text.len(), message));
             };
-            let expr = Expr::parse(&text[start..end]).map_err(|error| shift(error, start))?;
+            let expr = Expr::parse(&text[start..end]).map_err(|error| shift_span(error, start))?;
             parts.push(TemplateSegment::Expression(expr, start));
-            at = end + 2;
+            offset = end + 2;
         }
-        if at < text.len() {
-            parts.push(TemplateSegment::Text(text[at..].to_owned()));
+
+        if offset < text.len() {
+            parts.push(TemplateSegment::Text(text[offset..].to_owned()));
         }
         Ok(Self { parts })
     }
@@ -50,14 +52,15 @@ impl Template {
     pub fn expressions(&self) -> impl Iterator<Item = (&Expr, usize)> {
         self.parts.iter().filter_map(|part| match part {
             TemplateSegment::Text(_) => None,
-            TemplateSegment::Expression(expr, at) => Some((expr, *at)),
+            TemplateSegment::Expression(expr, offset) => Some((expr, *offset)),
         })
     }
 
     /// Returns every name that the template refers to, with its span in the template.
     pub fn references(&self) -> impl Iterator<Item = (&Reference, Range<usize>)> {
-        self.expressions().flat_map(|(expr, at)| {
-            expr.references().map(move |(name, span)| (name, span.start + at..span.end + at))
+        self.expressions().flat_map(|(expr, offset)| {
+            expr.references()
+                .map(move |(name, span)| (name, span.start + offset..span.end + offset))
         })
     }
 
@@ -71,15 +74,20 @@ impl Template {
         for part in &self.parts {
             match part {
                 TemplateSegment::Text(text) => out.push_str(text),
-                TemplateSegment::Expression(expr, at) => {
-                    let value = expr.eval(env).map_err(|error| shift(error, *at))?;
-                    let text = format_expression_value(&value)
-                        .map_err(|(kind, message)| ExprError::new(kind, *at..*at, message))?;
+                TemplateSegment::Expression(expr, offset) => {
+                    let value = expr.eval(env).map_err(|error| shift_span(error, *offset))?;
+                    let text = format_expression_value(&value).map_err(|(kind, message)| {
+                        ExprError::new(kind, *offset..*offset, message)
+                    })?;
                     if out.len() + text.len() > STRING_BYTES_MAX {
                         let message = format!(
                             "the expanded string exceeds the limit of {STRING_BYTES_MAX} bytes"
                         );
-                        return Err(ExprError::new(ExprErrorKind::Limit, *at..*at, message));
+                        return Err(ExprError::new(
+                            ExprErrorKind::Limit,
+                            *offset..*offset,
+                            message,
+                        ));
                     }
                     out.push_str(&text);
                 }
@@ -89,26 +97,26 @@ impl Template {
     }
 }
 
-fn shift(mut error: ExprError, by: usize) -> ExprError {
-    error.span = error.span.start + by..error.span.end + by;
+fn shift_span(mut error: ExprError, offset: usize) -> ExprError {
+    error.span = error.span.start + offset..error.span.end + offset;
     error
 }
 
 /// Finds the next `}}` outside a quoted string.
-fn closing(text: &str, start: usize) -> Option<usize> {
+fn find_closing_braces(text: &str, start: usize) -> Option<usize> {
     let bytes = text.as_bytes();
     let mut quote = None;
-    let mut at = start;
-    while at < bytes.len() {
-        match (quote, bytes[at]) {
-            (Some(_), b'\\') => at += 1,
+    let mut offset = start;
+    while offset < bytes.len() {
+        match (quote, bytes[offset]) {
+            (Some(_), b'\\') => offset += 1,
             (Some(open), b) if b == open => quote = None,
             (Some(_), _) => {}
             (None, b @ (b'"' | b'\'')) => quote = Some(b),
-            (None, b'}') if bytes.get(at + 1) == Some(&b'}') => return Some(at),
+            (None, b'}') if bytes.get(offset + 1) == Some(&b'}') => return Some(offset),
             (None, _) => {}
         }
-        at += 1;
+        offset += 1;
     }
     None
 }

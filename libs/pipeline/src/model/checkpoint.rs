@@ -19,7 +19,7 @@ pub struct Checkpoint {
     pub grace: DurationMs,
     /// For a gang, whether a checkpoint consists of a part from every worker or comes from the
     /// first worker only.
-    #[serde(default = "of_all")]
+    #[serde(default = "collect_all")]
     pub from: Collect,
 }
 
@@ -41,12 +41,12 @@ impl Default for Checkpoint {
             keep: 3,
             signal: Notice::Usr1,
             grace: DurationMs(300_000),
-            from: of_all(),
+            from: collect_all(),
         }
     }
 }
 
-fn of_all() -> Collect {
+fn collect_all() -> Collect {
     Collect::All
 }
 

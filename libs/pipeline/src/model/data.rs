@@ -30,6 +30,7 @@ impl fmt::Display for ModelAt {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ModelRef {
     pub name: ModelName,
+    /// The version or alias after the `@`.
     pub at: ModelAt,
 }
 
@@ -144,6 +145,7 @@ pub struct Output {
     pub path: String,
     /// The output's `type:`, `files` by default. `model` and `dataset` are displayed as such.
     pub kind: String,
+    /// The workers of a gang whose files make up the output.
     #[serde(default)]
     pub from: Collect,
     /// Patterns for files that are not stored, in `.gitignore` syntax and relative to `path`.

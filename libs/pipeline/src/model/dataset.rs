@@ -6,7 +6,7 @@ use std::str::FromStr;
 use runyard_types::{AliasName, DatasetName, IdError, ModelName};
 use serde::{Deserialize, Serialize};
 
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::data::{ModelAt, ModelRef};
 
 /// Selects a version of a dataset.
@@ -35,6 +35,7 @@ impl fmt::Display for DatasetAt {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct DatasetRef {
     pub name: DatasetName,
+    /// The version or alias after the `@`.
     pub at: DatasetAt,
 }
 
@@ -61,14 +62,15 @@ impl FromStr for DatasetRef {
     /// Parses `NAME`, `NAME@latest`, `NAME@VERSION` or `NAME@ALIAS`, with or without `dataset://`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.strip_prefix("dataset://").unwrap_or(text);
-        let (name, at) = text.split_once('@').unwrap_or((text, "latest"));
+        let (name, selector) = text.split_once('@').unwrap_or((text, "latest"));
         let name = DatasetName::new(name)?;
-        let at = match version_or_alias(at)? {
-            _ if at == "latest" => DatasetAt::Latest,
+
+        let selector = match version_or_alias(selector)? {
+            _ if selector == "latest" => DatasetAt::Latest,
             ModelAt::Version(number) => DatasetAt::Version(number),
             ModelAt::Alias(alias) => DatasetAt::Alias(alias),
         };
-        Ok(Self { name, at })
+        Ok(Self { name, at: selector })
     }
 }
 
@@ -78,9 +80,9 @@ impl FromStr for ModelRef {
     /// Parses `NAME@VERSION` or `NAME@ALIAS`, with or without `model://`.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let text = text.strip_prefix("model://").unwrap_or(text);
-        let missing = || VersionRefError::MissingVersion(shown(text));
-        let (name, at) = text.split_once('@').ok_or_else(missing)?;
-        Ok(Self { name: ModelName::new(name)?, at: version_or_alias(at)? })
+        let missing_version = || VersionRefError::MissingVersion(excerpt(text));
+        let (name, selector) = text.split_once('@').ok_or_else(missing_version)?;
+        Ok(Self { name: ModelName::new(name)?, at: version_or_alias(selector)? })
     }
 }
 
@@ -89,7 +91,7 @@ fn version_or_alias(text: &str) -> Result<ModelAt, VersionRefError> {
         return Ok(ModelAt::Alias(AliasName::new(text)?));
     }
     let number = text.parse().ok().filter(|number| *number > 0);
-    number.map(ModelAt::Version).ok_or_else(|| VersionRefError::Number(shown(text)))
+    number.map(ModelAt::Version).ok_or_else(|| VersionRefError::Number(excerpt(text)))
 }
 
 /// The dataset or model of which an output becomes the next version.

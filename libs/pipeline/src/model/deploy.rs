@@ -86,6 +86,7 @@ pub struct RolloutStep {
     pub weight_permille: u16,
     /// The share of requests that is copied to the new revision, whose responses are discarded.
     pub mirror_permille: u16,
+    /// How long the rollout stays at this step.
     pub hold: DurationMs,
     /// The role that must promote the revision to the next step.
     pub approval: Option<ApproverRole>,

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct Hang {
     /// How long no worker may produce output, metrics, a checkpoint or a heartbeat.
     pub after: DurationMs,
+    /// The action once the stage counts as hung.
     pub then: WhenHung,
 }
 

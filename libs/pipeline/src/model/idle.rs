@@ -10,6 +10,7 @@ pub struct Idle {
     pub after: DurationMs,
     /// The utilization threshold: the fraction of time that a device is busy, in thousandths.
     pub below_permille: u16,
+    /// The action once a device counts as idle.
     pub then: WhenIdle,
 }
 

@@ -12,6 +12,7 @@ pub struct Notify {
     /// The secret that holds the URL.
     pub url: SecretName,
     pub format: NotifyFormat,
+    /// The events that are sent.
     pub on: BTreeSet<NotifyOn>,
 }
 

@@ -48,11 +48,12 @@ impl RemoteSource {
         if text.contains(char::is_control) {
             return fail("it contains a control character");
         }
+
         let parsed = match text.split_once("://") {
-            Some(("https" | "http", _)) => url(text, sha256),
+            Some(("https" | "http", _)) => parse_url(text, sha256),
             _ if sha256.is_some() => Err("`sha256` is only allowed with a URL"),
-            Some(("s3", rest)) => s3(rest),
-            Some(("hf", rest)) => hub(rest),
+            Some(("s3", rest)) => parse_s3(rest),
+            Some(("hf", rest)) => parse_hub(rest),
             _ => Err("it must begin with `s3://`, `https://` or `hf://`"),
         };
         parsed.or_else(fail)
@@ -94,8 +95,9 @@ fn is_plain_name(name: &str) -> bool {
     !name.is_empty() && name.bytes().all(is_plain) && name != "." && !name.contains("..")
 }
 
-fn s3(rest: &str) -> Result<RemoteSource, &'static str> {
+fn parse_s3(rest: &str) -> Result<RemoteSource, &'static str> {
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
+
     if bucket.contains(['@', ':']) {
         return Err("write `s3://BUCKET/KEY`; credentials and the endpoint come from the secrets \
                     AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_ENDPOINT_URL");
@@ -110,10 +112,11 @@ fn s3(rest: &str) -> Result<RemoteSource, &'static str> {
     if !key.is_empty() && parts.any(|part| matches!(part, "" | "." | "..")) {
         return Err("the key has an empty, `.` or `..` component");
     }
+
     Ok(RemoteSource::S3 { bucket: bucket.to_owned(), key: key.to_owned() })
 }
 
-fn url(text: &str, sha256: Option<&str>) -> Result<RemoteSource, &'static str> {
+fn parse_url(text: &str, sha256: Option<&str>) -> Result<RemoteSource, &'static str> {
     let (scheme, rest) = text.split_once("://").unwrap_or_default();
     let authority = rest.split(['/', '?', '#']).next().unwrap_or_default();
     let host = match authority.strip_prefix('[') {
@@ -121,6 +124,7 @@ fn url(text: &str, sha256: Option<&str>) -> Result<RemoteSource, &'static str> {
         None => authority.split(':').next(),
     };
     let host = host.unwrap_or_default();
+
     if authority.contains('@') {
         return Err("a URL cannot contain a user name or password, because runs record it");
     }
@@ -133,15 +137,17 @@ fn url(text: &str, sha256: Option<&str>) -> Result<RemoteSource, &'static str> {
     if sha256.is_some_and(|hex| hex.len() != 64 || !hex.bytes().all(|b| b.is_ascii_hexdigit())) {
         return Err("`sha256` must have 64 hexadecimal digits, as `sha256sum` prints them");
     }
+
     let is_loopback = matches!(host, "localhost" | "::1")
         || host.parse::<Ipv4Addr>().is_ok_and(|address| address.is_loopback());
     if scheme == "http" && sha256.is_none() && !is_loopback {
         return Err("`http://` does not protect the content; use `https://`, or add `sha256`");
     }
+
     Ok(RemoteSource::Https { url: text.to_owned(), sha256: sha256.map(str::to_ascii_lowercase) })
 }
 
-fn hub(rest: &str) -> Result<RemoteSource, &'static str> {
+fn parse_hub(rest: &str) -> Result<RemoteSource, &'static str> {
     let (path, revision) = rest.split_once('@').unwrap_or((rest, "main"));
     let path = path.strip_suffix('/').unwrap_or(path);
     let (kind, repo) = match path.split_once('/') {
@@ -149,6 +155,7 @@ fn hub(rest: &str) -> Result<RemoteSource, &'static str> {
         Some(("models", repo)) => (HubRepoKind::Model, repo),
         _ => (HubRepoKind::Model, path),
     };
+
     if repo.split('/').count() > 2 {
         return Err("write `hf://ORG/NAME@REVISION` or `hf://datasets/ORG/NAME@REVISION`, and \
                     select files with `include`");
@@ -160,5 +167,6 @@ fn hub(rest: &str) -> Result<RemoteSource, &'static str> {
     if !revision.split('/').all(|part| is_plain_name(&part.replace('+', "-"))) {
         return Err("the revision must be a branch, a tag or a commit");
     }
+
     Ok(RemoteSource::HuggingFace { kind, repo: repo.to_owned(), revision: revision.to_owned() })
 }

@@ -29,12 +29,14 @@ pub struct TuneParameter {
 impl TuneParameter {
     /// Converts a name as written in a file. W&B and Hydra allow names that are no [`Name`], such as
     /// `LR`, `net._target_` and `+model/encoder`. None of these characters is special to a shell.
-    pub(crate) fn name_of(written: &str) -> Option<Name> {
-        let is_plain = written.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/@+".contains(&b));
-        if !is_plain || written.len() > 100 {
+    pub(crate) fn normalize_name(written_name: &str) -> Option<Name> {
+        let is_plain =
+            written_name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-/@+".contains(&b));
+        if !is_plain || written_name.len() > 100 {
             return None;
         }
-        let name = written.trim_start_matches('+').trim_matches('_').replace(['/', '@'], ".");
+
+        let name = written_name.trim_start_matches('+').trim_matches('_').replace(['/', '@'], ".");
         Name::new(&name.to_ascii_lowercase()).ok()
     }
 
@@ -45,7 +47,9 @@ impl TuneParameter {
 
     /// Returns whether a trial with the values of `point` has this hyperparameter.
     pub fn is_active(&self, point: &SearchPoint) -> bool {
-        self.when.iter().all(|(name, values)| point.get(name).is_some_and(|v| values.contains(v)))
+        self.when.iter().all(|(name, values)| {
+            point.get(name).is_some_and(|value_in_point| values.contains(value_in_point))
+        })
     }
 
     /// Returns the type that all of the hyperparameter's values have, or `None` if they are mixed.
@@ -60,8 +64,8 @@ impl TuneParameter {
             Distribution::Uniform { step, .. }
             | Distribution::Normal { step, .. }
             | Distribution::Beta { step, .. } => {
-                let is_whole = step.is_some_and(|step| step.fract() == 0.0);
-                Some(if is_whole { ParamType::Int } else { ParamType::Float })
+                let has_integer_step = step.is_some_and(|step| step.fract() == 0.0);
+                Some(if has_integer_step { ParamType::Int } else { ParamType::Float })
             }
         }
     }
@@ -93,7 +97,7 @@ impl Distribution {
                 Some((*min..=*max).map(|value| value.to_string()).collect())
             }
             &Self::Uniform { min, max, log: false, step: Some(step) } => {
-                let (first, last) = multiples(min, max, step);
+                let (first, last) = multiple_range(min, max, step);
                 let indexes = (last - first < f64::from(Tune::TRIALS_MAX))
                     .then_some(first as i64..=last as i64)?;
                 Some(indexes.map(|index| format_multiple(index as f64, step)).collect())
@@ -107,16 +111,17 @@ impl Distribution {
     /// Returns a value as a trial would receive it, or `None` if the distribution cannot give it.
     /// Numbers are compared by value, so `1e-3` finds `0.001`.
     pub fn find(&self, text: &str) -> Option<String> {
-        let number = |text: &str| text.parse().ok().filter(|value: &f64| value.is_finite());
+        let parse_number = |text: &str| text.parse().ok().filter(|value: &f64| value.is_finite());
         let (min, max, step) = match *self {
             Self::Values { ref values, .. } => {
-                let is_equal =
-                    |value: &&String| number(value).is_some_and(|v| Some(v) == number(text));
-                let exact = values.iter().find(|value| *value == text);
-                return exact.or_else(|| values.iter().find(is_equal)).cloned();
+                let is_equal = |value: &&String| {
+                    parse_number(value).is_some_and(|number| Some(number) == parse_number(text))
+                };
+                let exact_match = values.iter().find(|value| *value == text);
+                return exact_match.or_else(|| values.iter().find(is_equal)).cloned();
             }
             Self::Int { min, max } => {
-                let value = number(text).filter(|value| value.fract() == 0.0)? as i64;
+                let value = parse_number(text).filter(|value| value.fract() == 0.0)? as i64;
                 return (min..=max).contains(&value).then(|| value.to_string());
             }
             Self::Uniform { min, max, step, .. } => (min, max, step),
@@ -124,7 +129,8 @@ impl Distribution {
             Self::Normal { log: false, step, .. } => (f64::MIN, f64::MAX, step),
             Self::Beta { step, .. } => (0.0, 1.0, step),
         };
-        let value = number(text).filter(|value| (min..=max).contains(value))?;
+
+        let value = parse_number(text).filter(|value| (min..=max).contains(value))?;
         let Some(step) = step else { return Some(ParamValue::Float(value + 0.0).to_string()) };
         let index = (value / step).round();
         ((value / step - index).abs() < 1e-6).then(|| format_multiple(index, step))
@@ -132,7 +138,7 @@ impl Distribution {
 }
 
 /// Returns the factors of the first and the last multiple of `step` from `min` to `max`.
-pub(crate) fn multiples(min: f64, max: f64, step: f64) -> (f64, f64) {
+pub(crate) fn multiple_range(min: f64, max: f64, step: f64) -> (f64, f64) {
     ((min / step - 1e-9).ceil(), (max / step + 1e-9).floor())
 }
 

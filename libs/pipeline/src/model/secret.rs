@@ -36,13 +36,14 @@ impl SecretName {
     /// Fails if the name is malformed or reserved.
     pub fn new(text: &str) -> Result<Self, SecretNameError> {
         let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'_';
-        let begins_well = text.bytes().next().is_some_and(|b| !b.is_ascii_digit());
-        if !begins_well || text.len() > NAME_BYTES_MAX || !text.bytes().all(is_plain) {
+        let has_valid_start = text.bytes().next().is_some_and(|b| !b.is_ascii_digit());
+        if !has_valid_start || text.len() > NAME_BYTES_MAX || !text.bytes().all(is_plain) {
             return Err(SecretNameError::Malformed);
         }
         if text.starts_with("RUNYARD_") {
             return Err(SecretNameError::Reserved);
         }
+
         Ok(Self(text.to_owned()))
     }
 

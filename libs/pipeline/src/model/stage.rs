@@ -166,6 +166,7 @@ pub enum RetryOn {
 pub struct Retry {
     /// Maximum number of attempts after the first.
     pub max: u32,
+    /// The outcomes that are retried.
     pub on: BTreeSet<RetryOn>,
     /// The delay before the first retry. It doubles with each retry.
     pub backoff: DurationMs,
@@ -276,11 +277,6 @@ pub enum Priority {
 }
 
 impl Stage {
-    /// Returns the name of each input's `RUNYARD_INPUT_X` variable.
-    pub fn input_variables(&self) -> BTreeMap<&Name, String> {
-        self.inputs.keys().map(|name| (name, crate::env::input_variable(name))).collect()
-    }
-
     /// Returns the command of a task, evaluation or deployment as written, without appended
     /// parameters.
     pub fn command(&self) -> Option<&str> {

@@ -41,19 +41,20 @@ impl Tune {
 
     /// Converts a point of an earlier sweep to this search space, dropping the hyperparameters that
     /// it lacks. Returns `None` if a value is missing or outside its distribution.
-    pub fn adopt(&self, earlier: &SearchPoint) -> Option<SearchPoint> {
-        self.fit(earlier).ok()
+    pub fn adopt(&self, earlier_point: &SearchPoint) -> Option<SearchPoint> {
+        self.complete_point(earlier_point).ok()
     }
 
-    /// Builds a point from `known` values and the constants. The error is the first hyperparameter
+    /// Builds a point from `partial_point` values and the constants. The error is the first hyperparameter
     /// without a valid value.
-    pub(crate) fn fit(&self, known: &SearchPoint) -> Result<SearchPoint, &Name> {
+    pub(crate) fn complete_point(&self, partial_point: &SearchPoint) -> Result<SearchPoint, &Name> {
         let mut point = SearchPoint::new();
         for parameter in &self.parameters {
             if !parameter.is_active(&point) {
                 continue;
             }
-            let value = match (known.get(&parameter.name), &parameter.distribution) {
+
+            let value = match (partial_point.get(&parameter.name), &parameter.distribution) {
                 (Some(text), distribution) => distribution.find(text),
                 (None, Distribution::Values { values, .. }) if values.len() == 1 => {
                     values.first().cloned()
@@ -71,23 +72,25 @@ impl Tune {
         let mut points = vec![SearchPoint::new()];
         for parameter in &self.parameters {
             let values = parameter.distribution.grid_values()?;
-            let mut longer = Vec::new();
+            let mut extended_points = Vec::new();
             for point in points {
                 if !parameter.is_active(&point) {
-                    longer.push(point);
+                    extended_points.push(point);
                     continue;
                 }
+
                 // The last copy is the point itself, so a constant costs no copy.
                 for (mut point, value) in std::iter::repeat_n(point, values.len()).zip(&values) {
                     point.insert(parameter.name.clone(), value.clone());
-                    longer.push(point);
+                    extended_points.push(point);
                 }
-                if longer.len() > Self::TRIALS_MAX as usize {
+                if extended_points.len() > Self::TRIALS_MAX as usize {
                     return None;
                 }
             }
-            points = longer;
+            points = extended_points;
         }
+
         (points.len() <= Self::TRIALS_MAX as usize).then_some(points)
     }
 }

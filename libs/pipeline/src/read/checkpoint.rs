@@ -6,7 +6,7 @@ use crate::read::context::{MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const CHECKPOINT: MapShape = MapShape {
-    what: "`checkpoint`",
+    subject: "`checkpoint`",
     keys: &["path", "keep", "signal", "grace", "from"],
     unbuilt: &[],
 };
@@ -20,13 +20,15 @@ const SIGNALS: &[(&str, Notice)] = &[
 ];
 
 /// Parses `checkpoint:`, which is a path or a map.
-pub(super) fn checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Checkpoint> {
-    const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
+pub(super) fn read_checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Checkpoint> {
+    const COLLECT_CHOICES: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
+
     let mut checkpoint = Checkpoint::default();
     if !matches!(node.value, YamlValue::Map(_)) {
         checkpoint.path = cx.path(node, "`checkpoint`")?;
         return Some(checkpoint);
     }
+
     let fields = cx.fields(node, &CHECKPOINT)?;
     if let Some(node) = fields.get("path") {
         checkpoint.path = cx.path(node, "`path`")?;
@@ -46,7 +48,8 @@ pub(super) fn checkpoint(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Ch
         }
     }
     if let Some(node) = fields.get("from") {
-        checkpoint.from = cx.choice(node, "`from`", FROM)?;
+        checkpoint.from = cx.choice(node, "`from`", COLLECT_CHOICES)?;
     }
+
     Some(checkpoint)
 }

@@ -8,7 +8,7 @@ use crate::read::context::{MapShape, ReadContext};
 use crate::yaml::YamlNode;
 
 pub(crate) const CONCURRENCY: MapShape =
-    MapShape { what: "`concurrency`", keys: &["group", "if-running"], unbuilt: &[] };
+    MapShape { subject: "`concurrency`", keys: &["group", "if-running"], unbuilt: &[] };
 
 /// Maximum length of `group` before its expressions are substituted, in bytes.
 const GROUP_BYTES_MAX: usize = 512;
@@ -17,7 +17,7 @@ const IF_RUNNING: &[(&str, IfRunning)] =
     &[("queue", IfRunning::Queue), ("skip", IfRunning::Skip), ("replace", IfRunning::Replace)];
 
 /// Parses `concurrency:` and returns it with the span of its `group`.
-pub(super) fn concurrency(
+pub(super) fn read_concurrency(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
 ) -> Option<(Concurrency, Range<usize>)> {
@@ -25,14 +25,17 @@ pub(super) fn concurrency(
         cx.help("for example, `concurrency: { group: nightly, if-running: queue }`");
         return None;
     };
+
     let if_running =
-        fields.get("if-running").and_then(|n| cx.choice(n, "`if-running`", IF_RUNNING));
+        fields.get("if-running").and_then(|node| cx.choice(node, "`if-running`", IF_RUNNING));
+
     let node = fields.require(cx, "group")?;
-    let group = cx.filled(node, "`group`")?.to_owned();
+    let group = cx.non_blank(node, "`group`")?.to_owned();
     if group.len() > GROUP_BYTES_MAX {
         let message = format!("`group` is longer than {GROUP_BYTES_MAX} bytes");
         cx.error(Code::OutOfRange, &node.span, message);
         return None;
     }
+
     Some((Concurrency { group, if_running: if_running.unwrap_or_default() }, node.span.clone()))
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use runyard_types::IdError;
 
 use crate::codes::Code;
-use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, nearest, shown};
+use crate::diagnostic::{Diagnostic, Label, Severity, SourceFile, closest_match, excerpt};
 use crate::model::Pipeline;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
@@ -20,7 +20,7 @@ const DIAGNOSTICS_MAX: usize = 200;
 #[derive(Debug)]
 pub(crate) struct MapShape {
     /// The map's name in messages, such as "a stage".
-    pub(crate) what: &'static str,
+    pub(crate) subject: &'static str,
     pub(crate) keys: &'static [&'static str],
     pub(crate) unbuilt: &'static [(&'static str, Code)],
 }
@@ -33,7 +33,7 @@ pub(crate) struct ReadContext<'a> {
     pub(crate) version: u32,
     diagnostics: Vec<Diagnostic>,
     /// The index of the diagnostic that was reported last, or `None` if it was dropped.
-    latest: Option<usize>,
+    last_index: Option<usize>,
     /// The local files that the pipeline refers to, each with the location of its first mention.
     pub(crate) files: BTreeMap<String, Label>,
 }
@@ -43,7 +43,7 @@ pub(crate) struct ReadContext<'a> {
 pub(crate) struct MapFields<'n> {
     entries: &'n [MapEntry],
     pub(crate) span: &'n Range<usize>,
-    what: &'static str,
+    subject: &'static str,
 }
 
 impl<'n> MapFields<'n> {
@@ -59,40 +59,42 @@ impl<'n> MapFields<'n> {
 
     /// Returns the value of `key`, reporting an error if it is missing.
     pub(crate) fn require(&self, cx: &mut ReadContext<'_>, key: &str) -> Option<&'n YamlNode> {
-        let found = self.get(key);
-        if found.is_none() {
+        let value = self.get(key);
+        if value.is_none() {
             cx.error(
                 Code::MissingKey,
                 self.span,
-                format!("{} is missing the required key `{key}`", self.what),
+                format!("{} is missing the required key `{key}`", self.subject),
             );
         }
-        found
+        value
     }
 }
 
 impl<'a> ReadContext<'a> {
     pub(crate) fn new(source: SourceFile<'a>) -> Self {
         let version = Pipeline::LATEST_VERSION;
-        Self { source, version, diagnostics: Vec::new(), latest: None, files: BTreeMap::new() }
+        Self { source, version, diagnostics: Vec::new(), last_index: None, files: BTreeMap::new() }
     }
 
     /// Returns the collected diagnostics in file order, without duplicates.
     pub(crate) fn finish(mut self) -> Vec<Diagnostic> {
-        self.diagnostics.sort_by_key(|d| (d.labels.first().map(|l| l.span.start), d.code));
+        self.diagnostics.sort_by_key(|diagnostic| {
+            (diagnostic.labels.first().map(|label| label.span.start), diagnostic.code)
+        });
         self.diagnostics.dedup();
         self.diagnostics
     }
 
     /// Records that `path`, mentioned at `span`, must exist relative to the pipeline file.
-    pub(crate) fn beside(&mut self, path: &str, span: &Range<usize>) {
+    pub(crate) fn require_file(&mut self, path: &str, span: &Range<usize>) {
         let label = self.source.label(span.clone(), "");
         self.files.entry(path.to_owned()).or_insert(label);
     }
 
     /// Returns whether any error has been reported.
     pub(crate) fn has_errors(&self) -> bool {
-        self.diagnostics.iter().any(|d| d.severity == Severity::Error)
+        self.diagnostics.iter().any(|reported| reported.severity == Severity::Error)
     }
 
     pub(crate) fn error(&mut self, code: Code, span: &Range<usize>, message: impl Into<String>) {
@@ -107,42 +109,45 @@ impl<'a> ReadContext<'a> {
         let labels = vec![self.source.label(span.clone(), "")];
         let file = self.source.name.to_owned();
         let diagnostic = Diagnostic { code, severity, message, labels, help: None, file };
-        self.latest = None;
+
+        self.last_index = None;
         if self.diagnostics.len() < DIAGNOSTICS_MAX {
-            self.latest = Some(self.diagnostics.len());
+            self.last_index = Some(self.diagnostics.len());
             self.diagnostics.push(diagnostic);
         } else if severity == Severity::Error
-            && self.diagnostics.iter().all(|d| d.severity != Severity::Error)
+            && self.diagnostics.iter().all(|reported| reported.severity != Severity::Error)
         {
             // Replace a warning, so that reaching the limit never hides that the file has an error.
             self.diagnostics[0] = diagnostic;
-            self.latest = Some(0);
+            self.last_index = Some(0);
         }
     }
 
-    fn latest(&mut self) -> Option<&mut Diagnostic> {
-        self.diagnostics.get_mut(self.latest?)
+    fn last_diagnostic(&mut self) -> Option<&mut Diagnostic> {
+        self.diagnostics.get_mut(self.last_index?)
     }
 
     /// Sets the suggested fix of the last diagnostic.
     pub(crate) fn help(&mut self, help: impl Into<String>) {
-        if let Some(last) = self.latest() {
-            last.help = Some(help.into());
+        if let Some(diagnostic) = self.last_diagnostic() {
+            diagnostic.help = Some(help.into());
         }
     }
 
     /// Sets the text of the last diagnostic's primary label.
     pub(crate) fn note(&mut self, text: impl Into<String>) {
-        if let Some(label) = self.latest().and_then(|last| last.labels.first_mut()) {
+        if let Some(label) =
+            self.last_diagnostic().and_then(|diagnostic| diagnostic.labels.first_mut())
+        {
             label.text = text.into();
         }
     }
 
     /// Adds a related location to the last diagnostic.
-    pub(crate) fn also(&mut self, span: &Range<usize>, text: impl Into<String>) {
+    pub(crate) fn related(&mut self, span: &Range<usize>, text: impl Into<String>) {
         let label = self.source.label(span.clone(), text);
-        if let Some(last) = self.latest() {
-            last.labels.push(label);
+        if let Some(diagnostic) = self.last_diagnostic() {
+            diagnostic.labels.push(label);
         }
     }
 
@@ -153,11 +158,11 @@ impl<'a> ReadContext<'a> {
         word: &str,
         candidates: impl IntoIterator<Item = &'c str>,
     ) -> bool {
-        let found = nearest(word, candidates);
-        if let Some(best) = found {
-            self.help(format!("did you mean `{best}`?"));
+        let suggestion = closest_match(word, candidates);
+        if let Some(candidate) = suggestion {
+            self.help(format!("did you mean `{candidate}`?"));
         }
-        found.is_some()
+        suggestion.is_some()
     }
 
     /// Returns the entries of a map, reporting keys that `shape` does not support.
@@ -166,7 +171,8 @@ impl<'a> ReadContext<'a> {
         node: &'n YamlNode,
         shape: &MapShape,
     ) -> Option<MapFields<'n>> {
-        let entries = self.entries(node, shape.what)?;
+        let entries = self.entries(node, shape.subject)?;
+
         for (index, entry) in entries.iter().enumerate() {
             let key = entry.key.as_str();
             if key.starts_with("x-") || shape.keys.contains(&key) {
@@ -176,40 +182,48 @@ impl<'a> ReadContext<'a> {
                 self.report_unimplemented(*code, &entry.key_span, &format!("`{key}`"));
                 continue;
             }
-            if entries[..index].last().is_some_and(|last| self.report_split_value(last, entry)) {
+            if entries[..index]
+                .last()
+                .is_some_and(|previous| self.report_split_value(previous, entry))
+            {
                 continue;
             }
-            let message = format!("{} does not accept the key `{}`", shape.what, shown(key));
+
+            let message = format!("{} does not accept the key `{}`", shape.subject, excerpt(key));
             self.error(Code::UnknownKey, &entry.key_span, message);
             self.note("unknown key");
             // Other CI systems list their events under `on`.
-            let events = shape.keys.iter().find(|known| matches!(**known, "triggers" | "events"));
-            if let Some(events) = events.filter(|_| key == "on") {
-                self.help(format!("use `{events}` instead of `on`"));
+            let events_key = shape.keys.iter().find(|name| matches!(**name, "triggers" | "events"));
+            if key == "on"
+                && let Some(events_key) = events_key
+            {
+                self.help(format!("use `{events_key}` instead of `on`"));
             } else if !self.suggest(key, shape.keys.iter().copied()) {
-                self.help(format!("expected {}", list(shape.keys)));
+                self.help(format!("expected {}", format_alternatives(shape.keys)));
             }
         }
-        Some(MapFields { entries, span: &node.span, what: shape.what })
+
+        Some(MapFields { entries, span: &node.span, subject: shape.subject })
     }
 
     /// Reports `{ metric: acc,none }`, which YAML reads as `metric: acc` and a key `none`. Returns
-    /// whether `entry` is such a remainder of the value of `last`.
-    fn report_split_value(&mut self, last: &MapEntry, entry: &MapEntry) -> bool {
-        let between = self.source.text.get(last.node.span.end..entry.key_span.start);
-        let (YamlValue::Text(start) | YamlValue::Number(start), YamlValue::Null, Some(",")) =
-            (&last.node.value, &entry.node.value, between)
+    /// whether `entry` is such a remainder of the value of `previous`.
+    fn report_split_value(&mut self, previous: &MapEntry, entry: &MapEntry) -> bool {
+        let separator = self.source.text.get(previous.node.span.end..entry.key_span.start);
+        let (YamlValue::Text(head) | YamlValue::Number(head), YamlValue::Null, Some(",")) =
+            (&previous.node.value, &entry.node.value, separator)
         else {
             return false;
         };
-        let (key, start, rest) = (shown(&last.key), shown(start), shown(&entry.key));
-        let message = format!("inside `{{ }}`, the comma in `{start},{rest}` ends the value");
-        self.error(Code::UnknownKey, &(last.node.span.start..entry.key_span.end), message);
-        self.help(match last.node.value {
+
+        let (key, head, tail) = (excerpt(&previous.key), excerpt(head), excerpt(&entry.key));
+        let message = format!("inside `{{ }}`, the comma in `{head},{tail}` ends the value");
+        self.error(Code::UnknownKey, &(previous.node.span.start..entry.key_span.end), message);
+        self.help(match previous.node.value {
             YamlValue::Number(_) => {
-                format!("write numbers without commas, and decimals with a point: `{start}.{rest}`")
+                format!("write numbers without commas, and decimals with a point: `{head}.{tail}`")
             }
-            _ => format!("quote the value: `{key}: \"{start},{rest}\"`"),
+            _ => format!("quote the value: `{key}: \"{head},{tail}\"`"),
         });
         true
     }
@@ -227,56 +241,63 @@ impl<'a> ReadContext<'a> {
             YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Map(_) => false,
         };
         if is_empty {
-            return Some(MapFields { entries: &[], span: &node.span, what: shape.what });
+            return Some(MapFields { entries: &[], span: &node.span, subject: shape.subject });
         }
         self.fields(node, shape)
     }
 
     /// Reports a valid key or value that this release does not implement.
-    pub(crate) fn report_unimplemented(&mut self, code: Code, span: &Range<usize>, thing: &str) {
-        self.error(code, span, format!("{thing} is not implemented yet"));
+    pub(crate) fn report_unimplemented(&mut self, code: Code, span: &Range<usize>, feature: &str) {
+        self.error(code, span, format!("{feature} is not implemented yet"));
         self.help(format!("see `runyard explain {code}` for alternatives"));
     }
 
     /// Returns the entries of a map with user-defined names. Invalid names are reported and
     /// skipped.
-    pub(crate) fn named<'n, N: Ord>(
+    pub(crate) fn named_entries<'n, N: Ord>(
         &mut self,
         node: &'n YamlNode,
-        what: &'static str,
+        subject: &'static str,
         parse: impl Fn(&str) -> Result<N, IdError>,
     ) -> Vec<(N, &'n MapEntry)> {
-        let Some(entries) = self.entries(node, what) else { return Vec::new() };
-        let mut named = BTreeMap::new();
+        let Some(entries) = self.entries(node, subject) else { return Vec::new() };
+
+        let mut named_entries = BTreeMap::new();
         for (index, entry) in entries.iter().enumerate() {
             match parse(&entry.key) {
                 Ok(name) => {
-                    named.entry(name).or_insert((index, entry));
+                    named_entries.entry(name).or_insert((index, entry));
                 }
                 Err(error) => {
                     self.error(Code::BadName, &entry.key_span, error.to_string());
                 }
             }
         }
-        let mut named: Vec<_> = named.into_iter().collect();
-        named.sort_by_key(|(_, (index, _))| *index);
-        named.into_iter().map(|(name, (_, entry))| (name, entry)).collect()
+
+        let mut named_entries: Vec<_> = named_entries.into_iter().collect();
+        named_entries.sort_by_key(|(_, (index, _))| *index);
+        named_entries.into_iter().map(|(name, (_, entry))| (name, entry)).collect()
     }
 
     /// Returns the entries of a map, reporting duplicate keys with both locations.
-    pub(crate) fn entries<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n [MapEntry]> {
+    pub(crate) fn entries<'n>(
+        &mut self,
+        node: &'n YamlNode,
+        subject: &str,
+    ) -> Option<&'n [MapEntry]> {
         let YamlValue::Map(entries) = &node.value else {
-            self.report_wrong_type(node, what, "a map");
+            self.report_wrong_type(node, subject, "a map");
             return None;
         };
+
         let mut seen: BTreeMap<&str, &MapEntry> = BTreeMap::new();
         for entry in entries {
             if let Some(first) = seen.get(entry.key.as_str()) {
-                let message = format!("duplicate key `{}` in {what}", shown(&entry.key));
+                let message = format!("duplicate key `{}` in {subject}", excerpt(&entry.key));
                 self.error(Code::DuplicateKey, &entry.key_span, message);
                 self.note("redefined here");
                 let span = first.key_span.clone();
-                self.also(&span, "first defined here");
+                self.related(&span, "first defined here");
                 self.help("remove or rename one of them");
             } else {
                 seen.insert(&entry.key, entry);
@@ -285,9 +306,9 @@ impl<'a> ReadContext<'a> {
         Some(entries)
     }
 
-    /// Reports that `what` does not have the type `wanted`.
-    pub(crate) fn report_wrong_type(&mut self, node: &YamlNode, what: &str, wanted: &str) {
-        let found = match &node.value {
+    /// Reports that `subject` does not have the type `expected`.
+    pub(crate) fn report_wrong_type(&mut self, node: &YamlNode, subject: &str, expected: &str) {
+        let actual = match &node.value {
             YamlValue::Null => "empty",
             YamlValue::Bool(_) => "a bool",
             YamlValue::Number(_) => "a number",
@@ -295,61 +316,65 @@ impl<'a> ReadContext<'a> {
             YamlValue::List(_) => "a list",
             YamlValue::Map(_) => "a map",
         };
+
         self.error(
             Code::WrongType,
             &node.span,
-            format!("{what} must be {wanted}, but it is {found}"),
+            format!("{subject} must be {expected}, but it is {actual}"),
         );
     }
 
-    /// Maps `inner`, a range within a scalar's `text`, to a byte range in the file. The result is
+    /// Maps `range`, a range within a scalar's `text`, to a byte range in the file. The result is
     /// exact if the scalar appears verbatim, and covers the whole scalar if it is escaped or
     /// folded.
-    pub(crate) fn inner(
+    pub(crate) fn inner_span(
         &self,
         span: &Range<usize>,
         text: &str,
-        inner: &Range<usize>,
+        range: &Range<usize>,
     ) -> Range<usize> {
-        let written = self.source.text.get(span.clone()).unwrap_or("");
-        match written.find(text) {
-            Some(at) => span.start + at + inner.start..span.start + at + inner.end,
+        let source_text = self.source.text.get(span.clone()).unwrap_or("");
+        match source_text.find(text) {
+            Some(offset) => span.start + offset + range.start..span.start + offset + range.end,
             None => span.clone(),
         }
     }
 
-    /// Like [`Self::inner`], but also exact in an indented `|` block. The result ends with the line
-    /// on which `inner` starts.
-    pub(crate) fn inner_line(
+    /// Like [`Self::inner_span`], but also exact in an indented `|` block. The result ends with the
+    /// line on which `range` starts.
+    pub(crate) fn inner_line_span(
         &self,
         span: &Range<usize>,
         text: &str,
-        inner: &Range<usize>,
+        range: &Range<usize>,
     ) -> Range<usize> {
-        let (mut line_start, mut written_start) = (0, span.start);
+        let mut line_start = 0;
+        let mut source_start = span.start;
         for line in text.split('\n') {
-            let written = self.source.text.get(written_start..span.end);
-            let Some(at) = written.and_then(|written| written.find(line)) else { break };
+            let source_text = self.source.text.get(source_start..span.end);
+            let Some(indent) = source_text.and_then(|source_text| source_text.find(line)) else {
+                break;
+            };
             let line_end = line_start + line.len();
-            if inner.start <= line_end {
-                let in_file =
-                    |offset: usize| written_start + at + offset.min(line_end) - line_start;
-                return in_file(inner.start)..in_file(inner.end);
+            if range.start <= line_end {
+                let file_offset =
+                    |offset: usize| source_start + indent + offset.min(line_end) - line_start;
+                return file_offset(range.start)..file_offset(range.end);
             }
-            (line_start, written_start) = (line_end + 1, written_start + at + line.len());
+            (line_start, source_start) = (line_end + 1, source_start + indent + line.len());
         }
         span.clone()
     }
 }
 
 /// Formats alternatives for a message: `a`, `b` or `c`.
-pub(crate) fn list(words: &[&str]) -> String {
+pub(crate) fn format_alternatives(words: &[&str]) -> String {
     match words {
         [] => String::new(),
-        [one] => format!("`{one}`"),
-        [init @ .., last] => {
-            let init: Vec<_> = init.iter().map(|word| format!("`{word}`")).collect();
-            format!("{} or `{last}`", init.join(", "))
+        [word] => format!("`{word}`"),
+        [leading @ .., last] => {
+            let leading: Vec<_> = leading.iter().map(|word| format!("`{word}`")).collect();
+            format!("{} or `{last}`", leading.join(", "))
         }
     }
 }

@@ -6,27 +6,27 @@ use std::ops::Range;
 use runyard_types::{AliasName, DatasetName, ModelName, Name, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{
     Collect, Input, ModelAt, ModelRef, Output, RegisterAs, RemoteSource, RemoteSourceError, Source,
     VersionRefError,
 };
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::data_checks::{checks, file_patterns};
+use crate::read::data_checks::{read_checks, read_file_patterns};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
-use crate::read::output_exclude::exclude;
+use crate::read::output_exclude::read_exclude;
 use crate::read::scalar::{host_path, relative_path};
-use crate::read::top_trials::{is_top_trials, top_trials};
+use crate::read::top_trials::{is_top_trials, read_top_trials};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const INPUT: MapShape = MapShape {
-    what: "an input",
+    subject: "an input",
     keys: &["from", "at", "digest", "include", "checks", "sha256"],
     unbuilt: &[],
 };
 
 pub(crate) const OUTPUT: MapShape = MapShape {
-    what: "an output",
+    subject: "an output",
     keys: &["path", "type", "from", "exclude", "register"],
     unbuilt: &[],
 };
@@ -36,18 +36,19 @@ const UNSUPPORTED_SCHEMES: &[&str] = &["gs://", "az://"];
 
 /// Parses `inputs:` and `evaluates:`. The latter lists inputs for which another model may be
 /// substituted.
-pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
-    for (key, what) in [("inputs", "`inputs`"), ("evaluates", "`evaluates`")] {
+pub(crate) fn read_inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+    for (key, subject) in [("inputs", "`inputs`"), ("evaluates", "`evaluates`")] {
         let Some(node) = fields.get(key) else { continue };
-        for (name, entry) in cx.named(node, what, Name::new) {
+        for (name, entry) in cx.named_entries(node, subject, Name::new) {
             if draft.spans.contains_key(&StagePart::Input(name.clone())) {
                 let message = format!("`{name}` appears in both `inputs` and `evaluates`");
                 cx.error(Code::DuplicateKey, &entry.key_span, message);
                 cx.help("entries of `evaluates` are already inputs");
                 continue;
             }
+
             draft.spans.insert(StagePart::Input(name.clone()), entry.key_span.clone());
-            if let Some(input) = input(cx, &entry.node, &mut draft.links) {
+            if let Some(input) = read_input(cx, &entry.node, &mut draft.links) {
                 if key == "evaluates" {
                     draft.stage.evaluates.insert(name.clone());
                 }
@@ -57,52 +58,62 @@ pub(crate) fn inputs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mu
     }
 }
 
-fn input(cx: &mut ReadContext<'_>, node: &YamlNode, links: &mut Vec<StageLink>) -> Option<Input> {
+fn read_input(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    links: &mut Vec<StageLink>,
+) -> Option<Input> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        return source(cx, node, false, None, links).map(Input::new);
+        return read_source(cx, node, false, None, links).map(Input::new);
     }
+
     let fields = cx.fields(node, &INPUT)?;
     let digest = fields.get("digest").and_then(|node| cx.boolean(node, "`digest`"));
-    let at = fields.get("at").and_then(|node| cx.path(node, "`at`"));
-    let include = fields.get("include").map(|node| file_patterns(cx, node, "`include`"));
-    let checks = fields.get("checks").map(|node| checks(cx, node));
-    let sha256 = fields.get("sha256").and_then(|node| cx.filled(node, "`sha256`"));
-    let from = fields.require(cx, "from")?;
-    let source = source(cx, from, digest.unwrap_or(false), sha256, links)?;
-    if let (Some(entry), false) = (fields.entry("digest"), matches!(source, Source::Mount { .. })) {
+    let workspace_path = fields.get("at").and_then(|node| cx.path(node, "`at`"));
+    let include = fields.get("include").map(|node| read_file_patterns(cx, node, "`include`"));
+    let checks = fields.get("checks").map(|node| read_checks(cx, node));
+    let sha256 = fields.get("sha256").and_then(|node| cx.non_blank(node, "`sha256`"));
+    let source_node = fields.require(cx, "from")?;
+    let source = read_source(cx, source_node, digest.unwrap_or(false), sha256, links)?;
+
+    if let Some(entry) = fields.entry("digest")
+        && !matches!(source, Source::Mount { .. })
+    {
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`digest` is only allowed with `mount:`");
         cx.help("other inputs are always recorded by digest");
     }
+
     let is_url = matches!(source, Source::Remote(RemoteSource::Https { .. }));
-    let is_data = matches!(source, Source::Dataset(_) | Source::Remote(_));
-    let has_files = is_data && !is_url || matches!(source, Source::Model(_));
-    for (key, is_allowed, sources) in [
+    let is_dataset_or_remote = matches!(source, Source::Dataset(_) | Source::Remote(_));
+    let has_files = is_dataset_or_remote && !is_url || matches!(source, Source::Model(_));
+    for (key, is_allowed, allowed_sources) in [
         ("include", has_files, "`dataset://`, `model://`, `s3://` and `hf://`"),
-        ("checks", is_data, "`dataset://`, `s3://`, `https://` and `hf://`"),
+        ("checks", is_dataset_or_remote, "`dataset://`, `s3://`, `https://` and `hf://`"),
         ("sha256", is_url, "`https://` and `http://`"),
     ] {
-        if let Some(entry) = fields.entry(key).filter(|_| !is_allowed) {
-            let message = format!("`{key}` is only allowed with {sources}");
+        if !is_allowed && let Some(entry) = fields.entry(key) {
+            let message = format!("`{key}` is only allowed with {allowed_sources}");
             cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         }
     }
+
     Some(Input {
         source,
-        at,
+        at: workspace_path,
         include: include.unwrap_or_default(),
         checks: checks.unwrap_or_default(),
     })
 }
 
 /// Parses an input's source (`from:`).
-fn source(
+fn read_source(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     digest: bool,
     sha256: Option<&str>,
     links: &mut Vec<StageLink>,
 ) -> Option<Source> {
-    let text = cx.filled(node, "an input's source")?;
+    let text = cx.non_blank(node, "an input's source")?;
     if let Some(scheme) = UNSUPPORTED_SCHEMES.iter().find(|scheme| text.starts_with(**scheme)) {
         cx.report_unimplemented(Code::RemoteInputNotBuilt, &node.span, &format!("`{scheme}`"));
         return None;
@@ -112,6 +123,7 @@ fn source(
         cx.error(Code::Interpolation, &node.span, message);
         return None;
     }
+
     if RemoteSource::has_remote_scheme(text) {
         let remote = RemoteSource::parse_with_sha256(text, sha256);
         let report = |error: RemoteSourceError| {
@@ -129,7 +141,7 @@ fn source(
     }
     if let Some(path) = text.strip_prefix("file:") {
         let path = checked_path(cx, node, path, relative_path)?;
-        cx.beside(&path, &node.span);
+        cx.require_file(&path, &node.span);
         return Some(Source::File(path));
     }
     if let Some(path) = text.strip_prefix("mount:") {
@@ -137,12 +149,13 @@ fn source(
         return Some(Source::Mount { path, digest });
     }
     if let Some(model) = text.strip_prefix("model://") {
-        return model_ref(cx, node, model).map(Source::Model);
+        return read_model_ref(cx, node, model).map(Source::Model);
     }
     if is_top_trials(text) {
-        return top_trials(cx, node, text, links);
+        return read_top_trials(cx, node, text, links);
     }
-    let (stage, output) = output_ref(cx, node, LinkKind::Input, links)?;
+
+    let (stage, output) = read_output_ref(cx, node, LinkKind::Input, links)?;
     Some(Source::Output { stage, output })
 }
 
@@ -155,7 +168,7 @@ fn checked_path(
     match check(path) {
         Ok(path) => Some(path),
         Err(reason) => {
-            cx.error(Code::BadPath, &node.span, format!("the path `{}` {reason}", shown(path)));
+            cx.error(Code::BadPath, &node.span, format!("the path `{}` {reason}", excerpt(path)));
             cx.help(
                 "`file:` paths are relative to the pipeline file's directory; `mount:` paths are absolute \
                  on the host",
@@ -167,25 +180,26 @@ fn checked_path(
 
 /// Parses `stage.output` or `stage.outputs.NAME`, and records the link for the second pass to
 /// resolve.
-pub(crate) fn output_ref(
+pub(crate) fn read_output_ref(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     kind: LinkKind,
     links: &mut Vec<StageLink>,
 ) -> Option<(StageName, Name)> {
-    let text = cx.filled(node, "a reference")?;
+    let text = cx.non_blank(node, "a reference")?;
     if is_top_trials(text) {
-        let message = format!("`{}` holds several models, but one is needed here", shown(text));
+        let message = format!("`{}` holds several models, but one is needed here", excerpt(text));
         cx.error(Code::SweepReference, &node.span, message);
         cx.help("use `SWEEP.best.OUTPUT`, or combine the models in another stage");
         return None;
     }
+
     let parts = text.split_once('.').and_then(|(stage, output)| {
         let output = output.strip_prefix("outputs.").unwrap_or(output);
         Some((StageName::new(stage).ok()?, Name::new(output).ok()?))
     });
     let Some((stage, output)) = parts else {
-        let message = format!("invalid input source `{}`", shown(text));
+        let message = format!("invalid input source `{}`", excerpt(text));
         cx.error(Code::BadReference, &node.span, message);
         cx.help(
             "use `stage.output`, `file:PATH`, `mount:/PATH`, `dataset://NAME@VERSION`, \
@@ -193,6 +207,7 @@ pub(crate) fn output_ref(
         );
         return None;
     };
+
     let span = node.span.clone();
     links.push(StageLink {
         to: stage.clone(),
@@ -205,11 +220,15 @@ pub(crate) fn output_ref(
 }
 
 /// Parses `NAME@VERSION-or-ALIAS`.
-pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -> Option<ModelRef> {
-    let Some((name, at)) = text.split_once('@') else {
-        let message = format!("`{}` is missing a version or alias", shown(text));
+pub(crate) fn read_model_ref(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    text: &str,
+) -> Option<ModelRef> {
+    let Some((name, selector)) = text.split_once('@') else {
+        let message = format!("`{}` is missing a version or alias", excerpt(text));
         cx.error(Code::BadReference, &node.span, message);
-        cx.help(format!("use `{}@champion` or `{}@3`", shown(text), shown(text)));
+        cx.help(format!("use `{}@champion` or `{}@3`", excerpt(text), excerpt(text)));
         return None;
     };
     let name = match ModelName::new(name) {
@@ -219,15 +238,17 @@ pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -
             return None;
         }
     };
-    if at.bytes().all(|b| b.is_ascii_digit()) && !at.is_empty() {
-        let version = at.parse().ok().filter(|version| *version > 0);
+
+    if selector.bytes().all(|b| b.is_ascii_digit()) && !selector.is_empty() {
+        let version = selector.parse().ok().filter(|version| *version > 0);
         if version.is_none() {
-            let message = format!("invalid version `{}`; versions start at 1", shown(at));
+            let message = format!("invalid version `{}`; versions start at 1", excerpt(selector));
             cx.error(Code::BadReference, &node.span, message);
         }
         return Some(ModelRef { name, at: ModelAt::Version(version?) });
     }
-    match AliasName::new(at) {
+
+    match AliasName::new(selector) {
         Ok(alias) => Some(ModelRef { name, at: ModelAt::Alias(alias) }),
         Err(error) => {
             cx.error(Code::BadName, &node.span, error.to_string());
@@ -237,17 +258,18 @@ pub(crate) fn model_ref(cx: &mut ReadContext<'_>, node: &YamlNode, text: &str) -
 }
 
 /// Parses `outputs:`.
-pub(crate) fn outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
-    for (name, entry) in cx.named(node, "`outputs`", Name::new) {
+pub(crate) fn read_outputs(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
+    for (name, entry) in cx.named_entries(node, "`outputs`", Name::new) {
         draft.spans.insert(StagePart::Output(name.clone()), entry.key_span.clone());
-        if let Some(output) = output(cx, &name, &entry.node) {
+        if let Some(output) = read_output(cx, &name, &entry.node) {
             draft.stage.outputs.insert(name, output);
         }
     }
 }
 
-fn output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Output> {
-    const FROM: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
+fn read_output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Output> {
+    const COLLECT_CHOICES: &[(&str, Collect)] = &[("first", Collect::First), ("all", Collect::All)];
+
     let kind = "files".to_owned();
     if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "an output's path")?;
@@ -259,24 +281,29 @@ fn output(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Outp
             register: None,
         });
     }
+
     let fields = cx.fields(node, &OUTPUT)?;
-    let from = fields.get("from").and_then(|node| cx.choice(node, "`from`", FROM));
-    let exclude = fields.get("exclude").map(|node| exclude(cx, node)).unwrap_or_default();
+    let from = fields.get("from").and_then(|node| cx.choice(node, "`from`", COLLECT_CHOICES));
+    let exclude = fields.get("exclude").map(|node| read_exclude(cx, node)).unwrap_or_default();
     let kind = match fields.get("type") {
         Some(node) => cx.name(node, "`type`", Name::new)?.as_str().to_owned(),
         None => kind,
     };
+
     let is_model = kind == "model" || fields.get("type").is_none() && name.as_str() == "model";
-    let register = fields.get("register").and_then(|node| match is_model {
-        true => cx.name(node, "`register`", ModelName::new).map(RegisterAs::Model),
-        false => cx.name(node, "`register`", DatasetName::new).map(RegisterAs::Dataset),
+    let register = fields.get("register").and_then(|node| {
+        if is_model {
+            cx.name(node, "`register`", ModelName::new).map(RegisterAs::Model)
+        } else {
+            cx.name(node, "`register`", DatasetName::new).map(RegisterAs::Dataset)
+        }
     });
     let path = fields.require(cx, "path").and_then(|node| cx.path(node, "`path`"))?;
     Some(Output { path, kind, from: from.unwrap_or_default(), exclude, register })
 }
 
 /// Parses `env:`. Expressions in the values are checked in the second pass.
-pub(crate) fn env(
+pub(crate) fn read_env(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     spans: &mut BTreeMap<StagePart, Range<usize>>,
@@ -286,13 +313,14 @@ pub(crate) fn env(
         cx.report_wrong_type(node, "`env`", "a map");
         return env;
     };
+
     for entry in entries {
         let key = entry.key.as_str();
-        let plain = !key.is_empty()
+        let is_valid_name = !key.is_empty()
             && !key.starts_with(|c: char| c.is_ascii_digit())
             && key.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
-        if !plain {
-            let message = format!("invalid environment variable name `{}`", shown(key));
+        if !is_valid_name {
+            let message = format!("invalid environment variable name `{}`", excerpt(key));
             cx.error(Code::BadName, &entry.key_span, message);
             cx.help("use letters, digits and `_`, and do not start with a digit");
             continue;
@@ -306,6 +334,7 @@ pub(crate) fn env(
             cx.error(Code::DuplicateKey, &entry.key_span, message);
             continue;
         }
+
         if let Some(value) = cx.text(&entry.node, &format!("`{key}`")) {
             spans.insert(StagePart::Env(key.to_owned()), entry.node.span.clone());
             env.insert(key.to_owned(), value.to_owned());

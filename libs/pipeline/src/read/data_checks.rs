@@ -3,29 +3,33 @@
 use std::collections::BTreeMap;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::include::IncludeFilter;
 use crate::model::{CheckLimit, ColumnType, DataCheck, ValueRange};
 use crate::read::context::{MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const DATA_CHECK: MapShape = MapShape {
-    what: "a data check",
+    subject: "a data check",
     keys: &["files", "columns", "min-rows", "max-nulls", "ranges"],
     unbuilt: &[],
 };
 pub(crate) const RANGE: MapShape =
-    MapShape { what: "a range", keys: &["min", "max"], unbuilt: &[] };
+    MapShape { subject: "a range", keys: &["min", "max"], unbuilt: &[] };
 
 const PATTERNS_MAX: usize = 100;
 const CHECKS_MAX: usize = 100;
 const COLUMNS_MAX: usize = 1000;
 
 /// Parses patterns that select files of an input.
-pub(super) fn file_patterns(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Vec<String> {
+pub(super) fn read_file_patterns(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    subject: &str,
+) -> Vec<String> {
     let mut patterns = Vec::new();
-    for item in cx.one_or_many(node, what, PATTERNS_MAX) {
-        let Some(text) = cx.filled(item, &format!("a pattern in {what}")) else { continue };
+    for item in cx.one_or_many(node, subject, PATTERNS_MAX) {
+        let Some(text) = cx.non_blank(item, &format!("a pattern in {subject}")) else { continue };
         if text.contains("${{") {
             cx.error(Code::Interpolation, &item.span, "`${{ }}` is only allowed in `env:`");
         } else if let Err(message) = IncludeFilter::new(&[text.to_owned()]) {
@@ -39,69 +43,85 @@ pub(super) fn file_patterns(cx: &mut ReadContext<'_>, node: &YamlNode, what: &st
 }
 
 /// Parses `checks:`.
-pub(super) fn checks(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<DataCheck> {
-    cx.one_or_many(node, "`checks`", CHECKS_MAX).iter().filter_map(|n| check(cx, n)).collect()
+pub(super) fn read_checks(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<DataCheck> {
+    cx.one_or_many(node, "`checks`", CHECKS_MAX)
+        .iter()
+        .filter_map(|node| read_check(cx, node))
+        .collect()
 }
 
-fn check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
+fn read_check(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DataCheck> {
     let Some(fields) = cx.fields(node, &DATA_CHECK) else {
         cx.help("for example, `checks: [{ min-rows: 1000 }, { columns: { label: int } }]`");
         return None;
     };
-    let has_condition = DATA_CHECK.keys.iter().any(|k| *k != "files" && fields.get(k).is_some());
+
+    let has_condition =
+        DATA_CHECK.keys.iter().any(|key| *key != "files" && fields.get(key).is_some());
     // An unknown key is probably a misspelled condition, and has been reported already.
     if !has_condition && !cx.has_errors() {
         cx.error(Code::MissingKey, &node.span, "the data check has no condition");
         cx.help("add `columns`, `min-rows`, `max-nulls` or `ranges`");
     }
-    let min_rows = fields.get("min-rows").and_then(|n| cx.integer(n, "`min-rows`", 1, u32::MAX));
+
+    let min_rows =
+        fields.get("min-rows").and_then(|node| cx.integer(node, "`min-rows`", 1, u32::MAX));
     Some(DataCheck {
-        files: fields.get("files").map(|n| file_patterns(cx, n, "`files`")).unwrap_or_default(),
-        columns: fields.get("columns").map(|node| columns(cx, node)).unwrap_or_default(),
+        files: fields
+            .get("files")
+            .map(|node| read_file_patterns(cx, node, "`files`"))
+            .unwrap_or_default(),
+        columns: fields.get("columns").map(|node| read_columns(cx, node)).unwrap_or_default(),
         min_rows: min_rows.map(u64::from),
-        max_nulls: by_column(cx, fields.get("max-nulls"), "`max-nulls`", null_share),
-        ranges: by_column(cx, fields.get("ranges"), "`ranges`", range),
+        max_nulls: read_by_column(cx, fields.get("max-nulls"), "`max-nulls`", read_null_share),
+        ranges: read_by_column(cx, fields.get("ranges"), "`ranges`", read_range),
     })
 }
 
 /// Parses a list of column names, or a map from names to types.
-fn columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, ColumnType> {
+fn read_columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, ColumnType> {
     if matches!(node.value, YamlValue::Map(_)) {
-        let types = ColumnType::ALL.map(|kind| (kind.as_str(), kind));
-        let kind = |cx: &mut ReadContext<'_>, n: &YamlNode| cx.choice(n, "a column's type", &types);
-        return by_column(cx, Some(node), "`columns`", kind);
+        let types = ColumnType::ALL.map(|column_type| (column_type.as_str(), column_type));
+        let parse_type =
+            |cx: &mut ReadContext<'_>, node: &YamlNode| cx.choice(node, "a column's type", &types);
+        return read_by_column(cx, Some(node), "`columns`", parse_type);
     }
+
     let names = cx.one_or_many(node, "`columns`", COLUMNS_MAX).iter();
-    let names = names.filter_map(|name| cx.filled(name, "a column's name"));
+    let names = names.filter_map(|name| cx.non_blank(name, "a column's name"));
     names.map(|name| (name.to_owned(), ColumnType::Any)).collect()
 }
 
 /// Parses a map whose keys are column names.
-fn by_column<T>(
+fn read_by_column<T>(
     cx: &mut ReadContext<'_>,
     node: Option<&YamlNode>,
-    what: &str,
-    value: impl Fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
+    subject: &str,
+    parse_value: impl Fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
 ) -> BTreeMap<String, T> {
     let Some(node) = node else { return BTreeMap::new() };
-    let Some(entries) = cx.entries(node, what) else {
-        cx.help(format!("name each column: {what} takes `{{ COLUMN: VALUE }}`"));
+    let Some(entries) = cx.entries(node, subject) else {
+        cx.help(format!("name each column: {subject} takes `{{ COLUMN: VALUE }}`"));
         return BTreeMap::new();
     };
     if entries.is_empty() || entries.len() > COLUMNS_MAX {
-        let message = format!("{what} must name 1 to {COLUMNS_MAX} columns");
+        let message = format!("{subject} must name 1 to {COLUMNS_MAX} columns");
         cx.error(Code::OutOfRange, &node.span, message);
         return BTreeMap::new();
     }
-    entries.iter().filter_map(|entry| Some((entry.key.clone(), value(cx, &entry.node)?))).collect()
+
+    entries
+        .iter()
+        .filter_map(|entry| Some((entry.key.clone(), parse_value(cx, &entry.node)?)))
+        .collect()
 }
 
-fn null_share(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<CheckLimit> {
+fn read_null_share(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<CheckLimit> {
     let share = cx.ratio(node, "a share of nulls")?;
     if !(0.0..=1.0).contains(&share) {
-        let written = cx.text(node, "a share of nulls").unwrap_or_default();
+        let text = cx.text(node, "a share of nulls").unwrap_or_default();
         let message =
-            format!("a share of nulls must be from 0 to 1, but it is `{}`", shown(written));
+            format!("a share of nulls must be from 0 to 1, but it is `{}`", excerpt(text));
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("write a percentage with `%`, such as `5%`");
         return None;
@@ -110,8 +130,8 @@ fn null_share(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<CheckLimit> {
 }
 
 /// Parses `[MIN, MAX]` or `{ min: MIN, max: MAX }`.
-fn range(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ValueRange> {
-    let ends = match &node.value {
+fn read_range(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ValueRange> {
+    let bounds = match &node.value {
         YamlValue::List(items) if items.len() == 2 => [items.first(), items.last()],
         YamlValue::Map(_) => {
             let fields = cx.fields(node, &RANGE)?;
@@ -119,12 +139,14 @@ fn range(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ValueRange> {
         }
         _ => [None, None],
     };
-    if ends.iter().all(Option::is_none) {
+    if bounds.iter().all(Option::is_none) {
         cx.error(Code::WrongType, &node.span, "a range needs a minimum or a maximum");
         cx.help("write `[0, 120]`, `{ min: 0 }` or `{ max: 120 }`");
         return None;
     }
-    let [min, max] = ends.map(|end| end.and_then(|end| cx.number(end, "a range's limit")));
+
+    let [min, max] =
+        bounds.map(|bound| bound.and_then(|bound| cx.number(bound, "a range's limit")));
     if min.zip(max).is_some_and(|(min, max)| min > max) {
         cx.error(Code::OutOfRange, &node.span, "the range's minimum is above its maximum");
         return None;

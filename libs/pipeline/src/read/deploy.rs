@@ -12,16 +12,16 @@ use runyard_types::{DeploymentName, DurationMs, TrafficSettings};
 use crate::codes::Code;
 use crate::model::{Deploy, Protocol, ServingOptions};
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::data::model_ref;
+use crate::read::data::read_model_ref;
 use crate::read::draft::{StageDraft, StagePart};
-use crate::read::stage::command_text;
+use crate::read::stage::read_command_text;
 use crate::yaml::{YamlNode, YamlValue};
 
 const DRAIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 const KEEP_WARM_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 
 pub(crate) const DEPLOY: MapShape = MapShape {
-    what: "`deploy`",
+    subject: "`deploy`",
     keys: &[
         "name",
         "model",
@@ -41,7 +41,7 @@ pub(crate) const DEPLOY: MapShape = MapShape {
 };
 
 /// Parses `deploy:`.
-pub(crate) fn deploy(
+pub(crate) fn read_deploy(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     draft: &mut StageDraft,
@@ -52,15 +52,16 @@ pub(crate) fn deploy(
         cx.name(node, "`name`", DeploymentName::new)
     });
     let model = fields.require(cx, "model").and_then(|node| {
-        let text = cx.filled(node, "`model`")?;
-        model_ref(cx, node, text)
+        let text = cx.non_blank(node, "`model`")?;
+        read_model_ref(cx, node, text)
     });
     let protocol =
-        fields.get("protocol").map_or(Some(Protocol::Http), |node| protocol(cx, node))?;
+        fields.get("protocol").map_or(Some(Protocol::Http), |node| read_protocol(cx, node))?;
     let preset = match fields.get("preset") {
-        Some(node) => Some(preset::preset(cx, node, protocol, name.as_ref()?, &draft.stage)?),
+        Some(node) => Some(preset::read_preset(cx, node, protocol, name.as_ref()?, &draft.stage)?),
         None => None,
     };
+
     let has_image = draft.stage.image.is_some();
     let run = match (fields.get("run"), &preset) {
         (None, Some(preset)) => Some(preset.run.clone()),
@@ -68,33 +69,41 @@ pub(crate) fn deploy(
         (None, None) if has_image => Some(String::new()),
         _ => fields.require(cx, "run").and_then(|node| {
             draft.spans.insert(StagePart::Run, node.span.clone());
-            command_text(cx, node, "`run`")
+            read_command_text(cx, node, "`run`")
         }),
     };
-    let port = match fields.get("port").filter(|_| protocol != Protocol::None) {
-        Some(node) => port(cx, node, draft),
-        None => preset.as_ref().filter(|_| has_image).map(|preset| preset.port),
+    let port = match fields.get("port") {
+        Some(node) if protocol != Protocol::None => read_port(cx, node, draft),
+        _ if has_image => preset.as_ref().map(|preset| preset.port),
+        _ => None,
     };
-    let readiness = ready::ready(cx, fields.get("ready"), protocol, preset.as_ref());
+
+    let readiness = ready::read_ready(cx, fields.get("ready"), protocol, preset.as_ref());
     let rollout =
-        fields.get("rollout").and_then(|node| rollout::rollout(cx, node)).unwrap_or_default();
+        fields.get("rollout").and_then(|node| rollout::read_rollout(cx, node)).unwrap_or_default();
     let traffic =
-        fields.get("gateway").and_then(|node| gateway::gateway(cx, node)).unwrap_or_default();
-    let watch =
-        fields.get("watch").and_then(|node| watch::watch(cx, node, protocol)).unwrap_or_default();
-    let replicas =
-        fields.get("replicas").and_then(|node| replicas::replicas(cx, node, protocol, &traffic));
+        fields.get("gateway").and_then(|node| gateway::read_gateway(cx, node)).unwrap_or_default();
+    let watch = fields
+        .get("watch")
+        .and_then(|node| watch::read_watch(cx, node, protocol))
+        .unwrap_or_default();
+    let replicas = fields
+        .get("replicas")
+        .and_then(|node| replicas::read_replicas(cx, node, protocol, &traffic));
     let (replicas, autoscale) = replicas.unwrap_or((1, None));
-    let drain = duration_or_zero(cx, fields, "drain").unwrap_or(DRAIN_DEFAULT);
-    let keep_warm = duration_or_zero(cx, fields, "keep-warm").unwrap_or(match protocol {
+
+    let drain = read_duration_or_zero(cx, fields, "drain").unwrap_or(DRAIN_DEFAULT);
+    let keep_warm = read_duration_or_zero(cx, fields, "keep-warm").unwrap_or(match protocol {
         Protocol::Http | Protocol::Grpc => KEEP_WARM_DEFAULT,
         // A worker that is kept warm would go on taking work with the old model.
         Protocol::None => DurationMs(0),
     });
+
     if protocol == Protocol::None {
         let keys = ["port", "rollout", "watch", "gateway", "keep-warm"];
         reject_keys(cx, fields, &keys, "with `protocol: none`, which takes no requests");
     }
+
     let canary = rollout.single_canary();
     let options = ServingOptions {
         steps: if canary.is_some() { Vec::new() } else { rollout.steps },
@@ -121,7 +130,7 @@ pub(crate) fn deploy(
 
 /// Parses `port`, which requires an image. Two revisions run side by side during a rollout, so with
 /// a fixed port on the host's network the second could not start.
-fn port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option<u16> {
+fn read_port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option<u16> {
     let port = cx.integer(node, "`port`", 1, u16::MAX.into())?;
     if draft.stage.image.is_none() {
         let message =
@@ -133,9 +142,10 @@ fn port(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &StageDraft) -> Option
     u16::try_from(port).ok()
 }
 
-fn protocol(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Protocol> {
+fn read_protocol(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Protocol> {
     const PROTOCOLS: &[(&str, Protocol)] =
         &[("http", Protocol::Http), ("grpc", Protocol::Grpc), ("none", Protocol::None)];
+
     if let YamlValue::Text(text) = &node.value
         && ["tcp", "http2"].contains(&text.as_str())
     {
@@ -146,12 +156,12 @@ fn protocol(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Protocol> {
 }
 
 /// Parses an optional key whose value is a nonzero duration.
-fn duration(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &str) -> Option<DurationMs> {
+fn read_duration(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &str) -> Option<DurationMs> {
     cx.duration(fields.get(key)?, &format!("`{key}`"))
 }
 
 /// Parses an optional key whose value is a duration that may be zero.
-fn duration_or_zero(
+fn read_duration_or_zero(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,

@@ -67,7 +67,9 @@ pub(crate) enum StagePart {
 /// A reference to another stage.
 #[derive(Debug, Clone)]
 pub(crate) struct StageLink {
+    /// The stage that is referred to.
     pub(crate) to: StageName,
+    /// The output of that stage, if the reference names one.
     pub(crate) output: Option<Name>,
     /// What the reference selects, if it treats the stage as a sweep.
     pub(crate) trials: Option<TrialReference>,
@@ -127,12 +129,12 @@ impl StageDraft {
     }
 
     /// Returns the span of a part, falling back to the span of the stage.
-    pub(crate) fn spot(&self, spot: &StagePart) -> Range<usize> {
-        self.spans.get(spot).unwrap_or(&self.span).clone()
+    pub(crate) fn span_of(&self, part: &StagePart) -> Range<usize> {
+        self.spans.get(part).unwrap_or(&self.span).clone()
     }
 
     /// Returns the span of the value of a check's key.
-    pub(crate) fn check_spot(&self, check: &Name, key: &'static str) -> Range<usize> {
-        self.spot(&StagePart::CheckKey(check.clone(), key))
+    pub(crate) fn check_key_span(&self, check: &Name, key: &'static str) -> Range<usize> {
+        self.span_of(&StagePart::CheckKey(check.clone(), key))
     }
 }

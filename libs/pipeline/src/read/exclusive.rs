@@ -8,10 +8,10 @@ use crate::read::context::{MapFields, ReadContext};
 
 /// Parses `exclusive:` and `lease:`, and rejects keys that conflict with them. Call it after the
 /// rest of the stage has been parsed.
-pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
-    let written = fields.get("exclusive").and_then(|node| cx.boolean(node, "`exclusive`"));
-    let length = fields.get("lease").and_then(|node| Some((node, cx.duration(node, "`lease`")?)));
-    if written != Some(true) {
+pub(super) fn read_exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: &mut Stage) {
+    let is_exclusive = fields.get("exclusive").and_then(|node| cx.boolean(node, "`exclusive`"));
+    let lease = fields.get("lease").and_then(|node| Some((node, cx.duration(node, "`lease`")?)));
+    if is_exclusive != Some(true) {
         if let Some(entry) = fields.entry("lease") {
             cx.error(
                 Code::ExclusiveStage,
@@ -22,21 +22,26 @@ pub(super) fn exclusive(cx: &mut ReadContext<'_>, fields: MapFields<'_>, stage: 
         }
         return;
     }
-    if let Some((node, _)) = length.filter(|(_, length)| *length < LEASE_MIN) {
+
+    if let Some((node, _)) = lease.filter(|(_, lease)| *lease < LEASE_MIN) {
         cx.error(Code::ExclusiveStage, &node.span, format!("`lease` must be at least {LEASE_MIN}"));
         cx.help("with a shorter lease, a brief network outage would stop the stage");
     }
-    stage.lease = Some(length.map_or(LEASE_DEFAULT, |(_, length)| length));
+
+    stage.lease = Some(lease.map_or(LEASE_DEFAULT, |(_, lease)| lease));
     // An exclusive stage's external side effects cannot be restored from the cache, so it is cached
     // only if it sets `cache` explicitly.
     stage.cache &= fields.get("cache").is_some();
     stage.lost_after = None;
+
     if let Some(entry) = fields.entry("lost-after") {
         let message = "`lost-after` is not allowed in an exclusive stage";
         cx.error(Code::ExclusiveStage, &entry.key_span, message);
         cx.help("use `lease` to set how long to wait for an unreachable node");
     }
-    if let Some(entry) = fields.entry("nodes").filter(|_| stage.nodes > 1) {
+    if stage.nodes > 1
+        && let Some(entry) = fields.entry("nodes")
+    {
         cx.error(
             Code::ExclusiveStage,
             &entry.key_span,

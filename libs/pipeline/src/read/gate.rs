@@ -5,37 +5,40 @@ use std::collections::BTreeMap;
 use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{
     Against, Anchor, Check, Correction, Gate, IfNone, Inconclusive, ModelAt, ModelRef, OnFail,
     Promote,
 };
 use crate::read::context::{MapShape, ReadContext};
-use crate::read::data::{model_ref, output_ref};
+use crate::read::data::{read_model_ref, read_output_ref};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
-use crate::read::gate_check::{check, margin};
+use crate::read::gate_check::{read_check, read_margin};
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of columns under `show`.
 const SHOWN_COLUMNS_MAX: usize = 16;
 
 pub(crate) const GATE: MapShape = MapShape {
-    what: "`gate`",
+    subject: "`gate`",
     keys: &["results", "against", "checks", "correct", "inconclusive", "promote", "show"],
     unbuilt: &[],
 };
 
-pub(crate) const AGAINST: MapShape =
-    MapShape { what: "`against`", keys: &["model", "if-none", "stored", "anchor"], unbuilt: &[] };
+pub(crate) const AGAINST: MapShape = MapShape {
+    subject: "`against`",
+    keys: &["model", "if-none", "stored", "anchor"],
+    unbuilt: &[],
+};
 
 pub(crate) const ANCHOR: MapShape =
-    MapShape { what: "`anchor`", keys: &["model", "margin"], unbuilt: &[] };
+    MapShape { subject: "`anchor`", keys: &["model", "margin"], unbuilt: &[] };
 
 pub(crate) const PROMOTE: MapShape =
-    MapShape { what: "`promote`", keys: &["model", "to"], unbuilt: &[] };
+    MapShape { subject: "`promote`", keys: &["model", "to"], unbuilt: &[] };
 
 /// Parses `gate:`.
-pub(crate) fn gate(
+pub(crate) fn read_gate(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     draft: &mut StageDraft,
@@ -43,70 +46,76 @@ pub(crate) fn gate(
     let fields = cx.fields(node, &GATE)?;
     let results = fields.require(cx, "results").and_then(|node| {
         draft.spans.insert(StagePart::GateResults, node.span.clone());
-        let to = cx.name(node, "`results`", StageName::new)?;
+        let evaluation = cx.name(node, "`results`", StageName::new)?;
         let span = node.span.clone();
         draft.links.push(StageLink {
-            to: to.clone(),
+            to: evaluation.clone(),
             output: None,
             trials: None,
             span,
             kind: LinkKind::Results,
         });
-        Some(to)
+        Some(evaluation)
     });
-    let compared = fields.get("against").is_some();
-    let checks = fields.require(cx, "checks").map(|node| checks(cx, node, compared, draft));
+
+    let has_baseline = fields.get("against").is_some();
+    let checks =
+        fields.require(cx, "checks").map(|node| read_checks(cx, node, has_baseline, draft));
     let against = fields.get("against").and_then(|node| {
         draft.spans.insert(StagePart::Against, node.span.clone());
-        against(cx, node, draft)
+        read_against(cx, node, draft)
     });
-    let correct = fields.get("correct").and_then(|node| {
-        const WORDS: &[(&str, Correction)] =
+
+    let correction = fields.get("correct").and_then(|node| {
+        const CHOICES: &[(&str, Correction)] =
             &[("holm", Correction::Holm), ("bh", Correction::Bh), ("none", Correction::None)];
-        cx.choice(node, "`correct`", WORDS)
+        cx.choice(node, "`correct`", CHOICES)
     });
     let inconclusive = fields.get("inconclusive").and_then(|node| {
-        const WORDS: &[(&str, Inconclusive)] = &[
+        const CHOICES: &[(&str, Inconclusive)] = &[
             ("block", Inconclusive::Block),
             ("ask", Inconclusive::Ask),
             ("allow", Inconclusive::Allow),
         ];
-        cx.choice(node, "`inconclusive`", WORDS)
+        cx.choice(node, "`inconclusive`", CHOICES)
     });
-    let promote = fields.get("promote").and_then(|node| promote(cx, node, draft));
+
+    let promote = fields.get("promote").and_then(|node| read_promote(cx, node, draft));
     if let (Some(against), Some(promote)) = (&against, &promote) {
         reject_moving_anchor(cx, draft, against, promote);
     }
-    let show = fields.get("show").map(|node| show(cx, node));
+
+    let shown_columns = fields.get("show").map(|node| read_show(cx, node));
     Some(Gate {
         results: results?,
         against,
         checks: checks.unwrap_or_default(),
-        correct: correct.unwrap_or_default(),
+        correct: correction.unwrap_or_default(),
         inconclusive: inconclusive.unwrap_or_default(),
         promote,
-        show: show.unwrap_or_default(),
+        show: shown_columns.unwrap_or_default(),
     })
 }
 
-fn checks(
+fn read_checks(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
-    compared: bool,
+    has_baseline: bool,
     draft: &mut StageDraft,
 ) -> BTreeMap<Name, Check> {
     draft.spans.insert(StagePart::Checks, node.span.clone());
     let mut checks = BTreeMap::new();
-    for (name, entry) in cx.named(node, "`checks`", Name::new) {
-        if let Some(check) = check(cx, &name, &entry.node, compared, draft) {
+    for (name, entry) in cx.named_entries(node, "`checks`", Name::new) {
+        if let Some(check) = read_check(cx, &name, &entry.node, has_baseline, draft) {
             checks.insert(name, check);
         }
     }
+
     let YamlValue::Map(entries) = &node.value else { return checks };
-    let warn_only = checks.values().filter(|check| check.on_fail == OnFail::Warn).count();
+    let warn_only_count = checks.values().filter(|check| check.on_fail == OnFail::Warn).count();
     if entries.is_empty() {
         cx.error(Code::OutOfRange, &node.span, "a gate without checks would pass everything");
-    } else if warn_only == entries.len() {
+    } else if warn_only_count == entries.len() {
         let message = "the gate can never pass: every check has `on-fail: warn`, so none decides";
         cx.error(Code::GateCannotPass, &node.span, message);
         cx.help("remove `on-fail: warn` from at least one check");
@@ -115,10 +124,10 @@ fn checks(
 }
 
 /// Parses `show:`, which is one or more column names.
-fn show(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
+fn read_show(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
     let mut columns: Vec<String> = Vec::new();
     for item in cx.one_or_many(node, "`show`", SHOWN_COLUMNS_MAX) {
-        let Some(column) = cx.filled(item, "a column of `show`") else { continue };
+        let Some(column) = cx.non_blank(item, "a column of `show`") else { continue };
         if !columns.iter().any(|earlier| earlier == column) {
             columns.push(column.to_owned());
         }
@@ -127,10 +136,14 @@ fn show(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
 }
 
 /// Parses `against:`, which is a model reference such as `digits@champion` or a map.
-fn against(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) -> Option<Against> {
+fn read_against(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &mut StageDraft,
+) -> Option<Against> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        let text = cx.filled(node, "`against`")?;
-        let model = model_ref(cx, node, text)?;
+        let text = cx.non_blank(node, "`against`")?;
+        let model = read_model_ref(cx, node, text)?;
         return Some(Against {
             model,
             if_none: IfNone::default(),
@@ -138,31 +151,33 @@ fn against(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) ->
             anchor: None,
         });
     }
+
     let fields = cx.fields(node, &AGAINST)?;
     let if_none = fields.get("if-none").and_then(|node| {
-        const WORDS: &[(&str, IfNone)] =
+        const CHOICES: &[(&str, IfNone)] =
             &[("absolute", IfNone::Absolute), ("block", IfNone::Block)];
-        cx.choice(node, "`if-none`", WORDS)
+        cx.choice(node, "`if-none`", CHOICES)
     });
-    let stored =
+    let allows_stored =
         fields.get("stored").and_then(|node| cx.choice(node, "`stored`", &[("allow", true)]));
-    let model = fields.require(cx, "model").and_then(|node| model(cx, node));
-    let anchor = fields.get("anchor").and_then(|node| anchor(cx, node, model.as_ref(), draft));
+    let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));
+    let anchor = fields.get("anchor").and_then(|node| read_anchor(cx, node, model.as_ref(), draft));
+
     Some(Against {
         model: model?,
         if_none: if_none.unwrap_or_default(),
-        stored_allow: stored.unwrap_or_default(),
+        stored_allow: allows_stored.unwrap_or_default(),
         anchor,
     })
 }
 
-fn model(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
-    let text = cx.filled(node, "`model`")?;
-    model_ref(cx, node, text)
+fn read_model(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
+    let text = cx.non_blank(node, "`model`")?;
+    read_model_ref(cx, node, text)
 }
 
 /// Parses `anchor:`. The gate's checks must already be in `draft`.
-fn anchor(
+fn read_anchor(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     baseline: Option<&ModelRef>,
@@ -172,12 +187,14 @@ fn anchor(
         cx.help("write the model and its margin: `anchor: { model: churn@12, margin: 1pt }`");
         return None;
     };
-    let model = fields.require(cx, "model").and_then(|node| model(cx, node));
+
+    let model = fields.require(cx, "model").and_then(|node| read_model(cx, node));
     let margin = fields.require(cx, "margin").and_then(|node| {
         draft.spans.insert(StagePart::AnchorMargin, node.span.clone());
-        margin(cx, node)
+        read_margin(cx, node)
     });
     let (model, margin) = (model?, margin?);
+
     if baseline == Some(&model) {
         let message = format!("the anchor `{model}` is the baseline model itself");
         cx.error(Code::BadReference, &node.span, message);
@@ -204,27 +221,33 @@ fn reject_moving_anchor(
     // An anchor that is also the baseline has already been reported.
     if is_anchor && against.model != target {
         let message = format!("the anchor `{target}` would move with every promotion of this gate");
-        cx.error(Code::BadReference, &draft.spot(&StagePart::Against), message);
+        cx.error(Code::BadReference, &draft.span_of(&StagePart::Against), message);
         cx.help("use a version, or an alias that promotions do not move");
     }
 }
 
 /// Parses `promote:`, such as `{ model: train.model, to: churn@champion }`.
-fn promote(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) -> Option<Promote> {
+fn read_promote(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &mut StageDraft,
+) -> Option<Promote> {
     let fields = cx.fields(node, &PROMOTE)?;
     let output = fields.require(cx, "model").and_then(|node| {
         draft.spans.insert(StagePart::Promote, node.span.clone());
-        output_ref(cx, node, LinkKind::Promote, &mut draft.links)
+        read_output_ref(cx, node, LinkKind::Promote, &mut draft.links)
     });
+
     let node = fields.require(cx, "to")?;
-    let text = cx.filled(node, "`to`")?;
-    let target = model_ref(cx, node, text)?;
+    let text = cx.non_blank(node, "`to`")?;
+    let target = read_model_ref(cx, node, text)?;
     let ModelAt::Alias(alias) = target.at else {
-        let message = format!("cannot promote to `{}`: versions are immutable", shown(text));
+        let message = format!("cannot promote to `{}`: versions are immutable", excerpt(text));
         cx.error(Code::BadReference, &node.span, message);
         cx.help(format!("use an alias, such as `{}@champion`", target.name));
         return None;
     };
+
     let (stage, output) = output?;
     Some(Promote { stage, output, model: target.name, alias })
 }

@@ -3,7 +3,7 @@
 use runyard_types::{KnownMetric, Name};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Check, Goal, OnFail};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
@@ -26,17 +26,17 @@ pub const METHODS: &[&str] = &[
 const ALPHA_DEFAULT: f64 = 0.05;
 
 pub(crate) const CHECK: MapShape = MapShape {
-    what: "a check",
+    subject: "a check",
     keys: &["metric", "stat", "goal", "min", "max", "margin", "by", "alpha", "method", "on-fail"],
     unbuilt: &[],
 };
 
-/// Parses a check. `compared` says whether the gate has a baseline model.
-pub(super) fn check(
+/// Parses a check. `has_baseline` says whether the gate has a baseline model.
+pub(super) fn read_check(
     cx: &mut ReadContext<'_>,
     name: &Name,
     node: &YamlNode,
-    compared: bool,
+    has_baseline: bool,
     draft: &mut StageDraft,
 ) -> Option<Check> {
     let fields = cx.fields(node, &CHECK)?;
@@ -45,32 +45,36 @@ pub(super) fn check(
             draft.spans.insert(StagePart::CheckKey(name.clone(), key), node.span.clone());
         }
     }
-    let metric = fields.require(cx, "metric").and_then(|node| cx.filled(node, "`metric`"));
+
+    let metric = fields.require(cx, "metric").and_then(|node| cx.non_blank(node, "`metric`"));
     let stat = match fields.get("stat") {
-        Some(node) => stat(cx, node)?,
+        Some(node) => read_stat(cx, node)?,
         None => "mean".into(),
     };
     let goal = fields
         .get("goal")
         .and_then(|node| cx.choice(node, "`goal`", &[("max", Goal::Max), ("min", Goal::Min)]));
+
     let min = fields.get("min").and_then(|node| cx.ratio(node, "`min`"));
     let max = fields.get("max").and_then(|node| cx.ratio(node, "`max`"));
-    let margin = fields.get("margin").and_then(|node| margin(cx, node));
-    bounds(cx, name, fields, compared);
+    let margin = fields.get("margin").and_then(|node| read_margin(cx, node));
+    check_bounds(cx, name, fields, has_baseline);
     if let (Some(low), Some(high), Some(node)) = (min, max, fields.get("max"))
         && low > high
     {
         let message = format!("check `{name}`: `min` {low} is greater than `max` {high}");
         cx.error(Code::OutOfRange, &node.span, message);
     }
-    let alpha = fields.get("alpha").map_or(Some(ALPHA_DEFAULT), |node| alpha(cx, node));
+
+    let alpha = fields.get("alpha").map_or(Some(ALPHA_DEFAULT), |node| read_alpha(cx, node));
     let on_fail = fields.get("on-fail").and_then(|node| {
         cx.choice(node, "`on-fail`", &[("reject", OnFail::Reject), ("warn", OnFail::Warn)])
     });
     let method = fields.get("method").and_then(|node| {
-        let words: Vec<_> = METHODS.iter().map(|method| (*method, *method)).collect();
-        cx.choice(node, "`method`", &words)
+        let choices: Vec<_> = METHODS.iter().map(|method| (*method, *method)).collect();
+        cx.choice(node, "`method`", &choices)
     });
+
     let metric = metric?;
     Some(Check {
         metric: metric.to_owned(),
@@ -79,7 +83,7 @@ pub(super) fn check(
         min,
         max,
         margin,
-        by: fields.get("by").and_then(|node| cx.filled(node, "`by`")).map(str::to_owned),
+        by: fields.get("by").and_then(|node| cx.non_blank(node, "`by`")).map(str::to_owned),
         alpha: alpha?,
         method: method.map(str::to_owned),
         on_fail: on_fail.unwrap_or_default(),
@@ -89,17 +93,18 @@ pub(super) fn check(
 /// Returns the direction of a check without `goal`.
 fn implied_goal(metric: &str, min: Option<f64>, max: Option<f64>) -> Goal {
     let only_max = max.is_some() && min.is_none();
-    let lower_is_better = KnownMetric::of(metric).map_or(only_max, |known| known.lower_is_better);
+    let lower_is_better =
+        KnownMetric::of(metric).map_or(only_max, |properties| properties.lower_is_better);
     if lower_is_better { Goal::Min } else { Goal::Max }
 }
 
 /// Rejects a check without any bound, and a margin in a gate without a baseline model.
-fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared: bool) {
+fn check_bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, has_baseline: bool) {
     if ["min", "max", "margin"].iter().all(|key| fields.get(key).is_none()) {
         cx.error(Code::MissingKey, fields.span, format!("check `{name}` has no bound"));
         cx.help("add a `min` or `max`, or a `margin` relative to the baseline model");
     }
-    if let (Some(entry), false) = (fields.entry("margin"), compared) {
+    if !has_baseline && let Some(entry) = fields.entry("margin") {
         let message = format!("check `{name}` has a `margin`, but the gate has no baseline model");
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         cx.help("set the baseline model with `against:`");
@@ -107,46 +112,50 @@ fn bounds(cx: &mut ReadContext<'_>, name: &Name, fields: MapFields<'_>, compared
 }
 
 /// Parses `stat:`, which is `mean` or a quantile.
-fn stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_stat(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`stat`")?;
-    let quantile = text.strip_prefix('p').and_then(|q| q.parse::<u8>().ok());
-    let quantile = quantile.filter(|q| (1..=99).contains(q) && text == format!("p{q}"));
+    let quantile = text.strip_prefix('p').and_then(|percentile| percentile.parse::<u8>().ok());
+    let quantile = quantile
+        .filter(|percentile| (1..=99).contains(percentile) && text == format!("p{percentile}"));
     if text == "mean" || quantile.is_some() {
         return Some(text.to_owned());
     }
-    let message = format!("`stat` must be `mean` or a quantile, but it is `{}`", shown(text));
+
+    let message = format!("`stat` must be `mean` or a quantile, but it is `{}`", excerpt(text));
     cx.error(Code::OutOfRange, &node.span, message);
     cx.help("use `mean`, or `p1` to `p99`");
     None
 }
 
 /// Parses the `margin:` of a check or an anchor.
-pub(super) fn margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+pub(super) fn read_margin(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     if let YamlValue::Text(text) = &node.value
         && text.ends_with('%')
     {
         let message = format!(
             "`margin: {}` is ambiguous: it could mean percentage points or a relative change",
-            shown(text)
+            excerpt(text)
         );
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help(format!(
             "use percentage points: `{}pt`",
-            shown(text.trim_end_matches('%').trim_end())
+            excerpt(text.trim_end_matches('%').trim_end())
         ));
         return None;
     }
+
     let margin = cx.ratio(node, "`margin`")?;
     if margin < 0.0 {
         cx.error(Code::OutOfRange, &node.span, "`margin` must not be negative");
         cx.help("the margin is how much worse the candidate may be; 0 requires it to be better");
         return None;
     }
+
     // Adding 0.0 normalizes -0, which would serialize differently in canonical JSON.
     Some(margin + 0.0)
 }
 
-fn alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
+fn read_alpha(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<f64> {
     let alpha = cx.ratio(node, "`alpha`")?;
     if alpha > 0.0 && alpha < 0.5 {
         return Some(alpha);

@@ -6,21 +6,22 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const IDLE: MapShape =
-    MapShape { what: "`idle`", keys: &["after", "below", "then"], unbuilt: &[] };
+    MapShape { subject: "`idle`", keys: &["after", "below", "then"], unbuilt: &[] };
 
-const THEN: &[(&str, WhenIdle)] =
+const ACTIONS: &[(&str, WhenIdle)] =
     &[("allow", WhenIdle::Allow), ("warn", WhenIdle::Warn), ("stop", WhenIdle::Stop)];
 
 /// Parses `idle:`, which is an action name or a map.
-pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
+pub(super) fn read_idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
     let mut idle = Idle::default();
     if !matches!(node.value, YamlValue::Map(_)) {
-        idle.then = cx.choice(node, "`idle`", THEN)?;
+        idle.then = cx.choice(node, "`idle`", ACTIONS)?;
         return Some(idle);
     }
+
     let fields = cx.fields(node, &IDLE)?;
     if let Some(node) = fields.get("then") {
-        idle.then = cx.choice(node, "`then`", THEN)?;
+        idle.then = cx.choice(node, "`then`", ACTIONS)?;
     }
     if let Some(node) = fields.get("below") {
         idle.below_permille = cx.permille(node, "`below`")?;
@@ -33,6 +34,7 @@ pub(super) fn idle(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Idle> {
             cx.help("a stage can leave its devices idle that long just by loading data");
         }
     }
+
     Some(idle)
 }
 
@@ -42,7 +44,9 @@ pub(super) fn reject_idle_without_devices(
     fields: MapFields<'_>,
     stage: &Stage,
 ) {
-    if let Some(entry) = fields.entry("idle").filter(|_| stage.resources.gpu.count == 0) {
+    if stage.resources.gpu.count == 0
+        && let Some(entry) = fields.entry("idle")
+    {
         cx.error(
             Code::KeyOutOfPlace,
             &entry.key_span,

@@ -7,7 +7,7 @@ use crate::read::context::{MapFields, ReadContext};
 use crate::yaml::YamlNode;
 
 /// Parses `image:`.
-pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRef> {
+pub(crate) fn read_image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRef> {
     let text = cx.text(node, "`image`")?;
     match ImageRef::parse(text) {
         Ok(image) => Some(image),
@@ -21,16 +21,18 @@ pub(crate) fn image(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ImageRe
 
 /// Rejects a stage or `defaults` block that has more than one of `image`, `python` and `conda`.
 pub(crate) fn reject_several_environments(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
-    let mut given = ["image", "python", "conda"].into_iter().filter_map(|key| fields.entry(key));
-    let Some(first) = given.next() else { return };
-    for other in given {
-        let message = format!("a stage cannot have both `{}` and `{}`", other.key, first.key);
-        cx.error(Code::KeyOutOfPlace, &other.key_span, message);
+    let mut environments =
+        ["image", "python", "conda"].into_iter().filter_map(|key| fields.entry(key));
+    let Some(first) = environments.next() else { return };
+
+    for conflicting in environments {
+        let message = format!("a stage cannot have both `{}` and `{}`", conflicting.key, first.key);
+        cx.error(Code::KeyOutOfPlace, &conflicting.key_span, message);
         if first.key == "image" {
-            cx.also(&first.key_span, "the image provides its own Python");
+            cx.related(&first.key_span, "the image provides its own Python");
             cx.help("install the packages in the image, or in `run`");
         } else {
-            cx.also(&first.key_span, "this already defines the environment");
+            cx.related(&first.key_span, "this already defines the environment");
             cx.help("list the Python packages under `pip:` in the conda environment file");
         }
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use runyard_types::Name;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::Matrix;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::StagePart;
@@ -16,33 +16,35 @@ use crate::yaml::{YamlNode, YamlValue};
 const VALUE_BYTES_MAX: usize = 100;
 
 pub(crate) const MATRIX: MapShape = MapShape {
-    what: "`matrix`",
+    subject: "`matrix`",
     keys: &["axes", "exclude", "fail-fast", "max-parallel"],
     unbuilt: &[],
 };
 
 /// Parses `matrix:`.
-pub(crate) fn matrix(
+pub(crate) fn read_matrix(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     spans: &mut BTreeMap<StagePart, Range<usize>>,
 ) -> Option<Matrix> {
     let fields = cx.fields(node, &MATRIX)?;
     let mut matrix = Matrix::default();
+
     let axes = fields.require(cx, "axes");
     if axes.is_none() {
         cx.help("list the axes under `axes`: `matrix: { axes: { seed: [0, 1] } }`");
     }
     let axes = axes?;
-    for (name, entry) in cx.named(axes, "`axes`", Name::new) {
+    for (name, entry) in cx.named_entries(axes, "`axes`", Name::new) {
         spans.insert(StagePart::Axis(name.clone()), entry.key_span.clone());
-        if let Some(values) = values(cx, &name, &entry.node) {
+        if let Some(values) = read_values(cx, &name, &entry.node) {
             matrix.axes.insert(name, values);
         }
     }
     if matches!(&axes.value, YamlValue::Map(entries) if entries.is_empty()) {
         cx.error(Code::OutOfRange, &axes.span, "`axes` is empty");
     }
+
     if let Some(node) = fields.get("exclude") {
         let items: Vec<_> = match &node.value {
             YamlValue::List(items) => items.iter().collect(),
@@ -53,9 +55,10 @@ pub(crate) fn matrix(
             }
         };
         for item in items {
-            matrix.exclude.extend(exclude(cx, &matrix, item));
+            matrix.exclude.extend(read_exclude(cx, &matrix, item));
         }
     }
+
     if let Some(node) = fields.get("fail-fast") {
         matrix.fail_fast = cx.boolean(node, "`fail-fast`").unwrap_or(false);
     }
@@ -65,7 +68,7 @@ pub(crate) fn matrix(
     Some(matrix)
 }
 
-fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {
+fn read_values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<String>> {
     let YamlValue::List(items) = &node.value else {
         cx.report_wrong_type(node, &format!("axis `{name}`"), "a list");
         return None;
@@ -75,16 +78,18 @@ fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<
         cx.help("a stage whose matrix is empty would never run");
         return None;
     }
+
     let mut values = Vec::with_capacity(items.len());
     let mut seen = std::collections::BTreeSet::new();
     for item in items {
-        let what = format!("a value of axis `{name}`");
-        let Some(text) = cx.text(item, &what) else { continue };
+        let subject = format!("a value of axis `{name}`");
+        let Some(text) = cx.text(item, &subject) else { continue };
         if text.is_empty() || text.len() > VALUE_BYTES_MAX || text.chars().any(char::is_control) {
-            let message = format!("{what} must be a single line of 1 to {VALUE_BYTES_MAX} bytes");
+            let message =
+                format!("{subject} must be a single line of 1 to {VALUE_BYTES_MAX} bytes");
             cx.error(Code::OutOfRange, &item.span, message);
         } else if !seen.insert(text) {
-            let message = format!("duplicate value `{}` in axis `{name}`", shown(text));
+            let message = format!("duplicate value `{}` in axis `{name}`", excerpt(text));
             cx.error(Code::OutOfRange, &item.span, message);
         } else {
             values.push(text.to_owned());
@@ -94,14 +99,14 @@ fn values(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Vec<
 }
 
 /// Parses one entry of `exclude`, checking that its axes and values exist.
-fn exclude(
+fn read_exclude(
     cx: &mut ReadContext<'_>,
     matrix: &Matrix,
     node: &YamlNode,
 ) -> Option<BTreeMap<Name, String>> {
     let mut point = BTreeMap::new();
-    let named = cx.named(node, "an entry of `exclude`", Name::new);
-    for (name, entry) in named {
+    let entries = cx.named_entries(node, "an entry of `exclude`", Name::new);
+    for (name, entry) in entries {
         let Some(text) = cx.text(&entry.node, "a value of `exclude`") else { continue };
         match matrix.axes.get(&name) {
             None => {
@@ -110,7 +115,7 @@ fn exclude(
                 cx.suggest(name.as_str(), matrix.axes.keys().map(Name::as_str));
             }
             Some(values) if !values.iter().any(|value| value == text) => {
-                let message = format!("axis `{name}` has no value `{}`", shown(text));
+                let message = format!("axis `{name}` has no value `{}`", excerpt(text));
                 cx.error(Code::OutOfRange, &entry.node.span, message);
                 cx.suggest(text, values.iter().map(String::as_str));
             }
@@ -119,6 +124,7 @@ fn exclude(
             }
         }
     }
+
     if point.is_empty() {
         if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
             cx.error(

@@ -11,7 +11,7 @@ use crate::read::draft::PipelineDraft;
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const NOTIFY: MapShape = MapShape {
-    what: "a `notify` entry",
+    subject: "a `notify` entry",
     keys: &["url", "format", "signing-key", "events"],
     unbuilt: &[],
 };
@@ -20,16 +20,20 @@ const WEBHOOKS_MAX: usize = 16;
 const EVENTS_MAX: usize = 16;
 
 /// The secrets that webhooks use, each with its first mention.
-type Mentions = BTreeMap<SecretName, Range<usize>>;
+type SecretSpans = BTreeMap<SecretName, Range<usize>>;
 
 /// Parses `notify:` into `draft`.
-pub(super) fn notify(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut PipelineDraft) {
+pub(super) fn read_notify(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut PipelineDraft) {
     for item in cx.one_or_many(node, "`notify`", WEBHOOKS_MAX) {
-        draft.notify.extend(webhook(cx, item, &mut draft.notify_secrets));
+        draft.notify.extend(read_webhook(cx, item, &mut draft.notify_secrets));
     }
 }
 
-fn webhook(cx: &mut ReadContext<'_>, node: &YamlNode, secrets: &mut Mentions) -> Option<Notify> {
+fn read_webhook(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    secrets: &mut SecretSpans,
+) -> Option<Notify> {
     if matches!(&node.value, YamlValue::Text(text) if text.contains('/')) {
         report_literal(cx, node, "url");
         return None;
@@ -38,53 +42,61 @@ fn webhook(cx: &mut ReadContext<'_>, node: &YamlNode, secrets: &mut Mentions) ->
         cx.help("for example, `notify: { url: SLACK_URL }`, where `SLACK_URL` is a secret");
         return None;
     };
-    let url = fields.require(cx, "url").and_then(|node| secret(cx, node, "url", secrets));
-    let format = body_format(cx, fields, secrets);
-    let on = fields.get("events").map_or_else(|| NotifyOn::ALL.into(), |node| events(cx, node));
-    Some(Notify { url: url?, format: format?, on })
+
+    let url = fields.require(cx, "url").and_then(|node| read_secret(cx, node, "url", secrets));
+    let format = read_body_format(cx, fields, secrets);
+    let event_set =
+        fields.get("events").map_or_else(|| NotifyOn::ALL.into(), |node| read_events(cx, node));
+    Some(Notify { url: url?, format: format?, on: event_set })
 }
 
-fn body_format(
+fn read_body_format(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
-    secrets: &mut Mentions,
+    secrets: &mut SecretSpans,
 ) -> Option<NotifyFormat> {
-    let key = fields.entry("signing-key");
-    let name = key.map(|key| secret(cx, &key.node, "signing-key", secrets));
+    let signing_key_entry = fields.entry("signing-key");
+    let signing_key = signing_key_entry
+        .map(|signing_key_entry| read_secret(cx, &signing_key_entry.node, "signing-key", secrets));
     let is_json = match fields.get("format") {
         Some(node) => cx.choice(node, "`format`", &[("slack", false), ("json", true)])?,
         None => false,
     };
-    match (is_json, key) {
+
+    match (is_json, signing_key_entry) {
         (false, None) => Some(NotifyFormat::Slack),
-        (true, Some(_)) => Some(NotifyFormat::Json { signing_key: name.flatten()? }),
+        (true, Some(_)) => Some(NotifyFormat::Json { signing_key: signing_key.flatten()? }),
         (true, None) => {
             let span = &fields.get("format")?.span;
             cx.error(Code::MissingKey, span, "`format: json` requires `signing-key`");
             cx.help("store a key with `runyard secrets set NAME` and add `signing-key: NAME`");
             None
         }
-        (false, Some(key)) => {
-            cx.error(Code::KeyOutOfPlace, &key.key_span, "`signing-key` requires `format: json`");
+        (false, Some(signing_key_entry)) => {
+            cx.error(
+                Code::KeyOutOfPlace,
+                &signing_key_entry.key_span,
+                "`signing-key` requires `format: json`",
+            );
             cx.help("add `format: json`, or remove `signing-key`; Slack messages are not signed");
             None
         }
     }
 }
 
-fn events(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeSet<NotifyOn> {
+fn read_events(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeSet<NotifyOn> {
     let choices = NotifyOn::ALL.map(|event| (event.as_str(), event));
     let items = cx.one_or_many(node, "`events`", EVENTS_MAX);
     items.iter().filter_map(|item| cx.choice(item, "an event", &choices)).collect()
 }
 
-fn secret(
+fn read_secret(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     key: &str,
-    secrets: &mut Mentions,
+    secrets: &mut SecretSpans,
 ) -> Option<SecretName> {
-    let text = cx.filled(node, &format!("`{key}`"))?;
+    let text = cx.non_blank(node, &format!("`{key}`"))?;
     match SecretName::new(text) {
         Ok(name) => {
             secrets.entry(name.clone()).or_insert_with(|| node.span.clone());

@@ -3,7 +3,7 @@
 use globset::GlobBuilder;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::read::context::ReadContext;
 use crate::yaml::YamlNode;
 
@@ -13,9 +13,10 @@ const PATTERNS_MAX: usize = 100;
 const PATTERN_BYTES_MAX: usize = 256;
 
 /// Parses `exclude:`, whose patterns have the syntax of `.gitignore` and are relative to the output.
-pub(super) fn exclude(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
+pub(super) fn read_exclude(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
     let items = cx.one_or_many(node, "`exclude`", PATTERNS_MAX);
-    let patterns: Vec<String> = items.iter().filter_map(|item| pattern(cx, item)).collect();
+    let patterns: Vec<String> = items.iter().filter_map(|item| read_pattern(cx, item)).collect();
+
     let all_valid = !items.is_empty() && patterns.len() == items.len();
     if all_valid && patterns.iter().all(|pattern| pattern.starts_with('!')) {
         let message = "`exclude` has only `!` patterns, so it excludes nothing";
@@ -25,11 +26,12 @@ pub(super) fn exclude(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> 
     patterns
 }
 
-fn pattern(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let text = cx.filled(node, "a pattern in `exclude`")?;
+fn read_pattern(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.non_blank(node, "a pattern in `exclude`")?;
     let body = text.strip_prefix('!').unwrap_or(text);
     let body = body.strip_prefix('/').unwrap_or(body);
     let body = body.strip_suffix('/').unwrap_or(body);
+
     let reason = if text.len() > PATTERN_BYTES_MAX {
         format!("it is longer than {PATTERN_BYTES_MAX} bytes")
     } else if text.contains(char::is_control) {
@@ -43,7 +45,8 @@ fn pattern(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     } else {
         return Some(text.to_owned());
     };
-    let message = format!("invalid pattern `{}` in `exclude`: {reason}", shown(text));
+
+    let message = format!("invalid pattern `{}` in `exclude`: {reason}", excerpt(text));
     cx.error(Code::BadGlob, &node.span, message);
     cx.help(
         "write patterns as in .gitignore, relative to the output: `\"*.tmp\"`, `checkpoint-*/`",

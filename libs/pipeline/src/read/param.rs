@@ -3,15 +3,15 @@
 use runyard_types::Name;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Param, ParamType, ParamValue};
+use crate::number::parse_float;
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapShape, ReadContext};
-use crate::read::scalar::parse_float;
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const PARAM: MapShape = MapShape {
-    what: "a parameter",
+    subject: "a parameter",
     keys: &["type", "default", "min", "max", "choices", "help"],
     unbuilt: &[],
 };
@@ -24,9 +24,9 @@ const TYPES: &[(&str, ParamType)] = &[
 ];
 
 /// Parses one parameter declaration.
-pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Param> {
+pub(crate) fn read_param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Param> {
     if !matches!(node.value, YamlValue::Map(_)) {
-        let default = literal(cx, name, node)?;
+        let default = read_literal(cx, name, node)?;
         let kind = default.kind();
         return Some(Param {
             kind,
@@ -37,11 +37,12 @@ pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> O
             help: None,
         });
     }
+
     let fields = cx.fields(node, &PARAM)?;
     let kind = match fields.get("type") {
         Some(node) => cx.choice(node, "`type`", TYPES)?,
         None => match fields.get("default") {
-            Some(node) => literal(cx, name, node)?.kind(),
+            Some(node) => read_literal(cx, name, node)?.kind(),
             None => {
                 let message = format!("parameter `{name}` has neither `type` nor `default`");
                 cx.error(Code::MissingKey, fields.span, message);
@@ -50,31 +51,34 @@ pub(crate) fn param(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> O
             }
         },
     };
+
     let mut param =
         Param { kind, default: None, min: None, max: None, choices: Vec::new(), help: None };
-    param.min = bound(cx, &param, fields.get("min"), "`min`");
-    param.max = bound(cx, &param, fields.get("max"), "`max`");
+    param.min = read_bound(cx, &param, fields.get("min"), "`min`");
+    param.max = read_bound(cx, &param, fields.get("max"), "`max`");
     if let (Some(min), Some(max), Some(node)) = (param.min, param.max, fields.get("max"))
         && min > max
     {
         let message = format!("parameter `{name}`: `min` {min} is greater than `max` {max}");
         cx.error(Code::BadParameter, &node.span, message);
     }
+
     if let Some(node) = fields.get("choices") {
         let items = cx.items(node, "`choices`");
         if items.is_empty() {
             cx.error(Code::BadParameter, &node.span, format!("parameter `{name}` has no choices"));
         }
-        let typed = items.into_iter().filter_map(|item| typed(cx, name, &param, item));
-        param.choices = typed.collect();
+        let choices = items.into_iter().filter_map(|item| read_typed_value(cx, name, &param, item));
+        param.choices = choices.collect();
     }
-    param.default = fields.get("default").and_then(|node| typed(cx, name, &param, node));
+
+    param.default = fields.get("default").and_then(|node| read_typed_value(cx, name, &param, node));
     param.help = fields.get("help").and_then(|node| cx.text(node, "`help`")).map(str::to_owned);
     Some(param)
 }
 
 /// Parses a value, inferring its type from its YAML form.
-fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<ParamValue> {
+fn read_literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<ParamValue> {
     match &node.value {
         YamlValue::Bool(value) => Some(ParamValue::Bool(*value)),
         YamlValue::Text(_) => {
@@ -86,8 +90,10 @@ fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Par
                 Err(_) => parse_float(text).map(ParamValue::Float),
             };
             if value.is_none() {
-                let message =
-                    format!("parameter `{name}`: `{}` is not a finite decimal number", shown(text));
+                let message = format!(
+                    "parameter `{name}`: `{}` is not a finite decimal number",
+                    excerpt(text)
+                );
                 cx.error(Code::BadParameter, &node.span, message);
             }
             value
@@ -100,7 +106,7 @@ fn literal(cx: &mut ReadContext<'_>, name: &Name, node: &YamlNode) -> Option<Par
 }
 
 /// Parses a value of the parameter's type and checks it against the parameter's limits.
-fn typed(
+fn read_typed_value(
     cx: &mut ReadContext<'_>,
     name: &Name,
     param: &Param,
@@ -118,20 +124,21 @@ fn typed(
     }
 }
 
-fn bound(
+fn read_bound(
     cx: &mut ReadContext<'_>,
     param: &Param,
     node: Option<&YamlNode>,
-    what: &str,
+    subject: &str,
 ) -> Option<f64> {
     let node = node?;
     if !matches!(param.kind, ParamType::Int | ParamType::Float) {
         let message = format!(
-            "{what} only applies to int and float parameters, but this one has type {}",
+            "{subject} only applies to int and float parameters, but this one has type {}",
             param.kind
         );
         cx.error(Code::BadParameter, &node.span, message);
         return None;
     }
-    cx.number(node, what)
+
+    cx.number(node, subject)
 }

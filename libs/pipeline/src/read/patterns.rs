@@ -1,7 +1,7 @@
 //! Parses the `branches`, `tags` and `paths` of a trigger, rejecting patterns that cannot match.
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::patterns::check_pattern;
 use crate::read::context::{MapFields, ReadContext};
 use crate::yaml::YamlNode;
@@ -10,10 +10,16 @@ use crate::yaml::YamlNode;
 const PATTERNS_MAX: usize = 100;
 
 /// Parses the patterns under `key`. Returns an empty list if the key is absent.
-pub(super) fn patterns(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &str) -> Vec<String> {
+pub(super) fn read_patterns(
+    cx: &mut ReadContext<'_>,
+    fields: MapFields<'_>,
+    key: &str,
+) -> Vec<String> {
     let Some(node) = fields.get(key) else { return Vec::new() };
     let items = cx.one_or_many(node, &format!("`{key}`"), PATTERNS_MAX);
-    let patterns: Vec<String> = items.iter().filter_map(|item| pattern(cx, item, key)).collect();
+    let patterns: Vec<String> =
+        items.iter().filter_map(|item| read_pattern(cx, item, key)).collect();
+
     let all_valid = !items.is_empty() && patterns.len() == items.len();
     if all_valid && patterns.iter().all(|pattern| pattern.starts_with('!')) {
         let message = format!("`{key}` has only `!` patterns, so it matches nothing");
@@ -23,9 +29,10 @@ pub(super) fn patterns(cx: &mut ReadContext<'_>, fields: MapFields<'_>, key: &st
     patterns
 }
 
-fn pattern(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<String> {
-    let text = cx.filled(node, &format!("a pattern in `{key}`"))?;
+fn read_pattern(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<String> {
+    let text = cx.non_blank(node, &format!("a pattern in `{key}`"))?;
     let body = text.strip_prefix('!').unwrap_or(text);
+
     let (reason, help) = if let Err(reason) = check_pattern(text) {
         (reason, "`*` matches within one path component, `**` across them, and `!` excludes")
     } else if body.ends_with('/') {
@@ -42,7 +49,8 @@ fn pattern(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<Strin
     } else {
         return Some(text.to_owned());
     };
-    let message = format!("invalid pattern `{}` in `{key}`: {reason}", shown(text));
+
+    let message = format!("invalid pattern `{}` in `{key}`: {reason}", excerpt(text));
     cx.error(Code::BadGlob, &node.span, message);
     cx.help(help);
     None

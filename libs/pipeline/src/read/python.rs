@@ -1,14 +1,14 @@
 //! Parses `python:` and `conda:`, the source of a stage's Python environment.
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Python, PythonSource};
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::{host_path, relative_path};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const PYTHON: MapShape = MapShape {
-    what: "`python`",
+    subject: "`python`",
     keys: &[
         "requirements",
         "project",
@@ -22,27 +22,27 @@ pub(crate) const PYTHON: MapShape = MapShape {
     unbuilt: &[],
 };
 
-const SOURCES: &[&str] = &["requirements", "project", "lock", "conda", "venv"];
+const SOURCE_KEYS: &[&str] = &["requirements", "project", "lock", "conda", "venv"];
 /// Maximum number of packages in `no-build-isolation`.
 const PACKAGES_MAX: usize = 100;
 
 /// Parses `python:`, which is a file name or a map.
-pub(crate) fn python(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
-    let python = environment(cx, node)?;
+pub(crate) fn read_python(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
+    let python = read_environment(cx, node)?;
     match &python.source {
         PythonSource::Requirements(path)
         | PythonSource::Project(path)
         | PythonSource::Lock(path)
-        | PythonSource::Conda(path) => cx.beside(path, &node.span),
+        | PythonSource::Conda(path) => cx.require_file(path, &node.span),
         PythonSource::Venv(_) => {}
     }
     Some(python)
 }
 
 /// Parses `conda:`, which is short for `python: { conda: … }`.
-pub(crate) fn conda(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
-    let path = conda_file(cx, node)?;
-    cx.beside(&path, &node.span);
+pub(crate) fn read_conda(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
+    let path = read_conda_file(cx, node)?;
+    cx.require_file(&path, &node.span);
     Some(without_options(PythonSource::Conda(path)))
 }
 
@@ -50,7 +50,7 @@ fn without_options(source: PythonSource) -> Python {
     Python { source, version: None, index: None, no_build_isolation: Vec::new() }
 }
 
-fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
+fn read_environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
     if !matches!(node.value, YamlValue::Map(_)) {
         let path = cx.path(node, "`python`")?;
         let file = path.rsplit('/').next().unwrap_or(&path);
@@ -65,13 +65,15 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
         };
         return Some(without_options(source));
     }
+
     let fields = cx.fields(node, &PYTHON)?;
-    let version = fields.get("version").and_then(|node| version(cx, node));
-    let index = fields.get("index").and_then(|node| index(cx, node));
+    let version = fields.get("version").and_then(|node| read_version(cx, node));
+    let index = fields.get("index").and_then(|node| read_index(cx, node));
     let no_build_isolation =
-        fields.get("no-build-isolation").map(|node| packages(cx, node)).unwrap_or_default();
-    let given: Vec<_> = SOURCES.iter().filter_map(|key| fields.entry(key)).collect();
-    let entry = match given.as_slice() {
+        fields.get("no-build-isolation").map(|node| read_packages(cx, node)).unwrap_or_default();
+
+    let source_entries: Vec<_> = SOURCE_KEYS.iter().filter_map(|key| fields.entry(key)).collect();
+    let entry = match source_entries.as_slice() {
         [entry] => *entry,
         [] => {
             cx.error(Code::MissingKey, fields.span, "`python` does not specify an environment");
@@ -86,16 +88,18 @@ fn environment(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Python> {
             return None;
         }
     };
+
     let source = match entry.key.as_str() {
         "requirements" => PythonSource::Requirements(cx.path(&entry.node, "`requirements`")?),
         "lock" => {
             let path = cx.path(&entry.node, "`lock`")?;
             PythonSource::Lock(check_lock_path(cx, &entry.node, path)?)
         }
-        "project" => PythonSource::Project(project(cx, &entry.node)?),
-        "conda" => PythonSource::Conda(conda_file(cx, &entry.node)?),
-        _ => PythonSource::Venv(venv(cx, &entry.node)?),
+        "project" => PythonSource::Project(read_project(cx, &entry.node)?),
+        "conda" => PythonSource::Conda(read_conda_file(cx, &entry.node)?),
+        _ => PythonSource::Venv(read_venv(cx, &entry.node)?),
     };
+
     if let (PythonSource::Venv(_), Some(entry)) = (&source, fields.entry("no-build-isolation")) {
         let message = "`no-build-isolation` is not allowed with `venv`, where nothing is installed";
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
@@ -108,9 +112,10 @@ fn check_lock_path(cx: &mut ReadContext<'_>, node: &YamlNode, path: String) -> O
     if matches!(path.rsplit('/').next(), Some("uv.lock" | "poetry.lock")) {
         return Some(path);
     }
+
     let message = format!(
         "unsupported lock file `{}`; only uv.lock and poetry.lock are supported",
-        shown(&path)
+        excerpt(&path)
     );
     cx.error(Code::LockNotBuilt, &node.span, message);
     cx.help("export it to a requirements file and use that instead");
@@ -122,36 +127,38 @@ fn is_yaml(path: &str) -> bool {
 }
 
 /// Parses the path of a conda environment file. The agent recognizes one by its extension.
-fn conda_file(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_conda_file(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let path = cx.path(node, "`conda`")?;
     if is_yaml(&path) {
         return Some(path);
     }
-    let message = format!("`conda` must be a .yml or .yaml file, but it is `{}`", shown(&path));
+
+    let message = format!("`conda` must be a .yml or .yaml file, but it is `{}`", excerpt(&path));
     cx.error(Code::OutOfRange, &node.span, message);
     cx.help("for a named environment, write one with `conda env export -n NAME > environment.yml`");
     None
 }
 
 /// Parses `no-build-isolation:`, a list of package names as defined by PEP 508.
-fn packages(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
-    const WHAT: &str = "`no-build-isolation`";
+fn read_packages(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
+    const SUBJECT: &str = "`no-build-isolation`";
     if let YamlValue::Bool(_) = node.value {
-        cx.report_wrong_type(node, WHAT, "a list of packages");
+        cx.report_wrong_type(node, SUBJECT, "a list of packages");
         cx.help("name the packages whose builds import other packages, such as `[flash-attn]`");
         return Vec::new();
     }
-    let alphanumeric = |c: char| c.is_ascii_alphanumeric();
+
+    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
     let mut names = Vec::new();
-    for item in cx.one_or_many(node, WHAT, PACKAGES_MAX) {
-        let Some(name) = cx.text(item, WHAT) else { continue };
-        if name.starts_with(alphanumeric)
-            && name.ends_with(alphanumeric)
-            && name.chars().all(|c| alphanumeric(c) || "._-".contains(c))
+    for item in cx.one_or_many(node, SUBJECT, PACKAGES_MAX) {
+        let Some(name) = cx.text(item, SUBJECT) else { continue };
+        if name.starts_with(is_alphanumeric)
+            && name.ends_with(is_alphanumeric)
+            && name.chars().all(|c| is_alphanumeric(c) || "._-".contains(c))
         {
             names.push(name.to_owned());
         } else {
-            let message = format!("`{}` in {WHAT} is not a package name", shown(name));
+            let message = format!("`{}` in {SUBJECT} is not a package name", excerpt(name));
             cx.error(Code::OutOfRange, &item.span, message);
             cx.help("write only the name, such as `flash-attn`; its version belongs in the requirements");
         }
@@ -160,18 +167,18 @@ fn packages(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<String> {
 }
 
 /// Parses `project:`, where `.` means the workspace root.
-fn project(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_project(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     if matches!(&node.value, YamlValue::Text(text) if text == "." || text == "./") {
         return Some("pyproject.toml".into());
     }
     cx.path(node, "`project`")
 }
 
-fn venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`venv`")?;
     let path = if text.starts_with('/') { host_path(text) } else { relative_path(text) };
     if let Err(reason) = &path {
-        cx.error(Code::BadPath, &node.span, format!("`venv` `{}` {reason}", shown(text)));
+        cx.error(Code::BadPath, &node.span, format!("`venv` `{}` {reason}", excerpt(text)));
         cx.help("use an absolute path on the host, or a relative path inside the code snapshot");
     }
     path.ok()
@@ -179,21 +186,22 @@ fn venv(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
 
 /// Parses a Python version such as `3`, `3.11` or `3.11.4`. Uses the text as written, because YAML
 /// would read `3.10` as 3.1.
-fn version(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`version`")?;
     let parts: Vec<_> = text.split('.').collect();
-    let numeric =
+    let is_numeric =
         |part: &&str| (1..=3).contains(&part.len()) && part.bytes().all(|b| b.is_ascii_digit());
-    if parts.len() <= 3 && parts.iter().all(numeric) {
+    if parts.len() <= 3 && parts.iter().all(is_numeric) {
         return Some(text.to_owned());
     }
-    let message = format!("invalid Python version `{}`", shown(text));
+
+    let message = format!("invalid Python version `{}`", excerpt(text));
     cx.error(Code::BadQuantity, &node.span, message);
     cx.help("use a version such as `3.11`");
     None
 }
 
-fn index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`index`")?;
     let host = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://"));
     let host = host.map(|rest| rest.split(['/', '?', '#']).next().unwrap_or(""));
@@ -207,6 +215,7 @@ fn index(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
         }
         Some(_) => return Some(text.to_owned()),
     };
+
     // Do not echo the URL: it may contain a password.
     cx.error(Code::OutOfRange, &node.span, format!("`index` {problem}"));
     None

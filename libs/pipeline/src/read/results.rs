@@ -4,20 +4,20 @@
 use std::collections::BTreeMap;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{ErrorRows, Missing, Results};
+use crate::number::parse_float;
 use crate::read::context::{MapShape, ReadContext};
-use crate::read::scalar::parse_float;
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const RESULTS: MapShape = MapShape {
-    what: "`results`",
+    subject: "`results`",
     keys: &["files", "id", "error-rows", "missing", "columns"],
     unbuilt: &[],
 };
 
 pub(crate) const COLUMNS: MapShape = MapShape {
-    what: "`columns`",
+    subject: "`columns`",
     keys: &[
         "id",
         "y_true",
@@ -34,24 +34,27 @@ pub(crate) const COLUMNS: MapShape = MapShape {
 };
 
 /// Parses `results:`, which is one or more glob patterns or a map.
-pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
+pub(crate) fn read_results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
     let mut results = Results::default();
     if !matches!(node.value, YamlValue::Map(_)) {
         results.files = cx.globs(node, "`results`");
         return results;
     }
+
     let Some(fields) = cx.fields(node, &RESULTS) else { return results };
     if let Some(node) = fields.get("files") {
         results.files = cx.globs(node, "`files`");
     }
-    results.id = fields.get("id").and_then(|node| cx.filled(node, "`id`")).map(str::to_owned);
+    results.id = fields.get("id").and_then(|node| cx.non_blank(node, "`id`")).map(str::to_owned);
     if let Some(node) = fields.get("error-rows") {
-        (results.error_rows, results.error_rows_max) = error_rows(cx, node).unwrap_or_default();
+        (results.error_rows, results.error_rows_max) =
+            read_error_rows(cx, node).unwrap_or_default();
     }
+
     if let Some(node) = fields.get("columns") {
-        results.columns = columns(cx, node);
+        results.columns = read_columns(cx, node);
         if let Some(id) = results.columns.remove("id") {
-            if results.id.as_ref().is_some_and(|other| *other != id) {
+            if results.id.as_ref().is_some_and(|top_level_id| *top_level_id != id) {
                 let message = "`id` and `columns` name different ID columns";
                 cx.error(Code::KeyOutOfPlace, &node.span, message);
                 cx.help("remove one of them");
@@ -59,37 +62,42 @@ pub(crate) fn results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {
             results.id = Some(id);
         }
     }
+
     if let Some(node) = fields.get("missing") {
-        results.missing = missing(cx, node).unwrap_or_default();
+        results.missing = read_missing(cx, node).unwrap_or_default();
     }
     results
 }
 
 /// Parses `columns:`, which maps roles to the names that the files use.
-fn columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, String> {
+fn read_columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, String> {
     let mut columns = BTreeMap::new();
     let is_role = |text: &str| COLUMNS.keys.contains(&text);
     if let YamlValue::Map(entries) = &node.value {
-        for entry in entries.iter().filter(|e| !is_role(&e.key) && !e.key.starts_with("x-")) {
+        for entry in
+            entries.iter().filter(|entry| !is_role(&entry.key) && !entry.key.starts_with("x-"))
+        {
             if let YamlValue::Text(role) = &entry.node.value
                 && is_role(role)
             {
-                let column = shown(&entry.key);
+                let column = excerpt(&entry.key);
                 cx.error(Code::UnknownKey, &entry.key_span, format!("`{column}` is not a role"));
                 cx.help(format!("write the role first: `{role}: {column}`"));
                 return columns;
             }
         }
     }
+
     let Some(fields) = cx.fields(node, &COLUMNS) else { return columns };
     for &role in COLUMNS.keys {
         let Some(node) = fields.get(role) else { continue };
-        let Some(column) = cx.filled(node, &format!("`{role}`")) else { continue };
-        let is_truth = columns.get("y_true").is_some_and(|truth| truth == column);
-        if is_truth && matches!(role, "y_pred" | "y_score") {
+        let Some(column) = cx.non_blank(node, &format!("`{role}`")) else { continue };
+        let is_label_column =
+            columns.get("y_true").is_some_and(|label_column| label_column == column);
+        if is_label_column && matches!(role, "y_pred" | "y_score") {
             let message = format!(
                 "`y_true` and `{role}` are both `{}`, so every prediction would be right",
-                shown(column)
+                excerpt(column)
             );
             cx.error(Code::OutOfRange, &node.span, message);
             cx.help(format!("set `{role}` to the column that holds the model's output"));
@@ -100,7 +108,7 @@ fn columns(cx: &mut ReadContext<'_>, node: &YamlNode) -> BTreeMap<String, String
 }
 
 /// Parses an `error-rows:` policy and its limit.
-fn error_rows(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<(ErrorRows, Option<f64>)> {
+fn read_error_rows(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<(ErrorRows, Option<f64>)> {
     let text = cx.text(node, "`error-rows`")?;
     let policy = match text {
         "zero" => Some((ErrorRows::Zero, None)),
@@ -111,8 +119,9 @@ fn error_rows(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<(ErrorRows, O
             .filter(|limit| *limit < 1.0 || text.trim_end().ends_with('%'))
             .map(|limit| (ErrorRows::Drop, Some(limit))),
     };
+
     if policy.is_none() {
-        let message = format!("invalid policy `error-rows: {}`", shown(text));
+        let message = format!("invalid policy `error-rows: {}`", excerpt(text));
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("use `zero`, `fail`, `drop`, or a limit such as `drop <= 10%`");
     }
@@ -130,12 +139,12 @@ fn drop_limit(text: &str) -> Option<f64> {
 }
 
 /// Parses a `missing:` policy such as `drop <= 1%`.
-fn missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
+fn read_missing(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Missing> {
     let text = cx.text(node, "`missing`")?;
     match drop_limit(text) {
         Some(at_most) => Some(Missing::Drop { at_most }),
         None => {
-            let message = format!("invalid policy `missing: {}`", shown(text));
+            let message = format!("invalid policy `missing: {}`", excerpt(text));
             cx.error(Code::OutOfRange, &node.span, message);
             cx.help("use a policy such as `missing: drop <= 1%`");
             None

@@ -3,7 +3,7 @@
 use runyard_types::{Name, PipelineName, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::Pipeline;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
@@ -11,7 +11,7 @@ use crate::read::{concurrency, notify, param, secrets, stage, triggers};
 use crate::yaml::{YamlNode, YamlValue};
 
 pub(crate) const ROOT: MapShape = MapShape {
-    what: "the file",
+    subject: "the file",
     keys: &[
         "version",
         "name",
@@ -27,65 +27,72 @@ pub(crate) const ROOT: MapShape = MapShape {
 };
 
 /// Parses the whole YAML tree into a draft.
-pub(crate) fn root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
+pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {
     let mut draft = PipelineDraft::default();
     let Some(fields) = cx.fields(node, &ROOT) else { return draft };
+
     if let Some(node) = fields.require(cx, "version") {
-        version(cx, node);
+        read_version(cx, node);
     } else {
         cx.help("begin the file with `version: 2`");
     }
     if let Some(node) = fields.require(cx, "name") {
         draft.name = cx.name(node, "`name`", PipelineName::new);
     }
+
     if let Some(node) = fields.get("params") {
-        for (name, entry) in cx.named(node, "`params`", Name::new) {
+        for (name, entry) in cx.named_entries(node, "`params`", Name::new) {
             draft.param_names.push((name.clone(), entry.key_span.clone()));
-            if let Some(param) = param::param(cx, &name, &entry.node) {
+            if let Some(param) = param::read_param(cx, &name, &entry.node) {
                 draft.params.insert(name, (param, entry.key_span.clone()));
             }
         }
     }
     if let Some(node) = fields.get("secrets") {
-        draft.secrets = secrets::secrets(cx, node);
+        draft.secrets = secrets::read_secrets(cx, node);
     }
+
     if let Some(node) = fields.get("triggers") {
-        draft.triggers = triggers::triggers(cx, node, &draft);
+        draft.triggers = triggers::read_triggers(cx, node, &draft);
     }
     if let Some(node) = fields.get("concurrency") {
-        draft.concurrency = concurrency::concurrency(cx, node);
+        draft.concurrency = concurrency::read_concurrency(cx, node);
     }
     if let Some(node) = fields.get("notify") {
-        notify::notify(cx, node, &mut draft);
+        notify::read_notify(cx, node, &mut draft);
     }
+
     let defaults = match fields.get("defaults") {
-        Some(node) => stage::defaults(cx, node),
+        Some(node) => stage::read_defaults(cx, node),
         None => stage::StageDefaults::default(),
     };
     if let Some(node) = fields.require(cx, "stages") {
-        let named = cx.named(node, "`stages`", StageName::new);
+        let stage_entries = cx.named_entries(node, "`stages`", StageName::new);
         if matches!(&node.value, YamlValue::Map(entries) if entries.is_empty()) {
             cx.error(Code::NoStages, &node.span, "the pipeline has no stages");
         }
-        for (name, entry) in named {
+        for (name, entry) in stage_entries {
             if name.as_str().contains('.') {
                 let message = format!("stage name `{name}` must not contain `.`");
                 cx.error(Code::BadName, &entry.key_span, message);
                 cx.help("outputs are referenced as `stage.output`; use `-` or `_` instead");
             }
-            draft.stages.push(stage::stage(cx, name, entry, &defaults));
+            draft.stages.push(stage::read_stage(cx, name, entry, &defaults));
         }
     }
     draft
 }
 
-fn version(cx: &mut ReadContext<'_>, node: &YamlNode) {
+fn read_version(cx: &mut ReadContext<'_>, node: &YamlNode) {
     let Some(text) = cx.text(node, "`version`") else { return };
-    if let Some(known) = (1..=Pipeline::LATEST_VERSION).find(|known| known.to_string() == text) {
-        cx.version = known;
+    if let Some(version) =
+        (1..=Pipeline::LATEST_VERSION).find(|version| version.to_string() == text)
+    {
+        cx.version = version;
         return;
     }
-    let message = format!("unsupported `version: {}`", shown(text));
+
+    let message = format!("unsupported `version: {}`", excerpt(text));
     cx.error(Code::UnsupportedVersion, &node.span, message);
     cx.help(match text.parse::<u32>() {
         Ok(number) if number > Pipeline::LATEST_VERSION => {

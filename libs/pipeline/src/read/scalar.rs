@@ -6,15 +6,16 @@ use std::ops::RangeInclusive;
 use runyard_types::{ByteSize, DurationMs, IdError};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
-use crate::read::context::{ReadContext, list};
+use crate::diagnostic::excerpt;
+use crate::number::parse_float;
+use crate::read::context::{ReadContext, format_alternatives};
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum length of a path or pattern, in bytes.
 const PATH_BYTES_MAX: usize = 1_024;
 
 /// Returns the text of a scalar of any type.
-fn scalar(node: &YamlNode) -> Option<&str> {
+fn scalar_text(node: &YamlNode) -> Option<&str> {
     match &node.value {
         YamlValue::Text(text) | YamlValue::Number(text) => Some(text),
         YamlValue::Bool(true) => Some("true"),
@@ -25,12 +26,12 @@ fn scalar(node: &YamlNode) -> Option<&str> {
 
 impl ReadContext<'_> {
     /// Parses a string. A number or bool is taken as written.
-    pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
-        let text = scalar(node);
+    pub(crate) fn text<'n>(&mut self, node: &'n YamlNode, subject: &str) -> Option<&'n str> {
+        let text = scalar_text(node);
         match text {
-            None => self.report_wrong_type(node, what, "a string"),
+            None => self.report_wrong_type(node, subject, "a string"),
             Some(text) if text.contains('\0') => {
-                let message = format!("{what} contains a NUL character");
+                let message = format!("{subject} contains a NUL character");
                 self.error(Code::OutOfRange, &node.span, message);
                 return None;
             }
@@ -40,21 +41,21 @@ impl ReadContext<'_> {
     }
 
     /// Parses a non-blank string.
-    pub(crate) fn filled<'n>(&mut self, node: &'n YamlNode, what: &str) -> Option<&'n str> {
-        let text = self.text(node, what)?;
+    pub(crate) fn non_blank<'n>(&mut self, node: &'n YamlNode, subject: &str) -> Option<&'n str> {
+        let text = self.text(node, subject)?;
         if text.trim().is_empty() {
-            self.error(Code::OutOfRange, &node.span, format!("{what} is empty"));
+            self.error(Code::OutOfRange, &node.span, format!("{subject} is empty"));
             return None;
         }
         Some(text)
     }
 
     /// Returns the items of a list, treating a scalar as a list of one.
-    pub(crate) fn items<'n>(&mut self, node: &'n YamlNode, what: &str) -> Vec<&'n YamlNode> {
+    pub(crate) fn items<'n>(&mut self, node: &'n YamlNode, subject: &str) -> Vec<&'n YamlNode> {
         match &node.value {
             YamlValue::List(items) => items.iter().collect(),
             YamlValue::Map(_) | YamlValue::Null => {
-                self.report_wrong_type(node, what, "a string or a list");
+                self.report_wrong_type(node, subject, "a string or a list");
                 Vec::new()
             }
             YamlValue::Bool(_) | YamlValue::Number(_) | YamlValue::Text(_) => vec![node],
@@ -65,7 +66,7 @@ impl ReadContext<'_> {
     pub(crate) fn one_or_many<'n>(
         &mut self,
         node: &'n YamlNode,
-        what: &str,
+        subject: &str,
         max: usize,
     ) -> &'n [YamlNode] {
         let items = match &node.value {
@@ -73,11 +74,12 @@ impl ReadContext<'_> {
             YamlValue::Null => &[],
             _ => std::slice::from_ref(node),
         };
+
         if items.is_empty() {
-            self.error(Code::OutOfRange, &node.span, format!("{what} is empty"));
+            self.error(Code::OutOfRange, &node.span, format!("{subject} is empty"));
             self.help("add an item, or remove the key");
         } else if items.len() > max {
-            let message = format!("{what} has {} items; the limit is {max}", items.len());
+            let message = format!("{subject} has {} items; the limit is {max}", items.len());
             self.error(Code::OutOfRange, &node.span, message);
             return &[];
         }
@@ -85,26 +87,26 @@ impl ReadContext<'_> {
     }
 
     /// Parses `true` or `false`.
-    pub(crate) fn boolean(&mut self, node: &YamlNode, what: &str) -> Option<bool> {
+    pub(crate) fn boolean(&mut self, node: &YamlNode, subject: &str) -> Option<bool> {
         if let YamlValue::Bool(value) = node.value {
             return Some(value);
         }
-        self.report_wrong_type(node, what, "`true` or `false`");
+        self.report_wrong_type(node, subject, "`true` or `false`");
         None
     }
 
     /// Parses a finite number, even if YAML read it as a string (`1e-5`, `"0.1"`).
-    pub(crate) fn number(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
-        let number = scalar(node).and_then(parse_float);
+    pub(crate) fn number(&mut self, node: &YamlNode, subject: &str) -> Option<f64> {
+        let number = scalar_text(node).and_then(parse_float);
         if number.is_none() {
-            self.report_invalid_number(node, what, "a number");
+            self.report_invalid_number(node, subject, "a number");
         }
         number
     }
 
     /// Parses a number, where the suffixes `pt` and `%` mean hundredths.
-    pub(crate) fn ratio(&mut self, node: &YamlNode, what: &str) -> Option<f64> {
-        let text = scalar(node).unwrap_or("");
+    pub(crate) fn ratio(&mut self, node: &YamlNode, subject: &str) -> Option<f64> {
+        let text = scalar_text(node).unwrap_or("");
         for suffix in ["pt", "%"] {
             if let Some(number) = text.strip_suffix(suffix).map(str::trim_end) {
                 // Parse with an exponent, so that `2pt` is exactly the same float as `0.02`.
@@ -113,32 +115,33 @@ impl ReadContext<'_> {
                 }
             }
         }
-        self.number(node, what)
+        self.number(node, subject)
     }
 
     /// Parses a percentage from 0.1% to 100% and returns it in thousandths.
-    pub(crate) fn permille(&mut self, node: &YamlNode, what: &str) -> Option<u16> {
-        self.permille_in(node, what, 1..=1_000)
+    pub(crate) fn permille(&mut self, node: &YamlNode, subject: &str) -> Option<u16> {
+        self.permille_in(node, subject, 1..=1_000)
     }
 
     /// Parses a percentage and returns it in thousandths, which must be within `allowed`.
     pub(crate) fn permille_in(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         allowed: RangeInclusive<u16>,
     ) -> Option<u16> {
-        let text = self.text(node, what)?;
+        let text = self.text(node, subject)?;
         let (min, max) = (f64::from(*allowed.start()), f64::from(*allowed.end()));
-        let written = text
+        let parsed = text
             .strip_suffix('%')
             .and_then(|percent| parse_float(&format!("{}e1", percent.trim_end())));
         let permille =
-            written.filter(|permille| (min..=max).contains(permille) && permille.fract() == 0.0);
+            parsed.filter(|permille| (min..=max).contains(permille) && permille.fract() == 0.0);
+
         if permille.is_none() {
-            let message = match written {
-                Some(_) => format!("{what} cannot be `{}`", shown(text)),
-                None => format!("{what} must be a percentage, but it is `{}`", shown(text)),
+            let message = match parsed {
+                Some(_) => format!("{subject} cannot be `{}`", excerpt(text)),
+                None => format!("{subject} must be a percentage, but it is `{}`", excerpt(text)),
             };
             self.error(Code::OutOfRange, &node.span, message);
             let (min, max) = (min / 10.0, max / 10.0);
@@ -146,17 +149,19 @@ impl ReadContext<'_> {
                 "use a value from `{min}%` to `{max}%`, with at most one decimal place"
             ));
         }
+
         // The cast is exact: the value was checked above to be whole and within `allowed`.
         permille.map(|permille| permille as u16)
     }
 
-    fn report_invalid_number(&mut self, node: &YamlNode, what: &str, wanted: &str) {
-        match scalar(node) {
+    fn report_invalid_number(&mut self, node: &YamlNode, subject: &str, expected: &str) {
+        match scalar_text(node) {
             Some(text) => {
-                let message = format!("{what} must be {wanted}, but it is `{}`", shown(text));
+                let message =
+                    format!("{subject} must be {expected}, but it is `{}`", excerpt(text));
                 self.error(Code::WrongType, &node.span, message);
             }
-            None => self.report_wrong_type(node, what, wanted),
+            None => self.report_wrong_type(node, subject, expected),
         }
     }
 
@@ -164,22 +169,23 @@ impl ReadContext<'_> {
     pub(crate) fn integer(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         min: u32,
         max: u32,
     ) -> Option<u32> {
-        let text = scalar(node).filter(|text| {
+        let text = scalar_text(node).filter(|text| {
             let digits = text.strip_prefix('-').unwrap_or(text);
             !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit())
         });
         let Some(text) = text else {
-            self.report_invalid_number(node, what, "an integer");
+            self.report_invalid_number(node, subject, "an integer");
             return None;
         };
+
         let value = text.parse().ok().filter(|value| (min..=max).contains(value));
         if value.is_none() {
             let message =
-                format!("{what} must be between {min} and {max}, but it is `{}`", shown(text));
+                format!("{subject} must be between {min} and {max}, but it is `{}`", excerpt(text));
             self.error(Code::OutOfRange, &node.span, message);
         }
         value
@@ -189,43 +195,48 @@ impl ReadContext<'_> {
     pub(crate) fn quantity<T, E: fmt::Display>(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         parse: impl Fn(&str) -> Result<T, E>,
     ) -> Option<T> {
-        let Some(text) = scalar(node) else {
-            self.report_wrong_type(node, what, "a quantity");
+        let Some(text) = scalar_text(node) else {
+            self.report_wrong_type(node, subject, "a quantity");
             return None;
         };
+
         match parse(text) {
             Ok(value) => Some(value),
             Err(error) => {
-                self.error(Code::BadQuantity, &node.span, format!("{what}: {error}"));
+                self.error(Code::BadQuantity, &node.span, format!("{subject}: {error}"));
                 None
             }
         }
     }
 
     /// Parses a nonzero duration.
-    pub(crate) fn duration(&mut self, node: &YamlNode, what: &str) -> Option<DurationMs> {
-        let value = self.quantity(node, what, DurationMs::parse)?;
-        self.require_above_zero(node, what, value.get()).map(DurationMs)
+    pub(crate) fn duration(&mut self, node: &YamlNode, subject: &str) -> Option<DurationMs> {
+        let value = self.quantity(node, subject, DurationMs::parse)?;
+        self.require_above_zero(node, subject, value.get()).map(DurationMs)
     }
 
     /// Parses a nonzero size.
-    pub(crate) fn size(&mut self, node: &YamlNode, what: &str) -> Option<ByteSize> {
-        let value = self.quantity(node, what, ByteSize::parse)?;
-        self.require_above_zero(node, what, value.get()).map(ByteSize)
+    pub(crate) fn size(&mut self, node: &YamlNode, subject: &str) -> Option<ByteSize> {
+        let value = self.quantity(node, subject, ByteSize::parse)?;
+        self.require_above_zero(node, subject, value.get()).map(ByteSize)
     }
 
     /// Rejects a quantity of zero.
     pub(crate) fn require_above_zero(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         value: u64,
     ) -> Option<u64> {
         if value == 0 {
-            self.error(Code::OutOfRange, &node.span, format!("{what} must be greater than zero"));
+            self.error(
+                Code::OutOfRange,
+                &node.span,
+                format!("{subject} must be greater than zero"),
+            );
             self.help("omit the key to use the default");
             return None;
         }
@@ -236,15 +247,20 @@ impl ReadContext<'_> {
     pub(crate) fn choice<T: Copy>(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         choices: &[(&'static str, T)],
     ) -> Option<T> {
-        let text = self.text(node, what)?;
+        let text = self.text(node, subject)?;
         if let Some((_, value)) = choices.iter().find(|(word, _)| *word == text) {
             return Some(*value);
         }
+
         let words: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
-        let message = format!("{what} must be {}, but it is `{}`", list(&words), shown(text));
+        let message = format!(
+            "{subject} must be {}, but it is `{}`",
+            format_alternatives(&words),
+            excerpt(text)
+        );
         self.error(Code::OutOfRange, &node.span, message);
         self.suggest(text, words);
         None
@@ -254,10 +270,10 @@ impl ReadContext<'_> {
     pub(crate) fn name<N>(
         &mut self,
         node: &YamlNode,
-        what: &str,
+        subject: &str,
         parse: impl Fn(&str) -> Result<N, IdError>,
     ) -> Option<N> {
-        let text = self.text(node, what)?;
+        let text = self.text(node, subject)?;
         match parse(text) {
             Ok(name) => Some(name),
             Err(error) => {
@@ -268,12 +284,12 @@ impl ReadContext<'_> {
     }
 
     /// Parses a path relative to the workspace, removing `./` and any trailing `/`.
-    pub(crate) fn path(&mut self, node: &YamlNode, what: &str) -> Option<String> {
-        let text = self.text(node, what)?;
+    pub(crate) fn path(&mut self, node: &YamlNode, subject: &str) -> Option<String> {
+        let text = self.text(node, subject)?;
         match relative_path(text) {
             Ok(path) => Some(path),
             Err(reason) => {
-                let message = format!("{what} `{}` {reason}", shown(text));
+                let message = format!("{subject} `{}` {reason}", excerpt(text));
                 self.error(Code::BadPath, &node.span, message);
                 self.help(
                     "paths are relative to the working directory, which is the code snapshot",
@@ -284,26 +300,20 @@ impl ReadContext<'_> {
     }
 
     /// Parses glob patterns relative to the workspace.
-    pub(crate) fn globs(&mut self, node: &YamlNode, what: &str) -> Vec<String> {
+    pub(crate) fn globs(&mut self, node: &YamlNode, subject: &str) -> Vec<String> {
         let mut globs = Vec::new();
-        for item in self.items(node, what) {
-            let Some(pattern) = self.path(item, what) else { continue };
+        for item in self.items(node, subject) {
+            let Some(pattern) = self.path(item, subject) else { continue };
             match globset::Glob::new(&pattern) {
                 Ok(_) => globs.push(pattern),
                 Err(error) => {
-                    let message = format!("{what} `{}`: {}", shown(&pattern), error.kind());
+                    let message = format!("{subject} `{}`: {}", excerpt(&pattern), error.kind());
                     self.error(Code::BadGlob, &item.span, message);
                 }
             }
         }
         globs
     }
-}
-
-/// Parses a finite decimal number, rejecting `inf`, `nan` and overflows such as `1e309`.
-pub(crate) fn parse_float(text: &str) -> Option<f64> {
-    let plain = text.bytes().all(|b| b.is_ascii_digit() || b"+-.eE".contains(&b));
-    text.parse::<f64>().ok().filter(|value| plain && value.is_finite())
 }
 
 /// Normalises a relative path. On failure, returns the reason, phrased as the end of a sentence.
@@ -320,6 +330,7 @@ pub(crate) fn relative_path(text: &str) -> Result<String, &'static str> {
     if text.split(['/', '\\']).any(|part| part == "..") {
         return Err("escapes the workspace with `..`");
     }
+
     let parts: Vec<_> = text.split('/').filter(|part| !part.is_empty() && *part != ".").collect();
     if parts.is_empty() {
         return Err("does not name anything inside the workspace");
@@ -355,15 +366,6 @@ mod tests {
         assert_eq!(host_path("/mnt/nas/"), Ok("/mnt/nas".into()));
         for bad in ["mnt", "/", "/a/../b", "//"] {
             assert!(host_path(bad).is_err(), "{bad:?} was accepted");
-        }
-    }
-
-    #[test]
-    fn a7_numbers_are_finite_decimals() {
-        assert_eq!(parse_float("1e-5"), Some(1e-5));
-        assert_eq!(parse_float("-2.5"), Some(-2.5));
-        for bad in ["", "nan", "inf", "-infinity", "1e309", "0x10", "1_000", "e"] {
-            assert_eq!(parse_float(bad), None, "{bad:?} was accepted");
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::yaml::YamlNode;
 const SECRETS_MAX: usize = 256;
 
 /// Parses the secret names and returns each with its span.
-pub(crate) fn secrets(
+pub(crate) fn read_secrets(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
 ) -> BTreeMap<SecretName, Range<usize>> {
@@ -24,8 +24,9 @@ pub(crate) fn secrets(
         cx.error(Code::OutOfRange, &node.span, message);
         return names;
     }
+
     for item in items {
-        let Some(text) = cx.filled(item, "the name of a secret") else { continue };
+        let Some(text) = cx.non_blank(item, "the name of a secret") else { continue };
         let name = match SecretName::new(text) {
             Ok(name) => name,
             Err(error) => {
@@ -34,6 +35,7 @@ pub(crate) fn secrets(
                 continue;
             }
         };
+
         if names.contains_key(&name) {
             let message = format!("duplicate name `{name}` in `secrets`");
             cx.error(Code::DuplicateKey, &item.span, message);

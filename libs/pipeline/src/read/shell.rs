@@ -1,7 +1,7 @@
 //! Parses `shell:`, the interpreter of a stage's command.
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::read::context::{MapFields, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
 
@@ -10,14 +10,15 @@ const SHELL_BYTES_MAX: usize = 256;
 
 /// Parses the `shell:` of a stage or of `defaults`: a program and its arguments, separated by
 /// spaces.
-pub(super) fn shell(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<String> {
+pub(super) fn read_shell(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<String> {
     let entry = fields.entry("shell")?;
     if cx.version < 2 {
         cx.error(Code::NeedsNewerVersion, &entry.key_span, "`shell` requires `version: 2`");
         cx.help("write `version: 2`; `runyard validate --upgrade` does so and lists what changes");
         return None;
     }
-    let text = cx.filled(&entry.node, "`shell`")?.trim();
+
+    let text = cx.non_blank(&entry.node, "`shell`")?.trim();
     let (problem, help) = if text.contains("{0}") {
         ("has a `{0}` placeholder", "remove it; Runyard passes the command to the interpreter")
     } else if text.len() > SHELL_BYTES_MAX
@@ -31,7 +32,8 @@ pub(super) fn shell(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<S
     } else {
         return Some(text.split_whitespace().collect::<Vec<_>>().join(" "));
     };
-    cx.error(Code::OutOfRange, &entry.node.span, format!("`shell` `{}` {problem}", shown(text)));
+
+    cx.error(Code::OutOfRange, &entry.node.span, format!("`shell` `{}` {problem}", excerpt(text)));
     cx.help(help);
     None
 }
@@ -43,8 +45,8 @@ pub(super) fn effective_shell(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     draft: &StageDraft,
-    own: Option<String>,
-    default: Option<&String>,
+    stage_shell: Option<String>,
+    default_shell: Option<&String>,
 ) -> Option<String> {
     let command = draft.stage.command()?;
     let (message, help) = if command.starts_with("#!") {
@@ -63,9 +65,10 @@ pub(super) fn effective_shell(
             "remove `shell`, or add `run` inside `deploy:`",
         )
     } else {
-        return own.or_else(|| default.cloned());
+        return stage_shell.or_else(|| default_shell.cloned());
     };
-    if let (Some(entry), Some(_)) = (fields.entry("shell"), own) {
+
+    if let (Some(entry), Some(_)) = (fields.entry("shell"), stage_shell) {
         cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
         cx.help(help);
     }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use runyard_types::{DurationMs, ImageRef, Launch, Name, Resources, StageName, Taint};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Args, Idle, Priority, Python, Retry, RetryOn, Stage, StageKind};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
@@ -24,7 +24,7 @@ const NODES_MAX: u32 = 4_096;
 const RETRIES_MAX: u32 = 100;
 
 pub(crate) const STAGE: MapShape = MapShape {
-    what: "a stage",
+    subject: "a stage",
     keys: &[
         "needs",
         "if",
@@ -66,7 +66,7 @@ pub(crate) const STAGE: MapShape = MapShape {
 };
 
 pub(crate) const DEFAULTS: MapShape = MapShape {
-    what: "`defaults`",
+    subject: "`defaults`",
     keys: &[
         "resources",
         "retry",
@@ -88,7 +88,7 @@ pub(crate) const DEFAULTS: MapShape = MapShape {
 };
 
 pub(crate) const RETRY: MapShape =
-    MapShape { what: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
+    MapShape { subject: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
 
 /// The keys allowed in a gate stage.
 const GATE_KEYS: &[&str] = &["needs", "if", "approval", "gate"];
@@ -111,7 +111,7 @@ const DEPLOY_KEYS: &[&str] = &[
 ];
 /// The blocks that determine a stage's kind. They are mutually exclusive, except for `results` with
 /// `evaluates`.
-const BLOCKS: &[&str] = &["gate", "deploy", "results", "evaluates"];
+const KIND_KEYS: &[&str] = &["gate", "deploy", "results", "evaluates"];
 
 /// Default settings for stages. A stage's own value replaces the default, except that `env` is
 /// merged.
@@ -141,131 +141,144 @@ struct CommonSettings {
 }
 
 /// Parses `defaults:`.
-pub(crate) fn defaults(cx: &mut ReadContext<'_>, node: &YamlNode) -> StageDefaults {
+pub(crate) fn read_defaults(cx: &mut ReadContext<'_>, node: &YamlNode) -> StageDefaults {
     let Some(fields) = cx.fields(node, &DEFAULTS) else { return StageDefaults::default() };
     let mut spans = BTreeMap::new();
-    StageDefaults { common: common(cx, fields, &mut spans), spans }
+    StageDefaults { common: read_common_settings(cx, fields, &mut spans), spans }
 }
 
 /// Parses the keys that are allowed both in `defaults` and in stages.
-fn common(
+fn read_common_settings(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     spans: &mut BTreeMap<StagePart, Range<usize>>,
 ) -> CommonSettings {
     let mut env = BTreeMap::new();
     if let Some(node) = fields.get("env") {
-        env = data::env(cx, node, spans);
+        env = data::read_env(cx, node, spans);
     }
+
     for (key, part) in [("args", StagePart::Args), ("resources", StagePart::Resources)] {
         spans.extend(fields.get(key).map(|node| (part, node.span.clone())));
     }
+
     image::reject_several_environments(cx, fields);
-    let conda = fields.get("conda").and_then(|node| python::conda(cx, node));
+    let conda = fields.get("conda").and_then(|node| python::read_conda(cx, node));
     CommonSettings {
-        resources: fields.get("resources").and_then(|node| resources::resources(cx, node)),
-        retry: fields.get("retry").and_then(|node| retry(cx, node)),
+        resources: fields.get("resources").and_then(|node| resources::read_resources(cx, node)),
+        retry: fields.get("retry").and_then(|node| read_retry(cx, node)),
         timeout: fields.get("timeout").and_then(|node| cx.duration(node, "`timeout`")),
         cache: fields.get("cache").and_then(|node| cx.boolean(node, "`cache`")),
         code: fields.get("code").map(|node| cx.globs(node, "`code`")),
-        python: fields.get("python").and_then(|node| python::python(cx, node)).or(conda),
-        image: fields.get("image").and_then(|node| image::image(cx, node)),
+        python: fields.get("python").and_then(|node| python::read_python(cx, node)).or(conda),
+        image: fields.get("image").and_then(|node| image::read_image(cx, node)),
         env,
-        shell: shell::shell(cx, fields),
+        shell: shell::read_shell(cx, fields),
         args: fields.get("args").and_then(|node| {
             const STYLES: &[(&str, Option<Args>)] =
                 &[("flags", Some(Args::Flags)), ("hydra", Some(Args::Hydra)), ("none", None)];
             cx.choice(node, "`args`", STYLES)
         }),
         lost_after: fields.get("lost-after").and_then(|node| cx.duration(node, "`lost-after`")),
-        idle: fields.get("idle").and_then(|node| idle::idle(cx, node)),
+        idle: fields.get("idle").and_then(|node| idle::read_idle(cx, node)),
         priority: fields.get("priority").and_then(|node| {
             const CLASSES: &[(&str, Priority)] =
                 &[("low", Priority::Low), ("normal", Priority::Normal), ("high", Priority::High)];
             cx.choice(node, "`priority`", CLASSES)
         }),
-        tolerations: fields.get("tolerations").map(|node| resources::tolerations(cx, node)),
+        tolerations: fields.get("tolerations").map(|node| resources::read_tolerations(cx, node)),
     }
 }
 
 /// Parses one stage. An invalid setting keeps its default value, and the reported error causes the
 /// file to be rejected.
-pub(crate) fn stage(
+pub(crate) fn read_stage(
     cx: &mut ReadContext<'_>,
     name: StageName,
     entry: &MapEntry,
     defaults: &StageDefaults,
 ) -> StageDraft {
     let mut draft = StageDraft {
-        stage: empty(name),
+        stage: empty_stage(name),
         span: entry.key_span.clone(),
         links: Vec::new(),
         spans: defaults.spans.clone(),
     };
+
     let Some(fields) = cx.fields(&entry.node, &STAGE) else { return draft };
-    let own = common(cx, fields, &mut draft.spans);
-    let default = &defaults.common;
+    let explicit = read_common_settings(cx, fields, &mut draft.spans);
+    let inherited = &defaults.common;
+
     let stage = &mut draft.stage;
-    let written = own.resources.or_else(|| default.resources.clone()).unwrap_or_default();
+    let declared_resources =
+        explicit.resources.or_else(|| inherited.resources.clone()).unwrap_or_default();
     stage.resources = match fields.get("deploy") {
-        Some(_) => written.replica_resources(),
-        None => written.task_resources(),
+        Some(_) => declared_resources.replica_resources(),
+        None => declared_resources.task_resources(),
     };
-    let tolerations = own.tolerations.or_else(|| default.tolerations.clone()).unwrap_or_default();
+    let tolerations =
+        explicit.tolerations.or_else(|| inherited.tolerations.clone()).unwrap_or_default();
     stage.resources.constrain(|constraints| constraints.tolerations = tolerations);
-    stage.code = own.code.or_else(|| default.code.clone()).unwrap_or_default();
+    stage.code = explicit.code.or_else(|| inherited.code.clone()).unwrap_or_default();
+
     // A stage's own `python`, `conda` or `image` replaces the default environment, whichever kind that is.
-    let is_own = own.python.is_some() || own.image.is_some();
-    let environment = if is_own {
-        (own.python, own.image)
+    let has_explicit_environment = explicit.python.is_some() || explicit.image.is_some();
+    let environment = if has_explicit_environment {
+        (explicit.python, explicit.image)
     } else {
-        (default.python.clone(), default.image.clone())
+        (inherited.python.clone(), inherited.image.clone())
     };
     (stage.python, stage.image) = environment;
-    stage.priority = own.priority.or(default.priority).unwrap_or_default();
-    stage.env = default.env.clone();
-    stage.env.extend(own.env);
-    needs(cx, fields, &mut draft);
+
+    stage.priority = explicit.priority.or(inherited.priority).unwrap_or_default();
+    stage.env = inherited.env.clone();
+    stage.env.extend(explicit.env);
+
+    read_needs(cx, fields, &mut draft);
     if let Some(node) = fields.get("if") {
-        draft.stage.condition = cx.filled(node, "`if`").map(str::to_owned);
+        draft.stage.condition = cx.non_blank(node, "`if`").map(str::to_owned);
         draft.spans.insert(StagePart::Condition, node.span.clone());
     }
-    draft.stage.approval = approval::approval(cx, fields);
+    draft.stage.approval = approval::read_approval(cx, fields);
+
     reject_mixed_stage_blocks(cx, fields);
     if let Some(node) = fields.get("gate") {
         reject_disallowed_keys(cx, fields, "gate", GATE_KEYS);
-        if let Some(gate) = gate::gate(cx, node, &mut draft) {
+        if let Some(gate) = gate::read_gate(cx, node, &mut draft) {
             draft.stage.kind = StageKind::Gate(gate);
         }
         draft.stage.env.clear();
         (draft.stage.python, draft.stage.image) = (None, None);
     } else if let Some(node) = fields.get("deploy") {
         reject_disallowed_keys(cx, fields, "deploy", DEPLOY_KEYS);
-        given_secrets(cx, fields, &mut draft);
-        if let Some(deploy) = deploy::deploy(cx, node, &mut draft) {
+        read_stage_secrets(cx, fields, &mut draft);
+        if let Some(deploy) = deploy::read_deploy(cx, node, &mut draft) {
             draft.stage.kind = StageKind::Deploy(deploy);
         }
     } else {
         let stage = &mut draft.stage;
-        stage.retry = own.retry.or_else(|| default.retry.clone()).unwrap_or_default();
-        stage.timeout = own.timeout.or(default.timeout);
-        stage.cache = own.cache.or(default.cache).unwrap_or(true);
-        stage.args = own.args.or(default.args).flatten();
-        stage.lost_after = own.lost_after.or(default.lost_after);
+        stage.retry = explicit.retry.or_else(|| inherited.retry.clone()).unwrap_or_default();
+        stage.timeout = explicit.timeout.or(inherited.timeout);
+        stage.cache = explicit.cache.or(inherited.cache).unwrap_or(true);
+        stage.args = explicit.args.or(inherited.args).flatten();
+        stage.lost_after = explicit.lost_after.or(inherited.lost_after);
+
         let has_devices = stage.resources.gpu.count > 0;
-        stage.idle = own.idle.or(default.idle).filter(|_| has_devices);
+        stage.idle = if has_devices { explicit.idle.or(inherited.idle) } else { None };
         idle::reject_idle_without_devices(cx, fields, stage);
-        stage.hang = fields.get("hang-after").and_then(|node| hang::hang(cx, node));
-        command(cx, fields, &mut draft);
-        exclusive::exclusive(cx, fields, &mut draft.stage);
-        tune::sweep(cx, fields, &mut draft);
+        stage.hang = fields.get("hang-after").and_then(|node| hang::read_hang(cx, node));
+
+        read_task_settings(cx, fields, &mut draft);
+        exclusive::read_exclusive(cx, fields, &mut draft.stage);
+        tune::read_sweep(cx, fields, &mut draft);
     }
+
     draft.stage.shell =
-        shell::effective_shell(cx, fields, &draft, own.shell, default.shell.as_ref());
+        shell::effective_shell(cx, fields, &draft, explicit.shell, inherited.shell.as_ref());
     draft
 }
 
-fn empty(name: StageName) -> Stage {
+fn empty_stage(name: StageName) -> Stage {
     Stage {
         preparation: None,
         name,
@@ -303,7 +316,7 @@ fn empty(name: StageName) -> Stage {
     }
 }
 
-fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+fn read_needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     let Some(node) = fields.get("needs") else { return };
     for item in cx.items(node, "`needs`") {
         if let Some(to) = cx.name(item, "`needs`", StageName::new) {
@@ -321,16 +334,17 @@ fn needs(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft
 
 /// Rejects a stage that has the blocks of two different kinds.
 fn reject_mixed_stage_blocks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
-    let mut blocks = BLOCKS.iter().filter_map(|key| fields.entry(key));
+    let mut blocks = KIND_KEYS.iter().filter_map(|key| fields.entry(key));
     let Some(first) = blocks.next() else { return };
-    for other in blocks {
+
+    for conflicting in blocks {
         // An evaluation may have both `results` and `evaluates`.
-        if first.key == "results" && other.key == "evaluates" {
+        if first.key == "results" && conflicting.key == "evaluates" {
             continue;
         }
-        let message = format!("a stage cannot have both `{}` and `{}`", first.key, other.key);
-        cx.error(Code::KeyOutOfPlace, &other.key_span, message);
-        cx.also(&first.key_span, "this determines the stage's kind");
+        let message = format!("a stage cannot have both `{}` and `{}`", first.key, conflicting.key);
+        cx.error(Code::KeyOutOfPlace, &conflicting.key_span, message);
+        cx.related(&first.key_span, "this determines the stage's kind");
         cx.help("split it into two stages");
     }
 }
@@ -342,7 +356,7 @@ fn reject_disallowed_keys(
     kind: &str,
     allowed: &[&str],
 ) {
-    for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !BLOCKS.contains(key)) {
+    for key in STAGE.keys.iter().filter(|key| !allowed.contains(key) && !KIND_KEYS.contains(key)) {
         if let Some(entry) = fields.entry(key) {
             let message = format!("`{key}` is not allowed in {kind} stages");
             cx.error(Code::KeyOutOfPlace, &entry.key_span, message);
@@ -353,40 +367,43 @@ fn reject_disallowed_keys(
     }
 }
 
-fn given_secrets(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+fn read_stage_secrets(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     let Some(node) = fields.get("secrets") else { return };
-    for (name, span) in secrets::secrets(cx, node) {
+    for (name, span) in secrets::read_secrets(cx, node) {
         draft.spans.insert(StagePart::Secret(name.clone()), span);
         draft.stage.secrets.insert(name);
     }
 }
 
 /// Parses the keys of a task or an evaluation.
-fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+fn read_task_settings(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     if fields.get("evaluates").is_some() || fields.get("results").is_some() {
         draft.stage.kind = StageKind::Evaluation;
         draft.stage.results = Some(match fields.get("results") {
-            Some(node) => results::results(cx, node),
+            Some(node) => results::read_results(cx, node),
             None => Default::default(),
         });
     }
+
     match fields.get("run") {
-        Some(node) => run(cx, node, draft),
+        Some(node) => read_run(cx, node, draft),
         None => {
             let message = format!("stage `{}` is missing `run`", draft.stage.name);
             cx.error(Code::MissingKey, &draft.span, message);
             cx.help("add a `run` command, or a `gate:` or `deploy:` block");
         }
     }
-    given_secrets(cx, fields, draft);
-    data::inputs(cx, fields, draft);
+
+    read_stage_secrets(cx, fields, draft);
+    data::read_inputs(cx, fields, draft);
     if let Some(node) = fields.get("outputs") {
-        data::outputs(cx, node, draft);
+        data::read_outputs(cx, node, draft);
     }
     if let Some(node) = fields.get("checkpoint") {
         draft.spans.insert(StagePart::Checkpoint, node.span.clone());
-        draft.stage.checkpoint = checkpoint::checkpoint(cx, node);
+        draft.stage.checkpoint = checkpoint::read_checkpoint(cx, node);
     }
+
     let stage = &mut draft.stage;
     if let Some(node) = fields.get("nodes") {
         stage.nodes = cx.integer(node, "`nodes`", 1, NODES_MAX).unwrap_or(1);
@@ -394,7 +411,7 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
     }
     if let Some(node) = fields.get("launch") {
         draft.spans.insert(StagePart::Launch, node.span.clone());
-        stage.launch = launch(cx, node);
+        stage.launch = read_launch(cx, node);
         if stage.launch == Launch::PerGpu && stage.resources.gpu.count == 0 {
             cx.error(
                 Code::OutOfRange,
@@ -409,47 +426,48 @@ fn command(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDra
     }
     if let Some(node) = fields.get("matrix") {
         draft.spans.insert(StagePart::Matrix, node.span.clone());
-        stage.matrix = matrix::matrix(cx, node, &mut draft.spans);
+        stage.matrix = matrix::read_matrix(cx, node, &mut draft.spans);
     }
 }
 
-fn run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
+fn read_run(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &mut StageDraft) {
     draft.spans.insert(StagePart::Run, node.span.clone());
     if let YamlValue::List(_) = node.value {
         cx.report_wrong_type(node, "`run`", "a single shell command");
         cx.help("put multiple commands on separate lines of a `run: |` block");
         return;
     }
-    draft.stage.run = command_text(cx, node, "`run`");
+    draft.stage.run = read_command_text(cx, node, "`run`");
 }
 
 /// Parses a shell command and rejects `${{ }}`: values are never substituted into shell code
 /// (RELIABILITY A4).
-pub(crate) fn command_text(
+pub(crate) fn read_command_text(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
-    what: &str,
+    subject: &str,
 ) -> Option<String> {
-    let text = cx.filled(node, what)?;
-    if let Some(at) = text.find("${{") {
-        let end = text[at..].find("}}").map_or(text.len(), |end| at + end + 2);
-        let span = cx.inner(&node.span, text, &(at..end));
+    let text = cx.non_blank(node, subject)?;
+    if let Some(start) = text.find("${{") {
+        let end = text[start..].find("}}").map_or(text.len(), |end| start + end + 2);
+        let span = cx.inner_span(&node.span, text, &(start..end));
         let message = format!(
             "`{}` is not allowed in a command, because its value would run as shell code",
-            shown(&text[at..end])
+            excerpt(&text[start..end])
         );
         cx.error(Code::Interpolation, &span, message);
-        cx.help(shell_help(&text[at..end]));
+        cx.help(shell_help(&text[start..end]));
     }
     Some(text.to_owned())
 }
 
 fn shell_help(expression: &str) -> String {
-    let inner = expression.trim_start_matches("${{").trim_end_matches("}}").trim();
-    let variable = inner
+    let reference = expression.trim_start_matches("${{").trim_end_matches("}}").trim();
+    let variable = reference
         .strip_prefix("params.")
         .map(|name| ("RUNYARD_PARAM_", name))
-        .or_else(|| inner.strip_prefix("matrix.").map(|name| ("RUNYARD_MATRIX_", name)));
+        .or_else(|| reference.strip_prefix("matrix.").map(|name| ("RUNYARD_MATRIX_", name)));
+
     match variable {
         Some((prefix, name)) if name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') => {
             format!("use `\"${prefix}{}\"`", crate::env::variable_suffix(name))
@@ -458,7 +476,7 @@ fn shell_help(expression: &str) -> String {
     }
 }
 
-fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
+fn read_launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
     const LAUNCHERS: &[(&str, Launch)] = &[
         ("none", Launch::None),
         ("per-gpu", Launch::PerGpu),
@@ -472,27 +490,30 @@ fn launch(cx: &mut ReadContext<'_>, node: &YamlNode) -> Launch {
 
 /// Parses `retry:`. `retry: 2` retries both errors and failures; without the key, only errors are
 /// retried.
-fn retry(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Retry> {
+fn read_retry(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Retry> {
     const KINDS: &[(&str, RetryOn)] = &[("error", RetryOn::Error), ("failure", RetryOn::Failure)];
-    let both = BTreeSet::from([RetryOn::Error, RetryOn::Failure]);
+
+    let all_outcomes = BTreeSet::from([RetryOn::Error, RetryOn::Failure]);
     let backoff = Retry::default().backoff;
     if !matches!(node.value, YamlValue::Map(_)) {
         let max = cx.integer(node, "`retry`", 0, RETRIES_MAX)?;
-        return Some(Retry { max, on: both, backoff });
+        return Some(Retry { max, on: all_outcomes, backoff });
     }
+
     let fields = cx.fields(node, &RETRY)?;
     let max = match fields.get("max") {
         Some(node) => cx.integer(node, "`max`", 0, RETRIES_MAX)?,
         None => Retry::default().max,
     };
-    let mut on = both;
+    let mut outcomes = all_outcomes;
     if let Some(node) = fields.get("on") {
         let items = cx.items(node, "`on`");
-        on = items.into_iter().filter_map(|item| cx.choice(item, "`on`", KINDS)).collect();
+        outcomes = items.into_iter().filter_map(|item| cx.choice(item, "`on`", KINDS)).collect();
     }
     let backoff = match fields.get("backoff") {
         Some(node) => cx.quantity(node, "`backoff`", DurationMs::parse)?,
         None => backoff,
     };
-    Some(Retry { max, on, backoff })
+
+    Some(Retry { max, on: outcomes, backoff })
 }

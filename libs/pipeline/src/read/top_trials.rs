@@ -3,7 +3,7 @@
 use runyard_types::{Name, StageName};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::Source;
 use crate::read::context::ReadContext;
 use crate::read::draft::{LinkKind, StageLink, TrialReference};
@@ -18,17 +18,18 @@ pub(super) fn is_top_trials(text: &str) -> bool {
 }
 
 /// Parses the reference, and records the link for the second pass to resolve.
-pub(super) fn top_trials(
+pub(super) fn read_top_trials(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     text: &str,
     links: &mut Vec<StageLink>,
 ) -> Option<Source> {
-    let Some((stage, count, output)) = parts(text) else {
-        cx.error(Code::BadReference, &node.span, format!("invalid reference `{}`", shown(text)));
+    let Some((stage, count, output)) = split_reference(text) else {
+        cx.error(Code::BadReference, &node.span, format!("invalid reference `{}`", excerpt(text)));
         cx.help(format!("use `SWEEP.top(N)` or `SWEEP.top(N).OUTPUT`, with N from 1 to {TOP_MAX}"));
         return None;
     };
+
     links.push(StageLink {
         to: stage.clone(),
         output: output.clone(),
@@ -39,7 +40,7 @@ pub(super) fn top_trials(
     Some(Source::TopTrials { stage, count, output })
 }
 
-fn parts(text: &str) -> Option<(StageName, u32, Option<Name>)> {
+fn split_reference(text: &str) -> Option<(StageName, u32, Option<Name>)> {
     let (stage, rest) = text.split_once(".top(")?;
     let (count, rest) = rest.split_once(')')?;
     let count = count.trim().parse().ok().filter(|count| (1..=TOP_MAX).contains(count))?;

@@ -6,32 +6,32 @@ use std::ops::Range;
 use runyard_types::{DatasetName, Name};
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{
     Forks, Missed, ModelAt, ModelRef, PullRequestTrigger, PushTrigger, Schedule, Start, Triggers,
 };
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::data::model_ref;
+use crate::read::data::read_model_ref;
 use crate::read::draft::PipelineDraft;
-use crate::read::patterns::patterns;
+use crate::read::patterns::read_patterns;
 use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
 use crate::yaml::{MapEntry, YamlNode};
 
 pub(crate) const TRIGGERS: MapShape = MapShape {
-    what: "`triggers`",
+    subject: "`triggers`",
     keys: &["push", "pull_request", "schedule", "dataset", "model"],
     unbuilt: &[],
 };
 pub(crate) const PUSH: MapShape =
-    MapShape { what: "`push`", keys: &["branches", "tags", "paths", "params"], unbuilt: &[] };
+    MapShape { subject: "`push`", keys: &["branches", "tags", "paths", "params"], unbuilt: &[] };
 pub(crate) const PULL_REQUEST: MapShape = MapShape {
-    what: "`pull_request`",
+    subject: "`pull_request`",
     keys: &["branches", "paths", "drafts", "forks", "start", "label", "params"],
     unbuilt: &[],
 };
 pub(crate) const SCHEDULE: MapShape =
-    MapShape { what: "a schedule", keys: &["cron", "tz", "missed", "params"], unbuilt: &[] };
+    MapShape { subject: "a schedule", keys: &["cron", "tz", "missed", "params"], unbuilt: &[] };
 
 const SCHEDULES_MAX: usize = 16;
 /// Maximum number of datasets, and of model aliases, that start a pipeline.
@@ -44,7 +44,7 @@ const FORKS: &[(&str, Forks)] =
 const MISSED: &[(&str, Missed)] = &[("once", Missed::Once), ("skip", Missed::Skip)];
 
 /// Parses `triggers:`. The parameters in `draft` must already be read.
-pub(super) fn triggers(
+pub(super) fn read_triggers(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     draft: &PipelineDraft,
@@ -53,31 +53,39 @@ pub(super) fn triggers(
         cx.help("for example, `triggers: { push: { branches: [main] }, pull_request: {} }`");
         return Triggers::default();
     };
-    let schedules = fields.get("schedule").map(|n| cx.one_or_many(n, "`schedule`", SCHEDULES_MAX));
+
+    let schedules =
+        fields.get("schedule").map(|node| cx.one_or_many(node, "`schedule`", SCHEDULES_MAX));
     Triggers {
-        schedule: schedules.into_iter().flatten().filter_map(|n| schedule(cx, n, draft)).collect(),
-        push: fields.entry("push").and_then(|entry| push(cx, entry, draft)),
-        pull_request: fields.entry("pull_request").and_then(|entry| pull_request(cx, entry, draft)),
-        dataset: watched(cx, fields, "dataset", watched_dataset),
-        model: watched(cx, fields, "model", watched_alias),
+        schedule: schedules
+            .into_iter()
+            .flatten()
+            .filter_map(|node| read_schedule(cx, node, draft))
+            .collect(),
+        push: fields.entry("push").and_then(|entry| read_push(cx, entry, draft)),
+        pull_request: fields
+            .entry("pull_request")
+            .and_then(|entry| read_pull_request(cx, entry, draft)),
+        dataset: read_watch_list(cx, fields, "dataset", read_watched_dataset),
+        model: read_watch_list(cx, fields, "model", read_watched_alias),
     }
 }
 
 /// Parses the list under `key`, without duplicates.
-fn watched<T: Ord>(
+fn read_watch_list<T: Ord>(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,
-    item: fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
+    parse_item: fn(&mut ReadContext<'_>, &YamlNode) -> Option<T>,
 ) -> Vec<T> {
     let Some(node) = fields.get(key) else { return Vec::new() };
     let items = cx.one_or_many(node, &format!("`{key}`"), WATCHED_MAX);
-    let distinct: BTreeSet<T> = items.iter().filter_map(|node| item(cx, node)).collect();
+    let distinct: BTreeSet<T> = items.iter().filter_map(|node| parse_item(cx, node)).collect();
     distinct.into_iter().collect()
 }
 
-fn watched_dataset(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DatasetName> {
-    if cx.filled(node, "a dataset's name")?.contains(['@', ':']) {
+fn read_watched_dataset(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DatasetName> {
+    if cx.non_blank(node, "a dataset's name")?.contains(['@', ':']) {
         cx.error(Code::BadReference, &node.span, "a dataset trigger takes only the dataset's name");
         cx.help("every new version starts a run: `dataset: [clicks]`");
         return None;
@@ -85,9 +93,9 @@ fn watched_dataset(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<DatasetN
     cx.name(node, "a dataset's name", DatasetName::new)
 }
 
-fn watched_alias(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
-    let text = cx.filled(node, "a model alias")?;
-    let model = model_ref(cx, node, text.strip_prefix("model://").unwrap_or(text))?;
+fn read_watched_alias(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> {
+    let text = cx.non_blank(node, "a model alias")?;
+    let model = read_model_ref(cx, node, text.strip_prefix("model://").unwrap_or(text))?;
     if let ModelAt::Version(_) = model.at {
         let message = format!("`{model}` never changes, so it cannot start a run");
         cx.error(Code::BadReference, &node.span, message);
@@ -97,46 +105,58 @@ fn watched_alias(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<ModelRef> 
     Some(model)
 }
 
-fn push(cx: &mut ReadContext<'_>, entry: &MapEntry, draft: &PipelineDraft) -> Option<PushTrigger> {
+fn read_push(
+    cx: &mut ReadContext<'_>,
+    entry: &MapEntry,
+    draft: &PipelineDraft,
+) -> Option<PushTrigger> {
     let fields = cx.optional_fields(&entry.node, &PUSH)?;
     Some(PushTrigger {
-        branches: patterns(cx, fields, "branches"),
-        tags: patterns(cx, fields, "tags"),
-        paths: patterns(cx, fields, "paths"),
-        params: params(cx, fields, &entry.key_span, draft),
+        branches: read_patterns(cx, fields, "branches"),
+        tags: read_patterns(cx, fields, "tags"),
+        paths: read_patterns(cx, fields, "paths"),
+        params: read_params(cx, fields, &entry.key_span, draft),
     })
 }
 
-fn pull_request(
+fn read_pull_request(
     cx: &mut ReadContext<'_>,
     entry: &MapEntry,
     draft: &PipelineDraft,
 ) -> Option<PullRequestTrigger> {
     let fields = cx.optional_fields(&entry.node, &PULL_REQUEST)?;
     Some(PullRequestTrigger {
-        branches: patterns(cx, fields, "branches"),
-        paths: patterns(cx, fields, "paths"),
-        drafts: fields.get("drafts").and_then(|n| cx.boolean(n, "`drafts`")).unwrap_or_default(),
-        forks: fields.get("forks").and_then(|n| cx.choice(n, "`forks`", FORKS)).unwrap_or_default(),
-        start: start(cx, fields).unwrap_or_default(),
-        params: params(cx, fields, &entry.key_span, draft),
+        branches: read_patterns(cx, fields, "branches"),
+        paths: read_patterns(cx, fields, "paths"),
+        drafts: fields
+            .get("drafts")
+            .and_then(|node| cx.boolean(node, "`drafts`"))
+            .unwrap_or_default(),
+        forks: fields
+            .get("forks")
+            .and_then(|node| cx.choice(node, "`forks`", FORKS))
+            .unwrap_or_default(),
+        start: read_start(cx, fields).unwrap_or_default(),
+        params: read_params(cx, fields, &entry.key_span, draft),
     })
 }
 
-fn start(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Start> {
+fn read_start(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Start> {
     let by_label = Start::Label(DEFAULT_LABEL.to_owned());
     let choices = [("always", &Start::Always), ("label", &by_label), ("comment", &Start::Comment)];
     let start = match fields.get("start") {
         Some(node) => cx.choice(node, "`start`", &choices)?,
         None => &Start::Always,
     };
+
     let Some(entry) = fields.entry("label") else { return Some(start.clone()) };
     if *start != by_label {
         cx.error(Code::KeyOutOfPlace, &entry.key_span, "`label` requires `start: label`");
         cx.help("add `start: label`, or remove `label`");
         return None;
     }
-    let label = cx.filled(&entry.node, "`label`")?;
+
+    let label = cx.non_blank(&entry.node, "`label`")?;
     if label.len() > LABEL_BYTES_MAX || label.contains(char::is_control) {
         let message = format!("`label` must be one line of at most {LABEL_BYTES_MAX} bytes");
         cx.error(Code::OutOfRange, &entry.node.span, message);
@@ -145,29 +165,34 @@ fn start(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<Start> {
     Some(Start::Label(label.to_owned()))
 }
 
-fn schedule(cx: &mut ReadContext<'_>, node: &YamlNode, draft: &PipelineDraft) -> Option<Schedule> {
+fn read_schedule(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    draft: &PipelineDraft,
+) -> Option<Schedule> {
     let Some(fields) = cx.fields(node, &SCHEDULE) else {
         cx.help("for example, `schedule: [{ cron: \"0 3 * * *\", tz: Europe/Berlin }]`");
         return None;
     };
-    let cron = fields.require(cx, "cron").and_then(|node| cron(cx, node));
-    let tz = fields.get("tz").map_or_else(|| Some("UTC".to_owned()), |node| zone(cx, node));
+
+    let cron = fields.require(cx, "cron").and_then(|node| read_cron(cx, node));
+    let tz = fields.get("tz").map_or_else(|| Some("UTC".to_owned()), |node| read_zone(cx, node));
     let missed = fields.get("missed").and_then(|node| cx.choice(node, "`missed`", MISSED));
-    let params = params(cx, fields, &node.span, draft);
+    let params = read_params(cx, fields, &node.span, draft);
     Some(Schedule { cron: cron?, tz: tz?, missed: missed.unwrap_or_default(), params })
 }
 
-fn cron(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let text = cx.filled(node, "`cron`")?.trim();
+fn read_cron(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.non_blank(node, "`cron`")?.trim();
     match parse_cron(text) {
         Ok(cron) if ever_fires(&cron) => return Some(text.to_owned()),
         Ok(_) => {
-            let message = format!("the cron expression `{}` never fires", shown(text));
+            let message = format!("the cron expression `{}` never fires", excerpt(text));
             cx.error(Code::BadSchedule, &node.span, message);
             cx.help("check that the month has that day");
         }
         Err(reason) => {
-            let message = format!("invalid cron expression `{}`: {reason}", shown(text));
+            let message = format!("invalid cron expression `{}`: {reason}", excerpt(text));
             cx.error(Code::BadSchedule, &node.span, message);
             cx.help(
                 "give the minute, hour, day of month, month and day of week; \"0 3 * * *\" is \
@@ -178,21 +203,22 @@ fn cron(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     None
 }
 
-fn zone(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let text = cx.filled(node, "`tz`")?;
+fn read_zone(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.non_blank(node, "`tz`")?;
     if time_zone(text).is_some() {
         return Some(text.to_owned());
     }
-    cx.error(Code::BadSchedule, &node.span, format!("unknown time zone `{}`", shown(text)));
+
+    cx.error(Code::BadSchedule, &node.span, format!("unknown time zone `{}`", excerpt(text)));
     // Suggest a name that differs by a typo, or that has the same city.
-    let lower = text.to_lowercase().replace(' ', "_");
-    let near = time_zone_names().into_iter().find(|name| {
+    let normalized = text.to_lowercase().replace(' ', "_");
+    let suggestion = time_zone_names().into_iter().find(|name| {
         let name = name.to_lowercase();
-        let is_long = (8..64).contains(&lower.len());
-        name.rsplit('/').next() == Some(&lower)
-            || (is_long && strsim::osa_distance(&name, &lower) <= 1)
+        let is_long = (8..64).contains(&normalized.len());
+        name.rsplit('/').next() == Some(&normalized)
+            || (is_long && strsim::osa_distance(&name, &normalized) <= 1)
     });
-    cx.help(match near {
+    cx.help(match suggestion {
         Some(name) => format!("did you mean `{name}`?"),
         None => "use an IANA name, such as `Europe/Berlin`, `America/New_York` or `UTC`".to_owned(),
     });
@@ -200,32 +226,34 @@ fn zone(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
 }
 
 /// Parses a trigger's `params:` and checks them against the declarations. A missing required
-/// parameter is reported at `trigger`.
-fn params(
+/// parameter is reported at `trigger_span`.
+fn read_params(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
-    trigger: &Range<usize>,
+    trigger_span: &Range<usize>,
     draft: &PipelineDraft,
 ) -> BTreeMap<String, String> {
-    let given = fields.get("params").map(|node| cx.named(node, "`params`", Name::new));
-    let given: BTreeMap<Name, &MapEntry> = given.into_iter().flatten().collect();
-    for (name, (param, declared)) in &draft.params {
-        if param.default.is_none() && !given.contains_key(name) {
+    let entries = fields.get("params").map(|node| cx.named_entries(node, "`params`", Name::new));
+    let entries: BTreeMap<Name, &MapEntry> = entries.into_iter().flatten().collect();
+
+    for (name, (param, declaration_span)) in &draft.params {
+        if param.default.is_none() && !entries.contains_key(name) {
             let message = format!("the trigger does not set the required parameter `{name}`");
-            cx.error(Code::TriggerParameter, trigger, message);
-            cx.also(declared, "declared without a default");
+            cx.error(Code::TriggerParameter, trigger_span, message);
+            cx.related(declaration_span, "declared without a default");
             cx.help(format!(
                 "add `params: {{ {name}: VALUE }}` to the trigger, or give the parameter a default"
             ));
         }
     }
-    given
+
+    entries
         .iter()
-        .filter_map(|(name, entry)| Some((name.to_string(), param(cx, name, entry, draft)?)))
+        .filter_map(|(name, entry)| Some((name.to_string(), read_param(cx, name, entry, draft)?)))
         .collect()
 }
 
-fn param(
+fn read_param(
     cx: &mut ReadContext<'_>,
     name: &Name,
     entry: &MapEntry,
@@ -234,7 +262,7 @@ fn param(
     let Some((param, _)) = draft.params.get(name) else {
         let names = || draft.param_names.iter().map(|(name, _)| name.as_str());
         // An invalid declaration has already been reported.
-        if !names().any(|known| known == name.as_str()) {
+        if !names().any(|declared_name| declared_name == name.as_str()) {
             cx.error(
                 Code::TriggerParameter,
                 &entry.key_span,
@@ -246,6 +274,7 @@ fn param(
         }
         return None;
     };
+
     let text = cx.text(&entry.node, &format!("parameter `{name}`"))?;
     if text.contains("${{") {
         let message = "`${{ }}` is not substituted in a trigger's `params`";
@@ -253,6 +282,7 @@ fn param(
         cx.help("use a literal value, or pass the expression to the stage under `env:`");
         return None;
     }
+
     let value = parse_value(name, param.kind, text);
     if let Err(error) = value.and_then(|value| check_value(name, param, &value)) {
         cx.error(Code::TriggerParameter, &entry.node.span, error.to_string());

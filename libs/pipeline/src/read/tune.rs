@@ -13,11 +13,9 @@ use std::ops::Range;
 
 use runyard_types::DurationMs;
 
-#[cfg(test)]
-pub(crate) use self::distribution::HYPERPARAMETER;
-#[cfg(test)]
-pub(crate) use self::early_stop::EARLY_STOP;
 pub(crate) use self::values::json_text;
+#[cfg(test)]
+pub(crate) use self::{distribution::HYPERPARAMETER, early_stop::EARLY_STOP};
 use crate::codes::Code;
 use crate::model::{Distribution, Goal, Tune, TuneMethod, TuneMetric};
 use crate::read::context::{MapFields, MapShape, ReadContext};
@@ -32,7 +30,7 @@ const CONFIRM_MAX: u32 = 100;
 const GPU_HOURS_MAX: f64 = 1e9;
 
 pub(crate) const TUNE: MapShape = MapShape {
-    what: "`tune`",
+    subject: "`tune`",
     keys: &[
         "method",
         "metric",
@@ -49,40 +47,42 @@ pub(crate) const TUNE: MapShape = MapShape {
 };
 
 pub(crate) const METRIC: MapShape =
-    MapShape { what: "`metric`", keys: &["name", "goal"], unbuilt: &[] };
+    MapShape { subject: "`metric`", keys: &["name", "goal"], unbuilt: &[] };
 
 pub(crate) const BUDGET: MapShape =
-    MapShape { what: "`budget`", keys: &["gpu-hours"], unbuilt: &[] };
+    MapShape { subject: "`budget`", keys: &["gpu-hours"], unbuilt: &[] };
 
 /// The spans of a stage's parts.
 type StageSpans = BTreeMap<StagePart, Range<usize>>;
 
 /// Parses a stage's `tune:`, and rejects keys that conflict with it. Call it after the rest of the
 /// stage has been parsed.
-pub(super) fn sweep(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
+pub(super) fn read_sweep(cx: &mut ReadContext<'_>, fields: MapFields<'_>, draft: &mut StageDraft) {
     let Some(entry) = fields.entry("tune") else { return };
     draft.spans.insert(StagePart::Tune, entry.key_span.clone());
-    const EVALUATE: &str = "evaluate the best trial in a later stage: `evaluates: { model: \
+
+    const EVALUATE_HELP: &str = "evaluate the best trial in a later stage: `evaluates: { model: \
                             SWEEP.best.model }`";
     for (key, is_conflict, help) in [
         ("matrix", true, "list the axes under `parameters`, and set `method: grid`"),
         ("exclusive", draft.stage.lease.is_some(), "do the external writes in a later stage"),
-        ("evaluates", true, EVALUATE),
-        ("results", true, EVALUATE),
+        ("evaluates", true, EVALUATE_HELP),
+        ("results", true, EVALUATE_HELP),
     ] {
-        if let Some(other) = fields.entry(key).filter(|_| is_conflict) {
+        if is_conflict && let Some(conflicting) = fields.entry(key) {
             let message = format!("a stage cannot have both `tune` and `{key}`");
-            cx.error(Code::KeyOutOfPlace, &other.key_span, message);
-            cx.also(&entry.key_span, "this makes the stage a sweep");
+            cx.error(Code::KeyOutOfPlace, &conflicting.key_span, message);
+            cx.related(&entry.key_span, "this makes the stage a sweep");
             cx.help(help);
         }
     }
+
     let has_gpus = draft.stage.resources.gpu.count > 0;
-    draft.stage.tune = tune(cx, &entry.node, has_gpus, &mut draft.spans).map(Box::new);
+    draft.stage.tune = read_tune(cx, &entry.node, has_gpus, &mut draft.spans).map(Box::new);
 }
 
 /// Parses the value of `tune:`.
-pub(crate) fn tune(
+pub(crate) fn read_tune(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     has_gpus: bool,
@@ -95,27 +95,32 @@ pub(crate) fn tune(
         ("sobol", TuneMethod::Sobol),
         ("grid", TuneMethod::Grid),
     ];
+
     let fields = cx.fields(node, &TUNE)?;
     let method = match fields.get("method") {
         Some(node) => cx.choice(node, "`method`", METHODS),
         None => Some(TuneMethod::default()),
     };
-    let metric = metric(cx, fields);
+    let metric = read_metric(cx, fields);
     let parameters =
-        fields.require(cx, "parameters").and_then(|node| space::space(cx, node, spans));
-    let mut integer = |key: &str, min, max| {
+        fields.require(cx, "parameters").and_then(|node| space::read_space(cx, node, spans));
+
+    let mut parse_integer = |key: &str, min, max| {
         fields.get(key).and_then(|node| cx.integer(node, &format!("`{key}`"), min, max))
     };
-    let trials = integer("trials", 1, Tune::TRIALS_MAX);
-    let parallel = integer("parallel", 1, Tune::TRIALS_MAX).unwrap_or(PARALLEL_DEFAULT);
-    let seed = integer("seed", 0, u32::MAX).map_or(0, u64::from);
-    let confirm = integer("confirm", 0, CONFIRM_MAX).unwrap_or(0);
-    let early_stop = fields.get("early-stop").and_then(|node| early_stop::early_stop(cx, node));
-    let gpu_time_budget = fields.get("budget").and_then(|node| budget(cx, node, has_gpus));
+    let trials = parse_integer("trials", 1, Tune::TRIALS_MAX);
+    let parallel = parse_integer("parallel", 1, Tune::TRIALS_MAX).unwrap_or(PARALLEL_DEFAULT);
+    let seed = parse_integer("seed", 0, u32::MAX).map_or(0, u64::from);
+    let confirm = parse_integer("confirm", 0, CONFIRM_MAX).unwrap_or(0);
+
+    let early_stop =
+        fields.get("early-stop").and_then(|node| early_stop::read_early_stop(cx, node));
+    let gpu_time_budget = fields.get("budget").and_then(|node| read_budget(cx, node, has_gpus));
     if fields.get("trials").is_none() && method.is_some_and(|method| method != TuneMethod::Grid) {
         fields.require(cx, "trials");
         cx.help("say how many trials to run, such as `trials: 50`; only a grid has a default");
     }
+
     let mut tune = Tune {
         method: method?,
         parameters: parameters?,
@@ -128,12 +133,15 @@ pub(crate) fn tune(
         confirm,
         start_with: Vec::new(),
     };
+
     if tune.method == TuneMethod::Grid {
         tune.trials = tune.trials.min(grid_size(cx, &tune, fields, spans)?);
     } else if trials.is_none() {
         return None;
     }
-    if let Some(node) = fields.get("confirm").filter(|_| tune.trials + confirm > Tune::TRIALS_MAX) {
+    if tune.trials + confirm > Tune::TRIALS_MAX
+        && let Some(node) = fields.get("confirm")
+    {
         let message = format!(
             "{} trials and {confirm} confirmation runs exceed the limit of {} per sweep",
             tune.trials,
@@ -142,23 +150,26 @@ pub(crate) fn tune(
         cx.error(Code::SweepTooLarge, &node.span, message);
         cx.help(format!("set `trials: {}` or fewer", Tune::TRIALS_MAX - confirm));
     }
+
     if let Some(node) = fields.get("start-with") {
-        tune.start_with = start_with::start_with(cx, node, &tune);
+        tune.start_with = start_with::read_start_with(cx, node, &tune);
     }
     Some(tune)
 }
 
-fn metric(cx: &mut ReadContext<'_>, tune: MapFields<'_>) -> Option<TuneMetric> {
+fn read_metric(cx: &mut ReadContext<'_>, tune_fields: MapFields<'_>) -> Option<TuneMetric> {
     const GOALS: &[(&str, Goal)] =
         &[("min", Goal::Min), ("max", Goal::Max), ("minimize", Goal::Min), ("maximize", Goal::Max)];
     const EXAMPLE: &str =
         "name the metric and its direction: `metric: { name: val/loss, goal: min }`";
-    let fields = tune.require(cx, "metric").and_then(|node| cx.fields(node, &METRIC));
+
+    let fields = tune_fields.require(cx, "metric").and_then(|node| cx.fields(node, &METRIC));
     let Some(fields) = fields else {
         cx.help(EXAMPLE);
         return None;
     };
-    let name = fields.require(cx, "name").and_then(|node| cx.filled(node, "`name`"));
+
+    let name = fields.require(cx, "name").and_then(|node| cx.non_blank(node, "`name`"));
     let Some(goal) = fields.require(cx, "goal") else {
         cx.help("add `goal: min` if lower is better, or `goal: max`");
         return None;
@@ -167,16 +178,17 @@ fn metric(cx: &mut ReadContext<'_>, tune: MapFields<'_>) -> Option<TuneMetric> {
     Some(TuneMetric { name: name?.to_owned(), goal: goal? })
 }
 
-fn budget(cx: &mut ReadContext<'_>, node: &YamlNode, has_gpus: bool) -> Option<DurationMs> {
+fn read_budget(cx: &mut ReadContext<'_>, node: &YamlNode, has_gpus: bool) -> Option<DurationMs> {
     let Some(fields) = cx.fields(node, &BUDGET) else {
         cx.help("write `budget: { gpu-hours: 100 }`");
         return None;
     };
-    let written = fields.require(cx, "gpu-hours")?;
-    let hours = cx.number(written, "`gpu-hours`")?;
+
+    let hours_node = fields.require(cx, "gpu-hours")?;
+    let hours = cx.number(hours_node, "`gpu-hours`")?;
     if hours <= 0.0 || hours > GPU_HOURS_MAX {
         let message = format!("`gpu-hours` must be above 0 and at most {GPU_HOURS_MAX}");
-        cx.error(Code::OutOfRange, &written.span, message);
+        cx.error(Code::OutOfRange, &hours_node.span, message);
         cx.help("remove `budget` for a sweep that only `trials` limits");
         return None;
     }
@@ -185,6 +197,7 @@ fn budget(cx: &mut ReadContext<'_>, node: &YamlNode, has_gpus: bool) -> Option<D
         cx.error(Code::KeyOutOfPlace, &node.span, message);
         cx.help("add `resources: { gpu: 1 }`, or limit the sweep with `trials` and `timeout`");
     }
+
     Some(DurationMs((hours * 3_600_000.0).round().max(1.0) as u64))
 }
 
@@ -211,6 +224,7 @@ fn grid_size(
                 ("has a distribution that a grid cannot enumerate", "list its `values`")
             }
         };
+
         let span = spans.get(&StagePart::Hyperparameter(name.clone())).unwrap_or(fields.span);
         cx.error(Code::BadSearchSpace, span, format!("hyperparameter `{name}` {problem}"));
         cx.help(format!("{help}, or use `method: tpe` or `method: random`"));
@@ -219,6 +233,7 @@ fn grid_size(
     if !is_valid {
         return None;
     }
+
     let size = tune.grid().and_then(|grid| u32::try_from(grid.len()).ok());
     if size.is_none() {
         let span = fields.get("parameters").map_or(fields.span, |node| &node.span);

@@ -14,7 +14,7 @@ const COMPOUND_KEYWORDS: &[&str] = &["{", "[[", "case", "for", "function", "if",
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ArgsObstacle {
     /// The part's name in messages, such as "a trailing comment".
-    pub(crate) what: &'static str,
+    pub(crate) description: &'static str,
     /// The byte range in the script.
     pub(crate) span: Range<usize>,
 }
@@ -25,15 +25,21 @@ pub(crate) fn args_obstacle(script: &str) -> Option<ArgsObstacle> {
     let script = script.trim_end();
     let tokens = match tokenize(script) {
         Ok(tokens) => tokens,
-        Err(error) => return Some(ArgsObstacle { what: error.what, span: error.at..script.len() }),
+        Err(error) => {
+            return Some(ArgsObstacle {
+                description: error.description,
+                span: error.offset..script.len(),
+            });
+        }
     };
-    let end_of_code = tokens.iter().rposition(|token| !is_filler(token)).unwrap_or(0);
+
+    let end_of_code = tokens.iter().rposition(|token| !is_comment_or_newline(token)).unwrap_or(0);
     // The words of the current command, from its program on.
     let mut command: Vec<&ShellWord> = Vec::new();
     let mut runs_substitution = false;
     for (index, token) in tokens.iter().enumerate() {
         let is_last = index + 1 == tokens.len();
-        let what = match &token.kind {
+        let description = match &token.kind {
             _ if command.is_empty() && token.is_keyword(COMPOUND_KEYWORDS) => "a compound command",
             TokenKind::Word(word) => {
                 runs_substitution |= word.runs_command;
@@ -57,17 +63,18 @@ pub(crate) fn args_obstacle(script: &str) -> Option<ArgsObstacle> {
             TokenKind::Operator(_) if index >= end_of_code => continue,
             TokenKind::Operator(_) => "several commands",
         };
-        return Some(ArgsObstacle { what, span: token.span.clone() });
+        return Some(ArgsObstacle { description, span: token.span.clone() });
     }
-    let what = match command.as_slice() {
+
+    let description = match command.as_slice() {
         words if is_setup(words) => "no program at its end",
         words if drops_arguments(words) => "a nested `-c` script that does not pass on \"$@\"",
         _ => return None,
     };
-    Some(ArgsObstacle { what, span: tokens.last().map_or(0..0, |token| token.span.clone()) })
+    Some(ArgsObstacle { description, span: tokens.last().map_or(0..0, |token| token.span.clone()) })
 }
 
-fn is_filler(token: &ShellToken) -> bool {
+fn is_comment_or_newline(token: &ShellToken) -> bool {
     token.kind == TokenKind::Comment || token.is_operator(&["\n"])
 }
 
@@ -84,12 +91,16 @@ fn is_setup(command: &[&ShellWord]) -> bool {
 /// Detects `sh -c SCRIPT`, whose further arguments become `$0` and `$@`. They arrive only if the
 /// command already has a word for `$0` and the script reads `$@`.
 fn drops_arguments(command: &[&ShellWord]) -> bool {
-    let Some(shell) = command.iter().position(|word| is_shell(&word.text)) else { return false };
-    let mut words = command[shell + 1..].iter().map(|word| word.text.as_str());
+    let Some(shell_index) = command.iter().position(|word| is_shell(&word.text)) else {
+        return false;
+    };
+
+    let mut words = command[shell_index + 1..].iter().map(|word| word.text.as_str());
     let mut has_script = false;
     while let Some(word) = words.next() {
         if !word.starts_with('-') {
-            let reads_arguments = ["$@", "${@", "$*"].iter().any(|all| word.contains(all));
+            let reads_arguments =
+                ["$@", "${@", "$*"].iter().any(|expansion| word.contains(expansion));
             return has_script && !(reads_arguments && words.next().is_some());
         }
         if !word.starts_with("--") {

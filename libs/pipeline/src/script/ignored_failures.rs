@@ -31,18 +31,20 @@ pub(crate) struct IgnoredFailure {
 pub(crate) fn ignored_failures(script: &str) -> Vec<IgnoredFailure> {
     let mut tokens = tokenize(script).unwrap_or_default();
     tokens.retain(|token| token.kind != TokenKind::Comment);
+
     let mut finder = FailureFinder {
         rest: &tokens,
         depth: 0,
         sets_errexit: false,
         sets_pipefail: false,
-        found: Vec::new(),
+        failures: Vec::new(),
     };
     if finder.list().is_err() || !finder.rest.is_empty() {
         return Vec::new();
     }
-    finder.found.sort_by_key(|failure| failure.program.start);
-    finder.found
+
+    finder.failures.sort_by_key(|failure| failure.program.start);
+    finder.failures
 }
 
 /// The script has a syntax error or an unsupported construct, or is nested too deeply.
@@ -57,7 +59,7 @@ struct FailureFinder<'t> {
     /// Whether the script has chosen for itself with `set -e` or `set +e`.
     sets_errexit: bool,
     sets_pipefail: bool,
-    found: Vec<IgnoredFailure>,
+    failures: Vec<IgnoredFailure>,
 }
 
 impl<'t> FailureFinder<'t> {
@@ -88,161 +90,184 @@ impl<'t> FailureFinder<'t> {
 
     /// Records that another command runs after `program`, whatever its status.
     fn overwrite_status(&mut self, program: Option<Range<usize>>) {
-        if let Some(program) = program.filter(|_| !self.sets_errexit) {
-            self.found.push(IgnoredFailure { program, is_piped: false });
+        if !self.sets_errexit
+            && let Some(program) = program
+        {
+            self.failures.push(IgnoredFailure { program, is_piped: false });
         }
     }
 
     /// Parses commands up to a closing keyword or operator.
     fn list(&mut self) -> DecidingProgram {
-        let mut last = None;
+        let mut deciding_program = None;
         loop {
             while self.take_operator(&["\n", ";"]) {}
-            let ends = |token: &ShellToken| {
+            let ends_list = |token: &ShellToken| {
                 token.is_keyword(CLOSING_KEYWORDS) || token.is_operator(&[")", ";;"])
             };
-            if self.rest.first().is_none_or(ends) {
-                return Ok(last);
+            if self.rest.first().is_none_or(ends_list) {
+                return Ok(deciding_program);
             }
-            let mut next =
-                self.rest.iter().take_while(|t| !matches!(t.kind, TokenKind::Operator(_)));
-            if !next.any(|token| token.word().is_some_and(|word| word.text.contains("$?"))) {
-                self.overwrite_status(last);
+
+            let mut next_command =
+                self.rest.iter().take_while(|token| !matches!(token.kind, TokenKind::Operator(_)));
+            if !next_command.any(|token| token.word().is_some_and(|word| word.text.contains("$?")))
+            {
+                self.overwrite_status(deciding_program);
             }
-            let mark = self.found.len();
-            last = self.and_or_list()?;
+
+            let prior_failure_count = self.failures.len();
+            deciding_program = self.and_or_list()?;
             if self.take_operator(&["&"]) {
-                self.found.truncate(mark);
-                last = None;
+                self.failures.truncate(prior_failure_count);
+                deciding_program = None;
             }
         }
     }
 
     /// Parses a list that `keyword` must end.
     fn list_until(&mut self, keyword: &str) -> DecidingProgram {
-        let last = self.list()?;
-        if self.take_keyword(&[keyword]) { Ok(last) } else { Err(UnsupportedScript) }
+        let deciding_program = self.list()?;
+        if self.take_keyword(&[keyword]) { Ok(deciding_program) } else { Err(UnsupportedScript) }
     }
 
     /// Parses the condition of `if` or `while`, whose failures are expected.
     fn condition(&mut self, keyword: &str) -> Result<(), UnsupportedScript> {
-        let mark = self.found.len();
+        let prior_failure_count = self.failures.len();
         self.list_until(keyword)?;
-        self.found.truncate(mark);
+        self.failures.truncate(prior_failure_count);
         Ok(())
     }
 
     /// Parses pipelines that are joined by `&&` and `||`.
     fn and_or_list(&mut self) -> DecidingProgram {
-        let (start, mut has_fallback) = (self.found.len(), false);
+        let initial_failure_count = self.failures.len();
+        let mut has_fallback = false;
         loop {
-            let mark = self.found.len();
-            let last = self.pipeline()?;
+            let prior_failure_count = self.failures.len();
+            let deciding_program = self.pipeline()?;
             let Some(operator) = self.take_if(|token| token.is_operator(&["&&", "||"])) else {
-                return Ok(last.filter(|_| !has_fallback));
+                return Ok(if has_fallback { None } else { deciding_program });
             };
+
             // `-e` has no effect inside a tested command, but `pipefail` does.
-            let tested = self.found.split_off(mark);
-            self.found.extend(tested.into_iter().filter(|failure| failure.is_piped));
+            let tested_failures = self.failures.split_off(prior_failure_count);
+            self.failures.extend(tested_failures.into_iter().filter(|failure| failure.is_piped));
+
             self.skip_newlines();
             has_fallback = operator.is_operator(&["||"]);
             if has_fallback && self.rest.first().is_some_and(|next| next.is_keyword(&["true", ":"]))
             {
-                self.found.truncate(start);
+                self.failures.truncate(initial_failure_count);
             }
         }
     }
 
     fn pipeline(&mut self) -> DecidingProgram {
         let is_negated = self.take_keyword(&["!"]);
-        let mut last = self.command()?;
+        let mut deciding_program = self.command()?;
         while self.take_operator(&["|", "|&"]) {
-            if let Some(program) = last.filter(|_| !self.sets_pipefail && !is_negated) {
-                self.found.push(IgnoredFailure { program, is_piped: true });
+            if !self.sets_pipefail
+                && !is_negated
+                && let Some(program) = deciding_program
+            {
+                self.failures.push(IgnoredFailure { program, is_piped: true });
             }
             self.skip_newlines();
-            last = self.command()?;
+            deciding_program = self.command()?;
         }
-        Ok(last.filter(|_| !is_negated))
+
+        Ok(if is_negated { None } else { deciding_program })
     }
 
     fn command(&mut self) -> DecidingProgram {
         if self.depth == DEPTH_MAX {
             return Err(UnsupportedScript);
         }
+
         self.depth += 1;
-        let last = if self.take_operator(&["("]) {
-            let outer = (self.sets_errexit, self.sets_pipefail);
-            let last = self.list()?;
-            (self.sets_errexit, self.sets_pipefail) = outer;
-            self.take_operator(&[")"]).then_some(last).ok_or(UnsupportedScript)?
+        let deciding_program = if self.take_operator(&["("]) {
+            let outer_options = (self.sets_errexit, self.sets_pipefail);
+            let deciding_program = self.list()?;
+            (self.sets_errexit, self.sets_pipefail) = outer_options;
+            self.take_operator(&[")"]).then_some(deciding_program).ok_or(UnsupportedScript)?
         } else if self.take_keyword(&["{"]) {
             self.list_until("}")?
         } else if self.take_keyword(&["if"]) {
             self.if_branches()?
         } else if self.take_keyword(&["case"]) {
             self.case_branches()?
-        } else if let Some(keyword) = self.take_if(|t| t.is_keyword(&["for", "while", "until"])) {
-            match keyword.is_keyword(&["for"]) {
-                true => self.skip_past(|token| token.is_keyword(&["do"]))?,
-                false => self.condition("do")?,
+        } else if let Some(keyword) =
+            self.take_if(|token| token.is_keyword(&["for", "while", "until"]))
+        {
+            if keyword.is_keyword(&["for"]) {
+                self.skip_past(|token| token.is_keyword(&["do"]))?;
+            } else {
+                self.condition("do")?;
             }
             // The next iteration overwrites the status of this one.
-            let last = self.list_until("done")?;
-            self.overwrite_status(last);
+            let deciding_program = self.list_until("done")?;
+            self.overwrite_status(deciding_program);
             None
         } else {
             self.simple_command()?
         };
         self.depth -= 1;
+
         while self.take_if(is_redirection).is_some() {}
-        Ok(last)
+        Ok(deciding_program)
     }
 
     fn if_branches(&mut self) -> DecidingProgram {
         self.condition("then")?;
-        let mut last = self.list()?;
+        let mut deciding_program = self.list()?;
         while !self.take_keyword(&["fi"]) {
             if self.take_keyword(&["elif"]) {
                 self.condition("then")?;
             } else if !self.take_keyword(&["else"]) {
                 return Err(UnsupportedScript);
             }
-            last = last.or(self.list()?);
+            deciding_program = deciding_program.or(self.list()?);
         }
-        Ok(last)
+        Ok(deciding_program)
     }
 
     fn case_branches(&mut self) -> DecidingProgram {
         self.skip_past(|token| token.is_keyword(&["in"]))?;
-        let mut last = None;
+        let mut deciding_program = None;
         loop {
             while self.take_operator(&["\n", ";;"]) {}
             if self.take_keyword(&["esac"]) {
-                return Ok(last);
+                return Ok(deciding_program);
             }
             self.skip_past(|token| token.is_operator(&[")"]))?;
-            last = last.or(self.list()?);
+            deciding_program = deciding_program.or(self.list()?);
         }
     }
 
     fn simple_command(&mut self) -> DecidingProgram {
-        let length =
-            self.rest.iter().take_while(|t| t.word().is_some() || is_redirection(t)).count();
+        let length = self
+            .rest
+            .iter()
+            .take_while(|token| token.word().is_some() || is_redirection(token))
+            .count();
         if length == 0 {
             return Err(UnsupportedScript);
         }
+
         let (tokens, rest) = self.rest.split_at(length);
         self.rest = rest;
         if self.take_operator(&["("]) {
             return self.function_body();
         }
+
         let words = || tokens.iter().filter_map(|token| Some((token.word()?, token.span.clone())));
         let mut command = words().skip_while(|(word, _)| word.is_assignment());
         let Some((program, span)) = command.next() else {
             // An assignment has the status of its command substitution.
             return Ok(words().find(|(word, _)| word.runs_command).map(|(_, span)| span));
         };
+
         if program.text == "set" {
             self.record_options(command.map(|(word, _)| word));
         }
@@ -255,9 +280,10 @@ impl<'t> FailureFinder<'t> {
             return Err(UnsupportedScript);
         }
         self.skip_newlines();
-        let mark = self.found.len();
+
+        let prior_failure_count = self.failures.len();
         self.command()?;
-        self.found.truncate(mark);
+        self.failures.truncate(prior_failure_count);
         Ok(None)
     }
 

@@ -38,12 +38,12 @@ pub(super) struct ShellWord {
     pub(super) runs_command: bool,
 }
 
-/// A construct that the script starts at byte `at` and does not complete.
+/// A construct that the script starts at byte `offset` and does not complete.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct IncompleteScript {
-    pub(super) at: usize,
+    pub(super) offset: usize,
     /// The construct's name in messages, such as "an unclosed quote".
-    pub(super) what: &'static str,
+    pub(super) description: &'static str,
 }
 
 impl ShellToken {
@@ -75,17 +75,18 @@ impl ShellWord {
 
 /// Returns the tokens of `script`.
 pub(super) fn tokenize(script: &str) -> Result<Vec<ShellToken>, IncompleteScript> {
-    let mut lexer = ShellLexer { script, at: 0, delimiters: Vec::new() };
+    let mut lexer = ShellLexer { script, offset: 0, delimiters: Vec::new() };
     let mut tokens = Vec::new();
     loop {
         lexer.skip_blanks();
-        let start = lexer.at;
+        let start = lexer.offset;
         if lexer.rest().is_empty() {
             return Ok(tokens);
         }
+
         let kind = lexer.token()?;
         let ends_line = kind == TokenKind::Operator("\n");
-        tokens.push(ShellToken { kind, span: start..lexer.at });
+        tokens.push(ShellToken { kind, span: start..lexer.offset });
         if ends_line {
             lexer.skip_here_documents();
         }
@@ -94,7 +95,7 @@ pub(super) fn tokenize(script: &str) -> Result<Vec<ShellToken>, IncompleteScript
 
 struct ShellLexer<'s> {
     script: &'s str,
-    at: usize,
+    offset: usize,
     /// The delimiters of the here-documents that start after the current line, each with whether
     /// leading tabs are ignored (`<<-`).
     delimiters: Vec<(String, bool)>,
@@ -102,25 +103,25 @@ struct ShellLexer<'s> {
 
 impl<'s> ShellLexer<'s> {
     fn rest(&self) -> &'s str {
-        &self.script[self.at..]
+        &self.script[self.offset..]
     }
 
     fn take(&mut self, prefix: &str) -> bool {
-        let found = self.rest().starts_with(prefix);
-        self.at += if found { prefix.len() } else { 0 };
-        found
+        let is_next = self.rest().starts_with(prefix);
+        self.offset += if is_next { prefix.len() } else { 0 };
+        is_next
     }
 
     fn take_char(&mut self) -> Option<char> {
         let c = self.rest().chars().next()?;
-        self.at += c.len_utf8();
+        self.offset += c.len_utf8();
         Some(c)
     }
 
     /// Advances to the next newline and returns the text before it.
     fn take_line(&mut self) -> &'s str {
         let line = self.rest().split('\n').next().unwrap_or("");
-        self.at += line.len();
+        self.offset += line.len();
         line
     }
 
@@ -141,19 +142,28 @@ impl<'s> ShellLexer<'s> {
     }
 
     fn token(&mut self) -> Result<TokenKind, IncompleteScript> {
-        let (start, rest) = (self.at, self.rest());
+        let start = self.offset;
+        let rest = self.rest();
         if rest.starts_with('#') {
             self.take_line();
             return Ok(TokenKind::Comment);
         }
+
         let after_descriptor = rest.trim_start_matches(|c: char| c.is_ascii_digit());
-        let redirection = REDIRECTIONS.iter().find(|known| after_descriptor.starts_with(**known));
-        if let Some(operator) = redirection.filter(|_| !is_process_substitution(after_descriptor)) {
-            self.at += rest.len() - after_descriptor.len() + operator.len();
+        let redirection =
+            REDIRECTIONS.iter().find(|operator| after_descriptor.starts_with(**operator));
+        if let Some(operator) = redirection
+            && !is_process_substitution(after_descriptor)
+        {
+            self.offset += rest.len() - after_descriptor.len() + operator.len();
             self.skip_blanks();
             if self.is_at_word_end() || self.rest().starts_with('#') {
-                return Err(IncompleteScript { at: start, what: "a redirection without a file" });
+                return Err(IncompleteScript {
+                    offset: start,
+                    description: "a redirection without a file",
+                });
             }
+
             let target = self.word()?;
             if matches!(*operator, "<<" | "<<-") {
                 self.delimiters.push((target.text, *operator == "<<-"));
@@ -161,6 +171,7 @@ impl<'s> ShellLexer<'s> {
             }
             return Ok(TokenKind::Redirection);
         }
+
         match OPERATORS.iter().copied().find(|operator| self.take(operator)) {
             Some(operator) => Ok(TokenKind::Operator(operator)),
             None => self.word().map(TokenKind::Word),
@@ -178,34 +189,39 @@ impl<'s> ShellLexer<'s> {
         let mut word = ShellWord::default();
         // The closing character and the start of each open quote or substitution, innermost last.
         // `$` stands for the quote that closes bash's `$'…'`, in which a backslash escapes.
-        let mut open: Vec<(char, usize)> = Vec::new();
+        let mut open_constructs: Vec<(char, usize)> = Vec::new();
         let mut open_double_quotes = 0;
-        while !(open.is_empty() && self.is_at_word_end()) {
-            let (start, inner) = (self.at, open.last().copied());
+
+        while !(open_constructs.is_empty() && self.is_at_word_end()) {
+            let start = self.offset;
+            let innermost = open_constructs.last().copied();
             let Some(c) = self.take_char() else {
-                let (closer, at) = inner.unwrap_or(('"', start));
+                let (closer, offset) = innermost.unwrap_or(('"', start));
                 let is_quote = matches!(closer, '\'' | '"' | '$');
-                let what = if is_quote { "an unclosed quote" } else { "an unclosed substitution" };
-                return Err(IncompleteScript { at, what });
+                let description =
+                    if is_quote { "an unclosed quote" } else { "an unclosed substitution" };
+                return Err(IncompleteScript { offset, description });
             };
-            let inner = inner.map(|(closer, _)| closer);
-            let closer = match (inner, c) {
+
+            let innermost = innermost.map(|(closer, _)| closer);
+            let closer = match (innermost, c) {
                 (Some('\'' | '$'), '\'')
                 | (Some('"'), '"')
                 | (Some('`'), '`')
                 | (Some(')'), ')')
                 | (Some('}'), '}') => {
-                    open.pop();
+                    open_constructs.pop();
                     open_double_quotes -= usize::from(c == '"');
-                    if !(open.is_empty() && matches!(c, '\'' | '"')) {
+                    if !(open_constructs.is_empty() && matches!(c, '\'' | '"')) {
                         word.text.push(c);
                     }
                     continue;
                 }
                 (Some('\''), _) => None,
                 (_, '\\') => {
-                    let trailing = IncompleteScript { at: start, what: "a trailing backslash" };
-                    let escaped = self.take_char().ok_or(trailing)?;
+                    let trailing_backslash =
+                        IncompleteScript { offset: start, description: "a trailing backslash" };
+                    let escaped = self.take_char().ok_or(trailing_backslash)?;
                     if escaped != '\n' {
                         word.text.push(escaped);
                         word.is_quoted = true;
@@ -225,16 +241,18 @@ impl<'s> ShellLexer<'s> {
                 (Some(')'), '(') => Some(')'),
                 _ => None,
             };
-            let written = &self.script[start..self.at];
-            let is_arithmetic = written == "(" || self.rest().starts_with('(');
+
+            let source_text = &self.script[start..self.offset];
+            let is_arithmetic = source_text == "(" || self.rest().starts_with('(');
             word.runs_command |= closer == Some('`') || closer == Some(')') && !is_arithmetic;
-            if open.is_empty() && matches!(closer, Some('\'' | '"' | '$')) {
+            if open_constructs.is_empty() && matches!(closer, Some('\'' | '"' | '$')) {
                 word.is_quoted = true;
             } else {
-                word.text.push_str(written);
+                word.text.push_str(source_text);
             }
+
             open_double_quotes += usize::from(closer == Some('"'));
-            open.extend(closer.map(|closer| (closer, start)));
+            open_constructs.extend(closer.map(|closer| (closer, start)));
         }
         Ok(word)
     }

@@ -6,7 +6,7 @@ use runyard_types::StageName;
 use serde::Serialize;
 
 use super::gpu_models::matched_only_in_version_1;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Args, ParamType, Pipeline, Stage};
 use crate::script::{has_pipe, ignored_failures, shebang};
 use crate::snapshot_paths::fresh_paths;
@@ -37,47 +37,61 @@ pub(super) fn stage_changes(pipeline: &Pipeline) -> Vec<StageChange> {
     let mut changes = Vec::new();
     for stage in &pipeline.stages {
         let Some(run) = stage.command() else { continue };
-        let mut add = |topic, message: String| {
+        let mut add_change = |topic, message: String| {
             changes.push(StageChange { stage: stage.name.clone(), topic, message });
         };
+
         for message in shell_changes(stage, run) {
-            add(ChangeTopic::Shell, message);
+            add_change(ChangeTopic::Shell, message);
         }
+
         let paths = fresh_paths(stage);
         if !paths.is_empty() {
-            let message = format!("it starts without the snapshot's files at {}", quoted(&paths));
-            add(ChangeTopic::FreshPaths, message);
+            let message =
+                format!("it starts without the snapshot's files at {}", format_names(&paths));
+            add_change(ChangeTopic::FreshPaths, message);
         }
-        let booleans = pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
-        let switches = stage.tune.iter().flat_map(|tune| &tune.parameters).filter(|p| p.is_switch);
-        let booleans: BTreeSet<_> =
-            booleans.map(|(name, _)| name).chain(switches.map(|switch| &switch.name)).collect();
-        for name in booleans.into_iter().filter(|_| stage.args == Some(Args::Flags)) {
-            let message = format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
-            add(ChangeTopic::Args, message);
+
+        if stage.args == Some(Args::Flags) {
+            let booleans =
+                pipeline.params.iter().filter(|(_, param)| param.kind == ParamType::Bool);
+            let switches = stage
+                .tune
+                .iter()
+                .flat_map(|tune| &tune.parameters)
+                .filter(|parameter| parameter.is_switch);
+            let booleans: BTreeSet<_> =
+                booleans.map(|(name, _)| name).chain(switches.map(|switch| &switch.name)).collect();
+            for name in booleans {
+                let message =
+                    format!("it gets `--{name}` or nothing, not `--{name} true` or `false`");
+                add_change(ChangeTopic::Args, message);
+            }
         }
+
         let gpu = &stage.resources.gpu;
         if gpu.count > 0 {
             let message = "CUDA_VISIBLE_DEVICES counts from 0 wherever other GPUs are hidden; \
                            RUNYARD_DEVICES keeps the UUIDs";
-            add(ChangeTopic::GpuNumbers, message.to_owned());
+            add_change(ChangeTopic::GpuNumbers, message.to_owned());
         }
         if !gpu.models.is_empty() {
             let mut message =
-                format!("{} must match whole words of a GPU's name", quoted(&gpu.models));
-            let others = matched_only_in_version_1(gpu);
-            if !others.is_empty() {
-                message += &format!(", which rules out {}", others.join(", "));
+                format!("{} must match whole words of a GPU's name", format_names(&gpu.models));
+            let excluded_gpus = matched_only_in_version_1(gpu);
+            if !excluded_gpus.is_empty() {
+                message += &format!(", which rules out {}", excluded_gpus.join(", "));
             }
-            add(ChangeTopic::GpuModels, message);
+            add_change(ChangeTopic::GpuModels, message);
         }
+
         if let Some(checkpoint) = &stage.checkpoint {
             let message = format!(
                 "the next attempt gets `{}` as it was at a consistent moment, including entries \
                  written in place",
-                shown(&checkpoint.path)
+                excerpt(&checkpoint.path)
             );
-            add(ChangeTopic::Checkpoint, message);
+            add_change(ChangeTopic::Checkpoint, message);
         }
     }
     changes
@@ -89,8 +103,9 @@ fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
         return Vec::new();
     }
     if let Some(interpreter) = stage.shell.as_deref().or(shebang(run)) {
-        return vec![format!("it runs with `{}`, not `/bin/sh -c`", shown(interpreter))];
+        return vec![format!("it runs with `{}`, not `/bin/sh -c`", excerpt(interpreter))];
     }
+
     let mut changes = vec!["it runs with `bash -eo pipefail`, not `/bin/sh -c`".to_owned()];
     let mut programs = Vec::new();
     for failure in ignored_failures(run) {
@@ -102,9 +117,10 @@ fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
     if !programs.is_empty() {
         changes.push(format!(
             "a failure of {} now fails the stage; append `|| true` where one is expected",
-            quoted(&programs)
+            format_names(&programs)
         ));
     }
+
     if has_pipe(run) {
         changes.push(
             "a pipe also fails if its reader exits before its writer, as `head` can".to_owned(),
@@ -116,8 +132,8 @@ fn shell_changes(stage: &Stage, run: &str) -> Vec<String> {
 /// Maximum number of paths, programs or models in one message.
 const NAMES_SHOWN_MAX: usize = 8;
 
-fn quoted(names: &[String]) -> String {
-    let listed = names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("`{}`", shown(name)));
-    let more = if names.len() > NAMES_SHOWN_MAX { " and others" } else { "" };
-    listed.collect::<Vec<_>>().join(", ") + more
+fn format_names(names: &[String]) -> String {
+    let listed = names.iter().take(NAMES_SHOWN_MAX).map(|name| format!("`{}`", excerpt(name)));
+    let suffix = if names.len() > NAMES_SHOWN_MAX { " and others" } else { "" };
+    listed.collect::<Vec<_>>().join(", ") + suffix
 }

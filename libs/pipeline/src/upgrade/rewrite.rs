@@ -33,16 +33,20 @@ pub fn upgrade(file_name: &str, source: &str) -> Result<UpgradedFile, Vec<Diagno
         let from_version = parsed.pipeline.version;
         return Ok(UpgradedFile { from_version, text: source.into(), parsed, changes: Vec::new() });
     };
-    let digit = source.get(span.clone()).and_then(|written| written.find('1'));
-    let Some(digit) = digit.filter(|_| count_scalars_at(&root, &span) == 1) else {
+
+    let is_aliased = count_scalars_at(&root, &span) != 1;
+    let digit_offset =
+        if is_aliased { None } else { source.get(span.clone()).and_then(|text| text.find('1')) };
+    let Some(digit_offset) = digit_offset else {
         let mut cx = ReadContext::new(SourceFile::new(file_name, source));
         let message = "`version` cannot be rewritten, because an alias uses the same value";
         cx.error(Code::UnsupportedVersion, &span, message);
         cx.help("write `version: 1` without an anchor or alias, and upgrade again");
         return Err(cx.finish());
     };
+
     let mut text = source.to_owned();
-    text.replace_range(span.start + digit..=span.start + digit, "2");
+    text.replace_range(span.start + digit_offset..=span.start + digit_offset, "2");
     let parsed = parse(file_name, &text)?;
     let changes = stage_changes(&parsed.pipeline);
     Ok(UpgradedFile { from_version: 1, text, parsed, changes })
@@ -60,7 +64,9 @@ fn version_1_span(root: &YamlNode) -> Option<Range<usize>> {
 fn count_scalars_at(node: &YamlNode, span: &Range<usize>) -> usize {
     match &node.value {
         YamlValue::List(items) => items.iter().map(|item| count_scalars_at(item, span)).sum(),
-        YamlValue::Map(entries) => entries.iter().map(|e| count_scalars_at(&e.node, span)).sum(),
+        YamlValue::Map(entries) => {
+            entries.iter().map(|entry| count_scalars_at(&entry.node, span)).sum()
+        }
         _ => usize::from(node.span == *span),
     }
 }

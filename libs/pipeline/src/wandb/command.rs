@@ -1,9 +1,11 @@
 //! Converts a W&B sweep's `command` and its macros into a shell command.
 
+use runyard_text::shell_quote;
+
 use super::parameters::ValueSpelling;
 use super::{ConversionRemarks, field};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::env::param_variable;
 use crate::model::{Args, Tune, TuneParameter};
 use crate::read::ReadContext;
@@ -51,11 +53,11 @@ pub(super) struct CommandTemplate(Vec<CommandPart>);
 impl CommandTemplate {
     pub(super) fn read(
         cx: &mut ReadContext<'_>,
-        top: &[MapEntry],
+        root_entries: &[MapEntry],
         program: Option<&str>,
         remarks: &mut ConversionRemarks,
     ) -> Self {
-        let (words, span) = match field(top, "command") {
+        let (words, span) = match field(root_entries, "command") {
             None if program.is_none() => return Self(Vec::new()),
             None => (vec!["${interpreter}", "${program}", "${args}"], 0..0),
             Some(YamlNode { value: YamlValue::List(items), span }) => {
@@ -72,19 +74,22 @@ impl CommandTemplate {
                 return Self(Vec::new());
             }
         };
+
         let mut parts = Vec::new();
         for (index, word) in words.iter().copied().enumerate() {
             if let Some((_, args)) = MACROS.iter().find(|(name, _)| *name == word) {
                 parts.push(CommandPart::Args(*args));
                 continue;
             }
-            let is_before_option =
-                words.get(index + 1).is_some_and(|w| w.contains('=') || w.starts_with('-'));
+
+            let is_before_option = words
+                .get(index + 1)
+                .is_some_and(|next_word| next_word.contains('=') || next_word.starts_with('-'));
             parts.push(CommandPart::Word(match (word, program) {
                 ("${env}", _) if !is_before_option => continue,
                 ("${env}", _) => "env".to_owned(),
                 ("${interpreter}", _) => "python3".to_owned(),
-                ("${program}", Some(program)) => quoted(program),
+                ("${program}", Some(program)) => quote_word(program),
                 ("${program}", None) => {
                     cx.error(
                         Code::MissingKey,
@@ -94,10 +99,13 @@ impl CommandTemplate {
                     cx.help("add `program: train.py`");
                     continue;
                 }
-                _ => literal(word, remarks),
+                _ => convert_word(word, remarks),
             }));
         }
-        if program.is_some() && !words.iter().any(|w| *w == "${program}" || Some(*w) == program) {
+
+        if program.is_some()
+            && !words.iter().any(|word| *word == "${program}" || Some(*word) == program)
+        {
             remarks.notes.push("`program` is left out, because `command` does not use it".into());
         }
         Self(parts)
@@ -129,11 +137,11 @@ impl CommandTemplate {
     }
 
     /// Returns the pieces of `run:`, and `args:` if that passes exactly what the macro did.
-    /// `written` has the map of each hyperparameter.
+    /// `declarations` has the map of each hyperparameter.
     pub(super) fn render(
         &self,
         tune: &Tune,
-        written: &[(String, &YamlNode)],
+        declarations: &[(String, &YamlNode)],
         remarks: &mut ConversionRemarks,
     ) -> (Vec<String>, Option<Args>) {
         let macros: Vec<_> = self.macros().collect();
@@ -146,28 +154,29 @@ impl CommandTemplate {
                 "the command has several `${args…}` macros: check the values in `run`".into(),
             );
         }
+
         let mut run: Vec<String> = Vec::new();
         let mut follows_word = false;
         for (index, part) in self.0.iter().enumerate() {
             match (part, run.last_mut()) {
-                (CommandPart::Word(word), Some(last)) if follows_word => {
-                    *last += &format!(" {word}")
+                (CommandPart::Word(word), Some(last_piece)) if follows_word => {
+                    *last_piece += &format!(" {word}")
                 }
                 (CommandPart::Word(word), _) => run.push(word.clone()),
                 (CommandPart::Args(args), _) => {
                     let is_only_and_last = macros.len() == 1 && index + 1 == self.0.len();
-                    let appended = match args {
+                    let equivalent_args = match args {
                         ArgsMacro::NoEquals => Some(Args::Flags),
                         ArgsMacro::NoHyphens => Some(Args::Hydra),
                         _ => None,
                     };
                     if is_only_and_last
-                        && appended.is_some()
+                        && equivalent_args.is_some()
                         && matches!(run.as_slice(), [words] if args_obstacle(words).is_none())
                     {
-                        return (run, appended);
+                        return (run, equivalent_args);
                     }
-                    expand(*args, tune, written, &mut run, remarks);
+                    expand_macro(*args, tune, declarations, &mut run, remarks);
                 }
             }
             follows_word = matches!(part, CommandPart::Word(_));
@@ -177,16 +186,19 @@ impl CommandTemplate {
 }
 
 /// Adds the arguments that a macro stands for to `run`.
-fn expand(
+fn expand_macro(
     args: ArgsMacro,
     tune: &Tune,
-    written: &[(String, &YamlNode)],
+    declarations: &[(String, &YamlNode)],
     run: &mut Vec<String>,
     remarks: &mut ConversionRemarks,
 ) {
     if matches!(args, ArgsMacro::Json | ArgsMacro::JsonFile) {
-        let fields: Vec<_> =
-            tune.parameters.iter().map(|p| json_field(p, written, remarks)).collect();
+        let fields: Vec<_> = tune
+            .parameters
+            .iter()
+            .map(|parameter| json_field(parameter, declarations, remarks))
+            .collect();
         let json = format!("\"{{{}}}\"", fields.join(", "));
         if args == ArgsMacro::Json {
             run.push(json);
@@ -196,18 +208,20 @@ fn expand(
         }
         return;
     }
+
     for parameter in &tune.parameters {
         let name = parameter.written_name();
         let value = format!("\"${}\"", param_variable(&parameter.name));
         if args == ArgsMacro::NoBooleanFlags
-            && listed(parameter, written)
-                .iter()
-                .any(|v| matches!(v, YamlValue::Text(t) if t == "True" || t == "False"))
+            && listed_values(parameter, declarations).iter().any(
+                |value| matches!(value, YamlValue::Text(text) if text == "True" || text == "False"),
+            )
         {
             remarks.gaps.push(format!(
                 "`{name}` has values other than booleans, so it is never passed as a switch: check `run`"
             ));
         }
+
         run.push(match args {
             ArgsMacro::NoBooleanFlags if parameter.is_switch => {
                 format!("$(test {value} = false || echo --{name})")
@@ -220,8 +234,14 @@ fn expand(
 }
 
 /// Returns the values that a hyperparameter lists.
-fn listed<'n>(parameter: &TuneParameter, written: &[(String, &'n YamlNode)]) -> Vec<&'n YamlValue> {
-    let node = written.iter().find(|(name, _)| name == parameter.written_name()).map(|one| one.1);
+fn listed_values<'n>(
+    parameter: &TuneParameter,
+    declarations: &[(String, &'n YamlNode)],
+) -> Vec<&'n YamlValue> {
+    let node = declarations
+        .iter()
+        .find(|(name, _)| name == parameter.written_name())
+        .map(|(_, node)| *node);
     let Some(YamlNode { value: YamlValue::Map(fields), .. }) = node else { return Vec::new() };
     match field(fields, "values").map(|node| &node.value) {
         Some(YamlValue::List(items)) => items.iter().map(|item| &item.value).collect(),
@@ -232,15 +252,20 @@ fn listed<'n>(parameter: &TuneParameter, written: &[(String, &'n YamlNode)]) -> 
 /// Returns a field of a JSON object, for use inside a shell's double quotes.
 fn json_field(
     parameter: &TuneParameter,
-    written: &[(String, &YamlNode)],
+    declarations: &[(String, &YamlNode)],
     remarks: &mut ConversionRemarks,
 ) -> String {
-    let (name, variable) = (parameter.written_name(), param_variable(&parameter.name));
-    let values = listed(parameter, written);
+    let name = parameter.written_name();
+    let variable = param_variable(&parameter.name);
+    let values = listed_values(parameter, declarations);
     if !values.iter().any(|value| matches!(value, YamlValue::Text(_))) {
         return format!("\\\"{name}\\\": ${variable}");
     }
-    if !values.iter().all(|value| matches!(value, YamlValue::Text(t) if !t.contains(['"', '\\']))) {
+
+    if !values
+        .iter()
+        .all(|value| matches!(value, YamlValue::Text(text) if !text.contains(['"', '\\'])))
+    {
         remarks.gaps.push(format!(
             "every value of `{name}` is put into the JSON as a string, without escaping: check `run`"
         ));
@@ -249,36 +274,39 @@ fn json_field(
 }
 
 /// Converts an item of the command that is not a known macro. It may contain `${envvar:NAME}`.
-fn literal(word: &str, remarks: &mut ConversionRemarks) -> String {
-    let (mut shell, mut rest) = (String::new(), word);
+fn convert_word(word: &str, remarks: &mut ConversionRemarks) -> String {
+    let mut shell_code = String::new();
+    let mut rest = word;
     while let Some((before, after)) = rest.split_once("${envvar:")
         && let Some((name, after)) = after.split_once('}')
         && name.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_')
     {
-        let before = if before.is_empty() { String::new() } else { quoted(before) };
-        shell += &format!("{before}\"${name}\"");
+        let before = if before.is_empty() { String::new() } else { quote_word(before) };
+        shell_code += &format!("{before}\"${name}\"");
         remarks
             .gaps
             .push(format!("the command reads `${name}`: set it under `env:` or `secrets:`"));
         rest = after;
     }
+
     if rest.contains("${") {
         remarks
             .gaps
-            .push(format!("`{}` has no known macro, so it is passed as written", shown(word)));
+            .push(format!("`{}` has no known macro, so it is passed as written", excerpt(word)));
     }
-    if shell.is_empty() || !rest.is_empty() {
-        shell += &quoted(rest);
+    if shell_code.is_empty() || !rest.is_empty() {
+        shell_code += &quote_word(rest);
     }
-    shell
+    shell_code
 }
 
 /// Quotes a word for the shell. `${{` is split, because `run:` rejects it.
-fn quoted(word: &str) -> String {
+fn quote_word(word: &str) -> String {
     let is_plain = word.bytes().all(|b| b.is_ascii_alphanumeric() || b"_-./=:,+@%".contains(&b));
-    match is_plain && !word.is_empty() {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', "'\\''").replace("${{", "$''{{")),
+    if is_plain && !word.is_empty() {
+        word.to_owned()
+    } else {
+        shell_quote(word).replace("${{", "$''{{")
     }
 }

@@ -48,6 +48,7 @@ fn respell(source: &str, values: &mut [YamlNode], spelling: ValueSpelling) {
     if spelling == ValueSpelling::Json || (spelling == ValueSpelling::Switches && is_switch) {
         return;
     }
+
     for node in values {
         if !matches!(node.value, YamlValue::Text(_) | YamlValue::Number(_))
             && let Some(text) = python_text(node)
@@ -60,16 +61,17 @@ fn respell(source: &str, values: &mut [YamlNode], spelling: ValueSpelling) {
 /// Reads an unquoted scalar as W&B does. In YAML 1.1, `yes` and `off` are booleans, and `1_000` is
 /// a number.
 fn resolve_yaml_1_1(source: &str, node: &mut YamlNode) {
-    let is_grouped = |text: &str| {
+    let has_digit_groups = |text: &str| {
         text.starts_with(|c: char| ('1'..='9').contains(&c))
             && text.bytes().all(|b| b.is_ascii_digit() || b == b'_')
     };
+
     match &mut node.value {
         YamlValue::Text(text) if source.get(node.span.clone()) == Some(text.as_str()) => {
             node.value = match text.as_str() {
                 "yes" | "Yes" | "YES" | "on" | "On" | "ON" => YamlValue::Bool(true),
                 "no" | "No" | "NO" | "off" | "Off" | "OFF" => YamlValue::Bool(false),
-                text if is_grouped(text) => YamlValue::Number(text.replace('_', "")),
+                text if has_digit_groups(text) => YamlValue::Number(text.replace('_', "")),
                 _ => return,
             }
         }
@@ -94,9 +96,9 @@ fn python_text(node: &YamlNode) -> Option<String> {
             format!("[{}]", items.iter().map(python_text).collect::<Option<Vec<_>>>()?.join(", "))
         }
         YamlValue::Map(entries) => {
-            let entries = entries
-                .iter()
-                .map(|e| Some(format!("{}: {}", quoted(&e.key), python_text(&e.node)?)));
+            let entries = entries.iter().map(|entry| {
+                Some(format!("{}: {}", quoted(&entry.key), python_text(&entry.node)?))
+            });
             format!("{{{}}}", entries.collect::<Option<Vec<_>>>()?.join(", "))
         }
     })
@@ -108,23 +110,26 @@ pub(super) fn flattened<'n>(
     remarks: &mut ConversionRemarks,
 ) -> Vec<(String, &'n YamlNode)> {
     let YamlValue::Map(entries) = &parameters.value else { return Vec::new() };
-    let mut flat = Vec::new();
+    let mut flat_parameters = Vec::new();
     for MapEntry { key, node, .. } in entries {
         let YamlValue::Map(fields) = &node.value else { continue };
         let Some(nested) = super::field(fields, "parameters") else {
-            flat.push((key.clone(), node));
+            flat_parameters.push((key.clone(), node));
             continue;
         };
-        let inner = flattened(nested, &mut ConversionRemarks::default());
-        let inner: Vec<_> =
-            inner.into_iter().map(|(name, n)| (format!("{key}.{name}"), n)).collect();
-        remarks.gaps.extend(inner.first().map(|(name, _)| {
+
+        let nested_parameters = flattened(nested, &mut ConversionRemarks::default());
+        let nested_parameters: Vec<_> = nested_parameters
+            .into_iter()
+            .map(|(name, node)| (format!("{key}.{name}"), node))
+            .collect();
+        remarks.gaps.extend(nested_parameters.first().map(|(name, _)| {
             format!(
                 "W&B passes the nested `{key}` as one dictionary, whereas a trial gets separate values \
                  such as `{name}`: check that the program reads them"
             )
         }));
-        flat.extend(inner);
+        flat_parameters.extend(nested_parameters);
     }
-    flat
+    flat_parameters
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use super::{ConversionRemarks, entry, field};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::Tune;
 use crate::read::ReadContext;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
@@ -15,12 +15,13 @@ const TRIALS_DEFAULT: u32 = 50;
 /// Returns the entries of `tune:`, except `parameters`.
 pub(super) fn settings(
     cx: &mut ReadContext<'_>,
-    top: &[MapEntry],
-    root: &Range<usize>,
+    root_entries: &[MapEntry],
+    root_span: &Range<usize>,
     remarks: &mut ConversionRemarks,
 ) -> Vec<MapEntry> {
     const METHODS: &[(&str, &str)] = &[("bayes", "tpe"), ("random", "random"), ("grid", "grid")];
-    let method = match field(top, "method") {
+
+    let method = match field(root_entries, "method") {
         Some(node) => cx.choice(node, "`method`", METHODS),
         None => {
             remarks.gaps.push("the file has no `method`: check that `tpe` suits the sweep".into());
@@ -32,14 +33,17 @@ pub(super) fn settings(
             .notes
             .push("`method: bayes` became `tpe`, another kind of Bayesian optimization".into());
     }
+
     let method = method.unwrap_or("tpe");
-    let mut tune = vec![entry("method", root, word(method))];
-    tune.extend(metric(cx, field(top, "metric"), root, remarks));
-    let cap = field(top, "run_cap").and_then(|node| cx.integer(node, "`run_cap`", 1, u32::MAX));
-    let trials = match cap {
-        Some(cap) if cap > Tune::TRIALS_MAX => {
+    let mut tune = vec![entry("method", root_span, text_value(method))];
+    tune.extend(metric(cx, field(root_entries, "metric"), root_span, remarks));
+
+    let run_cap =
+        field(root_entries, "run_cap").and_then(|node| cx.integer(node, "`run_cap`", 1, u32::MAX));
+    let trials = match run_cap {
+        Some(run_cap) if run_cap > Tune::TRIALS_MAX => {
             remarks.gaps.push(format!(
-                "`run_cap` is {cap}, but a sweep has at most {} trials: check `trials`",
+                "`run_cap` is {run_cap}, but a sweep has at most {} trials: check `trials`",
                 Tune::TRIALS_MAX
             ));
             Some(Tune::TRIALS_MAX)
@@ -50,50 +54,56 @@ pub(super) fn settings(
             ));
             Some(TRIALS_DEFAULT)
         }
-        cap => cap,
+        run_cap => run_cap,
     };
-    tune.extend(trials.map(|trials| entry("trials", root, number(trials))));
-    tune.extend(field(top, "early_terminate").and_then(|node| early_stop(cx, node, remarks)));
+    tune.extend(trials.map(|trials| entry("trials", root_span, number_value(trials))));
+
+    tune.extend(
+        field(root_entries, "early_terminate").and_then(|node| early_stop(cx, node, remarks)),
+    );
     tune
 }
 
-fn word(text: &str) -> YamlValue {
+fn text_value(text: &str) -> YamlValue {
     YamlValue::Text(text.to_owned())
 }
 
-fn number(value: u32) -> YamlValue {
+fn number_value(value: u32) -> YamlValue {
     YamlValue::Number(value.to_string())
 }
 
 /// Records each key of the map `parent` that is not in `converted`.
-fn report_others(
+fn report_unconverted(
     parent: &str,
     entries: &[MapEntry],
     converted: &[&str],
     remarks: &mut ConversionRemarks,
 ) {
-    for other in entries.iter().filter(|entry| !converted.contains(&entry.key.as_str())) {
-        let remedy = match other.key.as_str() {
+    for unconverted in entries.iter().filter(|entry| !converted.contains(&entry.key.as_str())) {
+        let remedy = match unconverted.key.as_str() {
             "target" => "end the sweep with `runyard sweep stop` once a trial is good enough",
             _ => "check whether you need it",
         };
-        remarks
-            .gaps
-            .push(format!("`{parent}.{}` was not carried over: {remedy}", shown(&other.key)));
+        remarks.gaps.push(format!(
+            "`{parent}.{}` was not carried over: {remedy}",
+            excerpt(&unconverted.key)
+        ));
     }
 }
 
 fn metric(
     cx: &mut ReadContext<'_>,
     node: Option<&YamlNode>,
-    root: &Range<usize>,
+    root_span: &Range<usize>,
     remarks: &mut ConversionRemarks,
 ) -> Option<MapEntry> {
     const GOALS: &[(&str, &str)] = &[("minimize", "min"), ("maximize", "max")];
-    let span = node.map_or(root, |node| &node.span);
+
+    let span = node.map_or(root_span, |node| &node.span);
     let entries = node.and_then(|node| cx.entries(node, "`metric`")).unwrap_or_default();
-    report_others("metric", entries, &["name", "goal"], remarks);
-    let name = field(entries, "name").and_then(|node| cx.filled(node, "`name`"));
+    report_unconverted("metric", entries, &["name", "goal"], remarks);
+
+    let name = field(entries, "name").and_then(|node| cx.non_blank(node, "`name`"));
     let goal = field(entries, "goal").and_then(|node| cx.choice(node, "`goal`", GOALS));
     if name.is_none() {
         remarks
@@ -104,8 +114,9 @@ fn metric(
             .gaps
             .push("the metric has no `goal`, so it is minimized as in W&B: check that".into());
     }
+
     let fields = [("name", name.unwrap_or("loss")), ("goal", goal.unwrap_or("min"))];
-    let fields = fields.map(|(key, text)| entry(key, span, word(text)));
+    let fields = fields.map(|(key, text)| entry(key, span, text_value(text)));
     Some(entry("metric", span, YamlValue::Map(fields.into())))
 }
 
@@ -120,40 +131,46 @@ fn early_stop(
     if let Some(kind) = field(entries, "type") {
         cx.choice(kind, "`type`", &[("hyperband", ())])?;
     }
-    report_others(
+    report_unconverted(
         "early_terminate",
         entries,
         &["type", "min_iter", "max_iter", "s", "eta"],
         remarks,
     );
-    let mut integer = |key: &str, max| {
+
+    let mut parse_integer = |key: &str, max| {
         field(entries, key).and_then(|node| cx.integer(node, &format!("`{key}`"), 1, max))
     };
-    let (min, max) = (integer("min_iter", u32::MAX), integer("max_iter", u32::MAX));
-    let brackets = integer("s", 100);
-    let exact = field(entries, "eta").map_or(Some(3.0), |node| cx.number(node, "`eta`"))?;
-    let eta = exact.round().clamp(2.0, 100.0) as u32;
-    if f64::from(eta) != exact {
-        remarks
-            .gaps
-            .push(format!("`eta` must be an integer from 2 to 100, so {exact} became {eta}"));
+    let min_iter = parse_integer("min_iter", u32::MAX);
+    let max_iter = parse_integer("max_iter", u32::MAX);
+    let brackets = parse_integer("s", 100);
+
+    let original_eta = field(entries, "eta").map_or(Some(3.0), |node| cx.number(node, "`eta`"))?;
+    let eta = original_eta.round().clamp(2.0, 100.0) as u32;
+    if f64::from(eta) != original_eta {
+        remarks.gaps.push(format!(
+            "`eta` must be an integer from 2 to 100, so {original_eta} became {eta}"
+        ));
     }
-    let first = match (min, max.zip(brackets)) {
-        (_, Some((max, brackets))) => {
-            if min.is_some() {
+
+    let first_step = match (min_iter, max_iter.zip(brackets)) {
+        (_, Some((max_iter, brackets))) => {
+            if min_iter.is_some() {
                 remarks
                     .notes
                     .push("`min_iter` is left out: W&B ignores it next to `max_iter`".into());
             }
-            // Rounded up, so that there is no further comparison just before `max`.
-            let below = |step: &u32| (*step >= eta).then(|| step.div_ceil(eta));
-            std::iter::successors(Some(max), below).take(brackets as usize + 1).last()?
+            // Rounded up, so that there is no further comparison just before `max_iter`.
+            let previous_rung = |step: &u32| (*step >= eta).then(|| step.div_ceil(eta));
+            std::iter::successors(Some(max_iter), previous_rung)
+                .take(brackets as usize + 1)
+                .last()?
         }
-        (Some(min), None) => {
+        (Some(min_iter), None) => {
             if brackets.is_some() {
                 remarks.notes.push("`s` is left out: W&B ignores it without `max_iter`".into());
             }
-            min
+            min_iter
         }
         (None, None) => {
             let message = "`early_terminate` needs `min_iter`, or `max_iter` and `s`";
@@ -162,13 +179,19 @@ fn early_stop(
             return None;
         }
     };
+
     remarks.gaps.push(format!(
-        "Hyperband became ASHA, which first compares trials at step {first}. W&B counts a metric's \
+        "Hyperband became ASHA, which first compares trials at step {first_step}. W&B counts a metric's \
          reports, whereas `early-stop` reads their `step`: report the steps 1, 2, 3 and so on, or \
          scale `min-step` and `max-step`"
     ));
-    let steps = [("min-step", Some(first)), ("max-step", max), ("eta", Some(eta))];
-    let mut rule = vec![entry("type", &node.span, word("asha"))];
-    rule.extend(steps.iter().filter_map(|(key, n)| Some(entry(key, &node.span, number((*n)?)))));
+
+    let steps = [("min-step", Some(first_step)), ("max-step", max_iter), ("eta", Some(eta))];
+    let mut rule = vec![entry("type", &node.span, text_value("asha"))];
+    rule.extend(
+        steps
+            .iter()
+            .filter_map(|(key, value)| Some(entry(key, &node.span, number_value((*value)?)))),
+    );
     Some(entry("early-stop", &node.span, YamlValue::Map(rule)))
 }

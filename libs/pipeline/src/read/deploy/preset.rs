@@ -8,7 +8,7 @@ use crate::read::context::ReadContext;
 use crate::yaml::YamlNode;
 
 /// vLLM loads and compiles a large model for longer than the default timeout.
-const VLLM_READY_WITHIN: DurationMs = DurationMs(20 * 60_000);
+const VLLM_READY_TIMEOUT: DurationMs = DurationMs(20 * 60_000);
 
 #[derive(Debug, Clone, Copy)]
 enum ModelServer {
@@ -28,7 +28,7 @@ pub(super) struct PresetDefaults {
 }
 
 /// Parses `preset:`.
-pub(super) fn preset(
+pub(super) fn read_preset(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     protocol: Protocol,
@@ -40,6 +40,7 @@ pub(super) fn preset(
         ("mlflow", ModelServer::Mlflow),
         ("triton", ModelServer::Triton),
     ];
+
     match (cx.choice(node, "`preset`", SERVERS)?, protocol) {
         (ModelServer::Vllm, Protocol::Http) => Some(vllm(name, stage)),
         (ModelServer::Mlflow, Protocol::Http) => Some(mlflow()),
@@ -67,11 +68,12 @@ fn vllm(name: &DeploymentName, stage: &Stage) -> PresetDefaults {
     if gpus > 1 {
         run += &format!(" --tensor-parallel-size {gpus}");
     }
+
     PresetDefaults {
         run,
         port: 8_000,
         ready_path: "/health",
-        ready_within: Some(VLLM_READY_WITHIN),
+        ready_within: Some(VLLM_READY_TIMEOUT),
     }
 }
 
@@ -81,12 +83,12 @@ fn mlflow() -> PresetDefaults {
     PresetDefaults { run: run.into(), port: 5_000, ready_path: "/ping", ready_within: None }
 }
 
-/// Enables only the `served` endpoint. The others have fixed ports, which would collide when two
+/// Enables only one protocol's endpoint. The others have fixed ports, which would collide when two
 /// replicas share a host's network.
-fn triton(served: &str, unused: &str, port: u16) -> PresetDefaults {
+fn triton(enabled_protocol: &str, disabled_protocol: &str, port: u16) -> PresetDefaults {
     let run = format!(
-        "tritonserver --model-repository=\"$RUNYARD_MODEL\" --{served}-address=\"$HOST\" \
-         --{served}-port=\"$PORT\" --allow-{unused}=false --allow-metrics=false"
+        "tritonserver --model-repository=\"$RUNYARD_MODEL\" --{enabled_protocol}-address=\"$HOST\" \
+         --{enabled_protocol}-port=\"$PORT\" --allow-{disabled_protocol}=false --allow-metrics=false"
     );
     PresetDefaults { run, port, ready_path: "/v2/health/ready", ready_within: None }
 }

@@ -3,22 +3,22 @@
 use runyard_types::DurationMs;
 
 use super::preset::PresetDefaults;
-use super::{duration, reject_keys};
+use super::{read_duration, reject_keys};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Protocol, Ready, ReadyCheck};
 use crate::read::context::{MapFields, MapShape, ReadContext};
-use crate::read::stage::command_text;
+use crate::read::stage::read_command_text;
 use crate::yaml::{YamlNode, YamlValue};
 
-const WITHIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
+const TIMEOUT_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 /// Maximum length of `log` and `service`, in bytes.
 const LINE_BYTES_MAX: usize = 256;
 /// The keys that each select a kind of check.
-const CHECKS: [&str; 5] = ["path", "service", "exec", "file", "log"];
+const CHECK_KEYS: [&str; 5] = ["path", "service", "exec", "file", "log"];
 
 pub(crate) const READY: MapShape = MapShape {
-    what: "`ready`",
+    subject: "`ready`",
     keys: &["path", "service", "exec", "file", "log", "within", "warm-up"],
     unbuilt: &[],
 };
@@ -32,7 +32,7 @@ pub(super) struct ReadinessSettings {
 }
 
 /// Parses `ready:`, which is an HTTP path or a map. Missing keys come from the preset.
-pub(super) fn ready(
+pub(super) fn read_ready(
     cx: &mut ReadContext<'_>,
     node: Option<&YamlNode>,
     protocol: Protocol,
@@ -40,14 +40,15 @@ pub(super) fn ready(
 ) -> ReadinessSettings {
     let probe = Ready {
         path: preset.map_or("/", |preset| preset.ready_path).into(),
-        within: preset.and_then(|preset| preset.ready_within).unwrap_or(WITHIN_DEFAULT),
+        within: preset.and_then(|preset| preset.ready_within).unwrap_or(TIMEOUT_DEFAULT),
         warm_up: None,
     };
     let mut settings = ReadinessSettings { probe, check: None, health_service: String::new() };
+
     let Some(node) = node else { return settings };
     if !matches!(node.value, YamlValue::Map(_)) {
         if protocol == Protocol::Http {
-            settings.probe.path = url_path(cx, node).unwrap_or_default();
+            settings.probe.path = read_url_path(cx, node).unwrap_or_default();
         } else {
             cx.error(Code::KeyOutOfPlace, &node.span, "a readiness path requires `protocol: http`");
             cx.help(
@@ -56,6 +57,7 @@ pub(super) fn ready(
         }
         return settings;
     }
+
     let Some(fields) = cx.fields(node, &READY) else { return settings };
     if protocol != Protocol::Http {
         reject_keys(cx, fields, &["path", "warm-up"], "without `protocol: http`");
@@ -64,25 +66,26 @@ pub(super) fn ready(
         reject_keys(cx, fields, &["service"], "without `protocol: grpc`");
     }
     reject_several_checks(cx, fields);
-    if let Some(path) = fields.get("path").and_then(|node| url_path(cx, node)) {
+
+    if let Some(path) = fields.get("path").and_then(|node| read_url_path(cx, node)) {
         settings.probe.path = path;
     }
-    if let Some(within) = duration(cx, fields, "within") {
-        settings.probe.within = within;
+    if let Some(timeout) = read_duration(cx, fields, "within") {
+        settings.probe.within = timeout;
     }
     settings.probe.warm_up = fields.get("warm-up").and_then(|node| {
         let path = cx.path(node, "`warm-up`")?;
-        cx.beside(&path, &node.span);
+        cx.require_file(&path, &node.span);
         Some(path)
     });
     settings.health_service =
-        fields.get("service").and_then(|node| line(cx, node, "`service`")).unwrap_or_default();
-    settings.check = agent_check(cx, fields);
+        fields.get("service").and_then(|node| read_line(cx, node, "`service`")).unwrap_or_default();
+    settings.check = read_agent_check(cx, fields);
     settings
 }
 
 fn reject_several_checks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
-    let mut checks = CHECKS.iter().filter_map(|key| fields.entry(key));
+    let mut checks = CHECK_KEYS.iter().filter_map(|key| fields.entry(key));
     if let (Some(first), Some(second)) = (checks.next(), checks.next()) {
         let message = format!("`ready` cannot have both `{}` and `{}`", first.key, second.key);
         cx.error(Code::KeyOutOfPlace, &second.key_span, message);
@@ -90,22 +93,22 @@ fn reject_several_checks(cx: &mut ReadContext<'_>, fields: MapFields<'_>) {
     }
 }
 
-fn agent_check(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<ReadyCheck> {
+fn read_agent_check(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<ReadyCheck> {
     if let Some(node) = fields.get("exec") {
-        command_text(cx, node, "`exec`").map(ReadyCheck::Exec)
+        read_command_text(cx, node, "`exec`").map(ReadyCheck::Exec)
     } else if let Some(node) = fields.get("file") {
         cx.path(node, "`file`").map(ReadyCheck::File)
     } else {
-        line(cx, fields.get("log")?, "`log`").map(ReadyCheck::Log)
+        read_line(cx, fields.get("log")?, "`log`").map(ReadyCheck::Log)
     }
 }
 
 /// Parses a short line of text.
-fn line(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Option<String> {
+fn read_line(cx: &mut ReadContext<'_>, node: &YamlNode, subject: &str) -> Option<String> {
     // A YAML block scalar ends with a line break.
-    let text = cx.filled(node, what)?.trim_end_matches('\n');
+    let text = cx.non_blank(node, subject)?.trim_end_matches('\n');
     if text.len() > LINE_BYTES_MAX || text.contains(['\n', '\r']) {
-        let message = format!("{what} must be one line of at most {LINE_BYTES_MAX} bytes");
+        let message = format!("{subject} must be one line of at most {LINE_BYTES_MAX} bytes");
         cx.error(Code::OutOfRange, &node.span, message);
         return None;
     }
@@ -113,15 +116,16 @@ fn line(cx: &mut ReadContext<'_>, node: &YamlNode, what: &str) -> Option<String>
 }
 
 /// Parses an HTTP request path, including any query string.
-fn url_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+fn read_url_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = cx.text(node, "`path`")?;
-    let plain = text.starts_with('/')
+    let is_valid = text.starts_with('/')
         && text.len() <= 1_024
         && text.bytes().all(|b| b.is_ascii_graphic() && !b"#\"<>\\^`{|}".contains(&b));
-    if plain {
+    if is_valid {
         return Some(text.to_owned());
     }
-    let message = format!("invalid request path `{}`", shown(text));
+
+    let message = format!("invalid request path `{}`", excerpt(text));
     cx.error(Code::OutOfRange, &node.span, message);
     cx.help("the path must begin with `/`, as in `/ready`");
     None

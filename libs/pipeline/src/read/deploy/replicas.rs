@@ -2,8 +2,8 @@
 
 use runyard_types::{DurationMs, TrafficSettings};
 
-use super::duration;
 use super::gateway::REQUESTS_MAX;
+use super::read_duration;
 use crate::codes::Code;
 use crate::model::{Autoscale, Protocol};
 use crate::read::context::{MapShape, ReadContext};
@@ -14,13 +14,13 @@ const REPLICAS_MAX: u32 = 1_000;
 const SCALE_DOWN_AFTER_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 
 pub(crate) const REPLICAS: MapShape = MapShape {
-    what: "`replicas`",
+    subject: "`replicas`",
     keys: &["min", "max", "target-concurrency", "scale-down-after"],
     unbuilt: &[],
 };
 
 /// Parses `replicas:`. Returns the number that a revision starts with, and the range if there is one.
-pub(super) fn replicas(
+pub(super) fn read_replicas(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     protocol: Protocol,
@@ -35,29 +35,33 @@ pub(super) fn replicas(
         cx.help("set a fixed number, such as `replicas: 2`");
         return None;
     }
+
     let fields = cx.fields(node, &REPLICAS)?;
     let min =
         fields.get("min").and_then(|node| cx.integer(node, "`min`", 0, REPLICAS_MAX)).unwrap_or(1);
-    let initial = min.max(1);
-    let max =
-        fields.require(cx, "max").and_then(|node| cx.integer(node, "`max`", initial, REPLICAS_MAX));
+    let initial_count = min.max(1);
+    let max = fields
+        .require(cx, "max")
+        .and_then(|node| cx.integer(node, "`max`", initial_count, REPLICAS_MAX));
     let target = fields
         .require(cx, "target-concurrency")
-        .and_then(|node| target_concurrency(cx, node, traffic));
+        .and_then(|node| read_target_concurrency(cx, node, traffic));
     let scale_down_after =
-        duration(cx, fields, "scale-down-after").unwrap_or(SCALE_DOWN_AFTER_DEFAULT);
+        read_duration(cx, fields, "scale-down-after").unwrap_or(SCALE_DOWN_AFTER_DEFAULT);
+
     if min == 0 && traffic.max_queue == Some(0) {
         let message = "with `min: 0`, requests must wait for a replica, but `max-queue` is 0";
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("raise `min` or `max-queue`");
     }
+
     Some((
-        initial,
+        initial_count,
         Some(Autoscale { min, max: max?, target_concurrency: target?, scale_down_after }),
     ))
 }
 
-fn target_concurrency(
+fn read_target_concurrency(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     traffic: &TrafficSettings,

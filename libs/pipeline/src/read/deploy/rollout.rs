@@ -2,11 +2,11 @@
 
 use runyard_types::DurationMs;
 
-use super::{duration_or_zero, reject_keys};
+use super::{read_duration_or_zero, reject_keys};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Canary, RolloutStep};
-use crate::read::approval::approval;
+use crate::read::approval::read_approval;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -14,16 +14,16 @@ const HOLD_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 const STEPS_MAX: usize = 100;
 const HEADER_BYTES_MAX: usize = 128;
 /// All of the traffic, in thousandths.
-const FULL: u16 = 1_000;
+const FULL_TRAFFIC: u16 = 1_000;
 
 pub(crate) const ROLLOUT: MapShape = MapShape {
-    what: "`rollout`",
+    subject: "`rollout`",
     keys: &["strategy", "steps", "mirror", "hold", "approval", "sticky"],
     unbuilt: &[],
 };
 
 pub(crate) const STEP: MapShape =
-    MapShape { what: "a step", keys: &["weight", "hold", "approval"], unbuilt: &[] };
+    MapShape { subject: "a step", keys: &["weight", "hold", "approval"], unbuilt: &[] };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RolloutStrategy {
@@ -50,15 +50,17 @@ impl RolloutSettings {
 }
 
 /// Parses `rollout:`. A final `100%` is optional; with only that step, all traffic moves at once.
-pub(super) fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutSettings> {
+pub(super) fn read_rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutSettings> {
     let fields = cx.fields(node, &ROLLOUT)?;
-    let strategy =
-        fields.get("strategy").map_or(Some(RolloutStrategy::Canary), |node| strategy(cx, node))?;
+    let strategy = fields
+        .get("strategy")
+        .map_or(Some(RolloutStrategy::Canary), |node| read_strategy(cx, node))?;
     if strategy != RolloutStrategy::Shadow {
         reject_keys(cx, fields, &["mirror"], "without `strategy: shadow`");
     }
-    let mut steps = strategy_steps(cx, fields, strategy)?;
-    if let Some(role) = approval(cx, fields) {
+
+    let mut steps = read_strategy_steps(cx, fields, strategy)?;
+    if let Some(role) = read_approval(cx, fields) {
         match steps.last_mut() {
             Some(last) if last.approval.is_none() => last.approval = Some(role),
             Some(_) => reject_keys(cx, fields, &["approval"], "when the last step has its own"),
@@ -68,25 +70,28 @@ pub(super) fn rollout(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<Rollo
             }
         }
     }
+
     let is_skipped = |step: &RolloutStep| step.hold.get() == 0 && step.approval.is_none();
     if strategy != RolloutStrategy::BlueGreen && steps.iter().any(is_skipped) {
         let message = "`hold` must be greater than zero in a step without `approval`";
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("the step would end before it received a request; set a `hold` such as `10m`");
     }
+
     if steps.iter().all(|step| step.weight_permille == 0) {
         reject_keys(cx, fields, &["sticky"], "without a step that splits the traffic");
     }
-    let sticky_header = fields.get("sticky").and_then(|node| header_name(cx, node));
+    let sticky_header = fields.get("sticky").and_then(|node| read_header_name(cx, node));
     Some(RolloutSettings { steps, sticky_header })
 }
 
-fn strategy(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutStrategy> {
+fn read_strategy(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutStrategy> {
     const STRATEGIES: &[(&str, RolloutStrategy)] = &[
         ("canary", RolloutStrategy::Canary),
         ("blue-green", RolloutStrategy::BlueGreen),
         ("shadow", RolloutStrategy::Shadow),
     ];
+
     if let YamlValue::Text(text) = &node.value
         && ["recreate", "rolling"].contains(&text.as_str())
     {
@@ -96,22 +101,23 @@ fn strategy(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<RolloutStrategy
     cx.choice(node, "`strategy`", STRATEGIES)
 }
 
-fn strategy_steps(
+fn read_strategy_steps(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     strategy: RolloutStrategy,
 ) -> Option<Vec<RolloutStep>> {
-    let hold = duration_or_zero(cx, fields, "hold");
-    let base = RolloutStep {
+    let hold = read_duration_or_zero(cx, fields, "hold");
+    let default_step = RolloutStep {
         weight_permille: 0,
         mirror_permille: 0,
         hold: hold.unwrap_or(HOLD_DEFAULT),
         approval: None,
     };
+
     match strategy {
         RolloutStrategy::Canary => {
             let node = fields.require(cx, "steps")?;
-            weighted_steps(cx, node, base)
+            read_weighted_steps(cx, node, default_step)
         }
         RolloutStrategy::BlueGreen => {
             reject_keys(
@@ -120,13 +126,16 @@ fn strategy_steps(
                 &["steps"],
                 "with `blue-green`, which moves all traffic at once",
             );
-            Some(vec![RolloutStep { hold: hold.unwrap_or(DurationMs(0)), ..base }])
+            Some(vec![RolloutStep { hold: hold.unwrap_or(DurationMs(0)), ..default_step }])
         }
         RolloutStrategy::Shadow => {
             let mirror = fields.get("mirror").and_then(|node| cx.permille(node, "`mirror`"));
-            let mut steps = vec![RolloutStep { mirror_permille: mirror.unwrap_or(FULL), ..base }];
+            let mut steps = vec![RolloutStep {
+                mirror_permille: mirror.unwrap_or(FULL_TRAFFIC),
+                ..default_step
+            }];
             if let Some(node) = fields.get("steps") {
-                steps.extend(weighted_steps(cx, node, base)?);
+                steps.extend(read_weighted_steps(cx, node, default_step)?);
             }
             Some(steps)
         }
@@ -134,16 +143,18 @@ fn strategy_steps(
 }
 
 /// Parses `steps` and drops a final `100%`.
-fn weighted_steps(
+fn read_weighted_steps(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
-    base: RolloutStep,
+    default_step: RolloutStep,
 ) -> Option<Vec<RolloutStep>> {
     if matches!(&node.value, YamlValue::List(items) if items.is_empty()) {
         return Some(Vec::new());
     }
+
     let items = cx.one_or_many(node, "`steps`", STEPS_MAX);
-    let mut steps = items.iter().map(|item| step(cx, item, base)).collect::<Option<Vec<_>>>()?;
+    let mut steps =
+        items.iter().map(|item| read_step(cx, item, default_step)).collect::<Option<Vec<_>>>()?;
     if !steps.is_sorted_by(|a, b| a.weight_permille < b.weight_permille) {
         cx.error(
             Code::OutOfRange,
@@ -152,38 +163,45 @@ fn weighted_steps(
         );
         return None;
     }
-    steps.pop_if(|last| last.weight_permille == FULL);
+
+    steps.pop_if(|last| last.weight_permille == FULL_TRAFFIC);
     Some(steps)
 }
 
-fn step(cx: &mut ReadContext<'_>, node: &YamlNode, base: RolloutStep) -> Option<RolloutStep> {
+fn read_step(
+    cx: &mut ReadContext<'_>,
+    node: &YamlNode,
+    default_step: RolloutStep,
+) -> Option<RolloutStep> {
     if !matches!(node.value, YamlValue::Map(_)) {
         return Some(RolloutStep {
             weight_permille: cx.permille(node, "a weight in `steps`")?,
-            ..base
+            ..default_step
         });
     }
+
     let fields = cx.fields(node, &STEP)?;
     let weight_permille =
         fields.require(cx, "weight").and_then(|node| cx.permille(node, "`weight`"))?;
-    if weight_permille == FULL {
+    if weight_permille == FULL_TRAFFIC {
         for key in ["hold", "approval"].into_iter().filter(|key| fields.get(key).is_some()) {
             reject_keys(cx, fields, &[key], "at 100%, where the rollout ends");
             cx.help(format!("`{key}` keeps the rollout at its step; move it to the step before"));
         }
     }
-    let hold = duration_or_zero(cx, fields, "hold").unwrap_or(base.hold);
-    Some(RolloutStep { weight_permille, hold, approval: approval(cx, fields), ..base })
+
+    let hold = read_duration_or_zero(cx, fields, "hold").unwrap_or(default_step.hold);
+    Some(RolloutStep { weight_permille, hold, approval: read_approval(cx, fields), ..default_step })
 }
 
-fn header_name(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let text = cx.filled(node, "`sticky`")?;
+fn read_header_name(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.non_blank(node, "`sticky`")?;
     // `sticky: true` must not select a header called `true`.
     let is_name = matches!(node.value, YamlValue::Text(_))
         && text.len() <= HEADER_BYTES_MAX
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
     if !is_name {
-        let message = format!("`sticky` must be a header name, but it is `{}`", shown(text));
+        let message = format!("`sticky` must be a header name, but it is `{}`", excerpt(text));
         cx.error(Code::OutOfRange, &node.span, message);
         cx.help("name the request header that identifies a user, such as `sticky: x-user-id`");
     }

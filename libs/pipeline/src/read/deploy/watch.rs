@@ -4,9 +4,9 @@ use std::ops::RangeInclusive;
 
 use runyard_types::{FeedbackWatch, FieldWatch, LatencyWatch, OnAlarm, Protocol, WatchSettings};
 
-use super::{duration, reject_keys};
+use super::{read_duration, reject_keys};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -19,7 +19,7 @@ const SHARE_CHANGES: RangeInclusive<u16> = 0..=900;
 const FALSE_ALARM_RATES: RangeInclusive<u16> = 1..=500;
 
 pub(crate) const WATCH: MapShape = MapShape {
-    what: "`watch`",
+    subject: "`watch`",
     keys: &[
         "latency",
         "first-byte",
@@ -32,40 +32,42 @@ pub(crate) const WATCH: MapShape = MapShape {
     unbuilt: &[],
 };
 pub(crate) const LATENCY: MapShape =
-    MapShape { what: "a latency watch", keys: &["quantile", "tolerance"], unbuilt: &[] };
+    MapShape { subject: "a latency watch", keys: &["quantile", "tolerance"], unbuilt: &[] };
 pub(crate) const FEEDBACK: MapShape =
-    MapShape { what: "`feedback`", keys: &["tolerance"], unbuilt: &[] };
+    MapShape { subject: "`feedback`", keys: &["tolerance"], unbuilt: &[] };
 pub(crate) const FIELD: MapShape =
-    MapShape { what: "a watched field", keys: &["path", "tolerance"], unbuilt: &[] };
+    MapShape { subject: "a watched field", keys: &["path", "tolerance"], unbuilt: &[] };
 
 /// Parses `watch:`.
-pub(super) fn watch(
+pub(super) fn read_watch(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     protocol: Protocol,
 ) -> Option<WatchSettings> {
     const ACTIONS: &[(&str, OnAlarm)] =
         &[("notify", OnAlarm::Notify), ("rollback", OnAlarm::Rollback), ("run", OnAlarm::Run)];
+
     let fields = cx.fields(node, &WATCH)?;
     if protocol == Protocol::Grpc {
         reject_keys(cx, fields, &["fields"], "with `protocol: grpc`, whose responses are not JSON");
     }
+
     let default = WatchSettings::default();
     let on_alarm = fields.get("on-alarm").and_then(|node| cx.choice(node, "`on-alarm`", ACTIONS));
     Some(WatchSettings {
-        latency: signal(cx, fields, "latency", latency),
-        first_byte: signal(cx, fields, "first-byte", latency),
-        feedback: signal(cx, fields, "feedback", feedback),
-        fields: fields.get("fields").map(|node| response_fields(cx, node)).unwrap_or_default(),
-        false_alarm_permille: percentage(cx, fields, "false-alarm-rate", FALSE_ALARM_RATES)
+        latency: read_signal(cx, fields, "latency", read_latency),
+        first_byte: read_signal(cx, fields, "first-byte", read_latency),
+        feedback: read_signal(cx, fields, "feedback", read_feedback),
+        fields: fields.get("fields").map(|node| read_response_fields(cx, node)).unwrap_or_default(),
+        false_alarm_permille: read_percentage(cx, fields, "false-alarm-rate", FALSE_ALARM_RATES)
             .unwrap_or(default.false_alarm_permille),
         on_alarm: on_alarm.unwrap_or(default.on_alarm),
-        cool_down: duration(cx, fields, "cool-down").unwrap_or(default.cool_down),
+        cool_down: read_duration(cx, fields, "cool-down").unwrap_or(default.cool_down),
     })
 }
 
 /// Parses an optional key that is `true` for the defaults, `false`, or a map.
-fn signal<T: Default>(
+fn read_signal<T: Default>(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,
@@ -85,7 +87,7 @@ fn signal<T: Default>(
     }
 }
 
-fn percentage(
+fn read_percentage(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,
@@ -94,20 +96,20 @@ fn percentage(
     cx.permille_in(fields.get(key)?, &format!("`{key}`"), allowed)
 }
 
-fn latency(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LatencyWatch> {
+fn read_latency(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<LatencyWatch> {
     let fields = cx.fields(node, &LATENCY)?;
     let default = LatencyWatch::default();
     Some(LatencyWatch {
-        quantile_permille: percentage(cx, fields, "quantile", QUANTILES)
+        quantile_permille: read_percentage(cx, fields, "quantile", QUANTILES)
             .unwrap_or(default.quantile_permille),
-        tolerance_permille: percentage(cx, fields, "tolerance", SLOWDOWNS)
+        tolerance_permille: read_percentage(cx, fields, "tolerance", SLOWDOWNS)
             .map_or(default.tolerance_permille, u32::from),
     })
 }
 
-fn feedback(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FeedbackWatch> {
+fn read_feedback(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FeedbackWatch> {
     let fields = cx.fields(node, &FEEDBACK)?;
-    let tolerance = percentage(cx, fields, "tolerance", SHARE_CHANGES);
+    let tolerance = read_percentage(cx, fields, "tolerance", SHARE_CHANGES);
     Some(
         tolerance
             .map(|tolerance_permille| FeedbackWatch { tolerance_permille })
@@ -115,40 +117,40 @@ fn feedback(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FeedbackWatch> 
     )
 }
 
-fn response_fields(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<FieldWatch> {
-    let mut watched: Vec<FieldWatch> = Vec::new();
+fn read_response_fields(cx: &mut ReadContext<'_>, node: &YamlNode) -> Vec<FieldWatch> {
+    let mut watches: Vec<FieldWatch> = Vec::new();
     for item in cx.one_or_many(node, "`fields`", FIELDS_MAX) {
-        let Some(field) = response_field(cx, item) else { continue };
-        if watched.iter().any(|other| other.path == field.path) {
-            let message = format!("the field `{}` is listed twice", shown(&field.path));
+        let Some(field) = read_response_field(cx, item) else { continue };
+        if watches.iter().any(|watch| watch.path == field.path) {
+            let message = format!("the field `{}` is listed twice", excerpt(&field.path));
             cx.error(Code::OutOfRange, &item.span, message);
             cx.help("remove one of them");
         }
-        watched.push(field);
+        watches.push(field);
     }
-    watched
+    watches
 }
 
-fn response_field(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FieldWatch> {
+fn read_response_field(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<FieldWatch> {
     let (path, tolerance) = if matches!(node.value, YamlValue::Map(_)) {
         let fields = cx.fields(node, &FIELD)?;
-        (fields.require(cx, "path")?, percentage(cx, fields, "tolerance", SHARE_CHANGES))
+        (fields.require(cx, "path")?, read_percentage(cx, fields, "tolerance", SHARE_CHANGES))
     } else {
         (node, None)
     };
     let tolerance_permille = tolerance.unwrap_or(FieldWatch::TOLERANCE_DEFAULT);
-    Some(FieldWatch { path: field_path(cx, path)?, tolerance_permille })
+    Some(FieldWatch { path: read_field_path(cx, path)?, tolerance_permille })
 }
 
 /// Parses a dotted path. JSONPath and JSON Pointer are refused, because they would never match.
-fn field_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
-    let text = cx.filled(node, "a field's path")?;
+fn read_field_path(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+    let text = cx.non_blank(node, "a field's path")?;
     let is_invalid = text.len() > FIELD_PATH_BYTES_MAX
         || text.starts_with('/')
         || text.contains(|c: char| c.is_control() || "[],".contains(c))
         || text.split('.').any(|part| matches!(part, "" | "$" | "*") || part.trim() != part);
     if is_invalid {
-        cx.error(Code::OutOfRange, &node.span, format!("invalid field path `{}`", shown(text)));
+        cx.error(Code::OutOfRange, &node.span, format!("invalid field path `{}`", excerpt(text)));
         cx.help(format!(
             "join keys and indexes with dots, as in `choices.0.finish_reason`, in at most \
              {FIELD_PATH_BYTES_MAX} bytes"

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use runyard_types::Name;
 
 use super::space::{hyperparameter_name, report_unknown};
-use super::values::value_in;
+use super::values::read_value_in;
 use crate::codes::Code;
 use crate::model::{Distribution, TuneParameter};
 use crate::read::context::ReadContext;
@@ -24,31 +24,36 @@ pub(super) struct UnresolvedParameter<'n> {
 /// Returns the hyperparameters with their conditions, in file order as far as those allow.
 pub(super) fn resolve(
     cx: &mut ReadContext<'_>,
-    mut waiting: Vec<UnresolvedParameter<'_>>,
+    mut pending: Vec<UnresolvedParameter<'_>>,
 ) -> Option<Vec<TuneParameter>> {
-    let conditions: Vec<_> = waiting.iter().map(|one| condition(cx, one, &waiting)).collect();
-    for (one, condition) in waiting.iter_mut().zip(conditions) {
-        one.parameter.when = condition?;
+    let conditions: Vec<_> =
+        pending.iter().map(|unresolved| read_condition(cx, unresolved, &pending)).collect();
+    for (unresolved, condition) in pending.iter_mut().zip(conditions) {
+        unresolved.parameter.when = condition?;
     }
+
     let mut ordered: Vec<TuneParameter> = Vec::new();
     // What must hold for a trial to have each hyperparameter, including its parents' conditions.
-    let mut implied: BTreeMap<Name, Condition> = BTreeMap::new();
-    while !waiting.is_empty() {
-        let is_ready = |one: &UnresolvedParameter<'_>| {
-            one.parameter.when.keys().all(|name| implied.contains_key(name))
+    let mut full_conditions: BTreeMap<Name, Condition> = BTreeMap::new();
+    while !pending.is_empty() {
+        let is_ready = |unresolved: &UnresolvedParameter<'_>| {
+            unresolved.parameter.when.keys().all(|name| full_conditions.contains_key(name))
         };
-        let Some(next) = waiting.iter().position(is_ready) else {
-            report_cycle(cx, &waiting);
+        let Some(ready_index) = pending.iter().position(is_ready) else {
+            report_cycle(cx, &pending);
             return None;
         };
-        let UnresolvedParameter { parameter, conditions } = waiting.remove(next);
-        let mut all = parameter.when.clone();
-        for (name, values) in parameter.when.keys().filter_map(|name| implied.get(name)).flatten() {
-            restrict(&mut all, name, values);
+        let UnresolvedParameter { parameter, conditions } = pending.remove(ready_index);
+
+        let mut full_condition = parameter.when.clone();
+        for (name, values) in
+            parameter.when.keys().filter_map(|name| full_conditions.get(name)).flatten()
+        {
+            restrict(&mut full_condition, name, values);
         }
-        if let Some((other, _)) = all.iter().find(|(_, values)| values.is_empty()) {
+        if let Some((parent, _)) = full_condition.iter().find(|(_, values)| values.is_empty()) {
             let message = format!(
-                "no trial can have `{}`: its conditions require different values of `{other}`",
+                "no trial can have `{}`: its conditions require different values of `{parent}`",
                 parameter.name
             );
             cx.error(Code::BadSearchSpace, &conditions.last()?.span, message);
@@ -57,7 +62,8 @@ pub(super) fn resolve(
             );
             return None;
         }
-        implied.insert(parameter.name.clone(), all);
+
+        full_conditions.insert(parameter.name.clone(), full_condition);
         ordered.push(parameter);
     }
     Some(ordered)
@@ -66,18 +72,18 @@ pub(super) fn resolve(
 /// Adds the requirement that `name` has one of `values`.
 fn restrict(condition: &mut Condition, name: &Name, values: &[String]) {
     let allowed: BTreeSet<&String> = values.iter().collect();
-    let known = condition.entry(name.clone()).or_insert_with(|| values.to_vec());
-    known.retain(|value| allowed.contains(value));
+    let current_values = condition.entry(name.clone()).or_insert_with(|| values.to_vec());
+    current_values.retain(|value| allowed.contains(value));
 }
 
-fn condition(
+fn read_condition(
     cx: &mut ReadContext<'_>,
-    of: &UnresolvedParameter<'_>,
-    all: &[UnresolvedParameter<'_>],
+    dependent: &UnresolvedParameter<'_>,
+    declared: &[UnresolvedParameter<'_>],
 ) -> Option<Condition> {
-    let parameters = || all.iter().map(|one| &one.parameter);
+    let parameters = || declared.iter().map(|unresolved| &unresolved.parameter);
     let mut condition = Condition::new();
-    for node in &of.conditions {
+    for node in &dependent.conditions {
         let Some(entries) = cx.entries(node, "`when`") else {
             cx.help("name a hyperparameter and its values: `when: { optimizer: [sgd, rmsprop] }`");
             return None;
@@ -99,28 +105,35 @@ fn condition(
                 cx.help("`when` can name a hyperparameter with `values`, integers or a `q`");
                 return None;
             }
+
             let items = match &entry.node.value {
                 YamlValue::List(_) => cx.one_or_many(&entry.node, "the list in `when`", usize::MAX),
                 _ => std::slice::from_ref(&entry.node),
             };
-            let values: Option<Vec<_>> = items.iter().map(|v| value_in(cx, v, parent)).collect();
+            let values: Option<Vec<_>> =
+                items.iter().map(|item| read_value_in(cx, item, parent)).collect();
             restrict(&mut condition, &name, &values.filter(|values| !values.is_empty())?);
         }
     }
     Some(condition)
 }
 
-/// Reports a cycle among `waiting`, each of which names another of them.
-fn report_cycle(cx: &mut ReadContext<'_>, waiting: &[UnresolvedParameter<'_>]) {
-    let (mut path, mut at) = (Vec::new(), 0);
-    while !path.contains(&at) {
-        path.push(at);
-        let when = &waiting[at].parameter.when;
-        at = waiting.iter().position(|one| when.contains_key(&one.parameter.name)).unwrap_or(at);
+/// Reports a cycle among `pending`, each of which names another of them.
+fn report_cycle(cx: &mut ReadContext<'_>, pending: &[UnresolvedParameter<'_>]) {
+    let mut path = Vec::new();
+    let mut current = 0;
+    while !path.contains(&current) {
+        path.push(current);
+        let when = &pending[current].parameter.when;
+        current = pending
+            .iter()
+            .position(|unresolved| when.contains_key(&unresolved.parameter.name))
+            .unwrap_or(current);
     }
-    let cycle = path.into_iter().skip_while(|index| *index != at).chain([at]);
-    let names: Vec<_> = cycle.map(|index| waiting[index].parameter.name.as_str()).collect();
-    let span = waiting[at].conditions.last().map_or(0..0, |node| node.span.clone());
+
+    let cycle = path.into_iter().skip_while(|index| *index != current).chain([current]);
+    let names: Vec<_> = cycle.map(|index| pending[index].parameter.name.as_str()).collect();
+    let span = pending[current].conditions.last().map_or(0..0, |node| node.span.clone());
     let message = format!("the conditions form a cycle: {}", names.join(" → "));
     cx.error(Code::BadSearchSpace, &span, message);
     cx.help("remove one of these conditions");

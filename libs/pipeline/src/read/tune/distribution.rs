@@ -3,12 +3,12 @@
 use super::ranges::{self, RangeScale};
 use super::values;
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::Distribution;
-use crate::read::context::{MapFields, MapShape, ReadContext, list};
+use crate::read::context::{MapFields, MapShape, ReadContext, format_alternatives};
 
 pub(crate) const HYPERPARAMETER: MapShape = MapShape {
-    what: "a hyperparameter",
+    subject: "a hyperparameter",
     keys: &[
         "distribution",
         "value",
@@ -73,49 +73,66 @@ impl DistributionFamily {
 }
 
 /// Parses the distribution of the hyperparameter `name`.
-pub(super) fn distribution(
+pub(super) fn read_distribution(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
 ) -> Option<Distribution> {
-    let written = fields.get("distribution");
-    let word = match written {
+    let name_node = fields.get("distribution");
+    let distribution_name = match name_node {
         Some(node) => cx.text(node, "`distribution`")?,
-        None => inferred(cx, name, fields)?,
+        None => infer_distribution(cx, name, fields)?,
     };
-    let Some((_, family)) = DISTRIBUTIONS.iter().find(|(known, _)| *known == word) else {
-        let span = written.map_or(fields.span, |node| &node.span);
-        cx.error(Code::BadSearchSpace, span, format!("unknown distribution `{}`", shown(word)));
-        let names: Vec<_> = DISTRIBUTIONS.iter().map(|(known, _)| *known).collect();
+    let Some((_, family)) =
+        DISTRIBUTIONS.iter().find(|(candidate, _)| *candidate == distribution_name)
+    else {
+        let span = name_node.map_or(fields.span, |node| &node.span);
+        cx.error(
+            Code::BadSearchSpace,
+            span,
+            format!("unknown distribution `{}`", excerpt(distribution_name)),
+        );
+        let names: Vec<_> = DISTRIBUTIONS.iter().map(|(candidate, _)| *candidate).collect();
         // Other tools' `loguniform` takes values, whereas the similar `log_uniform` takes exponents.
-        if ["loguniform", "log-uniform", "log"].contains(&word.to_lowercase().as_str()) {
+        if ["loguniform", "log-uniform", "log"].contains(&distribution_name.to_lowercase().as_str())
+        {
             cx.help("did you mean `log_uniform_values`?");
-        } else if !cx.suggest(word, names.iter().copied()) {
-            cx.help(format!("expected {}", list(&names)));
+        } else if !cx.suggest(distribution_name, names.iter().copied()) {
+            cx.help(format!("expected {}", format_alternatives(&names)));
         }
         return None;
     };
-    reject_foreign_keys(cx, fields, word, *family)?;
-    let step = if word.starts_with("q_") { Some(ranges::step(cx, fields)?) } else { None };
+
+    reject_foreign_keys(cx, fields, distribution_name, *family)?;
+    let step = if distribution_name.starts_with("q_") {
+        Some(ranges::read_step(cx, fields)?)
+    } else {
+        None
+    };
+
     match *family {
         DistributionFamily::Constant => {
             let node = fields.require(cx, "value")?;
-            let values = vec![values::value(cx, node)?];
+            let values = vec![values::read_value(cx, node)?];
             Some(Distribution::Values { values, probabilities: Vec::new() })
         }
         DistributionFamily::Categorical => {
             let node = fields.require(cx, "values")?;
-            values::categorical(cx, name, node, fields.get("probabilities"))
+            values::read_categorical(cx, name, node, fields.get("probabilities"))
         }
-        DistributionFamily::Int => ranges::integers(cx, name, fields),
-        DistributionFamily::Uniform(scale) => ranges::uniform(cx, name, fields, scale, step),
-        DistributionFamily::Normal { log } => ranges::normal(cx, name, fields, log, step),
-        DistributionFamily::Beta => ranges::beta(cx, name, fields, step),
+        DistributionFamily::Int => ranges::read_integers(cx, name, fields),
+        DistributionFamily::Uniform(scale) => ranges::read_uniform(cx, name, fields, scale, step),
+        DistributionFamily::Normal { log } => ranges::read_normal(cx, name, fields, log, step),
+        DistributionFamily::Beta => ranges::read_beta(cx, name, fields, step),
     }
 }
 
 /// Returns the name of the distribution that a hyperparameter's keys imply.
-fn inferred(cx: &mut ReadContext<'_>, name: &str, fields: MapFields<'_>) -> Option<&'static str> {
+fn infer_distribution(
+    cx: &mut ReadContext<'_>,
+    name: &str,
+    fields: MapFields<'_>,
+) -> Option<&'static str> {
     let has = |key: &str| fields.get(key).is_some();
     if has("values") {
         Some("categorical")
@@ -133,29 +150,34 @@ fn inferred(cx: &mut ReadContext<'_>, name: &str, fields: MapFields<'_>) -> Opti
     }
 }
 
-/// Rejects a key that the distribution called `word` would ignore.
+/// Rejects a key that the distribution called `distribution_name` would ignore.
 fn reject_foreign_keys(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
-    word: &str,
+    distribution_name: &str,
     family: DistributionFamily,
 ) -> Option<()> {
-    let mut own = family.keys().to_vec();
-    own.extend(word.starts_with("q_").then_some("q"));
-    let is_foreign = |key: &&&str| !own.contains(*key) && !["distribution", "when"].contains(*key);
-    let mut foreign = HYPERPARAMETER.keys.iter().filter(is_foreign);
-    let Some(entry) = foreign.find_map(|key| fields.entry(key)) else { return Some(()) };
-    let message = format!("the distribution `{word}` does not take `{}`", entry.key);
+    let mut accepted_keys = family.keys().to_vec();
+    accepted_keys.extend(distribution_name.starts_with("q_").then_some("q"));
+    let is_foreign =
+        |key: &&&str| !accepted_keys.contains(*key) && !["distribution", "when"].contains(*key);
+    let mut foreign_keys = HYPERPARAMETER.keys.iter().filter(is_foreign);
+    let Some(entry) = foreign_keys.find_map(|key| fields.entry(key)) else { return Some(()) };
+
+    let message = format!("the distribution `{distribution_name}` does not take `{}`", entry.key);
     cx.error(Code::BadSearchSpace, &entry.key_span, message);
-    let stepped = format!("q_{}", word.trim_start_matches("int_"));
+    let quantized_name = format!("q_{}", distribution_name.trim_start_matches("int_"));
     cx.help(match entry.key.as_str() {
-        "q" if DISTRIBUTIONS.iter().any(|(known, _)| *known == stepped) => {
-            format!("to round to multiples of `q`, set `distribution: {stepped}`")
+        "q" if DISTRIBUTIONS.iter().any(|(candidate, _)| *candidate == quantized_name) => {
+            format!("to round to multiples of `q`, set `distribution: {quantized_name}`")
         }
         "value" | "values" if fields.get("distribution").is_some() => {
             format!("remove `distribution` or `{}`", entry.key)
         }
-        _ => format!("remove it; `{word}` takes only {}", list(&own).replace(" or ", " and ")),
+        _ => format!(
+            "remove it; `{distribution_name}` takes only {}",
+            format_alternatives(&accepted_keys).replace(" or ", " and ")
+        ),
     });
     None
 }

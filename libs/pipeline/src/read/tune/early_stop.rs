@@ -6,8 +6,11 @@ use crate::model::{EarlyStop, EarlyStopKind};
 use crate::read::context::{MapShape, ReadContext};
 use crate::yaml::YamlNode;
 
-pub(crate) const EARLY_STOP: MapShape =
-    MapShape { what: "`early-stop`", keys: &["type", "min-step", "max-step", "eta"], unbuilt: &[] };
+pub(crate) const EARLY_STOP: MapShape = MapShape {
+    subject: "`early-stop`",
+    keys: &["type", "min-step", "max-step", "eta"],
+    unbuilt: &[],
+};
 
 const KINDS: &[(&str, EarlyStopKind)] =
     &[("asha", EarlyStopKind::Asha), ("median", EarlyStopKind::Median)];
@@ -16,21 +19,23 @@ const DEFAULT: EarlyStop =
     EarlyStop { kind: EarlyStopKind::Asha, min_step: 1, max_step: None, eta: 3 };
 
 /// Parses the name of a rule, or a map.
-pub(super) fn early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<EarlyStop> {
+pub(super) fn read_early_stop(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<EarlyStop> {
     if !is_map(node) {
         return Some(EarlyStop { kind: cx.choice(node, "`early-stop`", KINDS)?, ..DEFAULT });
     }
+
     let fields = cx.fields(node, &EARLY_STOP)?;
     let kind = fields.get("type").and_then(|node| cx.choice(node, "`type`", KINDS));
-    let mut integer = |key: &str, min, max| {
+    let mut parse_integer = |key: &str, min, max| {
         fields.get(key).and_then(|node| cx.integer(node, &format!("`{key}`"), min, max))
     };
     let rule = EarlyStop {
         kind: kind.unwrap_or(DEFAULT.kind),
-        min_step: integer("min-step", 1, u32::MAX).map_or(DEFAULT.min_step, u64::from),
-        max_step: integer("max-step", 1, u32::MAX).map(u64::from),
-        eta: integer("eta", 2, 100).unwrap_or(DEFAULT.eta),
+        min_step: parse_integer("min-step", 1, u32::MAX).map_or(DEFAULT.min_step, u64::from),
+        max_step: parse_integer("max-step", 1, u32::MAX).map(u64::from),
+        eta: parse_integer("eta", 2, 100).unwrap_or(DEFAULT.eta),
     };
+
     if let (Some(max), Some(node)) = (rule.max_step, fields.get("max-step"))
         && max <= rule.min_step
     {

@@ -1,13 +1,13 @@
 //! Parses and checks the numbers of numeric distributions.
 
 use crate::codes::Code;
-use crate::model::{Distribution, multiples};
+use crate::model::{Distribution, multiple_range};
+use crate::number::parse_float;
 use crate::read::context::{MapFields, ReadContext};
-use crate::read::scalar::parse_float;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// 2^53, up to which a float holds every integer.
-const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
+const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_992.0;
 /// The largest magnitude of an exponent of e that gives a finite, nonzero float.
 const EXPONENT_MAX: f64 = 700.0;
 /// An exponent above this, which gives about 10^13, was probably meant as a value.
@@ -29,7 +29,7 @@ pub(super) enum RangeScale {
 }
 
 /// Returns a scalar's text without the `_` that YAML 1.1, and thus W&B, allows between digits.
-fn digits(node: &YamlNode) -> Option<String> {
+fn without_underscores(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Number(text) | YamlValue::Text(text) => Some(text.replace('_', "")),
         _ => None,
@@ -38,11 +38,11 @@ fn digits(node: &YamlNode) -> Option<String> {
 
 /// Returns whether a node is written as an integer. `1e3` and `1.0` are not.
 pub(super) fn is_integer(node: &YamlNode) -> bool {
-    digits(node).is_some_and(|text| text.parse::<i128>().is_ok())
+    without_underscores(node).is_some_and(|text| text.parse::<i128>().is_ok())
 }
 
-fn number(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<f64> {
-    let number = digits(node).and_then(|text| parse_float(&text));
+fn read_number(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<f64> {
+    let number = without_underscores(node).and_then(|text| parse_float(&text));
     let number = number.or_else(|| cx.number(node, &format!("`{key}`")));
     if number.is_none() {
         cx.help("write a finite number with a decimal point, such as `0.5`, `32` or `1e-5`");
@@ -50,17 +50,17 @@ fn number(cx: &mut ReadContext<'_>, node: &YamlNode, key: &str) -> Option<f64> {
     number
 }
 
-fn number_or(
+fn read_number_or(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,
     default: f64,
 ) -> Option<f64> {
-    fields.get(key).map_or(Some(default), |node| number(cx, node, key))
+    fields.get(key).map_or(Some(default), |node| read_number(cx, node, key))
 }
 
 /// Reports a problem at the value of `key`, or at the hyperparameter if it lacks the key.
-fn refuse<T>(
+fn report_invalid<T>(
     cx: &mut ReadContext<'_>,
     fields: MapFields<'_>,
     key: &str,
@@ -73,37 +73,44 @@ fn refuse<T>(
 }
 
 /// Parses `q`.
-pub(super) fn step(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<f64> {
-    let step = number_or(cx, fields, "q", 1.0)?;
+pub(super) fn read_step(cx: &mut ReadContext<'_>, fields: MapFields<'_>) -> Option<f64> {
+    let step = read_number_or(cx, fields, "q", 1.0)?;
     if step <= 0.0 {
         let message = format!("`q` must be above 0, but it is {step}");
-        return refuse(cx, fields, "q", message, "set it to the distance between two values");
+        return report_invalid(
+            cx,
+            fields,
+            "q",
+            message,
+            "set it to the distance between two values",
+        );
     }
     Some(step)
 }
 
-fn bounds(cx: &mut ReadContext<'_>, name: &str, fields: MapFields<'_>) -> Option<(f64, f64)> {
-    let [min, max] =
-        ["min", "max"].map(|key| fields.require(cx, key).and_then(|node| number(cx, node, key)));
+fn read_bounds(cx: &mut ReadContext<'_>, name: &str, fields: MapFields<'_>) -> Option<(f64, f64)> {
+    let [min, max] = ["min", "max"]
+        .map(|key| fields.require(cx, key).and_then(|node| read_number(cx, node, key)));
     let (min, max) = (min?, max?);
+
     if min >= max {
         let message = format!("the range of `{name}` is empty: `max` is not above `min`");
         let help = if min > max { "swap `min` and `max`" } else { "use `value:` for a constant" };
-        return refuse(cx, fields, "max", message, help);
+        return report_invalid(cx, fields, "max", message, help);
     }
     Some((min, max))
 }
 
-pub(super) fn integers(
+pub(super) fn read_integers(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
 ) -> Option<Distribution> {
-    let (min, max) = bounds(cx, name, fields)?;
+    let (min, max) = read_bounds(cx, name, fields)?;
     for (key, bound) in [("min", min), ("max", max)] {
-        if bound.fract() != 0.0 || bound.abs() >= EXACT_MAX {
+        if bound.fract() != 0.0 || bound.abs() >= EXACT_INTEGER_MAX {
             let message = format!("`{key}` of `{name}` must be an integer below 2^53 in magnitude");
-            return refuse(
+            return report_invalid(
                 cx,
                 fields,
                 key,
@@ -112,6 +119,7 @@ pub(super) fn integers(
             );
         }
     }
+
     if (min, max) == (0.0, 1.0) && fields.get("distribution").is_none() {
         let message = format!("`{name}` is either 0 or 1, because both of its bounds are integers");
         cx.warn(Code::SuspiciousRange, fields.span, message);
@@ -120,46 +128,50 @@ pub(super) fn integers(
     Some(Distribution::Int { min: min as i64, max: max as i64 })
 }
 
-pub(super) fn uniform(
+pub(super) fn read_uniform(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
     scale: RangeScale,
     step: Option<f64>,
 ) -> Option<Distribution> {
-    let (low, high) = bounds(cx, name, fields)?;
+    let (low, high) = read_bounds(cx, name, fields)?;
     let (min, max) = match scale {
         RangeScale::Log if low <= 0.0 => {
             let message = format!("the log scale of `{name}` needs a `min` above 0");
             let help = "use a small positive `min` such as `1e-6`, or `distribution: uniform`";
-            return refuse(cx, fields, "min", message, help);
+            return report_invalid(cx, fields, "min", message, help);
         }
         RangeScale::Linear | RangeScale::Log => (low, high),
-        RangeScale::Exponents => powers(cx, name, fields, (low, high), 1.0)?,
-        RangeScale::InverseExponents => powers(cx, name, fields, (low, high), -1.0)?,
+        RangeScale::Exponents => exponentiate_bounds(cx, name, fields, low, high, 1.0)?,
+        RangeScale::InverseExponents => exponentiate_bounds(cx, name, fields, low, high, -1.0)?,
     };
+
     if let Some(step) = step {
-        check_step(cx, name, fields, (min, max), step)?;
+        check_step(cx, name, fields, min, max, step)?;
     }
     Some(Distribution::Uniform { min, max, log: scale != RangeScale::Linear, step })
 }
 
 /// Returns e to the power of `sign` times each bound, in ascending order.
-fn powers(
+fn exponentiate_bounds(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
-    (low, high): (f64, f64),
+    low: f64,
+    high: f64,
     sign: f64,
 ) -> Option<(f64, f64)> {
     const HELP: &str = "this distribution takes natural logarithms as bounds; to give the values \
                         themselves, append `_values` to its name";
+
     // Rounded, because the last bits of `exp` differ between machines, and the file must not.
     let power = |bound: f64| format!("{:.11e}", (sign * bound).exp()).parse().unwrap_or(f64::NAN);
     let (min, max): (f64, f64) = (power(low).min(power(high)), power(low).max(power(high)));
+
     if low < -EXPONENT_MAX || high > EXPONENT_MAX || min >= max {
         let message = format!("e^{low} and e^{high} do not give a usable range for `{name}`");
-        return refuse(cx, fields, "max", message, HELP);
+        return report_invalid(cx, fields, "max", message, HELP);
     }
     if (low > 0.0 && high <= 1.0) || high > EXPONENT_PLAUSIBLE_MAX {
         let message =
@@ -175,13 +187,14 @@ fn check_step(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
-    (min, max): (f64, f64),
+    min: f64,
+    max: f64,
     step: f64,
 ) -> Option<()> {
-    let (first, last) = multiples(min, max, step);
-    if first.abs().max(last.abs()) >= EXACT_MAX {
+    let (first, last) = multiple_range(min, max, step);
+    if first.abs().max(last.abs()) >= EXACT_INTEGER_MAX {
         let message = format!("`q` is too small for the range of `{name}`");
-        return refuse(
+        return report_invalid(
             cx,
             fields,
             "q",
@@ -191,44 +204,47 @@ fn check_step(
     }
     if last <= first {
         let message = format!("the range of `{name}` has fewer than two multiples of {step}");
-        return refuse(cx, fields, "q", message, "set a smaller `q`; the default is 1");
+        return report_invalid(cx, fields, "q", message, "set a smaller `q`; the default is 1");
     }
     Some(())
 }
 
-pub(super) fn normal(
+pub(super) fn read_normal(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
     log: bool,
     step: Option<f64>,
 ) -> Option<Distribution> {
-    let (mu, sigma) = (number_or(cx, fields, "mu", 0.0)?, number_or(cx, fields, "sigma", 1.0)?);
+    let mu = read_number_or(cx, fields, "mu", 0.0)?;
+    let sigma = read_number_or(cx, fields, "sigma", 1.0)?;
     if sigma <= 0.0 {
         let message = format!("`sigma` of `{name}` must be above 0");
-        return refuse(cx, fields, "sigma", message, "use `value:` for a constant");
+        return report_invalid(cx, fields, "sigma", message, "use `value:` for a constant");
     }
-    let reach = mu.abs() + DEVIATIONS_MAX * sigma;
-    if !reach.is_finite() || (log && reach > EXPONENT_MAX) {
+
+    let max_magnitude = mu.abs() + DEVIATIONS_MAX * sigma;
+    if !max_magnitude.is_finite() || (log && max_magnitude > EXPONENT_MAX) {
         let message = format!("the values of `{name}` would overflow");
         let help =
             "use a smaller `mu` and `sigma`; on a log scale they describe the natural logarithm";
-        return refuse(cx, fields, "mu", message, help);
+        return report_invalid(cx, fields, "mu", message, help);
     }
     Some(Distribution::Normal { mu, sigma, log, step })
 }
 
-pub(super) fn beta(
+pub(super) fn read_beta(
     cx: &mut ReadContext<'_>,
     name: &str,
     fields: MapFields<'_>,
     step: Option<f64>,
 ) -> Option<Distribution> {
-    let (a, b) = (number_or(cx, fields, "a", 1.0)?, number_or(cx, fields, "b", 1.0)?);
+    let a = read_number_or(cx, fields, "a", 1.0)?;
+    let b = read_number_or(cx, fields, "b", 1.0)?;
     for (key, shape) in [("a", a), ("b", b)] {
         if !(0.01..=1_000.0).contains(&shape) {
             let message = format!("`{key}` of `{name}` must be between 0.01 and 1000");
-            return refuse(
+            return report_invalid(
                 cx,
                 fields,
                 key,
@@ -237,8 +253,9 @@ pub(super) fn beta(
             );
         }
     }
+
     if let Some(step) = step {
-        check_step(cx, name, fields, (0.0, 1.0), step)?;
+        check_step(cx, name, fields, 0.0, 1.0, step)?;
     }
     Some(Distribution::Beta { a, b, step })
 }

@@ -5,10 +5,10 @@ use std::ops::Range;
 use runyard_types::Name;
 
 use super::conditions::{UnresolvedParameter, resolve};
-use super::distribution::{HYPERPARAMETER, distribution};
+use super::distribution::{HYPERPARAMETER, read_distribution};
 use super::{StageSpans, is_map, values};
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::env::param_variable;
 use crate::model::{Distribution, TuneParameter};
 use crate::read::context::ReadContext;
@@ -25,21 +25,22 @@ const NUMBER_BYTES: usize = 24;
 /// Collects the hyperparameters of a `parameters:` map and of the maps nested in it.
 struct SpaceReader<'n, 's> {
     spans: &'s mut StageSpans,
-    found: Vec<UnresolvedParameter<'n>>,
+    unresolved: Vec<UnresolvedParameter<'n>>,
     /// The variable, written name and span of each hyperparameter so far.
-    seen: Vec<(String, String, Range<usize>)>,
+    declarations: Vec<(String, String, Range<usize>)>,
     is_valid: bool,
 }
 
 /// Parses `parameters:`. Each hyperparameter comes after those that its `when` names.
-pub(super) fn space(
+pub(super) fn read_space(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     spans: &mut StageSpans,
 ) -> Option<Vec<TuneParameter>> {
-    let mut reader = SpaceReader { spans, found: Vec::new(), seen: Vec::new(), is_valid: true };
-    reader.group(cx, node, "", &[]);
-    if reader.seen.len() > PARAMETERS_MAX {
+    let mut reader =
+        SpaceReader { spans, unresolved: Vec::new(), declarations: Vec::new(), is_valid: true };
+    reader.read_group(cx, node, "", &[]);
+    if reader.declarations.len() > PARAMETERS_MAX {
         let message = format!("the sweep has more than {PARAMETERS_MAX} hyperparameters");
         cx.error(Code::SweepTooLarge, &node.span, message);
         cx.help("move the constants to the command or to a configuration file");
@@ -48,8 +49,9 @@ pub(super) fn space(
     if !reader.is_valid {
         return None;
     }
-    let parameters = resolve(cx, reader.found)?;
-    if parameters.iter().map(largest_size).sum::<usize>() > POINT_BYTES_MAX {
+
+    let parameters = resolve(cx, reader.unresolved)?;
+    if parameters.iter().map(max_bytes).sum::<usize>() > POINT_BYTES_MAX {
         let message = format!("a trial's names and values could exceed {POINT_BYTES_MAX} bytes");
         cx.error(Code::SweepTooLarge, &node.span, message);
         cx.help("put long values in files, and tune the files' names");
@@ -58,18 +60,18 @@ pub(super) fn space(
     Some(parameters)
 }
 
-fn largest_size(parameter: &TuneParameter) -> usize {
-    let value = match &parameter.distribution {
+fn max_bytes(parameter: &TuneParameter) -> usize {
+    let value_bytes = match &parameter.distribution {
         Distribution::Values { values, .. } => values.iter().map(String::len).max(),
         _ => None,
     };
-    parameter.name.as_str().len() + value.unwrap_or(NUMBER_BYTES)
+    parameter.name.as_str().len() + value_bytes.unwrap_or(NUMBER_BYTES)
 }
 
 impl<'n> SpaceReader<'n, '_> {
     /// Reads one `parameters:` map. `conditions` are the `when:` maps of the enclosing groups. The
     /// limit on YAML nesting bounds the recursion.
-    fn group(
+    fn read_group(
         &mut self,
         cx: &mut ReadContext<'_>,
         node: &'n YamlNode,
@@ -87,50 +89,55 @@ impl<'n> SpaceReader<'n, '_> {
             cx.help("add a hyperparameter, such as `lr: { min: 0.001, max: 0.1 }`");
             self.is_valid = false;
         }
+
         for entry in entries {
-            if self.seen.len() <= PARAMETERS_MAX {
-                let is_valid = self.entry(cx, entry, prefix, conditions).is_some();
+            if self.declarations.len() <= PARAMETERS_MAX {
+                let is_valid = self.read_entry(cx, entry, prefix, conditions).is_some();
                 self.is_valid &= is_valid;
             }
         }
     }
 
-    fn entry(
+    fn read_entry(
         &mut self,
         cx: &mut ReadContext<'_>,
         entry: &'n MapEntry,
         prefix: &str,
         conditions: &[&'n YamlNode],
     ) -> Option<()> {
-        let written = format!("{prefix}{}", entry.key);
-        let name = hyperparameter_name(cx, &written, &entry.key_span)?;
+        let written_name = format!("{prefix}{}", entry.key);
+        let name = hyperparameter_name(cx, &written_name, &entry.key_span)?;
         if !is_map(&entry.node) {
-            self.declare(cx, &name, &written, &entry.key_span);
-            cx.report_wrong_type(&entry.node, &format!("hyperparameter `{written}`"), "a map");
+            self.declare(cx, &name, &written_name, &entry.key_span);
+            cx.report_wrong_type(&entry.node, &format!("hyperparameter `{written_name}`"), "a map");
             cx.help("write `{ value: X }`, `{ values: [X, Y] }` or `{ min: X, max: Y }`");
             return None;
         }
+
         let fields = cx.fields(&entry.node, &HYPERPARAMETER)?;
         let conditions: Vec<_> = conditions.iter().copied().chain(fields.get("when")).collect();
         if let Some(nested) = fields.get("parameters") {
-            let others = HYPERPARAMETER.keys.iter().filter(|k| !["parameters", "when"].contains(k));
-            for other in others.filter_map(|key| fields.entry(key)) {
-                let message = format!("`{}` is not allowed next to nested `parameters`", other.key);
-                cx.error(Code::KeyOutOfPlace, &other.key_span, message);
+            let value_keys =
+                HYPERPARAMETER.keys.iter().filter(|key| !["parameters", "when"].contains(key));
+            for misplaced in value_keys.filter_map(|key| fields.entry(key)) {
+                let message =
+                    format!("`{}` is not allowed next to nested `parameters`", misplaced.key);
+                cx.error(Code::KeyOutOfPlace, &misplaced.key_span, message);
                 cx.help("move it into one of the nested hyperparameters");
             }
-            self.group(cx, nested, &format!("{written}."), &conditions);
+            self.read_group(cx, nested, &format!("{written_name}."), &conditions);
             return Some(());
         }
-        self.declare(cx, &name, &written, &entry.key_span)?;
+
+        self.declare(cx, &name, &written_name, &entry.key_span)?;
         let parameter = TuneParameter {
-            distribution: distribution(cx, &written, fields)?,
+            distribution: read_distribution(cx, &written_name, fields)?,
             is_switch: values::are_booleans(fields),
-            argument: (written != name.as_str()).then_some(written),
+            argument: (written_name != name.as_str()).then_some(written_name),
             name,
             when: Default::default(),
         };
-        self.found.push(UnresolvedParameter { parameter, conditions });
+        self.unresolved.push(UnresolvedParameter { parameter, conditions });
         Some(())
     }
 
@@ -139,24 +146,31 @@ impl<'n> SpaceReader<'n, '_> {
         &mut self,
         cx: &mut ReadContext<'_>,
         name: &Name,
-        written: &str,
+        written_name: &str,
         span: &Range<usize>,
     ) -> Option<()> {
         let variable = param_variable(name);
-        if let Some((_, other, place)) = self.seen.iter().find(|seen| seen.0 == variable) {
-            if other == written {
-                cx.error(Code::DuplicateKey, span, format!("duplicate hyperparameter `{written}`"));
+        if let Some((_, other_name, other_span)) =
+            self.declarations.iter().find(|(other_variable, ..)| *other_variable == variable)
+        {
+            if other_name == written_name {
+                cx.error(
+                    Code::DuplicateKey,
+                    span,
+                    format!("duplicate hyperparameter `{written_name}`"),
+                );
             } else {
                 let message = format!(
-                    "the hyperparameters `{other}` and `{written}` both map to `${variable}`"
+                    "the hyperparameters `{other_name}` and `{written_name}` both map to `${variable}`"
                 );
                 cx.error(Code::NamesCollide, span, message);
             }
-            cx.also(place, "conflicts with this name");
+            cx.related(other_span, "conflicts with this name");
             cx.help("remove or rename one of them");
             return None;
         }
-        self.seen.push((variable, written.to_owned(), span.clone()));
+
+        self.declarations.push((variable, written_name.to_owned(), span.clone()));
         self.spans.insert(StagePart::Hyperparameter(name.clone()), span.clone());
         Some(())
     }
@@ -165,12 +179,16 @@ impl<'n> SpaceReader<'n, '_> {
 /// Converts a hyperparameter's name as written, reporting an invalid one.
 pub(super) fn hyperparameter_name(
     cx: &mut ReadContext<'_>,
-    written: &str,
+    written_name: &str,
     span: &Range<usize>,
 ) -> Option<Name> {
-    let name = TuneParameter::name_of(written);
+    let name = TuneParameter::normalize_name(written_name);
     if name.is_none() {
-        cx.error(Code::BadName, span, format!("invalid hyperparameter name `{}`", shown(written)));
+        cx.error(
+            Code::BadName,
+            span,
+            format!("invalid hyperparameter name `{}`", excerpt(written_name)),
+        );
         cx.help("use 1 to 63 letters, digits and `_ . - / @ +`, without `..` or a leading `-`");
     }
     name
@@ -182,7 +200,7 @@ pub(super) fn report_unknown<'p>(
     entry: &MapEntry,
     parameters: impl Iterator<Item = &'p TuneParameter>,
 ) {
-    let message = format!("the sweep has no hyperparameter `{}`", shown(&entry.key));
+    let message = format!("the sweep has no hyperparameter `{}`", excerpt(&entry.key));
     cx.error(Code::BadSearchSpace, &entry.key_span, message);
     if !cx.suggest(&entry.key, parameters.map(TuneParameter::written_name)) {
         cx.help("declare it under `parameters`; a nested one is named `outer.inner`");

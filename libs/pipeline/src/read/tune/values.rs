@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use crate::codes::Code;
-use crate::diagnostic::shown;
+use crate::diagnostic::excerpt;
 use crate::model::{Distribution, ParamValue, TuneParameter};
+use crate::number::parse_float;
 use crate::read::context::{MapFields, ReadContext};
-use crate::read::scalar::parse_float;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum length of a value, in bytes.
@@ -18,7 +18,7 @@ const VALUES_SHOWN_MAX: usize = 8;
 
 /// Parses one value. A number is formatted as a run's parameter is, and null, a list or a map as
 /// JSON.
-pub(super) fn value(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
+pub(super) fn read_value(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
     let text = match &node.value {
         YamlValue::Text(text) => Some(text.clone()),
         _ => json_text(node),
@@ -28,6 +28,7 @@ pub(super) fn value(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String>
         cx.help("to pass the word, quote it: `\"inf\"`");
         return None;
     };
+
     if text.len() > VALUE_BYTES_MAX || text.chars().any(char::is_control) {
         let message = format!("a value must be a single line of at most {VALUE_BYTES_MAX} bytes");
         cx.error(Code::OutOfRange, &node.span, message);
@@ -55,44 +56,47 @@ pub(crate) fn json_text(node: &YamlNode) -> Option<String> {
         YamlValue::Map(entries) => {
             let entries = entries
                 .iter()
-                .map(|e| Some(format!("{}: {}", quoted(&e.key), json_text(&e.node)?)));
+                .map(|entry| Some(format!("{}: {}", quoted(&entry.key), json_text(&entry.node)?)));
             format!("{{{}}}", entries.collect::<Option<Vec<_>>>()?.join(", "))
         }
     })
 }
 
 /// Parses a value that must be in the distribution of `parameter`.
-pub(super) fn value_in(
+pub(super) fn read_value_in(
     cx: &mut ReadContext<'_>,
     node: &YamlNode,
     parameter: &TuneParameter,
 ) -> Option<String> {
-    let text = value(cx, node)?;
-    let found = parameter.distribution.find(&text);
-    if found.is_none() {
-        let message = format!("`{}` cannot have the value `{}`", parameter.name, shown(&text));
+    let text = read_value(cx, node)?;
+    let matching_value = parameter.distribution.find(&text);
+    if matching_value.is_none() {
+        let message = format!("`{}` cannot have the value `{}`", parameter.name, excerpt(&text));
         cx.error(Code::BadSearchSpace, &node.span, message);
-        cx.help(format!("it takes {}", allowed(&parameter.distribution)));
+        cx.help(format!("it takes {}", describe_values(&parameter.distribution)));
     }
-    found
+    matching_value
 }
 
-fn allowed(distribution: &Distribution) -> String {
-    let numbers =
+fn describe_values(distribution: &Distribution) -> String {
+    let describe_numbers =
         |step: &Option<f64>| step.map_or("numbers".into(), |q| format!("multiples of {q}"));
     match distribution {
         Distribution::Values { values, .. } => {
-            let listed = values.iter().take(VALUES_SHOWN_MAX).map(|v| format!("`{}`", shown(v)));
-            let more = if values.len() > VALUES_SHOWN_MAX { " and others" } else { "" };
-            listed.collect::<Vec<_>>().join(", ") + more
+            let listed =
+                values.iter().take(VALUES_SHOWN_MAX).map(|value| format!("`{}`", excerpt(value)));
+            let suffix = if values.len() > VALUES_SHOWN_MAX { " and others" } else { "" };
+            listed.collect::<Vec<_>>().join(", ") + suffix
         }
         Distribution::Int { min, max } => format!("integers from {min} to {max}"),
         Distribution::Uniform { min, max, step, .. } => {
-            format!("{} from {min:?} to {max:?}", numbers(step))
+            format!("{} from {min:?} to {max:?}", describe_numbers(step))
         }
-        Distribution::Normal { log: true, step, .. } => format!("positive {}", numbers(step)),
-        Distribution::Normal { log: false, step, .. } => numbers(step),
-        Distribution::Beta { step, .. } => format!("{} from 0 to 1", numbers(step)),
+        Distribution::Normal { log: true, step, .. } => {
+            format!("positive {}", describe_numbers(step))
+        }
+        Distribution::Normal { log: false, step, .. } => describe_numbers(step),
+        Distribution::Beta { step, .. } => format!("{} from 0 to 1", describe_numbers(step)),
     }
 }
 
@@ -106,7 +110,7 @@ pub(super) fn are_booleans(fields: MapFields<'_>) -> bool {
 }
 
 /// Parses `values:` and `probabilities:`.
-pub(super) fn categorical(
+pub(super) fn read_categorical(
     cx: &mut ReadContext<'_>,
     name: &str,
     node: &YamlNode,
@@ -126,29 +130,32 @@ pub(super) fn categorical(
         cx.help("add a value, or remove the hyperparameter");
         return None;
     }
-    let values: Vec<_> = items.iter().map(|item| value(cx, item)).collect();
+
+    let values: Vec<_> = items.iter().map(|item| read_value(cx, item)).collect();
     let values: Vec<_> = values.into_iter().collect::<Option<_>>()?;
     let mut seen = BTreeSet::new();
     if let Some((text, item)) = values.iter().zip(items).find(|(text, _)| !seen.insert(*text)) {
-        let message = format!("hyperparameter `{name}` lists `{}` twice", shown(text));
+        let message = format!("hyperparameter `{name}` lists `{}` twice", excerpt(text));
         cx.error(Code::BadSearchSpace, &item.span, message);
         cx.help("remove one; to draw a value more often, set `probabilities`");
         return None;
     }
+
     let Some(weights) = weights else {
         return Some(Distribution::Values { values, probabilities: Vec::new() });
     };
-    let probabilities = probabilities(cx, weights, values.len())?;
+    let probabilities = read_probabilities(cx, weights, values.len())?;
     let (values, probabilities) =
         values.into_iter().zip(probabilities).filter(|(_, share)| *share > 0.0).unzip();
     Some(Distribution::Values { values, probabilities })
 }
 
-fn probabilities(cx: &mut ReadContext<'_>, node: &YamlNode, count: usize) -> Option<Vec<f64>> {
+fn read_probabilities(cx: &mut ReadContext<'_>, node: &YamlNode, count: usize) -> Option<Vec<f64>> {
     let items = cx.items(node, "`probabilities`");
     let shares: Vec<_> =
         items.into_iter().map(|item| cx.number(item, "a probability")).collect::<Option<_>>()?;
     let sum: f64 = shares.iter().sum();
+
     let problem = if shares.len() != count {
         format!("there are {count} values but {} probabilities", shares.len())
     } else if shares.iter().any(|share| *share < 0.0) {
@@ -158,6 +165,7 @@ fn probabilities(cx: &mut ReadContext<'_>, node: &YamlNode, count: usize) -> Opt
     } else {
         return Some(shares);
     };
+
     cx.error(Code::BadSearchSpace, &node.span, problem);
     cx.help("list one number from 0 to 1 for each value, with a sum of 1");
     None
