@@ -1,4 +1,4 @@
-//! The command handlers, with one file per command or subject, and the steps that they share.
+//! The entry point of `apply`, and the command handlers, with one file per command or subject.
 
 mod api_key;
 mod archive;
@@ -64,12 +64,67 @@ pub use release::{ReleaseStatus, StageModel};
 pub use secret::SECRETS_MAX;
 pub(crate) use user::check_users;
 
+use std::sync::Arc;
+
+use crate::clock::EntryTimestamp;
 use crate::command::Command;
 use crate::error::CommandError;
-use crate::state::{ApplyContext, CommandReply, State};
+use crate::state::{ApplyContext, ApplyResult, CommandReply, State};
 
 impl State {
-    pub(crate) fn dispatch(
+    /// Applies one command of the log entry at `index`. An entry's commands are applied in order,
+    /// and their events are numbered consecutively.
+    pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
+        self.clock.advance(at);
+        self.backfill_task_counts();
+
+        // Find the newest event number assigned, even if that event has since been removed.
+        let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
+        let next_event = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
+        let mut ctx = ApplyContext { index, next_event, events: Vec::new() };
+
+        let releases_before = self.has_release_policy().then(|| self.releases.clone());
+        let outcome = self.dispatch(&mut ctx, command);
+        // Whatever starts, ends or holds up a stage or a rollout emits an event.
+        if let Some(before) = releases_before
+            && !ctx.events.is_empty()
+        {
+            self.settle_releases(&mut ctx, &before);
+        }
+        debug_assert!(
+            outcome.is_ok() || ctx.events.is_empty(),
+            "a rejected command must not emit events"
+        );
+
+        for event in &ctx.events {
+            self.events.insert_mut(event.number, Arc::clone(event));
+            // Does nothing before version 4, which brings triggers and webhooks.
+            self.report_event(event);
+        }
+
+        while self.events.size() > self.limits.events as usize {
+            let Some((oldest, event)) = self.events.first() else { break };
+            let oldest = *oldest;
+            if !self.has_archived(event) {
+                self.events_lost = oldest;
+            }
+            self.events.remove_mut(&oldest);
+            self.events_floor = oldest;
+        }
+
+        ApplyResult { outcome, events: ctx.events }
+    }
+
+    /// Checks that `command` would be accepted now, without applying it.
+    ///
+    /// # Errors
+    /// Returns the refusal.
+    pub fn try_out(&self, command: Command) -> Result<(), CommandError> {
+        let mut ctx = ApplyContext { index: 0, next_event: 0, events: Vec::new() };
+        self.clone().dispatch(&mut ctx, command).map(drop)
+    }
+
+    fn dispatch(
         &mut self,
         ctx: &mut ApplyContext,
         command: Command,

@@ -1,7 +1,7 @@
 //! Enumerates the blobs that the state references, which are the roots for garbage collection.
 //!
 //! A reference that is missing here is data that collection deletes. The server's
-//! `storage_roots::digest_fields` test lists every stored digest, and fails on a new one.
+//! `storage_roots` tests list every stored digest, and fail on a new one.
 
 use std::collections::BTreeSet;
 

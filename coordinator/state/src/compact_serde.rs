@@ -11,18 +11,13 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::entity::Task;
 
-/// Returns whether `value` is the default, so that the field can be omitted when serializing.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 /// Serializes the task map as a sequence, since each task contains its key. Matrix tasks usually
 /// differ little from their predecessor and are delta-encoded.
 pub(crate) mod tasks {
     use runyard_types::Digest;
 
     use super::*;
-    use crate::compact_types::CompactMap;
+    use crate::compact_types::{CompactMap, is_default};
 
     pub(crate) type Tasks = RedBlackTreeMapSync<TaskKey, Arc<Task>>;
 

@@ -8,6 +8,11 @@ use std::ops::{Deref, DerefMut};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// Returns whether `value` is the default, so that the field can be omitted when serializing.
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 /// A type whose default value can be borrowed for `'static`.
 pub trait DefaultRef: Default + PartialEq + 'static {
     /// Returns a reference to a value equal to `Default::default()`.

@@ -3,6 +3,7 @@
 
 mod api_key;
 mod archive;
+mod attempt;
 mod binding;
 mod ca;
 mod checkpoint;
@@ -11,6 +12,7 @@ mod data_trigger;
 mod dataset;
 mod deployment;
 mod diagnosis;
+mod gate;
 mod maintenance;
 mod model;
 mod model_rollback;
@@ -35,6 +37,7 @@ mod settings;
 mod stage_approval;
 mod sweep;
 mod task;
+mod task_input;
 mod token;
 mod trigger;
 mod upgrade;
@@ -43,6 +46,7 @@ mod user;
 
 pub use api_key::{ApiKey, RateLimit};
 pub use archive::{Archive, DeletedRuns, PipelineArchive};
+pub use attempt::{Attempt, DeviceUse, SealProgress, StopRequest, Worker, WorkerPhase};
 pub use binding::JoinBinding;
 pub use ca::{CaBundle, StoredCa};
 pub use checkpoint::{Checkpoint, CheckpointPart, CheckpointProgress, CheckpointRef};
@@ -54,6 +58,7 @@ pub use data_trigger::{
 pub use dataset::{Dataset, DatasetAlias, DatasetVersion, VersionRemoval};
 pub use deployment::{Deployment, PythonEnvironment, Revision, RevisionSpec, RevisionState};
 pub use diagnosis::{HangDiagnosis, HangRecord, HangStatus, RankError, StackGroup};
+pub use gate::{GateDecision, GateOutcome, GateVerdict};
 pub use maintenance::{Maintenance, NodeSelector};
 pub use model::{Alias, AliasMove, Model, ModelVersion, VersionStatus};
 pub use model_rollback::{ModelRollback, RevisionRef};
@@ -86,19 +91,16 @@ pub use run_env::RunEnv;
 pub use run_origin::{CommitAncestry, RunOrigin};
 pub use secret::{Ciphertext, EncryptionKeyChain, Secret};
 pub use settings::{
-    BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup, ReleaseVersion,
+    BackupSchedule, BackupStatus, BlobMoveStatus, ClusterSettings, CompletedBackup,
 };
 pub use stage_approval::{ApprovalDecision, StageApproval};
 pub use sweep::{
     BestTrial, EarlierTrial, MetricRungs, RungValues, Sweep, SweepOrigin, SweepRole, SweepStop,
     Trial,
 };
-pub use task::{
-    ArchivedAttempts, Attempt, DeviceUse, GateDecision, GateOutcome, GateVerdict, OutputRoot,
-    ResolvedInput, ResolvedSource, SealProgress, StopRequest, Task, TaskResult, TaskState, Worker,
-    WorkerPhase,
-};
-pub use token::{JoinedMember, Token, TokenKind};
+pub use task::{ArchivedAttempts, OutputRoot, Task, TaskResult, TaskState};
+pub use task_input::{ResolvedInput, ResolvedSource};
+pub use token::{Token, TokenKind};
 pub use trigger::{
     Approval, ConcurrencyGroup, GroupName, PullRequestOrigin, ReleaseLine, RunPolicy, RunTrigger,
     TriggerEvent,
@@ -107,3 +109,7 @@ pub use upgrade::{AgentBinary, NodeUpgrade, NodeUpgradeOrder, Upgrade, UpgradeSt
 pub(crate) use usage::DecayingUsage;
 pub use usage::{REPLICA_USER, RecentUsage, USAGE_DAY, UsageAccount, UsageLedger, UsageTotals};
 pub use user::{Grants, Role, User};
+
+// Events contain these too, and entities contain events, so they are defined below both.
+pub use crate::joined_member::JoinedMember;
+pub use crate::release_version::ReleaseVersion;

@@ -16,13 +16,16 @@ pub mod entity;
 mod error;
 mod event;
 mod invariants;
+mod joined_member;
 mod new_features;
 mod recovery;
 mod registry_invariants;
+mod release_version;
 mod state;
 mod sweep_invariants;
 mod sweeps;
 mod version;
+mod version_gates;
 
 pub use apply::{CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};

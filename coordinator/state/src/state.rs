@@ -1,4 +1,8 @@
-//! The `State` type, its indexes, and the entry point of `apply`.
+//! The `State` type, its indexes, and lookups in it.
+
+mod ci;
+mod data_triggers;
+mod registry;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +15,9 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::clock::{EntryTimestamp, StateClock};
-use crate::command::Command;
-use crate::compact_serde::{self, is_default};
+use crate::clock::StateClock;
+use crate::compact_serde;
+use crate::compact_types::is_default;
 use crate::entity::{
     Archive, Attempt, BackupStatus, BlobMoveStatus, CaBundle, CiState, ClusterRetention,
     ClusterSettings, DataTriggers, Dataset, Deployment, EncryptionKeyChain, Liveness, Maintenance,
@@ -310,54 +314,12 @@ pub struct ApplyResult {
 #[derive(Debug, Clone)]
 pub(crate) struct ApplyContext {
     pub(crate) index: u64,
-    next_event: u32,
-    events: Vec<Arc<Event>>,
+    /// The position of the next event among those of the log entry.
+    pub(crate) next_event: u32,
+    pub(crate) events: Vec<Arc<Event>>,
 }
 
 impl State {
-    /// Applies one command of the log entry at `index`. An entry's commands are applied in order,
-    /// and their events are numbered consecutively.
-    pub fn apply(&mut self, index: u64, at: EntryTimestamp, command: Command) -> ApplyResult {
-        self.clock.advance(at);
-        self.backfill_task_counts();
-
-        // Find the newest event number assigned, even if that event has since been removed.
-        let newest = self.events.last().map_or(self.events_floor, |(number, _)| *number);
-        let next_event = if newest.0 == index && newest > (0, 0) { newest.1 + 1 } else { 0 };
-        let mut ctx = ApplyContext { index, next_event, events: Vec::new() };
-
-        let releases_before = self.has_release_policy().then(|| self.releases.clone());
-        let outcome = self.dispatch(&mut ctx, command);
-        // Whatever starts, ends or holds up a stage or a rollout emits an event.
-        if let Some(before) = releases_before
-            && !ctx.events.is_empty()
-        {
-            self.settle_releases(&mut ctx, &before);
-        }
-        debug_assert!(
-            outcome.is_ok() || ctx.events.is_empty(),
-            "a rejected command must not emit events"
-        );
-
-        for event in &ctx.events {
-            self.events.insert_mut(event.number, Arc::clone(event));
-            // Does nothing before version 4, which brings triggers and webhooks.
-            self.report_event(event);
-        }
-
-        while self.events.size() > self.limits.events as usize {
-            let Some((oldest, event)) = self.events.first() else { break };
-            let oldest = *oldest;
-            if !self.has_archived(event) {
-                self.events_lost = oldest;
-            }
-            self.events.remove_mut(&oldest);
-            self.events_floor = oldest;
-        }
-
-        ApplyResult { outcome, events: ctx.events }
-    }
-
     pub(crate) fn emit(
         &self,
         ctx: &mut ApplyContext,
@@ -388,15 +350,6 @@ impl State {
         *self = state;
         *ctx = context;
         Ok(reply)
-    }
-
-    /// Checks that `command` would be accepted now, without applying it.
-    ///
-    /// # Errors
-    /// Returns the refusal.
-    pub fn try_out(&self, command: Command) -> Result<(), CommandError> {
-        let mut ctx = ApplyContext { index: 0, next_event: 0, events: Vec::new() };
-        self.clone().dispatch(&mut ctx, command).map(drop)
     }
 
     /// Returns a run by name.

@@ -4,7 +4,7 @@ use runyard_pipeline::SecretName;
 use runyard_types::{ByteSize, Digest, DurationMs, NodeName, ProjectName};
 use serde::{Deserialize, Serialize};
 
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 use crate::entity::{CaBundle, Ciphertext, JoinBinding, Quota, Role, TokenKind};
 
 /// Registers a token by its hash.

@@ -3,7 +3,7 @@
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 use crate::entity::{BackupSchedule, CaBundle, CompletedBackup, ReleaseVersion};
 
 /// Adds a coordinator to the cluster and consumes its join token.

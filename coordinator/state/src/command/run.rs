@@ -7,7 +7,7 @@ use runyard_types::{Cause, Digest, Name, ProjectName, RunName, StageName, TaskKe
 use serde::{Deserialize, Serialize};
 
 use super::DataTriggerChange;
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 use crate::entity::{GitInfo, PinnedVersion, ResolvedInput, RunPolicy, TaskResult};
 
 /// Identifies a submission that may arrive more than once.

@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use rpds::VectorSync;
-use runyard_pipeline::{DatasetAt, DatasetRef};
 use runyard_types::{AliasName, DatasetName, Digest, ProjectName, TaskKey, TimestampMs};
 use serde::{Deserialize, Serialize};
 
 use super::Ancestor;
-use crate::compact_serde::is_default;
-use crate::error::CommandError;
-use crate::state::State;
+use crate::compact_types::is_default;
 
 /// A named sequence of versions. It stays in the state after its last version is removed, so that
 /// lineage can show the versions and their numbers are never reused.
@@ -109,57 +106,4 @@ pub struct DatasetAlias {
     pub version: u64,
     pub moved_at: TimestampMs,
     pub principal: String,
-}
-
-impl State {
-    /// Returns a dataset by name, even if all its versions were removed.
-    pub fn dataset(&self, project: &ProjectName, name: &DatasetName) -> Option<&Dataset> {
-        self.datasets.get(&(project.clone(), name.clone())).map(|dataset| &**dataset)
-    }
-
-    /// Resolves a reference to a version that can be used.
-    ///
-    /// # Errors
-    /// Fails, with a remedy, if the dataset, the alias or the version is missing or was removed.
-    pub fn dataset_version(
-        &self,
-        project: &ProjectName,
-        reference: &DatasetRef,
-    ) -> Result<&DatasetVersion, CommandError> {
-        let name = &reference.name;
-        let missing = || {
-            CommandError::precondition(format!(
-                "dataset `{name}` not found in project {project}; add it with `runyard datasets add \
-                 {name} PATH`"
-            ))
-        };
-        let unusable = |problem: String| {
-            CommandError::precondition(format!(
-                "{problem}; `runyard datasets get {name}` lists its versions and aliases"
-            ))
-        };
-
-        let dataset = self.dataset(project, name).ok_or_else(missing)?;
-        let number = match &reference.at {
-            DatasetAt::Latest => return dataset.latest().ok_or_else(missing),
-            DatasetAt::Version(number) => *number,
-            DatasetAt::Alias(alias) => {
-                let target = dataset.aliases.get(alias);
-                target
-                    .ok_or_else(|| unusable(format!("dataset `{name}` has no alias `{alias}`")))?
-                    .version
-            }
-        };
-
-        let version = dataset.version(number);
-        let version =
-            version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;
-        match &version.removed {
-            None => Ok(version),
-            Some(removal) => Err(unusable(format!(
-                "dataset version {name}@{number} was removed by {}",
-                removal.principal
-            ))),
-        }
-    }
 }

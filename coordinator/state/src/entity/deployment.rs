@@ -10,7 +10,7 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{ApiKey, FollowRequest, RequiredApproval, RevisionProgress, RevisionRelease};
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// A service that serves a model, with the history of its revisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

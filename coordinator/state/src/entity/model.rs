@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use rpds::VectorSync;
-use runyard_pipeline::{ModelAt, ModelRef};
+use runyard_pipeline::ModelAt;
 use runyard_types::{
     AliasName, Digest, ModelName, PipelineName, ProjectName, TaskKey, TimestampMs,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{AliasTarget, AliasTargets, Ancestor};
-use crate::compact_serde::is_default;
-use crate::state::State;
+use crate::compact_types::is_default;
 
 /// A registered model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,34 +203,4 @@ pub struct AliasMove {
     /// alias should then follow it.
     #[serde(default)]
     pub by_hand: bool,
-}
-
-impl State {
-    /// Returns a model's alias by name.
-    pub fn alias(
-        &self,
-        project: &ProjectName,
-        model: &ModelName,
-        alias: &AliasName,
-    ) -> Option<&Alias> {
-        self.model(project, model)?.aliases.get(alias)
-    }
-
-    pub(crate) fn model_at(
-        &self,
-        project: &ProjectName,
-        reference: &ModelRef,
-    ) -> Option<&ModelVersion> {
-        self.model(project, &reference.name)?.version_at(&reference.at)
-    }
-
-    /// Returns the digest of a model version.
-    pub fn root_of(
-        &self,
-        project: &ProjectName,
-        model: &ModelName,
-        version: u64,
-    ) -> Option<Digest> {
-        Some(self.model(project, model)?.version(version)?.root)
-    }
 }

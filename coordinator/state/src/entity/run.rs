@@ -13,7 +13,7 @@ use super::{
     CommitAncestry, PinnedVersion, Registration, RunPolicy, StageAliasMove, StageApproval,
     TaskState,
 };
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// The Git provenance of a run's code.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::fmt;
 use runyard_types::TimestampMs;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// An encrypted project secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

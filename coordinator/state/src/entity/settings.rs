@@ -1,9 +1,9 @@
 //! Cluster-wide settings and the status of scheduled backups.
 
-use std::fmt;
-
 use runyard_types::{DurationMs, TimestampMs};
 use serde::{Deserialize, Serialize};
+
+use super::ReleaseVersion;
 
 /// Cluster-wide settings, which admins can change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -18,28 +18,6 @@ pub struct ClusterSettings {
     /// neither. Otherwise the second coordinator waits for a third.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
-}
-
-/// A release version: major, minor and patch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct ReleaseVersion(pub u32, pub u32, pub u32);
-
-impl ReleaseVersion {
-    /// Parses a version such as `0.2.0`, ignoring any suffix after `-` or `+`. Returns `None` if
-    /// `text` is not a version.
-    pub fn parse(text: &str) -> Option<Self> {
-        let numbers = text.split(['-', '+']).next()?;
-        let mut numbers = numbers.split('.').map(|number| number.parse().ok());
-        let version = Self(numbers.next()??, numbers.next()??, numbers.next()??);
-        numbers.next().is_none().then_some(version)
-    }
-}
-
-impl fmt::Display for ReleaseVersion {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self(major, minor, patch) = self;
-        write!(f, "{major}.{minor}.{patch}")
-    }
 }
 
 /// How often the cluster backs up its state to the blob store, and how many backups it retains.

@@ -11,7 +11,7 @@ use runyard_pipeline::{SearchPoint, Tune};
 use runyard_types::{Digest, DurationMs};
 use serde::{Deserialize, Serialize};
 
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// The value of a metric at each rung that a trial has reached, by the rung's step.
 pub type RungValues = BTreeMap<u64, f64>;

@@ -1,11 +1,9 @@
 //! User tokens and join tokens, stored as hashes.
 
-use std::fmt;
-
-use runyard_types::{Digest, NodeName, ProjectName, TimestampMs};
+use runyard_types::{Digest, ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use super::{JoinBinding, Role};
+use super::{JoinBinding, JoinedMember, Role};
 
 /// A credential for a user or for joining the cluster. Only the hash of its secret is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,23 +59,6 @@ impl Token {
     pub(crate) fn invalid_since(&self, now: TimestampMs) -> Option<TimestampMs> {
         let expired = self.expires_at.filter(|at| *at <= now);
         self.over_at.into_iter().chain(expired).min()
-    }
-}
-
-/// A node or coordinator that joined the cluster with a join token.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum JoinedMember {
-    Node(NodeName),
-    Peer(u64),
-}
-
-impl fmt::Display for JoinedMember {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Node(node) => write!(f, "node {node}"),
-            Self::Peer(peer) => write!(f, "coordinator {peer:016x}"),
-        }
     }
 }
 

@@ -8,7 +8,7 @@ use runyard_types::{Digest, Name, StageName, TimestampMs, encode};
 use serde::{Deserialize, Serialize};
 
 use super::{DataFiring, Reproduction, promoted_alias};
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// The rules for a run that do not come from its stages. The default is a run started by hand.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use rpds::RedBlackTreeMapSync;
 use runyard_types::{DurationMs, ProjectName, TimestampMs};
 use serde::{Deserialize, Serialize};
 
-use crate::compact_serde::is_default;
+use crate::compact_types::is_default;
 
 /// The user name under which a project's deployment replicas are counted. No user can have it.
 pub const REPLICA_USER: &str = "(deployments)";

@@ -6,7 +6,8 @@ use runyard_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::entity::{JoinedMember, ReleaseVersion};
+use crate::joined_member::JoinedMember;
+use crate::release_version::ReleaseVersion;
 
 /// Generates [`EventKind`] and its accessors from one row per kind.
 ///

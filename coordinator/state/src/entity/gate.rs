@@ -1,0 +1,64 @@
+//! The verdicts and decisions of gates.
+
+use runyard_types::Digest;
+use serde::{Deserialize, Serialize};
+
+use super::Objection;
+use crate::compact_types::is_default;
+
+/// The result of a gate's statistical test.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GateVerdict {
+    Pass,
+    Fail,
+    Inconclusive,
+    CannotTest,
+}
+
+impl GateVerdict {
+    /// Returns the name shown to users.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Pass => "pass",
+            Self::Fail => "fail",
+            Self::Inconclusive => "inconclusive",
+            Self::CannotTest => "cannot_test",
+        }
+    }
+}
+
+/// The decision that follows from a gate's verdict and any approval.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GateDecision {
+    Passed,
+    Rejected,
+    /// The gate is waiting for an approver: the verdict was inconclusive, or the model was rolled
+    /// back earlier.
+    Waiting,
+    Approved,
+    Refused,
+}
+
+/// A gate's decision and the evidence for it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GateOutcome {
+    pub verdict: GateVerdict,
+    pub decision: GateDecision,
+    /// The blob that contains the decision record.
+    pub record: Digest,
+    /// A one-line summary for users.
+    pub summary: String,
+    pub approver: Option<String>,
+    pub reason: String,
+    /// The model that the candidate was compared with.
+    #[serde(default)]
+    pub champion: Option<Digest>,
+    /// Why the release policy asks for an approval. An approval covers only these.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub objections: Vec<Objection>,
+    /// Why the alias was not moved although the gate passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_promoted: Option<String>,
+}

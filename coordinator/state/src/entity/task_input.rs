@@ -1,0 +1,95 @@
+//! The inputs of a task, resolved to their sources.
+
+use runyard_pipeline::git_requirements::without_credentials;
+use runyard_types::{Arch, Digest, ImageRef};
+use serde::{Deserialize, Serialize};
+
+/// An input of a task, resolved to its actual source.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResolvedInput {
+    pub name: String,
+    /// The source as written in the pipeline file, for example `train.model` or
+    /// `file:data/rows.csv`.
+    pub from: String,
+    pub source: ResolvedSource,
+    /// The path in the workspace at which the input appears, if the stage names one.
+    pub at: Option<String>,
+    /// The directory that the stage's variable points to, if the outputs of a matrix share one.
+    #[serde(default)]
+    pub folder: Option<String>,
+    /// For an image given by tag, the architecture of the node that resolved it. The image may not
+    /// support any other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arch: Option<Arch>,
+}
+
+impl ResolvedInput {
+    /// Creates the input for a task's container image. `reference` is the reference as written in the
+    /// pipeline file.
+    pub fn image(image: ImageRef, reference: &ImageRef) -> Self {
+        Self {
+            // This name cannot collide with an input in a pipeline file.
+            name: "container image".to_owned(),
+            from: reference.to_string(),
+            source: ResolvedSource::Image(image),
+            at: None,
+            folder: None,
+            arch: None,
+        }
+    }
+
+    /// Creates the input for the git requirement `URL@REF` of a task's Python environment.
+    pub fn git(requirement: String, commit: String) -> Self {
+        Self {
+            name: "git requirement".to_owned(),
+            from: without_credentials(&requirement),
+            source: ResolvedSource::Git { requirement, commit },
+            at: None,
+            folder: None,
+            arch: None,
+        }
+    }
+}
+
+/// Where the content of an input comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ResolvedSource {
+    Tree(Digest),
+    /// A host path.
+    Mount {
+        path: String,
+        /// Whether the mount is fingerprinted by its content rather than by a directory listing.
+        digest: bool,
+        /// The fingerprint when the task was resolved, or `None` if it was unavailable or not
+        /// needed.
+        #[serde(default)]
+        found: Option<Digest>,
+    },
+    /// The stage's container image, pinned to the digest that its tag had when the run resolved it.
+    Image(ImageRef),
+    /// A Python requirement on a git branch or tag, given as `URL@REF`, and the commit that the run
+    /// resolved it to.
+    Git {
+        requirement: String,
+        commit: String,
+    },
+}
+
+#[cfg(test)]
+mod tests {
+    use runyard_types::{decode, encode};
+
+    use super::*;
+
+    #[test]
+    fn legacy_mount_source_without_fingerprint_decodes() {
+        #[derive(Serialize)]
+        enum LegacySource {
+            Mount { path: String, digest: bool },
+        }
+        let before = encode(&LegacySource::Mount { path: "/data".into(), digest: false });
+        let now: ResolvedSource = decode("a source", &before).expect("it is read");
+        let path = "/data".to_owned();
+        assert_eq!(now, ResolvedSource::Mount { path, digest: false, found: None });
+    }
+}

@@ -1,0 +1,89 @@
+//! Looks up the versions and aliases of datasets and models.
+
+use runyard_pipeline::{DatasetAt, DatasetRef, ModelRef};
+use runyard_types::{AliasName, DatasetName, Digest, ModelName, ProjectName};
+
+use super::State;
+use crate::entity::{Alias, Dataset, DatasetVersion, ModelVersion};
+use crate::error::CommandError;
+
+impl State {
+    /// Returns a dataset by name, even if all its versions were removed.
+    pub fn dataset(&self, project: &ProjectName, name: &DatasetName) -> Option<&Dataset> {
+        self.datasets.get(&(project.clone(), name.clone())).map(|dataset| &**dataset)
+    }
+
+    /// Resolves a reference to a version that can be used.
+    ///
+    /// # Errors
+    /// Fails, with a remedy, if the dataset, the alias or the version is missing or was removed.
+    pub fn dataset_version(
+        &self,
+        project: &ProjectName,
+        reference: &DatasetRef,
+    ) -> Result<&DatasetVersion, CommandError> {
+        let name = &reference.name;
+        let missing = || {
+            CommandError::precondition(format!(
+                "dataset `{name}` not found in project {project}; add it with `runyard datasets add \
+                 {name} PATH`"
+            ))
+        };
+        let unusable = |problem: String| {
+            CommandError::precondition(format!(
+                "{problem}; `runyard datasets get {name}` lists its versions and aliases"
+            ))
+        };
+
+        let dataset = self.dataset(project, name).ok_or_else(missing)?;
+        let number = match &reference.at {
+            DatasetAt::Latest => return dataset.latest().ok_or_else(missing),
+            DatasetAt::Version(number) => *number,
+            DatasetAt::Alias(alias) => {
+                let target = dataset.aliases.get(alias);
+                target
+                    .ok_or_else(|| unusable(format!("dataset `{name}` has no alias `{alias}`")))?
+                    .version
+            }
+        };
+
+        let version = dataset.version(number);
+        let version =
+            version.ok_or_else(|| unusable(format!("dataset `{name}` has no version {number}")))?;
+        match &version.removed {
+            None => Ok(version),
+            Some(removal) => Err(unusable(format!(
+                "dataset version {name}@{number} was removed by {}",
+                removal.principal
+            ))),
+        }
+    }
+
+    /// Returns a model's alias by name.
+    pub fn alias(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        alias: &AliasName,
+    ) -> Option<&Alias> {
+        self.model(project, model)?.aliases.get(alias)
+    }
+
+    pub(crate) fn model_at(
+        &self,
+        project: &ProjectName,
+        reference: &ModelRef,
+    ) -> Option<&ModelVersion> {
+        self.model(project, &reference.name)?.version_at(&reference.at)
+    }
+
+    /// Returns the digest of a model version.
+    pub fn root_of(
+        &self,
+        project: &ProjectName,
+        model: &ModelName,
+        version: u64,
+    ) -> Option<Digest> {
+        Some(self.model(project, model)?.version(version)?.root)
+    }
+}

@@ -1,0 +1,386 @@
+//! The commands and behaviours that each [state version](crate::version) enables.
+
+use runyard_pipeline::{Pipeline, StageKind};
+use runyard_types::{DurationMs, Launch};
+
+use crate::command::{Command, SubmitRun, WorkerStep};
+use crate::entity::RunPolicy;
+use crate::error::CommandError;
+use crate::new_features::stage_uses_new_features;
+use crate::state::State;
+use crate::version::{NEWEST, V1, V2, V3, V4, V5};
+
+impl Command {
+    /// Returns the minimum state version for this command. An older binary could not read it or
+    /// would apply it differently.
+    fn since(&self) -> u32 {
+        self.variant_version().max(self.fields_version())
+    }
+
+    /// Returns the state version that the command's fields need. Fields that came later than their variant are listed here.
+    fn fields_version(&self) -> u32 {
+        match self {
+            Self::DecideGate(gate) if gate.sources.is_some() => V5,
+            Self::Deploy(deploy) if deploy.sources.is_some() => V5,
+            Self::ControlRollout(control) if control.expected_version.is_some() => V5,
+            Self::SetAlias(set) if set.task.is_some() => V5,
+            Self::SubmitRun(run)
+                if run.policy.is_partial || run.git.ancestry != Default::default() =>
+            {
+                V5
+            }
+            Self::SetQuota(set) if set.quota.weight.is_some() => V4,
+            Self::SetQuota(set) if set.quota.stored.is_some() || set.quota.gpus.is_some() => V3,
+            Self::Once(once) => once.command.since(),
+            Self::NodeHello(hello) if !hello.gateway_url.is_empty() => V4,
+            Self::ReportWorkers(report) if report.items.iter().any(|(_, step)| is_idle(step)) => V3,
+            Self::NodeHello(hello)
+                if hello
+                    .devices
+                    .iter()
+                    .any(|device| device.busy.is_some() || !device.versions.is_unknown()) =>
+            {
+                V3
+            }
+            Self::NodeHello(hello) if !hello.containers.is_empty() => V3,
+            Self::NodeHello(hello) if hello.until.is_some() || !hello.taints.is_empty() => V3,
+            Self::NodeHello(hello) if !hello.reach.is_plain() => V3,
+            Self::ArchiveRuns(part) if !part.replicas.is_empty() || part.behind.is_some() => V3,
+            Self::SubmitRun(run)
+                if run.policy != RunPolicy::default()
+                    || !run.pipeline.triggers.is_empty()
+                    || run.pipeline.concurrency.is_some()
+                    || uses_registry(run)
+                    || has_v4_evaluation(&run.pipeline)
+                    || has_v4_stage(&run.pipeline)
+                    || !run.pipeline.notify.is_empty() =>
+            {
+                V4
+            }
+            Self::SubmitRun(run) if run.again.is_some() => V3,
+            Self::SubmitRun(run) => {
+                let stage_versions = run.pipeline.stages.iter().map(|stage| {
+                    let is_deploy = matches!(stage.kind, StageKind::Deploy(_));
+                    match (stage.lease, stage.secrets.is_empty()) {
+                        _ if stage.launch == Launch::Torchrun
+                            || stage.image.is_some()
+                            || stage.checkpoint.is_some()
+                            || stage.idle.is_some()
+                            || stage.resources.constraints.is_some() =>
+                        {
+                            V3
+                        }
+                        (Some(_), _) => V3,
+                        (None, true) => V1,
+                        (None, false) if is_deploy => V3,
+                        (None, false) => V2,
+                    }
+                });
+                stage_versions.max().unwrap_or(V1)
+            }
+            Self::FinishAttempt(finish) if finish.result.rank_error.is_some() => V4,
+            Self::FinishAttempt(finish) if !finish.used.is_empty() => V3,
+            Self::DecideGate(gate)
+                if gate
+                    .promote
+                    .as_ref()
+                    .is_some_and(|promotion| !promotion.changed_servers.is_empty()) =>
+            {
+                V4
+            }
+            Self::Deploy(deploy)
+                if !deploy.changed_servers.is_empty() || deploy.spec.uses_new_features() =>
+            {
+                V4
+            }
+            Self::Deploy(deploy)
+                if !deploy.spec.secrets.is_empty()
+                    || deploy.spec.image.is_some()
+                    || deploy.spec.resources.constraints.is_some() =>
+            {
+                V3
+            }
+            _ => V1,
+        }
+    }
+}
+
+/// Returns whether the pipeline has results or gates that a binary before version 4 would misread.
+fn has_v4_evaluation(pipeline: &Pipeline) -> bool {
+    let mut results = pipeline.stages.iter().filter_map(|stage| stage.results.as_ref());
+    let mut gates = pipeline.stages.iter().filter_map(|stage| match &stage.kind {
+        StageKind::Gate(gate) => Some(gate),
+        _ => None,
+    });
+
+    results.any(|results| !results.columns.is_empty() || results.error_rows_max.is_some())
+        || gates.any(|gate| {
+            let evaluation = pipeline.stage(gate.results.as_str());
+            let has_matrix = evaluation.is_some_and(|stage| stage.matrix.is_some());
+            // Version 3 accepts a matrix that is compared with stored results.
+            !gate.show.is_empty()
+                || gate.against.as_ref().is_some_and(|against| {
+                    against.anchor.is_some() || has_matrix && !against.stored_allow
+                })
+        })
+}
+
+fn has_v4_stage(pipeline: &Pipeline) -> bool {
+    pipeline.stages.iter().any(|stage| stage_uses_new_features(pipeline, stage))
+}
+
+/// Returns whether the submission pins or registers versions, or changes a data trigger.
+fn uses_registry(run: &SubmitRun) -> bool {
+    let mut outputs = run.pipeline.stages.iter().flat_map(|stage| stage.outputs.values());
+    !run.pinned.is_empty()
+        || run.data_trigger.is_some()
+        || outputs.any(|output| output.register.is_some())
+}
+
+fn is_idle(step: &WorkerStep) -> bool {
+    matches!(step, WorkerStep::Idle { .. })
+}
+
+impl State {
+    /// Checks that the state version allows `command`, so that peers with an older binary can still
+    /// apply the log.
+    ///
+    /// # Errors
+    /// Fails if the upgrade must be finalized first.
+    pub fn admits(&self, command: &Command) -> Result<(), CommandError> {
+        if command.since() <= self.version {
+            return Ok(());
+        }
+
+        let feature = match command {
+            Command::SubmitRun(run)
+                if run.pipeline.stages.iter().any(|stage| stage.tune.is_some()) =>
+            {
+                "a stage with `tune:`"
+            }
+            Command::SubmitRun(run) if uses_registry(run) => {
+                "a pipeline with `dataset://`, `register:` or a data trigger"
+            }
+            Command::AddDatasetVersion(_) => "a dataset",
+            Command::AddModelVersion(_) => "adding a model",
+            Command::UpdateModelVersion(_) => "a model's description or tag",
+            Command::SubmitRun(run) if run.pipeline.version > 1 => "a version 2 pipeline file",
+            Command::SubmitRun(run)
+                if run.pipeline.stages.iter().any(|stage| stage.resources.gpu.is_partial()) =>
+            {
+                "a stage with a GPU share or a MIG profile"
+            }
+            Command::SubmitRun(run) if has_v4_stage(&run.pipeline) => {
+                "a stage with a setting that release 0.1.0 lacks, such as `conda`, poetry.lock, \
+                 `no-build-isolation`, `exclude`, `approval`, `hang-after` or `watch`,"
+            }
+            Command::SetQuota(set) if set.quota.weight.is_some() => "a project's weight",
+            Command::ControlRollout(_) => "promoting or pausing a rollout",
+            Command::ChangeApiKeys(_) => "an API key",
+            Command::SetRetention(_) => "a retention",
+            Command::SetTrackingRoot(_) => "MLflow tracking",
+            _ => "this",
+        };
+
+        Err(CommandError::precondition(format!(
+            "{feature} needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
+            command.since(),
+            self.version
+        )))
+    }
+
+    /// Returns the elapsed clock, which attempts record in addition to the wall time because that
+    /// may jump. `None` before version 3.
+    pub(crate) fn steady(&self) -> Option<DurationMs> {
+        (self.version >= V3).then_some(self.clock.elapsed)
+    }
+
+    /// Returns whether a log's manifest may link to a previous one. Older binaries read only the
+    /// newest.
+    pub fn chains_lists(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether runs record who retried them.
+    pub fn records_retrying_user(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether replicas can be archived and runs can be deleted.
+    pub fn supports_replica_archive_and_run_delete(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether all coordinators can use a bucket for their blobs, and follow a move of the
+    /// shared blob store.
+    pub fn supports_buckets_and_blob_moves(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether the cluster makes scheduled backups.
+    pub fn saves_itself(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether device changes during a session, and the device utilization of attempts, are
+    /// recorded.
+    pub fn records_device_updates(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether attempts record the cost of their devices.
+    pub(crate) fn records_device_costs(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether stages may run in containers and nodes report their container runtime.
+    pub fn supports_container_stages(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether a task can preempt borrowers of its reservation and other users' trials.
+    pub fn preempts_within_class(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether projects can store what MLflow clients log.
+    pub fn stores_tracking_data(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether rollouts record their steps, and revisions their alarms.
+    pub fn has_rollout_steps(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether hangs and the errors of ranks are recorded.
+    pub fn records_diagnoses(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether unreferenced blobs may be deleted.
+    pub fn collects_blobs(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether attempts can be evicted.
+    pub fn supports_eviction(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether nodes may report an end time.
+    pub fn supports_node_end_times(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether node reachability details and the results of connectivity probes are
+    /// recorded.
+    pub fn records_node_connectivity(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether nodes record their gateway's URL in addition to its address.
+    pub fn records_gateway_urls(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether nodes can have taints.
+    pub fn supports_taints(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether nodes record their unkillable workers and keep the reasons up to date.
+    pub(crate) fn notes_wedged(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether exclusive stages are supported.
+    pub(crate) fn has_leases(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether the numbers of forgotten attempts and revisions are skipped, and the workers
+    /// of such attempts are stopped.
+    pub(crate) fn skips_forgotten_numbers(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether a task that was restored from the cache and is then rerun is treated like
+    /// any other task.
+    pub(crate) fn tells_reruns(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether an empty, incomplete seal reopens a completed log.
+    pub(crate) fn supports_log_reopening(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether a completed, non-empty log stays complete when the attempt's result does not
+    /// know its length.
+    pub(crate) fn keeps_known_ends(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether tokens record when they became invalid and are eventually purged.
+    pub(crate) fn purges_invalid_tokens(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether replies are cached, which makes retried commands idempotent.
+    pub fn caches_command_replies(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether a failed deploy stage reports which revision serves instead.
+    pub(crate) fn reports_serving_revision(&self) -> bool {
+        self.version >= V3
+    }
+
+    /// Returns whether rollbacks are recorded by model digest, and keep that model out.
+    pub(crate) fn keeps_rolled_back_out(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether `apply` records releases and enforces the release policy.
+    pub fn has_release_policy(&self) -> bool {
+        self.version >= V5
+    }
+
+    /// Returns whether versions record what they were made from, and data triggers exist.
+    pub(crate) fn has_registry(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether aliases retain their full history of moves.
+    pub(crate) fn keeps_moves(&self) -> bool {
+        self.version < V3
+    }
+
+    /// Returns whether a gate can run a matrix evaluation on another model.
+    pub fn supports_matrix_references(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether all coordinators can read trees that have symbolic links.
+    pub fn supports_links(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether all coordinators can read the lines that agents add to a metric series.
+    pub fn supports_merged_metrics(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns whether the usage of ended attempts is recorded for fair share and reports.
+    pub fn records_usage(&self) -> bool {
+        self.version >= V4
+    }
+
+    /// Returns the word used in a run's cancellation reason. The `next-version` feature changes it,
+    /// so that upgrade tests have a behaviour change to observe.
+    pub(crate) fn cancelled_word(&self) -> &'static str {
+        let is_next = cfg!(feature = "next-version") && self.version > NEWEST;
+        if is_next { "called off" } else { "cancelled" }
+    }
+}
