@@ -12,7 +12,7 @@ use bytes::Bytes;
 pub(crate) struct BlockPool {
     size: usize,
     /// Maximum number of free blocks retained for reuse.
-    keep: usize,
+    max_free: usize,
     free: Arc<Mutex<Vec<Vec<u8>>>>,
 }
 
@@ -23,16 +23,16 @@ struct PooledBlock {
 }
 
 impl BlockPool {
-    /// Creates an empty pool of `size`-byte blocks that retains at most `keep` free blocks.
-    pub(crate) fn new(size: usize, keep: usize) -> Self {
-        Self { size, keep, free: Arc::default() }
+    /// Creates an empty pool of `size`-byte blocks that retains at most `max_free` free blocks.
+    pub(crate) fn new(size: usize, max_free: usize) -> Self {
+        Self { size, max_free, free: Arc::default() }
     }
 
-    /// Returns an empty buffer with capacity for `room` bytes. Uses a pooled block unless that
+    /// Returns an empty buffer with capacity for `capacity` bytes. Uses a pooled block unless that
     /// would be too small or at least twice as large as needed.
-    pub(crate) fn take(&self, room: usize) -> Vec<u8> {
-        if room > self.size || room <= self.size / 2 {
-            return Vec::with_capacity(room);
+    pub(crate) fn take(&self, capacity: usize) -> Vec<u8> {
+        if capacity > self.size || capacity <= self.size / 2 {
+            return Vec::with_capacity(capacity);
         }
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
         free.pop().unwrap_or_else(|| Vec::with_capacity(self.size))
@@ -65,7 +65,7 @@ impl Drop for PooledBlock {
         let mut bytes = std::mem::take(&mut self.bytes);
         bytes.clear();
         let mut free = self.pool.free.lock().unwrap_or_else(PoisonError::into_inner);
-        if free.len() < self.pool.keep {
+        if free.len() < self.pool.max_free {
             free.push(bytes);
         }
     }

@@ -44,9 +44,9 @@ pub enum CacheError {
 }
 
 impl CacheError {
-    pub(crate) fn io(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+    pub(crate) fn io(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.to_owned();
-        move |source| Self::Io { what, path, source }
+        move |source| Self::Io { what: operation, path, source }
     }
 }
 
@@ -60,10 +60,10 @@ pub struct BlobCache {
 /// Returns the ID of the object that consists of `chunks`.
 pub fn object_id(chunks: &[ChunkRef]) -> Digest {
     match chunks {
-        [one] => one.id,
+        [chunk] => chunk.id,
         // The prefix avoids a collision with the chunk list itself, which is a chunk of the tree
         // and may also be cached.
-        many => Digest::of(&[b"object ".as_slice(), &encode_refs(many)].concat()),
+        _ => Digest::of(&[b"object ".as_slice(), &encode_refs(chunks)].concat()),
     }
 }
 
@@ -78,19 +78,22 @@ impl BlobCache {
             }
             _ => {}
         }
+
         let objects = dir.join("objects");
         for dir in [&temp, &objects] {
             fs::create_dir_all(dir).map_err(CacheError::io("create", dir))?;
         }
-        let this =
+
+        let cache =
             Self { dir: dir.to_owned(), state: Mutex::new(BlobCacheState::new(limit_bytes)) };
-        this.load(&objects)?;
-        let mut state = this.lock();
-        let gone = state.shrink(0);
-        let aside = this.move_evicted_to_temp(&state, gone);
+        cache.load(&objects)?;
+
+        let mut state = cache.lock();
+        let evicted = state.shrink(0);
+        let evicted_files = cache.move_evicted_to_temp(&state, evicted);
         drop(state);
-        unlink(aside);
-        Ok(Arc::new(this))
+        unlink(evicted_files);
+        Ok(Arc::new(cache))
     }
 
     fn load(&self, objects: &Path) -> Result<(), CacheError> {
@@ -101,11 +104,14 @@ impl BlobCache {
                 let name = file.file_name();
                 let Ok(id) = Digest::parse(&name.to_string_lossy()) else { continue };
                 let Ok(meta) = file.metadata() else { continue };
-                let used = meta.modified().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
-                let used = used.map_or(0, |age| u64::try_from(age.as_millis()).unwrap_or(0));
+
+                let mtime =
+                    meta.modified().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+                let used_ms =
+                    mtime.map_or(0, |mtime| u64::try_from(mtime.as_millis()).unwrap_or(0));
                 let list = fs::read(self.list_path(&id)).ok();
                 let list = list.and_then(|bytes| decode_refs(&Bytes::from(bytes)));
-                self.lock().add(id, meta.len(), used, list.as_deref());
+                self.lock().add(id, meta.len(), used_ms, list.as_deref());
             }
         }
         Ok(())
@@ -159,28 +165,29 @@ impl BlobCache {
     /// object is larger than half the cache or too much of the cache is pinned.
     pub fn writer(self: &Arc<Self>, size: u64) -> Result<Option<ObjectWriter>, CacheError> {
         let mut state = self.lock();
-        let Some(gone) = state.reserve(size) else { return Ok(None) };
-        let aside = self.move_evicted_to_temp(&state, gone);
+        let Some(evicted) = state.reserve(size) else { return Ok(None) };
+        let evicted_files = self.move_evicted_to_temp(&state, evicted);
         drop(state);
-        unlink(aside);
+        unlink(evicted_files);
         ObjectWriter::new(self.clone(), size).map(Some)
     }
 
-    /// Evicts unpinned objects last used before `before` (UTC ms), least recently used first, until
-    /// at most `keep` bytes remain. With `dry_run`, evicts nothing. Returns the usage before
-    /// pruning and the number of bytes that were or would be freed.
-    pub fn prune(&self, before: u64, keep: u64, dry_run: bool) -> (CacheUsage, u64) {
+    /// Evicts unpinned objects last used before `used_before_ms` (UTC ms), least recently used
+    /// first, until at most `max_bytes` bytes remain. With `dry_run`, evicts nothing. Returns the
+    /// usage before pruning and the number of bytes that were or would be freed.
+    pub fn prune(&self, used_before_ms: u64, max_bytes: u64, dry_run: bool) -> (CacheUsage, u64) {
         let mut state = self.lock();
-        let (usage, gone) = state.unused(before, keep);
-        let bytes = state.bytes_of(&gone);
+        let (usage, evicted) = state.plan_prune(used_before_ms, max_bytes);
+        let freed_bytes = state.bytes_of(&evicted);
         if dry_run {
-            return (usage, bytes);
+            return (usage, freed_bytes);
         }
-        gone.iter().for_each(|id| state.forget(id));
-        let aside = self.move_evicted_to_temp(&state, gone);
+
+        evicted.iter().for_each(|id| state.forget(id));
+        let evicted_files = self.move_evicted_to_temp(&state, evicted);
         drop(state);
-        unlink(aside);
-        (usage, bytes)
+        unlink(evicted_files);
+        (usage, freed_bytes)
     }
 
     /// Removes an object that was found to be corrupt or missing.
@@ -188,9 +195,9 @@ impl BlobCache {
         tracing::warn!(object = %id, "removed corrupt or missing object from the blob cache");
         let mut state = self.lock();
         state.forget(id);
-        let aside = self.move_evicted_to_temp(&state, vec![*id]);
+        let evicted_files = self.move_evicted_to_temp(&state, vec![*id]);
         drop(state);
-        unlink(aside);
+        unlink(evicted_files);
     }
 
     /// Moves the files of evicted objects to the temporary directory and returns their new paths.
@@ -201,19 +208,19 @@ impl BlobCache {
     fn move_evicted_to_temp(
         &self,
         _state: &MutexGuard<'_, BlobCacheState>,
-        gone: Vec<Digest>,
+        evicted: Vec<Digest>,
     ) -> Vec<PathBuf> {
-        let mut aside = Vec::with_capacity(gone.len());
-        for id in gone {
+        let mut evicted_files = Vec::with_capacity(evicted.len());
+        for id in evicted {
             let (path, temp) = (self.object_path(&id), self.temp_path());
             match fs::rename(&path, &temp) {
-                Ok(()) => aside.push(temp),
+                Ok(()) => evicted_files.push(temp),
                 // A file that cannot be removed is found and counted when the cache is next opened.
                 Err(_) => drop(fs::remove_file(&path)),
             }
             let _ = fs::remove_file(self.list_path(&id));
         }
-        aside
+        evicted_files
     }
 
     /// Returns a unique temporary path. Leftover files are removed when the cache is next opened.
@@ -232,8 +239,8 @@ impl BlobCache {
     }
 }
 
-fn unlink(aside: Vec<PathBuf>) {
-    for path in aside {
+fn unlink(evicted_files: Vec<PathBuf>) {
+    for path in evicted_files {
         let _ = fs::remove_file(path);
     }
 }
@@ -340,7 +347,7 @@ mod tests {
         let chunks = store(&cache, 1, 300_000);
         let place = |pinned: &PinnedObject| {
             let to = tempfile::tempfile().expect("a file");
-            pinned.place(&chunks, &to, false)
+            pinned.copy_to(&chunks, &to, false)
         };
         let lose = || fs::remove_file(cache.object_path(&object_id(&chunks))).expect("removes");
         lose();
@@ -362,7 +369,7 @@ mod tests {
         let chunks = store(&cache, 1, 300_000);
         let full = fs::File::options().write(true).open("/dev/full").expect("opens");
         let pinned = cache.pin(&chunks).expect("here");
-        assert!(pinned.place(&chunks, full.file(), false).is_err());
+        assert!(pinned.copy_to(&chunks, full.file(), false).is_err());
         assert!(cache.pin(&chunks).is_some());
     }
 

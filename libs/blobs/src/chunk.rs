@@ -46,6 +46,7 @@ impl Chunk {
     pub fn new(data: Bytes) -> Self {
         Self { id: Digest::of(&data), data }
     }
+
     /// Returns the chunk's digest and length.
     pub fn reference(&self) -> ChunkRef {
         let len = u32::try_from(self.data.len()).expect("a chunk is at most CHUNK_BYTES_MAX long");
@@ -58,10 +59,10 @@ pub struct Chunker<R> {
     source: R,
     pool: BlockPool,
     block: Bytes,
-    at: usize,
+    position: usize,
     read_bytes: u64,
-    first: bool,
-    ended: bool,
+    is_first_chunk: bool,
+    is_at_eof: bool,
 }
 
 impl<R> std::fmt::Debug for Chunker<R> {
@@ -79,12 +80,19 @@ impl<R: Read> Chunker<R> {
     /// Creates a chunker that takes its blocks from `pool`, which several chunkers may share.
     pub(crate) fn with_pool(source: R, size_hint: u64, pool: BlockPool) -> io::Result<Self> {
         let block = Bytes::new();
-        let mut this =
-            Self { source, pool, block, at: 0, read_bytes: 0, first: true, ended: false };
+        let mut this = Self {
+            source,
+            pool,
+            block,
+            position: 0,
+            read_bytes: 0,
+            is_first_chunk: true,
+            is_at_eof: false,
+        };
         // Request one byte more than expected, so that the first read reaches EOF. There is no
         // minimum: the chunk keeps its buffer alive, and a pack can hold 32,768 tiny files.
-        let room = usize::try_from(size_hint).unwrap_or(BLOCK_BYTES).saturating_add(1);
-        this.refill(room.min(BLOCK_BYTES))?;
+        let capacity = usize::try_from(size_hint).unwrap_or(BLOCK_BYTES).saturating_add(1);
+        this.refill(capacity.min(BLOCK_BYTES))?;
         Ok(this)
     }
 
@@ -95,37 +103,42 @@ impl<R: Read> Chunker<R> {
 
     /// Returns the next chunk, or `None` at the end of the stream.
     pub fn next_chunk(&mut self) -> io::Result<Option<Chunk>> {
-        if !self.ended && self.block.len() - self.at < CUT_BYTES[2] {
+        if !self.is_at_eof && self.block.len() - self.position < CUT_BYTES[2] {
             self.refill(BLOCK_BYTES)?;
         }
-        let rest = self.block.len() - self.at;
-        if rest == 0 {
+        let remaining_bytes = self.block.len() - self.position;
+        if remaining_bytes == 0 {
             return Ok(None);
         }
-        let whole = self.first && self.ended && rest <= WHOLE_BYTES_MAX;
-        let end = if whole { self.block.len() } else { self.cut(rest) };
-        self.first = false;
-        let data = self.block.slice(self.at..end);
-        self.at = end;
+
+        let is_single_chunk =
+            self.is_first_chunk && self.is_at_eof && remaining_bytes <= WHOLE_BYTES_MAX;
+        let end =
+            if is_single_chunk { self.block.len() } else { self.next_boundary(remaining_bytes) };
+        self.is_first_chunk = false;
+        let data = self.block.slice(self.position..end);
+        self.position = end;
         Ok(Some(Chunk::new(data)))
     }
 
-    fn cut(&self, rest: usize) -> usize {
+    fn next_boundary(&self, remaining_bytes: usize) -> usize {
         let [min, average, max] = CUT_BYTES;
-        FastCDC::new(&self.block, min, average, max).cut(self.at, rest).1
+        FastCDC::new(&self.block, min, average, max).cut(self.position, remaining_bytes).1
     }
 
     /// Copies the remaining unchunked bytes into a new block and fills it from the source.
-    fn refill(&mut self, room: usize) -> io::Result<()> {
-        let rest = &self.block[self.at..];
-        let mut block = self.pool.take(room.max(rest.len() + 1));
+    fn refill(&mut self, capacity: usize) -> io::Result<()> {
+        let rest = &self.block[self.position..];
+        let mut block = self.pool.take(capacity.max(rest.len() + 1));
         block.extend_from_slice(rest);
-        let wanted = block.capacity() - block.len();
-        let got = (&mut self.source).take(wanted as u64).read_to_end(&mut block)?;
-        self.read_bytes += got as u64;
-        self.ended = got < wanted;
+
+        let free_bytes = block.capacity() - block.len();
+        let filled_bytes = (&mut self.source).take(free_bytes as u64).read_to_end(&mut block)?;
+        self.read_bytes += filled_bytes as u64;
+        self.is_at_eof = filled_bytes < free_bytes;
+
         self.block = self.pool.share(block);
-        self.at = 0;
+        self.position = 0;
         Ok(())
     }
 }

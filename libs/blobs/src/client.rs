@@ -20,6 +20,7 @@ pub use retry::TransferRetryPolicy;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use runyard_transport::task::BlockingError;
 use runyard_types::Digest;
 
 use crate::cache::CacheError;
@@ -66,6 +67,17 @@ pub enum TransferError {
     Stopped,
 }
 
+impl From<BlockingError> for TransferError {
+    /// Continues a panic in the caller. A runtime that shuts down must give an error, because a
+    /// transfer may run in a `block_on`, which the runtime waits for instead of dropping it.
+    fn from(error: BlockingError) -> Self {
+        match error.0.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Self::Stopped,
+        }
+    }
+}
+
 /// Progress of a transfer. The counters never decrease.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct TransferProgress {
@@ -85,14 +97,15 @@ pub type ProgressCallback = Arc<dyn Fn(TransferProgress) + Send + Sync>;
 pub(crate) struct ProgressMeter {
     files: AtomicU64,
     bytes: AtomicU64,
-    wire: AtomicU64,
-    totals: (u64, u64),
-    told: Option<ProgressCallback>,
+    wire_bytes: AtomicU64,
+    files_total: u64,
+    bytes_total: u64,
+    on_progress: Option<ProgressCallback>,
 }
 
 impl std::fmt::Debug for ProgressMeter {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.now().fmt(f)
+        self.progress().fmt(f)
     }
 }
 
@@ -100,38 +113,27 @@ impl ProgressMeter {
     pub(crate) fn new(
         files_total: u64,
         bytes_total: u64,
-        told: Option<ProgressCallback>,
+        on_progress: Option<ProgressCallback>,
     ) -> Arc<Self> {
-        Arc::new(Self { totals: (files_total, bytes_total), told, ..Self::default() })
+        Arc::new(Self { files_total, bytes_total, on_progress, ..Self::default() })
     }
 
-    pub(crate) fn add(&self, files: u64, bytes: u64, wire: u64) {
+    pub(crate) fn add(&self, files: u64, bytes: u64, wire_bytes: u64) {
         self.files.fetch_add(files, Ordering::Relaxed);
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        self.wire.fetch_add(wire, Ordering::Relaxed);
-        if let Some(told) = &self.told {
-            told(self.now());
+        self.wire_bytes.fetch_add(wire_bytes, Ordering::Relaxed);
+        if let Some(on_progress) = &self.on_progress {
+            on_progress(self.progress());
         }
     }
 
-    pub(crate) fn now(&self) -> TransferProgress {
+    pub(crate) fn progress(&self) -> TransferProgress {
         TransferProgress {
             files: self.files.load(Ordering::Relaxed),
-            files_total: self.totals.0,
+            files_total: self.files_total,
             bytes: self.bytes.load(Ordering::Relaxed),
-            bytes_total: self.totals.1,
-            wire_bytes: self.wire.load(Ordering::Relaxed),
+            bytes_total: self.bytes_total,
+            wire_bytes: self.wire_bytes.load(Ordering::Relaxed),
         }
-    }
-}
-
-/// Runs `work` on a blocking thread and propagates its panic, if any.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, TransferError> + Send + 'static,
-) -> Result<T, TransferError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_) => Err(TransferError::Stopped),
     }
 }

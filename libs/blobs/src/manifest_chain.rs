@@ -22,11 +22,12 @@ pub fn newest_first<'a>(
     project: &'a ProjectName,
     newest: Option<Digest>,
 ) -> impl Iterator<Item = Result<SegmentRef, ManifestChainError>> + 'a {
-    let (mut segments, mut next) = (Vec::new(), newest);
+    let mut segments = Vec::new();
+    let mut next_manifest = newest;
     std::iter::from_fn(move || {
         while segments.is_empty() {
-            match read(store, project, &next.take()?) {
-                Ok(list) => (segments, next) = (list.segments, list.before),
+            match read_manifest(store, project, &next_manifest.take()?) {
+                Ok(manifest) => (segments, next_manifest) = (manifest.segments, manifest.before),
                 Err(error) => return Some(Err(error)),
             }
         }
@@ -44,23 +45,24 @@ pub fn segments_from(
     newest: Option<Digest>,
     offset: u64,
 ) -> Result<Vec<SegmentRef>, ManifestChainError> {
-    let mut found = Vec::new();
+    let mut segments = Vec::new();
     for segment in newest_first(store, project, newest) {
         let segment = segment?;
         if segment.to <= offset {
             break;
         }
         let is_first = segment.from <= offset;
-        found.push(segment);
+        segments.push(segment);
         if is_first {
             break;
         }
     }
-    found.reverse();
-    Ok(found)
+
+    segments.reverse();
+    Ok(segments)
 }
 
-fn read(
+fn read_manifest(
     store: &BlobStore,
     project: &ProjectName,
     digest: &Digest,
@@ -86,7 +88,7 @@ mod tests {
         let (mut stored, mut written) = (None, Vec::new());
         for number in 0..200 {
             let mut list = match &stored {
-                Some(digest) => read(&store, &project, digest).expect("it reads"),
+                Some(digest) => read_manifest(&store, &project, digest).expect("it reads"),
                 None => SegmentManifest::default(),
             };
             match stored {
@@ -99,7 +101,7 @@ mod tests {
             stored = Some(store.put_blob(&project, bytes).expect("written"));
         }
         let newest = stored.expect("a list");
-        assert!(read(&store, &project, &newest).expect("it reads").last);
+        assert!(read_manifest(&store, &project, &newest).expect("it reads").last);
         let from = |offset| segments_from(&store, &project, stored, offset).expect("they read");
         let numbered = |numbers: std::ops::Range<u64>| numbers.map(segment).collect::<Vec<_>>();
         for first in [0, 1, 63, 64, 65, 127, 128, 199] {

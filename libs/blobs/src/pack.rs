@@ -22,7 +22,7 @@ pub use id::PackId;
 pub use index::read_index;
 
 pub(crate) use builder::encode_index;
-pub(crate) use entry::{ChunkCompressor, RUN_BYTES, joins, unpack};
+pub(crate) use entry::{ChunkCompressor, RUN_BYTES, extends_run, unpack};
 pub(crate) use index::{decode_index, read_index_by, verify_pack};
 
 /// Maximum size of a pack, in bytes.
@@ -36,7 +36,7 @@ pub const PACK_BYTES_TARGET: usize = 16 << 20;
 pub const PACK_CHUNKS_MAX: usize = 32_768;
 
 const MAGIC: &[u8; 6] = b"RYPACK";
-const END: &[u8; 6] = b"RYPEND";
+const END_MAGIC: &[u8; 6] = b"RYPEND";
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 8;
 const ENTRY_BYTES: usize = 32 + 4 + 4 + 4 + 1;

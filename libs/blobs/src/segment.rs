@@ -23,7 +23,7 @@ pub use writer::SegmentWriter;
 use bytes::Bytes;
 
 const MAGIC: &[u8; 6] = b"RYSEGM";
-const END: &[u8; 6] = b"RYSEND";
+const END_MAGIC: &[u8; 6] = b"RYSEND";
 const VERSION: u16 = 1;
 const HEADER_BYTES: usize = 8;
 const BLOCK_ENTRY_BYTES: usize = 8 + 8 + 4 * 5;

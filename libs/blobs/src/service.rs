@@ -5,6 +5,7 @@
 
 mod direct;
 
+use std::borrow::Borrow;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,12 +21,12 @@ use runyard_proto::v1::{
     ReadChunksResponse, UploadPackRequest, UploadPackResponse,
 };
 use runyard_transport::retry::busy;
+use runyard_transport::task::{BlockingError, blocking};
 use runyard_transport::{FairLimiter, FairPermit};
 use runyard_types::{Digest, ProjectName};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::{SendTimeoutError, TrySendError};
-use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::metadata::MetadataMap;
@@ -77,10 +78,10 @@ pub struct BlobTraffic {
 #[derive(Clone)]
 pub struct BlobService {
     store: Arc<BlobStore>,
-    authorise: BlobAuthorizer,
+    authorizer: BlobAuthorizer,
     traffic: Arc<BlobTraffic>,
-    streams: Arc<FairLimiter<ProjectName>>,
-    silence: Duration,
+    stream_limiter: Arc<FairLimiter<ProjectName>>,
+    idle_timeout: Duration,
     is_direct_allowed: bool,
 }
 
@@ -97,16 +98,16 @@ enum UploadEvent {
 }
 
 impl BlobService {
-    /// Creates a service for `store` that checks each request with `authorise`.
-    pub fn new(store: Arc<BlobStore>, authorise: BlobAuthorizer) -> Self {
-        let streams = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
+    /// Creates a service for `store` that checks each request with `authorizer`.
+    pub fn new(store: Arc<BlobStore>, authorizer: BlobAuthorizer) -> Self {
+        let stream_limiter = FairLimiter::new(STREAMS_PER_PROJECT_MAX, STREAMS_MAX);
         let is_direct_allowed = are_direct_transfers_on();
         Self {
             store,
-            authorise,
+            authorizer,
             traffic: Arc::default(),
-            streams,
-            silence: IDLE_TIMEOUT,
+            stream_limiter,
+            idle_timeout: IDLE_TIMEOUT,
             is_direct_allowed,
         }
     }
@@ -120,12 +121,12 @@ impl BlobService {
 
     /// Sets the idle timeout for upload and download streams. The default is one minute.
     #[must_use]
-    pub fn with_stream_idle_timeout(mut self, silence: Duration) -> Self {
-        self.silence = silence;
+    pub fn with_stream_idle_timeout(mut self, idle_timeout: Duration) -> Self {
+        self.idle_timeout = idle_timeout;
         self
     }
 
-    fn enter(
+    fn authorize(
         &self,
         metadata: &MetadataMap,
         extensions: &Extensions,
@@ -134,12 +135,15 @@ impl BlobService {
     ) -> Result<ProjectName, Status> {
         let project = ProjectName::new(project)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        (self.authorise)(metadata, extensions, &project, access)?;
+        (self.authorizer)(metadata, extensions, &project, access)?;
         Ok(project)
     }
 
-    fn stream(&self, project: &ProjectName) -> Result<FairPermit<ProjectName>, Status> {
-        self.streams.try_acquire_for_owner(project.clone()).ok_or_else(|| {
+    fn acquire_stream_permit(
+        &self,
+        project: &ProjectName,
+    ) -> Result<FairPermit<ProjectName>, Status> {
+        self.stream_limiter.try_acquire_for_owner(project.clone()).ok_or_else(|| {
             busy(format!(
                 "project {project} has reached its limit of concurrent blob transfers; try again in a moment"
             ))
@@ -156,51 +160,58 @@ impl BlobService {
     where
         S: Stream<Item = Result<UploadPackRequest, Status>> + Unpin + Send,
     {
-        let first = next(&mut messages, self.silence).await?;
+        let first = next_message(&mut messages, self.idle_timeout).await?;
         let first =
             first.ok_or_else(|| Status::invalid_argument("the upload does not specify a pack"))?;
-        let project = self.enter(metadata, extensions, &first.project, BlobAccess::Write)?;
-        let pack = pack_id(&first.pack)?;
-        let permit = self.stream(&project)?;
-        let (arrivals, received) = mpsc::channel(8);
+        let project = self.authorize(metadata, extensions, &first.project, BlobAccess::Write)?;
+        let pack = parse_pack_id(&first.pack)?;
+        let permit = self.acquire_stream_permit(&project)?;
+
+        let (events_tx, events_rx) = mpsc::channel(8);
         let store = self.store.clone();
-        let writing = spawn_blocking(move || {
-            let done = store
+        let writing = blocking(move || {
+            let result = store
                 .upload_pack(&project, pack, &first.index, first.size_bytes)
-                .and_then(|upload| write_pack(&upload, pack, first.size_bytes, received));
+                .and_then(|upload| write_pack(&upload, pack, first.size_bytes, events_rx));
             drop(permit);
-            done
+            result
         });
-        let count = |data: &Bytes| {
+
+        let count_received = |data: &Bytes| {
             self.traffic.received.fetch_add(data.len() as u64, Ordering::Relaxed);
         };
-        count(&first.data);
+        count_received(&first.data);
         // If the writer fails, it closes the channel; its error is returned below.
-        let mut open = arrivals.send(UploadEvent::Data(first.offset, first.data)).await.is_ok();
-        while open {
-            match next(&mut messages, self.silence).await? {
+        let mut is_writer_alive =
+            events_tx.send(UploadEvent::Data(first.offset, first.data)).await.is_ok();
+        while is_writer_alive {
+            match next_message(&mut messages, self.idle_timeout).await? {
                 Some(message) => {
-                    count(&message.data);
-                    let arrival = UploadEvent::Data(message.offset, message.data);
-                    open = arrivals.send(arrival).await.is_ok();
+                    count_received(&message.data);
+                    let event = UploadEvent::Data(message.offset, message.data);
+                    is_writer_alive = events_tx.send(event).await.is_ok();
                 }
                 None => {
-                    let _ = arrivals.send(UploadEvent::End).await;
+                    let _ = events_tx.send(UploadEvent::End).await;
                     break;
                 }
             }
         }
-        drop(arrivals);
-        let chunks = joined(writing.await)?.map_err(|error| status(&error))?;
+
+        drop(events_tx);
+        let chunks = task_result(writing.await)?;
         Ok(UploadPackResponse { chunks })
     }
 }
 
-async fn next<S>(messages: &mut S, silence: Duration) -> Result<Option<UploadPackRequest>, Status>
+async fn next_message<S>(
+    messages: &mut S,
+    idle_timeout: Duration,
+) -> Result<Option<UploadPackRequest>, Status>
 where
     S: Stream<Item = Result<UploadPackRequest, Status>> + Unpin,
 {
-    match tokio::time::timeout(silence, messages.next()).await {
+    match tokio::time::timeout(idle_timeout, messages.next()).await {
         Ok(message) => message.transpose(),
         Err(_) => {
             Err(Status::deadline_exceeded("timed out waiting for upload data; resume the upload"))
@@ -212,10 +223,10 @@ fn write_pack(
     upload: &PackUpload,
     pack: PackId,
     size: u64,
-    mut received: mpsc::Receiver<UploadEvent>,
+    mut events_rx: mpsc::Receiver<UploadEvent>,
 ) -> Result<u64, StoreError> {
-    while let Some(arrival) = received.blocking_recv() {
-        match arrival {
+    while let Some(event) = events_rx.blocking_recv() {
+        match event {
             UploadEvent::Data(offset, data) => upload.append(offset, &data)?,
             UploadEvent::End => return upload.finish(),
         }
@@ -233,8 +244,9 @@ impl Blobs for BlobService {
         request: Request<FindMissingRequest>,
     ) -> Result<Response<FindMissingResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
-        let ids = digests(&request.chunks)?;
+        let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
+        let ids = parse_digests(&request.chunks)?;
+
         let missing = self.store.find_missing(&project, &ids);
         let missing = missing.iter().map(|id| Bytes::copy_from_slice(id.as_bytes())).collect();
         Ok(Response::new(FindMissingResponse { missing }))
@@ -245,19 +257,22 @@ impl Blobs for BlobService {
         request: Request<PackStatusRequest>,
     ) -> Result<Response<PackStatusResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
-        let pack = pack_id(&request.pack)?;
-        let (store, direct) = (self.store.clone(), self.offers_direct_transfers(&extensions));
-        let found = spawn_blocking(move || {
+        let project =
+            self.authorize(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let pack = parse_pack_id(&request.pack)?;
+
+        let store = self.store.clone();
+        let direct = self.offers_direct_transfers(&extensions);
+        let lookup = blocking(move || {
             let PackStatus { complete, received_bytes } = store.pack_status(&project, pack)?;
-            let mut found =
+            let mut response =
                 PackStatusResponse { complete, received_bytes, file: String::new(), direct };
             if request.beside && !store.has_direct_access() && !complete && received_bytes == 0 {
-                found.file = store.part_file(&project, pack)?.to_string_lossy().into_owned();
+                response.file = store.part_file(&project, pack)?.to_string_lossy().into_owned();
             }
-            Ok(found)
+            Ok::<_, StoreError>(response)
         });
-        joined(found.await)?.map(Response::new).map_err(|error: StoreError| status(&error))
+        task_result(lookup.await).map(Response::new)
     }
 
     async fn locate_chunks(
@@ -265,21 +280,24 @@ impl Blobs for BlobService {
         request: Request<LocateChunksRequest>,
     ) -> Result<Response<LocateChunksResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
-        let (mut located, mut entries) = (LocateChunksResponse::default(), Vec::new());
-        for id in digests(&request.chunks)? {
+        let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
+
+        let mut response = LocateChunksResponse::default();
+        let mut entries = Vec::new();
+        for id in parse_digests(&request.chunks)? {
             let Some((path, entry)) = self.store.place(&project, &id) else { break };
             let path = path.to_string_lossy();
             // A tree's chunks are usually adjacent, so comparing with the last file is enough.
-            if located.files.last().is_none_or(|last| *last != path) {
-                located.files.push(path.into_owned());
+            if response.files.last().is_none_or(|last| *last != path) {
+                response.files.push(path.into_owned());
             }
-            located.file_of.push(u32::try_from(located.files.len() - 1).unwrap_or(u32::MAX));
+            response.file_of.push(u32::try_from(response.files.len() - 1).unwrap_or(u32::MAX));
             entries.push(entry);
         }
-        located.direct = self.offers_direct_transfers(&extensions);
-        located.entries = encode_index(&entries).into();
-        Ok(Response::new(located))
+
+        response.direct = self.offers_direct_transfers(&extensions);
+        response.entries = encode_index(&entries).into();
+        Ok(Response::new(response))
     }
 
     async fn upload_pack(
@@ -295,19 +313,22 @@ impl Blobs for BlobService {
         request: Request<PutChunksRequest>,
     ) -> Result<Response<PutChunksResponse>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let project =
+            self.authorize(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+
         let stored = request.chunks.len() as u64;
         let bytes = request.chunks.iter().map(|chunk| chunk.len() as u64).sum();
         self.traffic.received.fetch_add(bytes, Ordering::Relaxed);
-        let permit = self.stream(&project)?;
+
+        let permit = self.acquire_stream_permit(&project)?;
         let store = self.store.clone();
-        let put = spawn_blocking(move || {
+        let put = blocking(move || {
             let chunks = request.chunks.into_iter().map(Chunk::new).collect();
-            let done = store.put_chunks(&project, chunks);
+            let result = store.put_chunks(&project, chunks);
             drop(permit);
-            done
+            result
         });
-        joined(put.await)?.map_err(|error| status(&error))?;
+        task_result(put.await)?;
         Ok(Response::new(PutChunksResponse { stored }))
     }
 
@@ -340,43 +361,50 @@ impl Blobs for BlobService {
         request: Request<ReadChunksRequest>,
     ) -> Result<Response<Self::ReadChunksStream>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
-        let ids = digests(&request.chunks)?;
-        let permit = self.stream(&project)?;
-        let (answers, stream) = mpsc::channel(8);
-        let cut = Arc::new(AtomicBool::new(false));
+        let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
+        let ids = parse_digests(&request.chunks)?;
+        let permit = self.acquire_stream_permit(&project)?;
+
+        let (responses_tx, stream) = mpsc::channel(8);
+        let timed_out = Arc::new(AtomicBool::new(false));
         let traffic = self.traffic.clone();
-        let answers =
-            ChunkResponseSender { answers, silence: self.silence, cut: cut.clone(), traffic };
+        let sender = ChunkResponseSender {
+            responses_tx,
+            idle_timeout: self.idle_timeout,
+            timed_out: timed_out.clone(),
+            traffic,
+        };
+
         let store = self.store.clone();
-        spawn_blocking(move || {
+        blocking(move || {
             let mut rest = ids.as_slice();
-            'all: while !rest.is_empty() {
+            'runs: while !rest.is_empty() {
                 let run = store.read_run(&project, rest);
-                let (these, next) = rest.split_at(run.len());
-                for (id, data) in these.iter().zip(run) {
-                    let sent = match data {
-                        Ok(data) => answers.send_chunk(id, &data),
+                let (run_ids, remaining_ids) = rest.split_at(run.len());
+                for (id, data) in run_ids.iter().zip(run) {
+                    let is_sent = match data {
+                        Ok(data) => sender.send_chunk(id, &data),
                         Err(error) => {
                             // If the client has disconnected, the error is dropped.
-                            answers.send(Err(status(&error)));
+                            sender.send(Err(store_status(&error)));
                             false
                         }
                     };
-                    if !sent {
-                        break 'all;
+                    if !is_sent {
+                        break 'runs;
                     }
                 }
-                rest = next;
+                rest = remaining_ids;
             }
             drop(permit);
         });
+
         // Polled only after all queued messages have been consumed.
-        let end = std::iter::from_fn(move || {
+        let timeout_error = std::iter::from_fn(move || {
             let text = "timed out waiting for the client to read the response; request the missing chunks again";
-            cut.swap(false, Ordering::AcqRel).then(|| Err(Status::deadline_exceeded(text)))
+            timed_out.swap(false, Ordering::AcqRel).then(|| Err(Status::deadline_exceeded(text)))
         });
-        let stream = ReceiverStream::new(stream).chain(tokio_stream::iter(end));
+        let stream = ReceiverStream::new(stream).chain(tokio_stream::iter(timeout_error));
         Ok(Response::new(Box::pin(stream)))
     }
 }
@@ -385,10 +413,10 @@ type ReadChunksResult = Result<ReadChunksResponse, Status>;
 
 /// Sends chunks to a client from a blocking thread.
 struct ChunkResponseSender {
-    answers: mpsc::Sender<ReadChunksResult>,
-    silence: Duration,
+    responses_tx: mpsc::Sender<ReadChunksResult>,
+    idle_timeout: Duration,
     /// Set when the client has read nothing within the idle timeout.
-    cut: Arc<AtomicBool>,
+    timed_out: Arc<AtomicBool>,
     traffic: Arc<BlobTraffic>,
 }
 
@@ -400,13 +428,13 @@ impl ChunkResponseSender {
         let mut offset = 0;
         while offset < data.len() {
             let end = (offset + DATA_BYTES).min(data.len());
-            let answer = ReadChunksResponse {
+            let response = ReadChunksResponse {
                 chunk: chunk.clone(),
                 offset: offset as u64,
                 data: data.slice(offset..end),
                 last: end == data.len(),
             };
-            if !self.send(Ok(answer)) {
+            if !self.send(Ok(response)) {
                 return false;
             }
             self.traffic.sent.fetch_add((end - offset) as u64, Ordering::Relaxed);
@@ -417,44 +445,49 @@ impl ChunkResponseSender {
 
     /// Sends a message, blocking under backpressure for at most the idle timeout: a stalled client
     /// occupies a thread and one of the [`STREAMS_MAX`] slots.
-    fn send(&self, answer: ReadChunksResult) -> bool {
-        let answer = match self.answers.try_send(answer) {
+    fn send(&self, response: ReadChunksResult) -> bool {
+        let response = match self.responses_tx.try_send(response) {
             Ok(()) => return true,
             Err(TrySendError::Closed(_)) => return false,
-            Err(TrySendError::Full(answer)) => answer,
+            Err(TrySendError::Full(response)) => response,
         };
-        let waiting = self.answers.send_timeout(answer, self.silence);
+
+        let waiting = self.responses_tx.send_timeout(response, self.idle_timeout);
         match Handle::current().block_on(waiting) {
             Ok(()) => true,
             Err(SendTimeoutError::Closed(_)) => false,
             Err(SendTimeoutError::Timeout(_)) => {
                 tracing::warn!("timed out waiting for client to read chunks; aborting response");
-                self.cut.store(true, Ordering::Release);
+                self.timed_out.store(true, Ordering::Release);
                 false
             }
         }
     }
 }
 
-fn digests(ids: &[Bytes]) -> Result<Vec<Digest>, Status> {
+fn parse_digests(ids: &[Bytes]) -> Result<Vec<Digest>, Status> {
     let ids: Result<_, _> = ids.iter().map(|id| Digest::from_slice(id)).collect();
     ids.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn pack_id(bytes: &[u8]) -> Result<PackId, Status> {
+fn parse_pack_id(bytes: &[u8]) -> Result<PackId, Status> {
     PackId::from_slice(bytes).ok_or_else(|| {
         Status::invalid_argument("a pack ID must be the 32-byte BLAKE3 digest of its index")
     })
 }
 
-fn joined<T>(result: Result<T, tokio::task::JoinError>) -> Result<T, Status> {
-    result.map_err(|error| {
+/// Converts the failure of a blocking store call, or of its task, into a status.
+fn task_result<T>(
+    joined: Result<Result<T, impl Borrow<StoreError>>, BlockingError>,
+) -> Result<T, Status> {
+    let result = joined.map_err(|error| {
         tracing::error!(%error, "blob task failed");
         Status::internal("internal blob store error; see the coordinator's log")
-    })
+    })?;
+    result.map_err(|error| store_status(error.borrow()))
 }
 
-fn status(error: &StoreError) -> Status {
+fn store_status(error: &StoreError) -> Status {
     let text = error.to_string();
     match error {
         StoreError::NotFound(_) => Status::not_found(text),

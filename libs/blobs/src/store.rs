@@ -132,7 +132,7 @@ pub enum StoreError {
     #[error(
         "this coordinator cannot write to the blob store {}: {}; try again",
         dir.display(),
-        whose(*term)
+        describe_writer(*term)
     )]
     Fenced { dir: PathBuf, term: u64 },
     /// The directory is not a blob store, or has a newer format.
@@ -187,7 +187,7 @@ pub enum StoreError {
 }
 
 /// Describes the writer of a shared store whose highest term is `term`.
-fn whose(term: u64) -> String {
+fn describe_writer(term: u64) -> String {
     match term {
         // There are no writer directories.
         0 => "it has no registered writer, so its directory may not be mounted".to_owned(),
@@ -196,7 +196,7 @@ fn whose(term: u64) -> String {
 }
 
 impl StoreError {
-    fn of_failed_lock(dir: &std::path::Path, error: nix::errno::Errno) -> Self {
+    fn from_lock_error(dir: &std::path::Path, error: nix::errno::Errno) -> Self {
         match error {
             nix::errno::Errno::EWOULDBLOCK => Self::InUse(dir.to_owned()),
             _ => Self::Lock(dir.to_owned(), error),
@@ -209,28 +209,31 @@ impl StoreError {
             BlobLocation::Folder(_) => "check that its directory is mounted",
             BlobLocation::S3(_) => "check the bucket and AWS_ENDPOINT_URL",
         };
-        let gone = format!("the store has disappeared; {remedy}");
-        let gone = std::io::Error::new(std::io::ErrorKind::NotFound, gone);
-        Self::io("find the blob store in", location.describe(""))(gone)
+        let message = format!("the store has disappeared; {remedy}");
+        let source = std::io::Error::new(std::io::ErrorKind::NotFound, message);
+        Self::io("find the blob store in", location.describe(""))(source)
     }
 
     pub(crate) fn io(
-        what: &'static str,
+        operation: &'static str,
         path: impl Into<PathBuf>,
     ) -> impl FnOnce(std::io::Error) -> Self {
         let path = path.into();
-        move |source| Self::Io { what, path, source }
+        move |source| Self::Io { what: operation, path, source }
     }
+
     /// Returns whether the error is transient: it says nothing about the store's contents, and the
     /// caller should retry later.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Io { .. } | Self::Bucket(_) | Self::Fenced { .. } | Self::Overloaded)
             || self.is_pending()
     }
+
     /// Returns whether the error only means that work in the background has not ended yet.
     pub fn is_pending(&self) -> bool {
         matches!(self, Self::Pending | Self::CatchingUp)
     }
+
     /// Returns whether the disk or bucket is full, or a quota is exceeded.
     pub fn is_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};

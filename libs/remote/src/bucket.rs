@@ -28,6 +28,7 @@ impl BucketSource {
     ) -> Result<Self, RemoteError> {
         let location = S3Location { bucket: bucket.to_owned(), prefix: String::new() };
         let mut client = connect(&location, &S3Settings::from_variables(variable)?)?;
+
         // AWS names a bucket's region in every answer, so the buckets of one project need not share
         // AWS_REGION. If this request fails, the next one reports why.
         if let Ok(response) = client.send(Method::HEAD, "", &[], HeaderMap::new()).await
@@ -37,6 +38,7 @@ impl BucketSource {
         {
             client = connect(&location, &settings)?;
         }
+
         let slash = if key.is_empty() || key.ends_with('/') { "" } else { "/" };
         Ok(Self { client, key: key.to_owned(), prefix: format!("{key}{slash}") })
     }
@@ -57,13 +59,16 @@ impl BucketSource {
                 Err(error) => refusal = Some(error),
             }
         }
-        let (mut listing, mut files) =
-            (BucketListing::new(&self.client, &self.prefix, true), Vec::new());
+
+        let mut listing = BucketListing::new(&self.client, &self.prefix, true);
+        let mut files = Vec::new();
         while let Some(page) = listing.next_page().await? {
-            refusal = refusal.filter(|_| page.is_empty());
+            if !page.is_empty() {
+                refusal = None;
+            }
             files.extend(page.into_iter().filter(|file| filter.matches(&file.path)));
         }
-        refusal.map_or_else(|| RemoteManifest::of_folder(source, files), Err)
+        refusal.map_or_else(|| RemoteManifest::for_folder(source, files), Err)
     }
 
     async fn pin_object(
@@ -78,7 +83,7 @@ impl BucketSource {
                 "end the name with `/` for the folder, or rename the object",
             )),
             Err(error) if error.is_transient() => Err(error),
-            _ => RemoteManifest::of_file(source, file),
+            _ => RemoteManifest::for_file(source, file),
         }
     }
 
@@ -86,8 +91,9 @@ impl BucketSource {
         let response = self.request(Method::HEAD, key, version_id, HeaderMap::new()).await?;
         let size = header(&response, "content-length").and_then(|size| size.parse().ok());
         let (Some(size), Some(etag)) = (size, strong_etag(&response)) else {
-            return Err(RemoteError::invalid_answer(key, "it has no size or no ETag"));
+            return Err(RemoteError::invalid_response(key, "it has no size or no ETag"));
         };
+
         let version_id = header(&response, "x-amz-version-id").filter(|id| is_version(id));
         Ok(RemoteFile {
             path: key.rsplit('/').next().unwrap_or(key).to_owned(),
@@ -112,6 +118,7 @@ impl BucketSource {
         if version_id.is_some() && matches!(response.status().as_u16(), 400 | 403 | 404) {
             response = self.client.send(method, key, &[], headers).await?;
         }
+
         match response.status().as_u16() {
             200 | 206 => Ok(response),
             412 | 416 => {
@@ -131,8 +138,10 @@ impl BucketSource {
         manifest: &RemoteManifest,
         file: &'a RemoteFile,
     ) -> FileDownload<'a> {
-        let (key, etag) = (self.key_of(manifest, file), file.etag.clone().unwrap_or_default());
+        let key = self.key_of(manifest, file);
+        let etag = file.etag.clone().unwrap_or_default();
         let condition = HeaderValue::try_from(format!("\"{etag}\"")).ok();
+
         FileDownload {
             name: manifest.name_of(&file.path),
             size: Some(file.size),
@@ -142,7 +151,8 @@ impl BucketSource {
                 if let Some(condition) = &condition {
                     headers.insert(IF_MATCH, condition.clone());
                 }
-                let (key, version_id) = (key.clone(), file.version_id.as_deref());
+                let key = key.clone();
+                let version_id = file.version_id.as_deref();
                 Box::pin(async move { self.request(Method::GET, &key, version_id, headers).await })
             }),
         }
@@ -156,31 +166,40 @@ impl BucketSource {
         files: Vec<&RemoteFile>,
     ) -> Result<(), RemoteError> {
         let is_same = |a: &RemoteFile, b: &RemoteFile| (a.size, &a.etag) == (b.size, &b.etag);
-        let mut open = BTreeMap::new();
+        let mut unconfirmed = BTreeMap::new();
         for file in files {
-            open.insert(file.path.as_str(), file);
+            unconfirmed.insert(file.path.as_str(), file);
         }
+
         if !manifest.is_file {
             let mut listing = BucketListing::new(&self.client, &self.prefix, false);
             while let Some(page) = listing.next_page().await? {
-                for found in page {
-                    if open.get(found.path.as_str()).is_some_and(|pinned| is_same(pinned, &found)) {
-                        open.remove(found.path.as_str());
+                for current in page {
+                    if unconfirmed
+                        .get(current.path.as_str())
+                        .is_some_and(|pinned| is_same(pinned, &current))
+                    {
+                        unconfirmed.remove(current.path.as_str());
                     }
                 }
             }
         }
-        let open: &[&RemoteFile] = &open.into_values().collect::<Vec<_>>();
+
+        let unconfirmed: &[&RemoteFile] = &unconfirmed.into_values().collect::<Vec<_>>();
         let check = |index: usize| async move {
-            let (file, key) = (open[index], self.key_of(manifest, open[index]));
-            let how = match retrying(|| self.head(&key, file.version_id.as_deref())).await {
-                Ok(found) if is_same(file, &found) => return Ok(()),
+            let file = unconfirmed[index];
+            let key = self.key_of(manifest, file);
+            let change = match retrying(|| self.head(&key, file.version_id.as_deref())).await {
+                Ok(current) if is_same(file, &current) => return Ok(()),
                 Ok(_) => "it was overwritten",
                 Err(error) if error.kind() == RemoteErrorKind::NotFound => "it is missing",
                 Err(error) => return Err(error),
             };
-            Err(RemoteError::changed(&manifest.name_of(&file.path), how))
+            Err(RemoteError::changed(&manifest.name_of(&file.path), change))
         };
-        stream::iter(0..open.len()).map(Ok).try_for_each_concurrent(REQUESTS_MAX, check).await
+        stream::iter(0..unconfirmed.len())
+            .map(Ok)
+            .try_for_each_concurrent(REQUESTS_MAX, check)
+            .await
     }
 }

@@ -39,66 +39,75 @@ impl<'a> BucketListing<'a> {
             page = retrying(|| self.request(&cursor)).await;
         }
         let page = page?;
-        let invalid = |fault| RemoteError::invalid_answer(&self.name(), fault);
+
+        let invalid = |fault| RemoteError::invalid_response(&self.name(), fault);
         let is_encoded = xml::text(&page, "EncodingType").as_deref() == Some("url");
-        let key_in = |element: &str, name: &str| {
+        let decoded_key = |element: &str, name: &str| {
             let text = xml::text(element, name)?;
             if !is_encoded {
                 return Some(text);
             }
             percent_decode_str(&text.replace('+', " ")).decode_utf8().ok().map(String::from)
         };
+
         let mut files = Vec::new();
         for entry in xml::elements(&page, if self.has_versions { "Version" } else { "Contents" }) {
-            let path = key_in(entry, "Key")
+            let path = decoded_key(entry, "Key")
                 .and_then(|key| Some(key.strip_prefix(self.prefix)?.to_owned()));
             let path = path.ok_or_else(|| invalid("a key is unreadable or outside the prefix"))?;
             let size = xml::text(entry, "Size").and_then(|size| size.parse().ok());
             let size: u64 = size.ok_or_else(|| invalid("an object has no size"))?;
-            let is_marker = size == 0 && (path.is_empty() || path.ends_with('/'));
-            if is_marker || xml::text(entry, "IsLatest").as_deref() == Some("false") {
+            let is_folder_marker = size == 0 && (path.is_empty() || path.ends_with('/'));
+            if is_folder_marker || xml::text(entry, "IsLatest").as_deref() == Some("false") {
                 continue;
             }
+
             let etag = xml::text(entry, "ETag").map(|etag| etag.trim_matches('"').to_owned());
             let etag = etag.filter(|etag| !etag.is_empty());
             let etag = Some(etag.ok_or_else(|| invalid("an object has no ETag"))?);
             let version_id = xml::text(entry, "VersionId").filter(|id| is_version(id));
             files.push(RemoteFile { path, size, version_id, etag, sha256: None });
         }
+
         if xml::text(&page, "IsTruncated").as_deref() == Some("true") {
-            let next = match self.has_versions {
-                true => vec![
-                    ("key-marker", key_in(&page, "NextKeyMarker")),
+            let next_cursor = if self.has_versions {
+                vec![
+                    ("key-marker", decoded_key(&page, "NextKeyMarker")),
                     ("version-id-marker", xml::text(&page, "NextVersionIdMarker")),
-                ],
-                false => vec![("continuation-token", xml::text(&page, "NextContinuationToken"))],
+                ]
+            } else {
+                vec![("continuation-token", xml::text(&page, "NextContinuationToken"))]
             };
-            let next = next.into_iter().filter_map(|(name, value)| Some((name, value?)));
-            let next: Vec<_> = next.filter(|(_, value)| !value.is_empty()).collect();
-            if next.is_empty() || next == cursor {
+            let next_cursor =
+                next_cursor.into_iter().filter_map(|(name, value)| Some((name, value?)));
+            let next_cursor: Vec<_> = next_cursor.filter(|(_, value)| !value.is_empty()).collect();
+            if next_cursor.is_empty() || next_cursor == cursor {
                 return Err(invalid("the listing is incomplete and names no next page"));
             }
-            self.cursor = Some(next);
+            self.cursor = Some(next_cursor);
         }
         Ok(Some(files))
     }
 
     async fn request(&self, cursor: &[(&'static str, String)]) -> Result<String, RemoteError> {
-        let (kind, root) = match self.has_versions {
-            true => (("versions", ""), "ListVersionsResult"),
-            false => (("list-type", "2"), "ListBucketResult"),
+        let (listing_parameter, root_element) = if self.has_versions {
+            (("versions", ""), "ListVersionsResult")
+        } else {
+            (("list-type", "2"), "ListBucketResult")
         };
-        let mut query = vec![kind, ("prefix", self.prefix), ("encoding-type", "url")];
+        let mut query = vec![listing_parameter, ("prefix", self.prefix), ("encoding-type", "url")];
         for (name, value) in cursor {
             query.push((name, value));
         }
+
         let response = self.client.send(Method::GET, "", &query, HeaderMap::new()).await?;
         if !response.status().is_success() {
             return Err(self.client.response_error("list", self.prefix, response).await.into());
         }
+
         let page = read_document(response, &self.name()).await?;
-        if xml::elements(&page, root).next().is_none() {
-            return Err(RemoteError::invalid_answer(&self.name(), "it is not an S3 listing"));
+        if xml::elements(&page, root_element).next().is_none() {
+            return Err(RemoteError::invalid_response(&self.name(), "it is not an S3 listing"));
         }
         Ok(page)
     }

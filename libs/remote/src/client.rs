@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use runyard_pipeline::RemoteSource;
 use runyard_s3::HttpClients;
+use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
 use crate::bucket::BucketSource;
@@ -16,7 +17,6 @@ use crate::error::{RemoteError, RemoteErrorKind};
 use crate::https::{TOKEN_PREFIX, UrlSource, token_variable};
 use crate::hub::{HUB_VARIABLES, HubSource};
 use crate::manifest::{RemoteFile, RemoteManifest, include_filter};
-use crate::partial_file::blocking;
 
 const S3_VARIABLES: [&str; 7] = [
     "AWS_ACCESS_KEY_ID",
@@ -82,8 +82,10 @@ impl RemoteClient {
         source: &RemoteSource,
         include: &[String],
     ) -> Result<RemoteManifest, RemoteError> {
-        let (filter, name) = (include_filter(include)?, source.to_string());
+        let filter = include_filter(include)?;
+        let name = source.to_string();
         let variables = &*self.variables;
+
         let pinning: BoxFuture<'_, Result<RemoteManifest, RemoteError>> = Box::pin(async move {
             let manifest = match source {
                 RemoteSource::S3 { bucket, key } => {
@@ -91,7 +93,7 @@ impl RemoteClient {
                 }
                 RemoteSource::Https { url, sha256 } => {
                     let source = UrlSource::new(&self.http, url, variables)?;
-                    RemoteManifest::of_file(name, source.pin(sha256.as_deref()).await?)?
+                    RemoteManifest::for_file(name, source.pin(sha256.as_deref()).await?)?
                 }
                 RemoteSource::HuggingFace { kind, repo, revision } => {
                     let source = HubSource::new(&self.http, *kind, repo, variables)?;
@@ -120,11 +122,15 @@ impl RemoteClient {
             let files = &selected_files(manifest, include)?;
             let created = tokio::fs::create_dir_all(dir).await;
             created.map_err(|error| RemoteError::disk("create", dir, &error))?;
+
             let indexes = stream::iter(0..files.len()).map(Ok);
             if let Some(mount) = manifest.source.strip_prefix(MOUNT_SCHEME) {
-                let copy = |index: usize| copy(manifest, Path::new(mount), files[index], context);
+                let copy = |index: usize| {
+                    copy_from_mount(manifest, Path::new(mount), files[index], context)
+                };
                 return indexes.try_for_each_concurrent(REQUESTS_MAX, copy).await;
             }
+
             let source = &self.open(manifest).await?;
             let save = |index: usize| async move {
                 let file = files[index];
@@ -151,10 +157,11 @@ impl RemoteClient {
             let files = selected_files(manifest, include)?;
             if manifest.source.starts_with(MOUNT_SCHEME) {
                 let manifest = manifest.clone();
-                return blocking(move || verify_directory(&manifest)).await;
+                return blocking(move || verify_directory(&manifest)).propagate_panic().await;
             }
+
             let OpenSource::Bucket(source) = self.open(manifest).await? else {
-                let cause = format!("{} cannot be verified in place", manifest.shown_source());
+                let cause = format!("{} cannot be verified in place", manifest.display_source());
                 return Err(RemoteError::new(RemoteErrorKind::Invalid, cause, "fetch it instead"));
             };
             source.verify(manifest, files).await
@@ -164,7 +171,7 @@ impl RemoteClient {
 
     async fn open(&self, manifest: &RemoteManifest) -> Result<OpenSource, RemoteError> {
         let sha256 = manifest.files.first().and_then(|file| file.sha256.as_deref());
-        let sha256 = sha256.filter(|_| manifest.source.starts_with("http"));
+        let sha256 = if manifest.source.starts_with("http") { sha256 } else { None };
         let source =
             RemoteSource::parse_with_sha256(&manifest.source, sha256).map_err(|error| {
                 RemoteError::new(
@@ -173,6 +180,7 @@ impl RemoteClient {
                     "add the version again",
                 )
             })?;
+
         let variables = &*self.variables;
         Ok(match source {
             RemoteSource::S3 { bucket, key } => {
@@ -198,21 +206,22 @@ fn selected_files<'a>(
     let filter = include_filter(include)?;
     let files: Vec<_> = manifest.files.iter().filter(|file| filter.matches(&file.path)).collect();
     if files.is_empty() && !manifest.files.is_empty() {
-        let cause = format!("`include` selects no file of {}", manifest.shown_source());
+        let cause = format!("`include` selects no file of {}", manifest.display_source());
         return Err(RemoteError::new(RemoteErrorKind::NotFound, cause, "check the patterns"));
     }
     Ok(files)
 }
 
-async fn copy(
+async fn copy_from_mount(
     manifest: &RemoteManifest,
     mount: &Path,
     file: &RemoteFile,
     context: &FetchContext<'_>,
 ) -> Result<(), RemoteError> {
-    let (from, name) = (path_of(mount, manifest.is_file, file), manifest.name_of(&file.path));
+    let from = path_of(mount, manifest.is_file, file);
+    let name = manifest.name_of(&file.path);
     let (pinned, root) = (file.clone(), context.root.to_owned());
-    blocking(move || copy_pinned(&from, &name, &pinned, &root)).await?;
+    blocking(move || copy_pinned(&from, &name, &pinned, &root)).propagate_panic().await?;
     (context.progress)(file.size);
     Ok(())
 }

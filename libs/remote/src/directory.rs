@@ -22,15 +22,19 @@ pub fn pin_directory(path: &Path) -> Result<RemoteManifest, RemoteError> {
     let path =
         std::path::absolute(path).map_err(|error| RemoteError::disk("read", path, &error))?;
     let path: PathBuf = path.components().collect();
-    let source = format!("{MOUNT_SCHEME}{}", text_of(&path, &path)?);
-    let mut manifest = match list(&path)? {
-        (true, mut files) => RemoteManifest::of_file(source, files.remove(0))?,
-        (false, files) => RemoteManifest::of_folder(source, files)?,
+    let source = format!("{MOUNT_SCHEME}{}", as_utf8(&path, &path)?);
+
+    let (is_file, mut files) = list(&path)?;
+    let mut manifest = if is_file {
+        RemoteManifest::for_file(source, files.remove(0))?
+    } else {
+        RemoteManifest::for_folder(source, files)?
     };
-    let is_file = manifest.is_file;
+
     in_parallel(manifest.files.iter_mut(), |file| {
         let (size, sha256) = read_file(&path_of(&path, is_file, file), |_, _| Ok(()))?;
-        (file.size, file.sha256) = (size, Some(sha256));
+        file.size = size;
+        file.sha256 = Some(sha256);
         Ok(())
     })?;
     Ok(manifest)
@@ -40,7 +44,7 @@ pub fn pin_directory(path: &Path) -> Result<RemoteManifest, RemoteError> {
 /// because sizes and times do not prove that. An added file is a change too.
 pub fn verify_directory(manifest: &RemoteManifest) -> Result<(), RemoteError> {
     let path = manifest.source.strip_prefix(MOUNT_SCHEME).ok_or_else(|| {
-        let cause = format!("{} is not a mount: path", manifest.shown_source());
+        let cause = format!("{} is not a mount: path", manifest.display_source());
         RemoteError::new(RemoteErrorKind::Invalid, cause, "fetch it instead")
     })?;
     verify_directory_at(manifest, Path::new(path))
@@ -49,18 +53,20 @@ pub fn verify_directory(manifest: &RemoteManifest) -> Result<(), RemoteError> {
 /// Does what [`verify_directory`] does, for data that is mounted at another path.
 pub fn verify_directory_at(manifest: &RemoteManifest, path: &Path) -> Result<(), RemoteError> {
     manifest.check_paths()?;
-    let (is_file, found) = list(path)?;
+    let (is_file, current_files) = list(path)?;
     if is_file != manifest.is_file {
-        let how = if is_file { "it is now a file" } else { "it is now a directory" };
-        return Err(RemoteError::changed(&manifest.source, how));
+        let change = if is_file { "it is now a file" } else { "it is now a directory" };
+        return Err(RemoteError::changed(&manifest.source, change));
     }
+
     let mut pinned: Vec<&str> = manifest.files.iter().map(|file| file.path.as_str()).collect();
     pinned.sort_unstable();
     let is_added =
         |file: &RemoteFile| !is_file && pinned.binary_search(&file.path.as_str()).is_err();
-    if let Some(added) = found.into_iter().find(is_added) {
+    if let Some(added) = current_files.into_iter().find(is_added) {
         return Err(RemoteError::changed(&manifest.source, &format!("`{}` was added", added.path)));
     }
+
     in_parallel(manifest.files.iter(), |file| {
         read_pinned(&path_of(path, is_file, file), &manifest.name_of(&file.path), file, |_, _| {
             Ok(())
@@ -90,17 +96,17 @@ fn read_pinned(
     pinned: &RemoteFile,
     consume: impl Fn(&[u8], u64) -> Result<(), RemoteError>,
 ) -> Result<(), RemoteError> {
-    let how = match fs::metadata(path) {
+    let change = match fs::metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => "it is missing".to_owned(),
         Err(error) => return Err(RemoteError::disk("read", path, &error)),
-        Ok(found) if !found.is_file() => "it is no longer a file".to_owned(),
-        Ok(found) if found.len() != pinned.size => {
-            format!("it has {} bytes, not {}", found.len(), pinned.size)
+        Ok(metadata) if !metadata.is_file() => "it is no longer a file".to_owned(),
+        Ok(metadata) if metadata.len() != pinned.size => {
+            format!("it has {} bytes, not {}", metadata.len(), pinned.size)
         }
         Ok(_) if Some(read_file(path, consume)?.1) == pinned.sha256 => return Ok(()),
         Ok(_) => "its content differs".to_owned(),
     };
-    Err(RemoteError::changed(name, &how))
+    Err(RemoteError::changed(name, &change))
 }
 
 /// Passes a file's data and offsets to `consume`, and returns its size and SHA-256.
@@ -108,24 +114,30 @@ fn read_file(
     path: &Path,
     consume: impl Fn(&[u8], u64) -> Result<(), RemoteError>,
 ) -> Result<(u64, String), RemoteError> {
-    let fail = |error| RemoteError::disk("read", path, &error);
-    let stamp = |found: Metadata| (found.len(), found.mtime(), found.mtime_nsec());
-    let mut file = File::open(path).map_err(fail)?;
-    let before = stamp(file.metadata().map_err(fail)?);
-    let mut buffer = vec![0; before.0.clamp(1, READ_BYTES) as usize];
-    let (mut hasher, mut size) = (Context::new(&SHA256), 0);
-    while size <= before.0 {
+    let read_error = |error| RemoteError::disk("read", path, &error);
+    let size_and_mtime =
+        |metadata: Metadata| (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
+    let mut file = File::open(path).map_err(read_error)?;
+    let initial_stat = size_and_mtime(file.metadata().map_err(read_error)?);
+    let (expected_size, ..) = initial_stat;
+
+    let mut buffer = vec![0; expected_size.clamp(1, READ_BYTES) as usize];
+    let mut hasher = Context::new(&SHA256);
+    let mut size = 0;
+    while size <= expected_size {
         let data = match file.read(&mut buffer) {
             Ok(0) => break,
             Ok(length) => &buffer[..length],
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Err(error) => return Err(fail(error)),
+            Err(error) => return Err(read_error(error)),
         };
         hasher.update(data);
         consume(data, size)?;
         size += data.len() as u64;
     }
-    if size != before.0 || stamp(file.metadata().map_err(fail)?) != before {
+
+    if size != expected_size || size_and_mtime(file.metadata().map_err(read_error)?) != initial_stat
+    {
         let cause = format!("{} changed while it was read", path.display());
         let remedy = "stop the program that writes it, and try again";
         return Err(RemoteError::new(RemoteErrorKind::Changed, cause, remedy));
@@ -147,31 +159,33 @@ fn visit(
     ancestors: &mut Vec<(u64, u64)>,
     files: &mut Vec<RemoteFile>,
 ) -> Result<(), RemoteError> {
-    let fail = |error| RemoteError::disk("read", path, &error);
-    let found = fs::metadata(path).map_err(fail)?;
-    if found.is_file() {
+    let read_error = |error| RemoteError::disk("read", path, &error);
+    let metadata = fs::metadata(path).map_err(read_error)?;
+    if metadata.is_file() {
         let base = if path == root { root.parent().unwrap_or(root) } else { root };
-        let path = text_of(path.strip_prefix(base).unwrap_or(path), path)?.to_owned();
+        let path = as_utf8(path.strip_prefix(base).unwrap_or(path), path)?.to_owned();
         files.push(RemoteFile { path, ..RemoteFile::default() });
         return Ok(());
     }
-    if !found.is_dir() {
+
+    if !metadata.is_dir() {
         return Err(unusable(path, "is neither a file nor a directory"));
     }
-    if ancestors.contains(&(found.dev(), found.ino())) {
+    if ancestors.contains(&(metadata.dev(), metadata.ino())) {
         return Err(unusable(path, "is a link to a directory above it"));
     }
-    ancestors.push((found.dev(), found.ino()));
+
+    ancestors.push((metadata.dev(), metadata.ino()));
     // The directory is closed before the descent, so that depth takes no file descriptors.
-    let entries = fs::read_dir(path).map_err(fail)?.map(|entry| Ok(entry?.file_name()));
-    for name in entries.collect::<io::Result<Vec<_>>>().map_err(fail)? {
+    let entries = fs::read_dir(path).map_err(read_error)?.map(|entry| Ok(entry?.file_name()));
+    for name in entries.collect::<io::Result<Vec<_>>>().map_err(read_error)? {
         visit(root, &path.join(name), ancestors, files)?;
     }
     ancestors.pop();
     Ok(())
 }
 
-fn text_of<'a>(part: &'a Path, path: &Path) -> Result<&'a str, RemoteError> {
+fn as_utf8<'a>(part: &'a Path, path: &Path) -> Result<&'a str, RemoteError> {
     part.to_str().ok_or_else(|| unusable(path, "has a name that is not UTF-8"))
 }
 
@@ -185,18 +199,20 @@ fn in_parallel<T>(
     items: impl Iterator<Item = T> + Send,
     work: impl Fn(T) -> Result<(), RemoteError> + Sync,
 ) -> Result<(), RemoteError> {
-    let (items, has_failed) = (Mutex::new(items), AtomicBool::new(false));
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
+    let items = Mutex::new(items);
+    let has_failed = AtomicBool::new(false);
+    let next_item = || items.lock().unwrap_or_else(PoisonError::into_inner).next();
     let run = || {
-        std::iter::from_fn(next)
+        std::iter::from_fn(next_item)
             .take_while(|_| !has_failed.load(Ordering::Relaxed))
             .try_for_each(&work)
             .inspect_err(|_| has_failed.store(true, Ordering::Relaxed))
     };
+
     // A network file system needs several requests at once, even on a small machine.
-    let count = std::thread::available_parallelism().map_or(1, NonZero::get).clamp(4, 16);
+    let thread_count = std::thread::available_parallelism().map_or(1, NonZero::get).clamp(4, 16);
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..count).map(|_| scope.spawn(run)).collect();
+        let threads: Vec<_> = (0..thread_count).map(|_| scope.spawn(run)).collect();
         threads.into_iter().try_for_each(|thread| {
             thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })

@@ -9,10 +9,11 @@ use reqwest::header::{CONTENT_RANGE, ETAG, HeaderMap, HeaderValue, RANGE};
 use reqwest::{Response, StatusCode};
 use ring::digest::Context;
 use runyard_s3::describe_http_error;
+use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
 use crate::error::{RemoteError, RemoteErrorKind, RetryBudget};
-use crate::partial_file::{PartialFile, blocking};
+use crate::partial_file::PartialFile;
 
 /// Requests at once, of all files of a fetch.
 pub(crate) const REQUESTS_MAX: usize = 16;
@@ -66,17 +67,19 @@ impl FileDownload<'_> {
         context: &FetchContext<'_>,
     ) -> Result<(), RemoteError> {
         let (root, path) = (context.root.to_owned(), path.to_owned());
-        let file = Arc::new(blocking(move || PartialFile::create(&root, &path)).await?);
+        let creating = blocking(move || PartialFile::create(&root, &path));
+        let file = Arc::new(creating.propagate_panic().await?);
+
         match (&self.check, self.size) {
             (ContentCheck::Hash(hasher, expected), end) => {
                 let range = PendingRange { offset: 0, end, hasher: Some(hasher.clone()) };
                 let hasher = self.save_range(range, &file, context).await?;
-                let found = hasher.map(|hasher| hex::encode(hasher.finish())).unwrap_or_default();
-                if found != *expected {
+                let actual = hasher.map(|hasher| hex::encode(hasher.finish())).unwrap_or_default();
+                if actual != *expected {
                     return Err(RemoteError::new(
                         RemoteErrorKind::Changed,
                         format!(
-                            "{} has changed or is damaged: its hash is {found}, not {expected}",
+                            "{} has changed or is damaged: its hash is {actual}, not {expected}",
                             self.name
                         ),
                         "check the file on the server, and the `sha256` if one was given",
@@ -99,7 +102,8 @@ impl FileDownload<'_> {
                     .await?;
             }
         }
-        blocking(move || file.finish()).await
+
+        blocking(move || file.finish()).propagate_panic().await
     }
 
     async fn save_range(
@@ -111,12 +115,12 @@ impl FileDownload<'_> {
         let _permit = context.requests.acquire().await;
         let mut budget = RetryBudget::default();
         loop {
-            let before = range.offset;
+            let offset_before = range.offset;
             let Err(error) = self.attempt(&mut range, file, context).await else {
                 return Ok(range.hasher);
             };
             // A long download may be interrupted any number of times if it advances.
-            if range.offset > before {
+            if range.offset > offset_before {
                 budget = RetryBudget::default();
             }
             budget.wait(error).await?;
@@ -131,42 +135,46 @@ impl FileDownload<'_> {
     ) -> Result<(), RemoteError> {
         let mut headers = HeaderMap::new();
         if range.offset > 0 || range.end != self.size {
-            let last = range.end.map(|end| (end - 1).to_string()).unwrap_or_default();
-            let value = HeaderValue::try_from(format!("bytes={}-{last}", range.offset));
+            let last_byte = range.end.map(|end| (end - 1).to_string()).unwrap_or_default();
+            let value = HeaderValue::try_from(format!("bytes={}-{last_byte}", range.offset));
             headers.insert(RANGE, value.expect("digits are valid in a header"));
         }
         let mut response = (self.send)(headers).await?;
+
         // A server that ignores the range repeats what is already written.
-        let mut repeated = range.offset - self.check_response(&response, range.offset)?;
+        let mut bytes_to_skip = range.offset - self.check_response(&response, range.offset)?;
         let mut buffer = Vec::new();
         loop {
-            let next = response.chunk().await;
-            if let Ok(Some(data)) = &next {
-                let skipped = repeated.min(data.len() as u64);
-                repeated -= skipped;
+            let next_chunk = response.chunk().await;
+            if let Ok(Some(data)) = &next_chunk {
+                let skipped = bytes_to_skip.min(data.len() as u64);
+                bytes_to_skip -= skipped;
                 buffer.extend_from_slice(&data[skipped as usize..]);
             }
+
             let received = range.offset + buffer.len() as u64;
             if self.size.is_some_and(|size| received > size) {
                 return Err(RemoteError::changed(&self.name, "it has grown"));
             }
+
             let is_complete = range.end.is_some_and(|end| received >= end);
-            if is_complete || buffer.len() >= WRITE_BYTES || !matches!(next, Ok(Some(_))) {
+            if is_complete || buffer.len() >= WRITE_BYTES || !matches!(next_chunk, Ok(Some(_))) {
                 buffer.truncate(range.end.map_or(usize::MAX, |end| (end - range.offset) as usize));
                 buffer = write(range, buffer, file, context).await?;
             }
-            let why = match next {
+
+            let reason = match next_chunk {
                 _ if is_complete => {
                     // Reaching the end of the body lets the connection be used again.
                     let _ = response.chunk().await;
                     return Ok(());
                 }
                 Ok(Some(_)) => continue,
-                Ok(None) if range.end.is_none() && repeated == 0 => return Ok(()),
+                Ok(None) if range.end.is_none() && bytes_to_skip == 0 => return Ok(()),
                 Ok(None) => "the response ended early".to_owned(),
                 Err(error) => describe_http_error(&error),
             };
-            return Err(RemoteError::truncated(&self.name, received, &why));
+            return Err(RemoteError::truncated(&self.name, received, &reason));
         }
     }
 
@@ -174,12 +182,13 @@ impl FileDownload<'_> {
     /// Returns the offset at which its body starts.
     fn check_response(&self, response: &Response, offset: u64) -> Result<u64, RemoteError> {
         if let ContentCheck::Etag(expected) = &self.check {
-            let found = strong_etag(response).unwrap_or("missing");
-            if found != expected {
-                let how = format!("its ETag is {found}, not {expected}");
-                return Err(RemoteError::changed(&self.name, &how));
+            let actual = strong_etag(response).unwrap_or("missing");
+            if actual != expected {
+                let change = format!("its ETag is {actual}, not {expected}");
+                return Err(RemoteError::changed(&self.name, &change));
             }
         }
+
         // Some servers send a range with status 200.
         let (start, total) = match header(response, CONTENT_RANGE.as_str()) {
             Some(value) => parse_content_range(value),
@@ -187,10 +196,13 @@ impl FileDownload<'_> {
             None => None,
         }
         .filter(|(start, _)| *start <= offset)
-        .ok_or_else(|| RemoteError::invalid_answer(&self.name, "it is not the requested range"))?;
+        .ok_or_else(|| {
+            RemoteError::invalid_response(&self.name, "it is not the requested range")
+        })?;
+
         match (total, self.size) {
-            (Some(found), Some(size)) if found != size => {
-                Err(RemoteError::changed(&self.name, &format!("it has {found} bytes, not {size}")))
+            (Some(actual), Some(size)) if actual != size => {
+                Err(RemoteError::changed(&self.name, &format!("it has {actual} bytes, not {size}")))
             }
             _ => Ok(start),
         }
@@ -204,8 +216,11 @@ async fn write(
     file: &Arc<PartialFile>,
     context: &FetchContext<'_>,
 ) -> Result<Vec<u8>, RemoteError> {
-    let (file, offset, mut hasher) = (file.clone(), range.offset, range.hasher.take());
+    let file = file.clone();
+    let offset = range.offset;
+    let mut hasher = range.hasher.take();
     let bytes = buffer.len() as u64;
+
     let (buffer, hasher) = blocking(move || {
         file.write_at(&buffer, offset)?;
         if let Some(hasher) = &mut hasher {
@@ -214,8 +229,11 @@ async fn write(
         buffer.clear();
         Ok::<_, RemoteError>((buffer, hasher))
     })
+    .propagate_panic()
     .await?;
-    (range.offset, range.hasher) = (offset + bytes, hasher);
+
+    range.offset = offset + bytes;
+    range.hasher = hasher;
     (context.progress)(bytes);
     Ok(buffer)
 }
@@ -245,15 +263,15 @@ pub(crate) async fn read_document(
     loop {
         match response.chunk().await {
             Ok(Some(data)) if body.len() + data.len() > DOCUMENT_BYTES_MAX => {
-                return Err(RemoteError::invalid_answer(name, "it is larger than 64 MiB"));
+                return Err(RemoteError::invalid_response(name, "it is larger than 64 MiB"));
             }
             Ok(Some(data)) => body.extend_from_slice(&data),
             Ok(None) => break,
             Err(error) => {
-                let why = describe_http_error(&error);
-                return Err(RemoteError::truncated(name, body.len() as u64, &why));
+                let reason = describe_http_error(&error);
+                return Err(RemoteError::truncated(name, body.len() as u64, &reason));
             }
         }
     }
-    String::from_utf8(body).map_err(|_| RemoteError::invalid_answer(name, "it is not UTF-8"))
+    String::from_utf8(body).map_err(|_| RemoteError::invalid_response(name, "it is not UTF-8"))
 }

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use runyard_s3::{S3Error, S3ErrorKind};
+use runyard_transport::retry::Backoff;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RemoteErrorKind {
@@ -39,15 +40,15 @@ impl RemoteError {
         Self { kind, cause, remedy: remedy.to_owned() }
     }
 
-    pub(crate) fn changed(name: &str, how: &str) -> Self {
+    pub(crate) fn changed(name: &str, change: &str) -> Self {
         Self::new(
             RemoteErrorKind::Changed,
-            format!("{name} has changed since it was pinned: {how}"),
+            format!("{name} has changed since it was pinned: {change}"),
             "restore the data, or add a new version or start a new run to use it as it is now",
         )
     }
 
-    pub(crate) fn invalid_answer(name: &str, fault: &str) -> Self {
+    pub(crate) fn invalid_response(name: &str, fault: &str) -> Self {
         Self::new(
             RemoteErrorKind::Invalid,
             format!("the server's answer for {name} is invalid: {fault}"),
@@ -55,10 +56,10 @@ impl RemoteError {
         )
     }
 
-    pub(crate) fn truncated(name: &str, received: u64, why: &str) -> Self {
+    pub(crate) fn truncated(name: &str, received: u64, reason: &str) -> Self {
         Self::new(
             RemoteErrorKind::Truncated,
-            format!("the download of {name} was truncated after {received} bytes: {why}"),
+            format!("the download of {name} was truncated after {received} bytes: {reason}"),
             "check the connection to the server, and try again",
         )
     }
@@ -115,13 +116,14 @@ pub(crate) struct RetryBudget {
 impl RetryBudget {
     const RETRIES_MAX: u32 = 7;
     const FIRST_DELAY: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 200 });
+    const BACKOFF: Backoff = Backoff::new(Self::FIRST_DELAY, Duration::MAX);
 
     /// Waits before the next attempt, or returns `error` if it is final.
     pub(crate) async fn wait(&mut self, error: RemoteError) -> Result<(), RemoteError> {
         if !error.is_transient() || self.failures == Self::RETRIES_MAX {
             return Err(error);
         }
-        tokio::time::sleep(Self::FIRST_DELAY * (1 << self.failures)).await;
+        tokio::time::sleep(Self::BACKOFF.ceiling(self.failures)).await;
         self.failures += 1;
         Ok(())
     }

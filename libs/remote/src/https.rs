@@ -23,7 +23,11 @@ pub(crate) struct UrlSource {
 /// Returns the variable with the bearer token for `url`. Each host has its own, so that a token
 /// never goes to the server of another input. A URL without TLS has none, except on loopback.
 pub(crate) fn token_variable(url: &Url) -> Option<String> {
-    let host = url.host_str().filter(|_| url.scheme() == "https" || is_loopback(url))?;
+    if url.scheme() != "https" && !is_loopback(url) {
+        return None;
+    }
+    let host = url.host_str()?;
+
     // These rules keep two hosts from sharing a variable.
     let is_label = |label: &str| {
         !label.is_empty()
@@ -45,21 +49,26 @@ impl UrlSource {
             let cause = format!("{name} is not a valid URL: {error}");
             RemoteError::new(RemoteErrorKind::Invalid, cause, "correct it")
         })?;
-        let token = token_variable(&url);
-        let remedy = match &token {
-            Some(token) => format!("check the URL, or set {token} to a valid bearer token"),
+
+        let token_name = token_variable(&url);
+        let remedy = match &token_name {
+            Some(token_name) => {
+                format!("check the URL, or set {token_name} to a valid bearer token")
+            }
             None => "check the URL".to_owned(),
         };
-        let server = WebServer::new(http, &url, token.and_then(|name| variable(&name)), remedy)?;
+        let server =
+            WebServer::new(http, &url, token_name.and_then(|name| variable(&name)), remedy)?;
         Ok(Self { server, url, name })
     }
 
     /// Pins the file by the given hash, else by a strong ETag, else by reading it.
     pub(crate) async fn pin(&self, sha256: Option<&str>) -> Result<RemoteFile, RemoteError> {
-        let last = self.url.path().rsplit('/').next().unwrap_or_default();
-        let path = percent_decode_str(last).decode_utf8().ok();
+        let last_segment = self.url.path().rsplit('/').next().unwrap_or_default();
+        let path = percent_decode_str(last_segment).decode_utf8().ok();
         let path = path.filter(|path| !path.contains('/') && path_fault(path).is_none());
         let path = path.map_or_else(|| "download".to_owned(), String::from);
+
         let pinned = match sha256 {
             Some(sha256) => RemoteFile { sha256: Some(sha256.to_owned()), ..RemoteFile::default() },
             None => retrying(|| self.inspect()).await?,
@@ -73,7 +82,9 @@ impl UrlSource {
         if let (Some(etag), Some(size)) = (strong_etag(&response), response.content_length()) {
             return Ok(RemoteFile { size, etag: Some(etag.to_owned()), ..RemoteFile::default() });
         }
-        let (mut hasher, mut size) = (Context::new(&SHA256), 0);
+
+        let mut hasher = Context::new(&SHA256);
+        let mut size = 0;
         while let Some(data) = (response.chunk().await).map_err(|error| {
             RemoteError::truncated(&self.name, size, &describe_http_error(&error))
         })? {
@@ -91,6 +102,7 @@ impl UrlSource {
             ),
             None => (Some(file.size), ContentCheck::Etag(file.etag.clone().unwrap_or_default())),
         };
+
         FileDownload {
             name: self.name.clone(),
             size,

@@ -66,6 +66,7 @@ impl HubSource {
             let cause = "HF_ENDPOINT is not an HTTP URL";
             RemoteError::new(RemoteErrorKind::Invalid, cause, "write it as https://HOST")
         })?;
+
         let server = WebServer::new(http, &endpoint, token, ACCESS_REMEDY.to_owned())?;
         Ok(Self { server, endpoint, kind, repo: repo.to_owned() })
     }
@@ -81,24 +82,29 @@ impl HubSource {
         let url = self.url(&["api", kind], &["revision", revision]);
         let (RevisionInfo { sha: commit }, _) = retrying(|| self.page(&url, &source)).await?;
         if !is_hex(&commit, 40) || (is_hex(revision, 40) && revision != commit) {
-            return Err(RemoteError::invalid_answer(&source, "it does not name the commit"));
+            return Err(RemoteError::invalid_response(&source, "it does not name the commit"));
         }
+
         let mut url = self.url(&["api", kind], &["tree", &commit]);
         url.set_query(Some("recursive=true"));
-        let (mut files, mut visited, mut next) = (Vec::new(), BTreeSet::new(), Some(url));
-        while let Some(url) = next {
+        let mut files = Vec::new();
+        let mut visited = BTreeSet::new();
+        let mut next_url = Some(url);
+        while let Some(url) = next_url {
             if !visited.insert(url.clone()) {
-                return Err(RemoteError::invalid_answer(&source, "its pages form a loop"));
+                return Err(RemoteError::invalid_response(&source, "its pages form a loop"));
             }
-            let page: (Vec<TreeEntry>, _) = retrying(|| self.page(&url, &source)).await?;
-            for entry in page.0 {
+            let (entries, next_page_url): (Vec<TreeEntry>, _) =
+                retrying(|| self.page(&url, &source)).await?;
+            for entry in entries {
                 if entry.r#type != "directory" && filter.matches(&entry.path) {
                     files.push(pinned_file(entry, &source)?);
                 }
             }
-            next = page.1;
+            next_url = next_page_url;
         }
-        Ok(RemoteManifest { revision: Some(commit), ..RemoteManifest::of_folder(source, files)? })
+
+        Ok(RemoteManifest { revision: Some(commit), ..RemoteManifest::for_folder(source, files)? })
     }
 
     /// Returns a JSON document and the URL of the next page.
@@ -108,11 +114,12 @@ impl HubSource {
         source: &str,
     ) -> Result<(T, Option<Url>), RemoteError> {
         let response = self.server.get(url.clone(), source, HeaderMap::new()).await?;
-        let next = header(&response, "link").and_then(next_link);
-        let next = next.map(|link| follow(response.url(), link, source)).transpose()?;
+        let next_url = header(&response, "link").and_then(next_link);
+        let next_url = next_url.map(|link| follow(response.url(), link, source)).transpose()?;
+
         let document = serde_json::from_str(&read_document(response, source).await?);
-        let invalid = |_| RemoteError::invalid_answer(source, "it is not the expected JSON");
-        Ok((document.map_err(invalid)?, next))
+        let invalid = |_| RemoteError::invalid_response(source, "it is not the expected JSON");
+        Ok((document.map_err(invalid)?, next_url))
     }
 
     pub(crate) fn download(
@@ -128,10 +135,13 @@ impl HubSource {
                 ContentCheck::Hash(hasher, file.etag.clone().unwrap_or_default())
             }
         };
-        let mut rest = vec!["resolve", manifest.revision.as_deref().unwrap_or_default()];
-        rest.extend(file.path.split('/'));
+
+        let mut suffix = vec!["resolve", manifest.revision.as_deref().unwrap_or_default()];
+        suffix.extend(file.path.split('/'));
         let prefix: &[&str] = if self.kind == HubRepoKind::Dataset { &["datasets"] } else { &[] };
-        let (url, name) = (self.url(prefix, &rest), manifest.name_of(&file.path));
+        let url = self.url(prefix, &suffix);
+        let name = manifest.name_of(&file.path);
+
         FileDownload {
             name: name.clone(),
             size: Some(file.size),
@@ -145,10 +155,10 @@ impl HubSource {
     }
 
     /// Returns the URL with the repository's name between two lists of path segments.
-    fn url(&self, before: &[&str], after: &[&str]) -> Url {
+    fn url(&self, prefix: &[&str], suffix: &[&str]) -> Url {
         let mut url = self.endpoint.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().extend(before).extend(self.repo.split('/')).extend(after);
+            segments.pop_if_empty().extend(prefix).extend(self.repo.split('/')).extend(suffix);
         }
         url
     }

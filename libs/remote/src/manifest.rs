@@ -46,7 +46,7 @@ impl RemoteManifest {
     pub const FILE_NAME: &str = "manifest.json";
 
     /// Sorts and checks the files that a listing found.
-    pub(crate) fn of_folder(
+    pub(crate) fn for_folder(
         source: String,
         mut files: Vec<RemoteFile>,
     ) -> Result<Self, RemoteError> {
@@ -55,6 +55,7 @@ impl RemoteManifest {
             let remedy = "check the name and the patterns";
             return Err(RemoteError::new(RemoteErrorKind::NotFound, cause, remedy));
         }
+
         files.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         files.shrink_to_fit();
         let manifest = Self { source, files, ..Self::default() };
@@ -62,8 +63,8 @@ impl RemoteManifest {
         Ok(manifest)
     }
 
-    pub(crate) fn of_file(source: String, file: RemoteFile) -> Result<Self, RemoteError> {
-        Ok(Self { is_file: true, ..Self::of_folder(source, vec![file])? })
+    pub(crate) fn for_file(source: String, file: RemoteFile) -> Result<Self, RemoteError> {
+        Ok(Self { is_file: true, ..Self::for_folder(source, vec![file])? })
     }
 
     /// Returns the canonical JSON form.
@@ -88,19 +89,22 @@ impl RemoteManifest {
     /// Returns a short identifier of the content: a commit, a single file's hash, version or ETag,
     /// or else the manifest's hash.
     pub fn pin(&self) -> String {
-        let of_file = || {
-            let file = self.files.first().filter(|_| self.is_file)?;
+        let file_pin = || {
+            if !self.is_file {
+                return None;
+            }
+            let file = self.files.first()?;
             let pins =
                 [("sha256", &file.sha256), ("version", &file.version_id), ("etag", &file.etag)];
             pins.into_iter().find_map(|(kind, value)| Some(format!("{kind}:{}", value.as_ref()?)))
         };
-        self.revision.clone().or_else(of_file).unwrap_or_else(|| {
+        self.revision.clone().or_else(file_pin).unwrap_or_else(|| {
             format!("manifest:{}", hex::encode(digest(&SHA256, &self.to_bytes())))
         })
     }
 
     /// Returns the source for messages. A URL's query can hold a signature.
-    pub(crate) fn shown_source(&self) -> &str {
+    pub(crate) fn display_source(&self) -> &str {
         match self.source.split_once('?') {
             Some((url, _)) if url.starts_with("http") => url,
             _ => &self.source,
@@ -109,10 +113,11 @@ impl RemoteManifest {
 
     /// Returns a file's full name for messages.
     pub(crate) fn name_of(&self, path: &str) -> String {
-        let source = self.shown_source();
-        match self.is_file {
-            true => source.to_owned(),
-            false => format!("{}/{path}", source.strip_suffix('/').unwrap_or(source)),
+        let source = self.display_source();
+        if self.is_file {
+            source.to_owned()
+        } else {
+            format!("{}/{path}", source.strip_suffix('/').unwrap_or(source))
         }
     }
 
@@ -120,6 +125,7 @@ impl RemoteManifest {
     pub(crate) fn check_paths(&self) -> Result<(), RemoteError> {
         let mut paths: Vec<&str> = self.files.iter().map(|file| file.path.as_str()).collect();
         paths.sort_unstable();
+
         for (index, path) in paths.iter().enumerate() {
             let mut folders = path.match_indices('/').map(|(end, _)| &path[..end]);
             let (path, fault) = if let Some(fault) = path_fault(path) {
@@ -133,7 +139,7 @@ impl RemoteManifest {
             };
             return Err(RemoteError::new(
                 RemoteErrorKind::Invalid,
-                format!("`{path}` in {} {fault}", self.shown_source()),
+                format!("`{path}` in {} {fault}", self.display_source()),
                 "rename it, or leave it out with `include`",
             ));
         }

@@ -21,17 +21,19 @@ impl PartialFile {
     pub(crate) fn create(root: &Path, path: &str) -> Result<Self, RemoteError> {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let destination = root.join(path);
-        let fail = |error| RemoteError::disk("create", &destination, &error);
+        let create_error = |error| RemoteError::disk("create", &destination, &error);
+
         let mut folder = root.to_owned();
         for part in path.rsplit_once('/').into_iter().flat_map(|(folders, _)| folders.split('/')) {
             folder.push(part);
             // A link that was already in `root` could lead out of it.
             if let Err(error) = fs::create_dir(&folder)
-                && !folder.symlink_metadata().is_ok_and(|found| found.is_dir())
+                && !folder.symlink_metadata().is_ok_and(|metadata| metadata.is_dir())
             {
                 return Err(RemoteError::disk("create the directory", &folder, &error));
             }
         }
+
         loop {
             let number = NEXT.fetch_add(1, Ordering::Relaxed);
             let temporary =
@@ -39,7 +41,7 @@ impl PartialFile {
             match File::create_new(&temporary) {
                 Ok(file) => return Ok(Self { file, temporary, destination }),
                 Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-                Err(error) => return Err(fail(error)),
+                Err(error) => return Err(create_error(error)),
             }
         }
     }
@@ -59,16 +61,6 @@ impl Drop for PartialFile {
     fn drop(&mut self) {
         // After `finish`, nothing has this name.
         let _ = fs::remove_file(&self.temporary);
-    }
-}
-
-/// Runs file I/O or hashing off the async threads.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(value) => value,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        // The runtime is shutting down, and will drop this future.
-        Err(_) => std::future::pending().await,
     }
 }
 

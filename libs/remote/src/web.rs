@@ -46,16 +46,20 @@ impl WebServer {
         // Once another server has chosen the address, the token is not sent again.
         let mut authorization = self.authorization.clone();
         for _ in 0..=REDIRECTS_MAX {
-            authorization = authorization.filter(|_| url.origin() == self.origin);
+            if url.origin() != self.origin {
+                authorization = None;
+            }
             let mut headers = headers.clone();
             if let Some(value) = &authorization {
                 headers.insert(AUTHORIZATION, value.clone());
             }
+
             let unreachable = |error: reqwest::Error| {
-                let (host, why) = (url.host_str().unwrap_or_default(), describe_http_error(&error));
+                let host = url.host_str().unwrap_or_default();
+                let reason = describe_http_error(&error);
                 RemoteError::new(
                     RemoteErrorKind::Unavailable,
-                    format!("cannot reach {host} for {name}: {why}"),
+                    format!("cannot reach {host} for {name}: {reason}"),
                     "check the address and the network; set HTTPS_PROXY for a proxy, or \
                      SSL_CERT_FILE for a private CA",
                 )
@@ -63,13 +67,14 @@ impl WebServer {
             let client = self.http.client(&url, 0).map_err(unreachable)?;
             let response =
                 client.get(url.clone()).headers(headers).send().await.map_err(unreachable)?;
+
             match (response.status().as_u16(), header(&response, "location")) {
                 (200 | 206, _) => return Ok(response),
                 (301..=303 | 307 | 308, Some(location)) => url = follow(&url, location, name)?,
                 _ => return Err(self.status_error(&response, name)),
             }
         }
-        Err(RemoteError::invalid_answer(name, "it redirects more than 10 times"))
+        Err(RemoteError::invalid_response(name, "it redirects more than 10 times"))
     }
 
     fn status_error(&self, response: &Response, name: &str) -> RemoteError {
@@ -81,9 +86,11 @@ impl WebServer {
             408 | 429 | 500 | 502.. => (Unavailable, "try again later"),
             _ => (Invalid, "check the address"),
         };
+
         // The Hub says here whether the repository, the revision or the file is missing.
         let code = header(response, "x-error-code").map(|code| format!(" ({code:.60})"));
-        let (status, code) = (response.status(), code.unwrap_or_default());
+        let code = code.unwrap_or_default();
+        let status = response.status();
         RemoteError::new(kind, format!("cannot get {name}: HTTP {status}{code}"), remedy)
     }
 }
@@ -95,7 +102,7 @@ pub(crate) fn follow(from: &Url, link: &str, name: &str) -> Result<Url, RemoteEr
             && (url.username(), url.password()) == ("", None)
     };
     from.join(link).ok().filter(is_safe).ok_or_else(|| {
-        RemoteError::invalid_answer(
+        RemoteError::invalid_response(
             name,
             "it points to an address that is not a plain https:// URL",
         )

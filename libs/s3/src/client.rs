@@ -10,13 +10,14 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AwsAuthorizer};
 use object_store::client::HttpRequestBody;
 use object_store::path::Path;
 use object_store::{BackoffConfig, RetryConfig};
+use percent_encoding::utf8_percent_encode;
 use url::Url;
 
 use crate::error::{S3Error, S3ErrorKind, diagnose, diagnose_response, explain};
 use crate::http_clients::{HttpClients, describe_http_error, is_loopback};
 use crate::location::{S3Location, is_bucket_name};
 use crate::settings::S3Settings;
-use crate::upload_url::{UploadGrant, encode};
+use crate::upload_url::{KEY_ESCAPES, QUERY_ESCAPES, UploadGrant};
 
 const ERROR_BODY_BYTES_MAX: usize = 64 << 10;
 
@@ -45,16 +46,19 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
     let invalid =
         |cause: String, remedy: &str| S3Error::new(S3ErrorKind::InvalidSettings, cause, remedy);
     let bucket_url = settings.bucket_url(&location.bucket);
-    let Some(url) = Url::parse(&bucket_url).ok().filter(|_| is_bucket_name(&location.bucket))
-    else {
-        let cause = format!("{bucket_url} is not a valid address of a bucket");
-        return Err(invalid(cause, "check the bucket's name and RUNYARD_S3_ADDRESSING"));
+    let url = match Url::parse(&bucket_url) {
+        Ok(url) if is_bucket_name(&location.bucket) => url,
+        _ => {
+            let cause = format!("{bucket_url} is not a valid address of a bucket");
+            return Err(invalid(cause, "check the bucket's name and RUNYARD_S3_ADDRESSING"));
+        }
     };
     let http = match &settings.ca_bundle {
         Some(path) => HttpClients::with_ca_bundle(path)
             .map_err(|cause| invalid(cause, "check AWS_CA_BUNDLE"))?,
         None => HttpClients::default(),
     };
+
     let builder = AmazonS3Builder::new()
         .with_bucket_name(&location.bucket)
         .with_region(&settings.region)
@@ -81,6 +85,7 @@ pub fn connect(location: &S3Location, settings: &S3Settings) -> Result<S3Client,
             "check the AWS_ variables",
         )
     })?;
+
     let origin = url.origin().ascii_serialization();
     // Linux also routes these names and addresses to the machine itself.
     let is_alias = |host: &str| host.ends_with(".localhost") || ["0.0.0.0", "[::]"].contains(&host);
@@ -124,7 +129,8 @@ impl S3Client {
         key: impl AsRef<str>,
         error: &object_store::Error,
     ) -> S3Error {
-        self.failure(operation, key.as_ref(), diagnose(error))
+        let (kind, detail) = diagnose(error);
+        self.failure(operation, key.as_ref(), kind, detail)
     }
 
     /// Sends one signed request without a body, and returns the response whatever its status. It
@@ -137,20 +143,24 @@ impl S3Client {
         headers: http::HeaderMap,
     ) -> Result<reqwest::Response, S3Error> {
         let operation = if key.is_empty() { "list" } else { "read" };
-        let fail = |kind, detail: String| self.failure(operation, key, (kind, detail));
+        let fail = |kind, detail: String| self.failure(operation, key, kind, detail);
         // A URL parser would resolve these, and so address another object or bucket.
         if key.split('/').any(|part| matches!(part, "." | "..")) {
             return Err(fail(S3ErrorKind::Other, "the key has a `.` or `..` part".to_owned()));
         }
-        let mut text = self.shared.bucket_url.clone();
+
+        let mut url_text = self.shared.bucket_url.clone();
         if !key.is_empty() {
-            text = format!("{text}/{}", encode(key, b"/"));
+            url_text = format!("{url_text}/{}", utf8_percent_encode(key, KEY_ESCAPES));
         }
         for (index, (name, value)) in query.iter().enumerate() {
+            let separator = if index == 0 { '?' } else { '&' };
             let _ =
-                write!(text, "{}{name}={}", if index == 0 { '?' } else { '&' }, encode(value, b""));
+                write!(url_text, "{separator}{name}={}", utf8_percent_encode(value, QUERY_ESCAPES));
         }
-        let url = Url::parse(&text).map_err(|error| fail(S3ErrorKind::Other, error.to_string()))?;
+        let url =
+            Url::parse(&url_text).map_err(|error| fail(S3ErrorKind::Other, error.to_string()))?;
+
         let mut request = http::Request::builder()
             .method(method.clone())
             .uri(url.as_str())
@@ -164,6 +174,7 @@ impl S3Client {
                 .try_authorize(&mut request, None)
                 .map_err(|error| self.error(operation, key, &error))?;
         }
+
         let unreachable = |error| fail(S3ErrorKind::Unreachable, describe_http_error(&error));
         let client = self.shared.http.client(&url, 0).map_err(unreachable)?;
         let headers = std::mem::take(request.headers_mut());
@@ -179,10 +190,14 @@ impl S3Client {
         size: u64,
         ttl: Duration,
     ) -> object_store::Result<Url> {
-        let url =
-            Url::parse(&format!("{}/{}", self.shared.bucket_url, encode(path.as_ref(), b"/")));
+        let url = Url::parse(&format!(
+            "{}/{}",
+            self.shared.bucket_url,
+            utf8_percent_encode(path.as_ref(), KEY_ESCAPES)
+        ));
         let url = url
             .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?;
+
         let credential = self.store.credentials().get_credential().await?;
         let date = humantime::format_rfc3339_seconds(SystemTime::now())
             .to_string()
@@ -205,17 +220,13 @@ impl S3Client {
         {
             body.extend_from_slice(&part);
         }
-        let diagnosis =
+
+        let (kind, detail) =
             diagnose_response(response.status().as_u16(), &String::from_utf8_lossy(&body));
-        self.failure(operation, key, diagnosis)
+        self.failure(operation, key, kind, detail)
     }
 
-    fn failure(
-        &self,
-        operation: &str,
-        key: &str,
-        (kind, detail): (S3ErrorKind, String),
-    ) -> S3Error {
+    fn failure(&self, operation: &str, key: &str, kind: S3ErrorKind, detail: String) -> S3Error {
         let (summary, remedy) = explain(kind, self.settings().is_anonymous());
         let cause = format!(
             "cannot {operation} s3://{}/{key} at {}: {summary} ({})",

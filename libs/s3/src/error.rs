@@ -82,23 +82,24 @@ pub(crate) fn diagnose_response(status: u16, body: &str) -> (S3ErrorKind, String
     use S3ErrorKind::*;
     let code = xml::text(body, "Code").unwrap_or_default();
     let message = xml::text(body, "Message").unwrap_or_default();
-    let says = |words: &str| message.to_lowercase().contains(words);
+    let mentions = |phrase: &str| message.to_lowercase().contains(phrase);
+
     let kind = match (code.as_str(), status) {
         ("ExpiredToken" | "ExpiredTokenException" | "TokenRefreshRequired", _)
         | ("RequestTimeTooSkewed", _) => ExpiredCredentials,
-        (_, 400 | 403) if says("expired") || says("too old") => ExpiredCredentials,
+        (_, 400 | 403) if mentions("expired") || mentions("too old") => ExpiredCredentials,
         ("InvalidAccessKeyId" | "SignatureDoesNotMatch" | "InvalidToken" | "InvalidTokenId", _)
         | ("InvalidIdentityToken", _)
         | (_, 401) => WrongCredentials,
         // Garage has one code for all refusals.
-        (_, 403) if says("invalid signature") || says("no such key") => WrongCredentials,
+        (_, 403) if mentions("invalid signature") || mentions("no such key") => WrongCredentials,
         ("NoSuchBucket", _) => MissingBucket,
         ("PermanentRedirect" | "AuthorizationHeaderMalformed" | "InvalidRegion", _)
         | ("IllegalLocationConstraintException", _)
         | (_, 301 | 307) => WrongRegion,
         ("XMinioStorageFull" | "XMinioAdminBucketQuotaExceeded" | "QuotaExceeded", _)
         | (_, 507) => Full,
-        _ if says("quota is reached") || says("no space left") => Full,
+        _ if mentions("quota is reached") || mentions("no space left") => Full,
         (_, 403) => AccessDenied,
         (_, 404) => NotFound,
         (_, 304 | 409 | 412) => PreconditionFailed,
@@ -109,6 +110,7 @@ pub(crate) fn diagnose_response(status: u16, body: &str) -> (S3ErrorKind, String
         }
         _ => Other,
     };
+
     let mut detail = format!("HTTP {status}");
     for (separator, part) in [(" ", &code), (": ", &message)] {
         if !part.is_empty() {
@@ -121,10 +123,11 @@ pub(crate) fn diagnose_response(status: u16, body: &str) -> (S3ErrorKind, String
 
 /// Classifies an error of `object_store`, which exposes a response's status and body only as text.
 pub(crate) fn diagnose(error: &object_store::Error) -> (S3ErrorKind, String) {
-    let chain = || std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
-    if let Some(http) = chain().find_map(|cause| cause.downcast_ref::<HttpError>()) {
+    let causes = || std::iter::successors(Some(error as &dyn Error), |&cause| cause.source());
+    if let Some(http) = causes().find_map(|cause| cause.downcast_ref::<HttpError>()) {
         return (S3ErrorKind::Unreachable, describe_http_error(http));
     }
+
     let text = error.to_string();
     if let Some((_, response)) = text.split_once("non-2xx status code: ")
         && let Some(status) = response.get(..3).and_then(|digits| digits.parse().ok())
@@ -137,6 +140,7 @@ pub(crate) fn diagnose(error: &object_store::Error) -> (S3ErrorKind, String) {
     if text.contains("redirect without LOCATION") {
         return diagnose_response(301, "");
     }
+
     let kind = match error {
         object_store::Error::NotFound { .. } => S3ErrorKind::NotFound,
         object_store::Error::Precondition { .. } | object_store::Error::AlreadyExists { .. } => {

@@ -14,7 +14,7 @@ use url::{Host, Url};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest silence before or within a response. A download has no limit on its total time.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// reqwest counts the time to send a body as silence. This lets 64 MiB go at 110 KiB/s.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// A larger request body gets [`UPLOAD_TIMEOUT`].
@@ -29,7 +29,8 @@ pub struct HttpClients {
     /// Trusted in addition to the system's CAs.
     roots: Arc<Vec<Certificate>>,
     connect_timeout: Option<Duration>,
-    built: Arc<Mutex<[Option<Client>; 8]>>,
+    /// One client for each combination of loopback, TLS and a large request body.
+    clients: Arc<Mutex<[Option<Client>; 8]>>,
 }
 
 impl std::fmt::Debug for HttpClients {
@@ -50,20 +51,23 @@ impl HttpClients {
 
     /// Returns new clients that wait this long for a connection. The default is 5 s.
     pub fn with_connect_timeout(self, timeout: Duration) -> Self {
-        Self { roots: self.roots, connect_timeout: Some(timeout), built: Arc::default() }
+        Self { roots: self.roots, connect_timeout: Some(timeout), clients: Arc::default() }
     }
 
     /// Returns the client for a request to `url` with a body of this size. Loopback bypasses
     /// proxies, and plain HTTP works on a machine without CA certificates.
     pub fn client(&self, url: &Url, body_bytes: usize) -> reqwest::Result<Client> {
-        let (is_local, is_tls) = (is_loopback(url), url.scheme() == "https");
+        let is_local = is_loopback(url);
+        let is_tls = url.scheme() == "https";
         let is_upload = body_bytes > SMALL_BODY_BYTES_MAX;
-        let mut built = self.built.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = &mut built
-            [usize::from(is_local) * 4 + usize::from(is_tls) * 2 + usize::from(is_upload)];
+
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let index = usize::from(is_local) * 4 + usize::from(is_tls) * 2 + usize::from(is_upload);
+        let slot = &mut clients[index];
         if let Some(client) = slot {
             return Ok(client.clone());
         }
+
         // This fails only if a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = || {
@@ -72,11 +76,12 @@ impl HttpClients {
                 .redirect(reqwest::redirect::Policy::none())
                 .http1_only()
                 .connect_timeout(self.connect_timeout.unwrap_or(CONNECT_TIMEOUT))
-                .read_timeout(if is_upload { UPLOAD_TIMEOUT } else { SILENCE_TIMEOUT })
+                .read_timeout(if is_upload { UPLOAD_TIMEOUT } else { READ_TIMEOUT })
                 // AWS closes idle connections after 20 s.
                 .pool_idle_timeout(Duration::from_secs(15));
             if is_local { builder.no_proxy() } else { builder }
         };
+
         let roots = || self.roots.iter().cloned();
         let client = match (is_local, is_tls) {
             (_, true) => builder().tls_certs_merge(roots()).build(),

@@ -42,6 +42,7 @@ impl FromStr for S3Location {
                 "write it as s3://BUCKET/PREFIX, and set AWS_ENDPOINT_URL for a server other than AWS",
             )
         };
+
         let rest = text.strip_prefix("s3://").ok_or_else(|| invalid("it must start with s3://"))?;
         let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         if !is_bucket_name(bucket) {
@@ -56,6 +57,7 @@ impl FromStr for S3Location {
                 return Err(invalid("the prefix has a `?` or a control character"));
             }
         }
+
         Ok(Self { bucket: bucket.to_owned(), prefix: prefix.trim_end_matches('/').to_owned() })
     }
 }

@@ -10,7 +10,7 @@ use crate::error::{S3Error, S3ErrorKind};
 /// Set this variable to `1` to take credentials from the EC2, ECS or EKS metadata service when no
 /// other variable gives any. Only an operator's own environment may supply it.
 pub const METADATA_SWITCH: &str = "RUNYARD_S3_METADATA_SERVICE";
-const ADDRESSING: &str = "RUNYARD_S3_ADDRESSING";
+const ADDRESSING_VAR: &str = "RUNYARD_S3_ADDRESSING";
 
 #[derive(Clone, PartialEq, Eq)]
 enum CredentialSource {
@@ -55,7 +55,7 @@ impl S3Settings {
         "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
         "AWS_CONTAINER_CREDENTIALS_FULL_URI",
         "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-        ADDRESSING,
+        ADDRESSING_VAR,
         METADATA_SWITCH,
     ];
 
@@ -68,25 +68,31 @@ impl S3Settings {
     /// anonymous; see [`Self::require_credentials`].
     pub fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Self, S3Error> {
         // A secret that was read from a file often ends with a newline.
-        let get = |name: &str| Some(variable(name)?.trim().to_owned()).filter(|v| !v.is_empty());
-        let first = |names: [&'static str; 2]| names.into_iter().find_map(|n| Some((n, get(n)?)));
-        let region = match first(["AWS_REGION", "AWS_DEFAULT_REGION"]) {
+        let get =
+            |name: &str| Some(variable(name)?.trim().to_owned()).filter(|value| !value.is_empty());
+        let first_set =
+            |names: [&'static str; 2]| names.into_iter().find_map(|name| Some((name, get(name)?)));
+
+        let region = match first_set(["AWS_REGION", "AWS_DEFAULT_REGION"]) {
             Some((_, region)) if is_region(&region) => region,
             Some((name, _)) => {
                 return Err(invalid(name, "is not a region", "write it as eu-west-1"));
             }
             None => "us-east-1".to_owned(),
         };
-        let endpoint = first(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+        let endpoint = first_set(["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"]);
+
         Ok(Self {
             credentials: credential_source(&get)?,
             region,
             endpoint: endpoint.map(|(name, text)| parse_endpoint(name, &text)).transpose()?,
-            is_virtual_hosted: match get(ADDRESSING).as_deref() {
+            is_virtual_hosted: match get(ADDRESSING_VAR).as_deref() {
                 None => None,
                 Some("virtual") => Some(true),
                 Some("path") => Some(false),
-                Some(_) => return Err(invalid(ADDRESSING, "is invalid", "use path or virtual")),
+                Some(_) => {
+                    return Err(invalid(ADDRESSING_VAR, "is invalid", "use path or virtual"));
+                }
             },
             ca_bundle: get("AWS_CA_BUNDLE"),
             retries: 6,
@@ -125,15 +131,17 @@ impl S3Settings {
 
     /// Returns the URL to which `/KEY` is appended.
     pub(crate) fn bucket_url(&self, bucket: &str) -> String {
-        let aws = || {
+        let aws_endpoint = || {
             let country = if self.region.starts_with("cn-") { ".cn" } else { "" };
             format!("https://s3.{}.amazonaws.com{country}", self.region)
         };
-        let endpoint = self.endpoint.as_ref().map_or_else(aws, Url::to_string);
+        let endpoint = self.endpoint.as_ref().map_or_else(aws_endpoint, Url::to_string);
         let endpoint = endpoint.trim_end_matches('/');
+
         // AWS's certificates cover only bucket names that are one DNS label.
-        let is_label = bucket.bytes().all(|b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'-'));
-        if self.is_virtual_hosted.unwrap_or(self.endpoint.is_none() && is_label) {
+        let is_dns_label =
+            bucket.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-'));
+        if self.is_virtual_hosted.unwrap_or(self.endpoint.is_none() && is_dns_label) {
             endpoint.replacen("://", &format!("://{bucket}."), 1)
         } else {
             format!("{endpoint}/{bucket}")
@@ -183,12 +191,14 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
     const KEY_ID: &str = "AWS_ACCESS_KEY_ID";
     const SECRET: &str = "AWS_SECRET_ACCESS_KEY";
     const TOKEN: &str = "AWS_SESSION_TOKEN";
+
     // The signer panics on a value that cannot be a header.
     for name in [KEY_ID, TOKEN] {
         if get(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
             return Err(invalid(name, "has a space or an unusual character", "copy it again"));
         }
     }
+
     match (get(KEY_ID), get(SECRET), get(TOKEN)) {
         (Some(key_id), Some(secret), token) => {
             return Ok(CredentialSource::Static { key_id, secret, token });
@@ -199,9 +209,10 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
             return Err(invalid(missing, "is not set", &format!("set both {KEY_ID} and {SECRET}")));
         }
     }
+
     let provider = |options: &[(Key, &str)]| {
-        let set = options.iter().filter_map(|&(key, name)| Some((key, get(name)?)));
-        Ok(CredentialSource::Provider(set.collect()))
+        let configured = options.iter().filter_map(|&(key, name)| Some((key, get(name)?)));
+        Ok(CredentialSource::Provider(configured.collect()))
     };
     if get("AWS_WEB_IDENTITY_TOKEN_FILE").is_some() {
         // Without a role, `object_store` would go on to the metadata service.
@@ -218,6 +229,7 @@ fn credential_source(get: &impl Fn(&str) -> Option<String>) -> Result<Credential
             (Key::StsEndpoint, "AWS_ENDPOINT_URL_STS"),
         ]);
     }
+
     match get(METADATA_SWITCH).as_deref() {
         None | Some("0" | "false") => Ok(CredentialSource::Anonymous),
         Some("1" | "true") => provider(&[
@@ -246,7 +258,8 @@ fn parse_endpoint(name: &str, text: &str) -> Result<Url, S3Error> {
 }
 
 fn is_region(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
+    !text.is_empty()
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_')
 }
 
 fn invalid(variable: &str, fault: &str, remedy: &str) -> S3Error {

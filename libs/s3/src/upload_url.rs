@@ -2,12 +2,18 @@
 //!
 //! `object_store` refuses to sign `Content-Length`. Without it, a URL would take 5 GiB.
 
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use object_store::aws::AwsCredential;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::{digest, hmac};
 use url::{Position, Url};
+
+/// The bytes that Signature Version 4 percent-encodes in a query value.
+pub(crate) const QUERY_ESCAPES: &AsciiSet =
+    &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+/// The bytes that Signature Version 4 percent-encodes in an object's key.
+pub(crate) const KEY_ESCAPES: &AsciiSet = &QUERY_ESCAPES.remove(b'/');
 
 /// What a presigned PUT may do, and for how long.
 pub(crate) struct UploadGrant<'a> {
@@ -25,47 +31,43 @@ impl UploadGrant<'_> {
     pub(crate) fn sign(self, credential: &AwsCredential, region: &str) -> Url {
         let Self { mut url, query, header: (name, value), date, ttl } = self;
         let scope = format!("{date:.8}/{region}/s3/aws4_request");
-        let (signer, seconds) =
-            (format!("{}/{scope}", credential.key_id), ttl.as_secs().to_string());
+        let scoped_key_id = format!("{}/{scope}", credential.key_id);
+        let ttl_seconds = ttl.as_secs().to_string();
         let signed_headers = format!("{name};host");
+
         let mut pairs = query.to_vec();
         pairs.extend([
             ("X-Amz-Algorithm", "AWS4-HMAC-SHA256"),
-            ("X-Amz-Credential", &signer),
+            ("X-Amz-Credential", &scoped_key_id),
             ("X-Amz-Date", date),
-            ("X-Amz-Expires", &seconds),
+            ("X-Amz-Expires", &ttl_seconds),
             ("X-Amz-SignedHeaders", &signed_headers),
         ]);
         pairs.extend(credential.token.as_deref().map(|token| ("X-Amz-Security-Token", token)));
         pairs.sort_unstable();
-        let pairs = pairs.iter().map(|(name, value)| format!("{name}={}", encode(value, b"")));
+        let pairs = pairs
+            .iter()
+            .map(|(name, value)| format!("{name}={}", utf8_percent_encode(value, QUERY_ESCAPES)));
         let query = pairs.collect::<Vec<_>>().join("&");
-        let (path, host) = (url.path(), &url[Position::BeforeHost..Position::AfterPort]);
-        let request = format!(
+
+        let path = url.path();
+        let host = &url[Position::BeforeHost..Position::AfterPort];
+        let canonical_request = format!(
             "PUT\n{path}\n{query}\n{name}:{value}\nhost:{host}\n\n{signed_headers}\nUNSIGNED-PAYLOAD"
         );
-        let hash = hex::encode(digest::digest(&digest::SHA256, request.as_bytes()));
-        let text = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}");
+        let hash = hex::encode(digest::digest(&digest::SHA256, canonical_request.as_bytes()));
+        let string_to_sign = format!("AWS4-HMAC-SHA256\n{date}\n{scope}\n{hash}");
+
         let secret = format!("AWS4{}", credential.secret_key).into_bytes();
-        let signature = scope.split('/').chain([text.as_str()]).fold(secret, |key, part| {
-            hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes()).as_ref().to_vec()
-        });
+        let signature =
+            scope.split('/').chain([string_to_sign.as_str()]).fold(secret, |key, part| {
+                hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &key), part.as_bytes())
+                    .as_ref()
+                    .to_vec()
+            });
         url.set_query(Some(&format!("{query}&X-Amz-Signature={}", hex::encode(signature))));
         url
     }
-}
-
-/// Percent-encodes as Signature Version 4 requires, except for the bytes in `keep`.
-pub(crate) fn encode(text: &str, keep: &[u8]) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) || keep.contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
 }
 
 #[cfg(test)]

@@ -2,17 +2,21 @@
 
 /// Returns the raw content of each `<name>` element. Elements of one name must not nest.
 pub fn elements<'a>(document: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
-    let (open, close) = (format!("<{name}"), format!("</{name}>"));
+    let (open_tag, close_tag) = (format!("<{name}"), format!("</{name}>"));
     let mut rest = document;
     std::iter::from_fn(move || {
         loop {
-            rest = rest.split_once(&open)?.1;
+            rest = rest.split_once(&open_tag)?.1;
             if !rest.starts_with(['>', '/', ' ', '\t', '\r', '\n']) {
                 continue;
             }
+
             let (attributes, after) = rest.split_once('>')?;
-            let (content, after) =
-                if attributes.ends_with('/') { ("", after) } else { after.split_once(&close)? };
+            let (content, after) = if attributes.ends_with('/') {
+                ("", after)
+            } else {
+                after.split_once(&close_tag)?
+            };
             rest = after;
             return Some(content);
         }
@@ -40,6 +44,7 @@ pub fn text(document: &str, name: &str) -> Option<String> {
         });
         rest = after;
     }
+
     text.push_str(rest);
     Some(text)
 }

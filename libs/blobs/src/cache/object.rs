@@ -52,36 +52,38 @@ impl PinnedObject {
         fs::read(&path).map(Bytes::from).map_err(CacheError::io("read", &path))
     }
 
-    /// Copies the object into the empty file `to` and verifies it against `chunks`. Uses a reflink
-    /// if `share` is set.
+    /// Copies the object into the empty file `dest` and verifies it against `chunks`. Uses a
+    /// reflink if `try_reflink` is set.
     ///
     /// On error the caller must remove the file, so that no unverified data remains. An unreadable
     /// object is removed from the cache so that it is fetched again.
-    pub(crate) fn place(
+    pub(crate) fn copy_to(
         &self,
         chunks: &[ChunkRef],
-        to: &std::fs::File,
-        share: bool,
+        dest: &std::fs::File,
+        try_reflink: bool,
     ) -> Result<(), CacheError> {
         let object = self.open().inspect_err(|_| self.cache.drop_object(&self.id))?;
         let path = self.cache.object_path(&self.id);
-        let shared = share && crate::files::clone_file(object.file(), to).is_ok();
+        let is_reflinked = try_reflink && crate::files::clone_file(object.file(), dest).is_ok();
+
         // After a reflink, verify the destination: those are the bytes that the stage will see.
-        let from = if shared { to } else { object.file() };
+        let source = if is_reflinked { dest } else { object.file() };
         let (mut offset, mut buffer) = (0, Vec::new());
         for chunk in chunks {
             buffer.resize(chunk.len as usize, 0);
-            let read = from.read_exact_at(&mut buffer, offset);
+            let read = source.read_exact_at(&mut buffer, offset);
             if read.is_err() || Digest::of(&buffer) != chunk.id {
                 self.cache.drop_object(&self.id);
                 return Err(CacheError::Corrupt(chunk.id));
             }
-            if !shared {
-                to.write_all_at(&buffer, offset).map_err(CacheError::io("copy", &path))?;
+            if !is_reflinked {
+                dest.write_all_at(&buffer, offset).map_err(CacheError::io("copy", &path))?;
             }
             offset += u64::from(chunk.len);
         }
-        let len = from.metadata().map_err(CacheError::io("read", &path))?.len();
+
+        let len = source.metadata().map_err(CacheError::io("read", &path))?.len();
         if len != offset {
             self.cache.drop_object(&self.id);
             return Err(CacheError::Corrupt(self.id));
@@ -146,20 +148,23 @@ impl ObjectWriter {
         if !shard.is_dir() {
             fs::create_dir_all(shard).map_err(CacheError::io("create", shard))?;
         }
+
         let mut state = self.cache.lock();
         // Another writer may have committed first. A pinned object must not be replaced while it is
         // being read.
         if state.has(&id) {
             return Ok(());
         }
+
         if chunks.len() > 1 {
             let list = self.cache.list_path(&id);
             fs::write(&list, encode_refs(chunks)).map_err(CacheError::io("write", &list))?;
         }
         fs::rename(&self.temp, &path).map_err(CacheError::io("rename", &self.temp))?;
-        let used = state.now();
+
+        let used_ms = state.now();
         let list = (chunks.len() > 1).then_some(chunks);
-        state.add(id, self.size, used, list);
+        state.add(id, self.size, used_ms, list);
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
 //! The cache's in-memory index: sizes, pins and LRU order.
 
 use std::collections::{BTreeSet, HashMap};
-use std::time::{SystemTime, UNIX_EPOCH};
 
+use runyard_support::wall_ms;
 use runyard_types::Digest;
 
 use crate::chunk::ChunkRef;
@@ -23,7 +23,7 @@ pub struct CacheUsage {
 #[derive(Debug)]
 struct CachedObject {
     bytes: u64,
-    used: u64,
+    used_ms: u64,
     pins: u32,
     /// The object's chunks. Empty for a single-chunk object.
     chunks: Vec<Digest>,
@@ -42,7 +42,7 @@ pub(super) struct BlobCacheState {
     /// Unpinned objects, ordered by last use.
     idle: BTreeSet<(u64, Digest)>,
     /// Maps each chunk of a multi-chunk object to its object ID, offset and length.
-    inside: HashMap<Digest, (Digest, u64, u32)>,
+    chunk_locations: HashMap<Digest, (Digest, u64, u32)>,
 }
 
 impl BlobCacheState {
@@ -55,7 +55,7 @@ impl BlobCacheState {
             clock: 0,
             objects: HashMap::new(),
             idle: BTreeSet::new(),
-            inside: HashMap::new(),
+            chunk_locations: HashMap::new(),
         }
     }
 
@@ -66,22 +66,23 @@ impl BlobCacheState {
     /// Returns a strictly increasing timestamp that tracks the wall clock, so that it is comparable
     /// with file mtimes.
     pub(super) fn now(&mut self) -> u64 {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis());
-        self.clock = u64::try_from(now).unwrap_or(0).max(self.clock + 1);
+        self.clock = wall_ms().max(self.clock + 1);
         self.clock
     }
 
-    pub(super) fn add(&mut self, id: Digest, bytes: u64, used: u64, list: Option<&[ChunkRef]>) {
+    pub(super) fn add(&mut self, id: Digest, bytes: u64, used_ms: u64, list: Option<&[ChunkRef]>) {
         self.forget(&id);
+
         let mut offset = 0;
         let list = list.unwrap_or_default();
         for chunk in list {
-            self.inside.insert(chunk.id, (id, offset, chunk.len));
+            self.chunk_locations.insert(chunk.id, (id, offset, chunk.len));
             offset += u64::from(chunk.len);
         }
+
         let chunks = list.iter().map(|chunk| chunk.id).collect();
-        self.objects.insert(id, CachedObject { bytes, used, pins: 0, chunks });
-        self.idle.insert((used, id));
+        self.objects.insert(id, CachedObject { bytes, used_ms, pins: 0, chunks });
+        self.idle.insert((used_ms, id));
         self.bytes += bytes;
     }
 
@@ -93,19 +94,19 @@ impl BlobCacheState {
         if self.objects.contains_key(&chunk.id) {
             return Some((chunk.id, 0));
         }
-        let &(object, offset, len) = self.inside.get(&chunk.id)?;
+        let &(object, offset, len) = self.chunk_locations.get(&chunk.id)?;
         (len == chunk.len).then_some((object, offset))
     }
 
     pub(super) fn pin(&mut self, id: &Digest) -> Option<()> {
         let now = self.now();
         let object = self.objects.get_mut(id)?;
-        self.idle.remove(&(object.used, *id));
+        self.idle.remove(&(object.used_ms, *id));
         if object.pins == 0 {
             self.pinned += object.bytes;
         }
         object.pins += 1;
-        object.used = now;
+        object.used_ms = now;
         Some(())
     }
 
@@ -113,25 +114,26 @@ impl BlobCacheState {
         // The object is absent if it was removed as corrupt while pinned.
         if let Some(object) = self.objects.get_mut(id) {
             // An object that was removed and written again has fewer pins than handles.
-            let held = object.pins > 0;
+            let was_pinned = object.pins > 0;
             object.pins = object.pins.saturating_sub(1);
-            if held && object.pins == 0 {
+            if was_pinned && object.pins == 0 {
                 self.pinned -= object.bytes;
-                self.idle.insert((object.used, *id));
+                self.idle.insert((object.used_ms, *id));
             }
         }
     }
 
     pub(super) fn forget(&mut self, id: &Digest) {
         let Some(object) = self.objects.remove(id) else { return };
-        self.idle.remove(&(object.used, *id));
+        self.idle.remove(&(object.used_ms, *id));
         self.bytes -= object.bytes;
         if object.pins > 0 {
             self.pinned -= object.bytes;
         }
+
         for chunk in object.chunks {
-            if self.inside.get(&chunk).is_some_and(|(owner, ..)| owner == id) {
-                self.inside.remove(&chunk);
+            if self.chunk_locations.get(&chunk).is_some_and(|(owner, ..)| owner == id) {
+                self.chunk_locations.remove(&chunk);
             }
         }
     }
@@ -145,9 +147,10 @@ impl BlobCacheState {
         if self.pinned + self.reserved + size > self.limit {
             return None;
         }
-        let gone = self.shrink(size);
+
+        let evicted = self.shrink(size);
         self.reserved += size;
-        Some(gone)
+        Some(evicted)
     }
 
     pub(super) fn release(&mut self, size: u64) {
@@ -155,35 +158,40 @@ impl BlobCacheState {
     }
 
     /// Returns the current usage and the objects to prune: unpinned objects last used before
-    /// `before`, oldest first, until at most `keep` bytes would remain.
-    pub(super) fn unused(&self, before: u64, keep: u64) -> (CacheUsage, Vec<Digest>) {
-        let used_ms = self.objects.values().map(|object| object.used).max().unwrap_or(0);
+    /// `used_before_ms`, oldest first, until at most `max_bytes` bytes would remain.
+    pub(super) fn plan_prune(
+        &self,
+        used_before_ms: u64,
+        max_bytes: u64,
+    ) -> (CacheUsage, Vec<Digest>) {
+        let used_ms = self.objects.values().map(|object| object.used_ms).max().unwrap_or(0);
         let count = self.objects.len() as u64;
         let usage = CacheUsage { count, bytes: self.bytes, held_bytes: self.pinned, used_ms };
-        let mut left = self.bytes;
-        let old = self.idle.iter().take_while(|(used, _)| *used < before);
-        let gone = old.map_while(|(_, id)| {
+
+        let mut remaining_bytes = self.bytes;
+        let old = self.idle.iter().take_while(|(used_ms, _)| *used_ms < used_before_ms);
+        let evicted = old.map_while(|(_, id)| {
             let bytes = self.objects.get(id).map_or(0, |object| object.bytes);
-            let goes = left > keep;
-            left = left.saturating_sub(bytes);
-            goes.then_some(*id)
+            let is_evicted = remaining_bytes > max_bytes;
+            remaining_bytes = remaining_bytes.saturating_sub(bytes);
+            is_evicted.then_some(*id)
         });
-        (usage, gone.collect())
+        (usage, evicted.collect())
     }
 
     pub(super) fn bytes_of(&self, ids: &[Digest]) -> u64 {
         ids.iter().filter_map(|id| self.objects.get(id)).map(|object| object.bytes).sum()
     }
 
-    /// Evicts unpinned objects from the index until `more` additional bytes fit. Returns their IDs.
-    pub(super) fn shrink(&mut self, more: u64) -> Vec<Digest> {
-        let mut gone = Vec::new();
-        while self.bytes + self.reserved + more > self.limit
+    /// Evicts unpinned objects from the index until `extra_bytes` more fit. Returns their IDs.
+    pub(super) fn shrink(&mut self, extra_bytes: u64) -> Vec<Digest> {
+        let mut evicted = Vec::new();
+        while self.bytes + self.reserved + extra_bytes > self.limit
             && let Some(&(_, id)) = self.idle.first()
         {
             self.forget(&id);
-            gone.push(id);
+            evicted.push(id);
         }
-        gone
+        evicted
     }
 }

@@ -17,7 +17,7 @@ use crate::service::are_direct_transfers_on;
 /// Short, because a firewall that drops packets delays a transfer by this much.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long transfers go through the coordinator after direct ones have failed.
-const PAUSE: Duration = Duration::from_secs(300);
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(300);
 /// Attempts without progress, each with a new URL.
 const ATTEMPTS_MAX: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -52,16 +52,17 @@ enum DirectFailure {
 impl From<reqwest::Error> for DirectFailure {
     fn from(error: reqwest::Error) -> Self {
         let cause = describe_http_error(&error);
-        match error.is_connect() || error.is_timeout() || error.is_builder() {
-            true => Self::Unreachable(cause),
-            false => Self::Retryable(cause),
+        if error.is_connect() || error.is_timeout() || error.is_builder() {
+            Self::Unreachable(cause)
+        } else {
+            Self::Retryable(cause)
         }
     }
 }
 
 impl DirectRoute {
     /// Returns the route that this process's clients share, unless it is switched off.
-    pub(super) fn of_process() -> Option<Arc<Self>> {
+    pub(super) fn process_wide() -> Option<Arc<Self>> {
         static ROUTE: LazyLock<Option<Arc<DirectRoute>>> =
             LazyLock::new(|| are_direct_transfers_on().then(Arc::default));
         ROUTE.clone()
@@ -85,9 +86,10 @@ impl DirectRoute {
             }
             DirectFailure::Retryable(cause) | DirectFailure::Unreachable(cause) => cause,
         };
+
         if !self.is_paused() {
             tracing::info!(cause, "direct transfer failed; relaying through the coordinator");
-            let until = Some(Instant::now() + PAUSE);
+            let until = Some(Instant::now() + PAUSE_AFTER_FAILURE);
             *self.paused_until.lock().unwrap_or_else(PoisonError::into_inner) = until;
         }
         false

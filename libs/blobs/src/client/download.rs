@@ -6,11 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
 use super::download_lane::{DownloadContext, DownloadJob, FailedDownload, LanePlan};
-use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
+use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::cache::{BlobCache, object_id};
 use crate::chunk::Chunk;
 use crate::files::{FileError, RootDir, clone_file};
@@ -22,7 +23,7 @@ const LANES: usize = 2;
 const ROUND_FILES: usize = 32_768;
 /// Maximum number of chunks queued for each lane's writer (backpressure): at most 4 MiB of file
 /// chunks.
-const WAITING_CHUNKS: usize = 16;
+const QUEUED_CHUNKS_MAX: usize = 16;
 /// Smaller downloads go over the network without probing for the local fast path.
 const LOCAL_READ_BYTES_MIN: u64 = 1 << 20;
 /// Attempts to fetch a tree node that arrives corrupt. Nodes are read into memory and are never
@@ -45,7 +46,7 @@ pub struct Downloader {
     remote: RemoteStore,
     cache: Option<Arc<BlobCache>>,
     limits: TreeLimits,
-    told: Option<ProgressCallback>,
+    on_progress: Option<ProgressCallback>,
 }
 
 impl std::fmt::Debug for Downloader {
@@ -57,7 +58,7 @@ impl std::fmt::Debug for Downloader {
 impl Downloader {
     /// Creates a downloader that fetches from `remote`, without a cache.
     pub fn new(remote: RemoteStore) -> Self {
-        Self { remote, cache: None, limits: TreeLimits::default(), told: None }
+        Self { remote, cache: None, limits: TreeLimits::default(), on_progress: None }
     }
 
     /// Reads from `cache` where possible and adds downloaded data to it.
@@ -77,10 +78,10 @@ impl Downloader {
         self
     }
 
-    /// Reports progress to the callback `told`.
+    /// Reports progress to the callback `on_progress`.
     #[must_use]
-    pub fn with_progress(mut self, told: ProgressCallback) -> Self {
-        self.told = Some(told);
+    pub fn with_progress(mut self, on_progress: ProgressCallback) -> Self {
+        self.on_progress = Some(on_progress);
         self
     }
 
@@ -88,11 +89,11 @@ impl Downloader {
     pub async fn tree(&self, root: Digest) -> Result<Tree, TransferError> {
         let mut walk = TreeWalk::new(root, self.limits);
         loop {
-            let needs = walk.needs();
-            if needs.is_empty() {
+            let needed_ids = walk.needs();
+            if needed_ids.is_empty() {
                 return Ok(walk.finish());
             }
-            walk.supply_chunks(&self.nodes(needs).await?)?;
+            walk.supply_chunks(&self.fetch_nodes(needed_ids).await?)?;
         }
     }
 
@@ -114,14 +115,15 @@ impl Downloader {
         dest: &Path,
     ) -> Result<FetchedTree, TransferError> {
         let files: Vec<&TreeFile> = tree.list(path).collect();
-        let fetched = self.fetch_files(&files, parents(tree, path), dest).await?;
+        let fetched = self.fetch_files(&files, dirs_to_create(tree, path), dest).await?;
+
         // Links come last, so that nothing is written while one exists.
         let is_wanted = |link: &&TreeLink| Path::new(link.path.as_str()).starts_with(path.as_str());
         let links: Vec<TreeLink> = tree.links.iter().filter(is_wanted).cloned().collect();
         if !links.is_empty() {
             let dest = RootDir::open(dest)?;
             let create = move |link: &TreeLink| dest.create_link(&link.path, &link.target);
-            blocking(move || Ok(links.iter().try_for_each(create)?)).await?;
+            blocking(move || links.iter().try_for_each(create)).await??;
         }
         Ok(fetched)
     }
@@ -134,28 +136,37 @@ impl Downloader {
         dirs: Vec<RelPath>,
         dest: &Path,
     ) -> Result<FetchedTree, TransferError> {
-        let (count, bytes) = (files.len() as u64, files.iter().map(|file| file.size).sum());
-        let meter = ProgressMeter::new(count, bytes, self.told.clone());
-        let first = files.iter().find_map(|file| file.chunks.first());
-        let remote = match first.filter(|_| bytes >= LOCAL_READ_BYTES_MIN) {
-            Some(chunk) => self.remote.for_download(&chunk.id).await,
-            None => self.remote.clone().without_local_fast_path(),
+        let file_count = files.len() as u64;
+        let bytes = files.iter().map(|file| file.size).sum();
+        let meter = ProgressMeter::new(file_count, bytes, self.on_progress.clone());
+
+        let first_chunk = files.iter().find_map(|file| file.chunks.first());
+        let remote = match first_chunk {
+            Some(chunk) if bytes >= LOCAL_READ_BYTES_MIN => {
+                self.remote.for_download(&chunk.id).await
+            }
+            _ => self.remote.clone().without_local_fast_path(),
         };
-        let site = self.site(dest, dirs, remote.may_use_local_fast_path(), meter.clone()).await?;
+        let context = self
+            .prepare_destination(dest, dirs, remote.may_use_local_fast_path(), meter.clone())
+            .await?;
+
         for files in files.chunks(ROUND_FILES) {
-            let failed = round(&remote, jobs_for(files), &site, self.cache.as_ref()).await?;
+            let failed = run_round(&remote, jobs_for(files), &context, self.cache.as_ref()).await?;
+
             // Retry without the cache or the local fast path. The store then reads the chunks
             // itself, so it detects corruption and may find another copy.
-            let again = failed.into_iter().map(|failed| failed.job).collect();
+            let retry_jobs = failed.into_iter().map(|failed| failed.job).collect();
             let remote = remote.clone().without_local_fast_path();
             if let Some(FailedDownload { job, chunk }) =
-                round(&remote, again, &site, None).await?.into_iter().next()
+                run_round(&remote, retry_jobs, &context, None).await?.into_iter().next()
             {
-                let path = job.places[0].0.to_string();
+                let path = job.destinations[0].0.to_string();
                 return Err(TransferError::Corrupt { chunk, path });
             }
         }
-        Ok(FetchedTree { files: count, bytes, fetched_bytes: meter.now().wire_bytes })
+
+        Ok(FetchedTree { files: file_count, bytes, fetched_bytes: meter.progress().wire_bytes })
     }
 
     /// Appends the rest of `file` to its copy in `dest`, which must consist of its first
@@ -170,15 +181,17 @@ impl Downloader {
         let Some(first) = rest.first() else { return Ok(()) };
         let remote = self.remote.for_download(&first.id).await;
         let bytes = rest.iter().map(|chunk| u64::from(chunk.len)).sum();
-        let meter = ProgressMeter::new(1, bytes, self.told.clone());
-        let (chunks, mut stream) = mpsc::channel(WAITING_CHUNKS);
+        let meter = ProgressMeter::new(1, bytes, self.on_progress.clone());
+
+        let (chunks_tx, mut chunks_rx) = mpsc::channel(QUEUED_CHUNKS_MAX);
         let ids = rest.iter().map(|chunk| chunk.id).collect();
-        let reading = remote.read_chunks_via_fast_path(ids, chunks);
+        let reading = remote.read_chunks_via_fast_path(ids, chunks_tx);
+
         let (dest, path) = (dest.to_owned(), file.path.clone());
-        let writing = blocking(move || {
+        let write = move || {
             let mut out = RootDir::open(&dest)?.append(&path)?;
             for chunk in rest {
-                let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
+                let data = chunks_rx.blocking_recv().ok_or(TransferError::Stopped)?;
                 if data.len() != chunk.len as usize || Digest::of(&data) != chunk.id {
                     return Err(TransferError::Corrupt { chunk: chunk.id, path: path.to_string() });
                 }
@@ -190,15 +203,17 @@ impl Downloader {
                 meter.add(0, data.len() as u64, data.len() as u64);
             }
             Ok(())
-        });
+        };
+        let writing = async { blocking(write).await? };
+
         futures::try_join!(reading, writing).map(drop)
     }
 
-    async fn site(
+    async fn prepare_destination(
         &self,
         dest: &Path,
         dirs: Vec<RelPath>,
-        beside: bool,
+        has_local_fast_path: bool,
         meter: Arc<ProgressMeter>,
     ) -> Result<Arc<DownloadContext>, TransferError> {
         let (dest, cache) = (dest.to_owned(), self.cache.clone());
@@ -207,15 +222,17 @@ impl Downloader {
             for dir in &dirs {
                 dest.create_dir(dir)?;
             }
-            let share = cache.as_ref().is_some_and(|cache| can_share(cache, &dest));
-            Ok(Arc::new(DownloadContext { dest, cache, share, keeps: share || !beside, meter }))
+
+            let can_reflink = cache.as_ref().is_some_and(|cache| can_reflink(cache, &dest));
+            let fills_cache = can_reflink || !has_local_fast_path;
+            Ok(Arc::new(DownloadContext { dest, cache, can_reflink, fills_cache, meter }))
         })
-        .await
+        .await?
     }
 
     /// Returns verified tree nodes from the cache or the store. A corrupt node is requested once
     /// more.
-    async fn nodes(&self, ids: Vec<Digest>) -> Result<HashMap<Digest, Bytes>, TransferError> {
+    async fn fetch_nodes(&self, ids: Vec<Digest>) -> Result<HashMap<Digest, Bytes>, TransferError> {
         let cache = self.cache.clone();
         let (mut nodes, mut missing) = blocking(move || {
             let (mut nodes, mut missing) = (HashMap::new(), Vec::new());
@@ -225,33 +242,36 @@ impl Downloader {
                     None => missing.push(id),
                 }
             }
-            Ok((nodes, missing))
+            (nodes, missing)
         })
         .await?;
+
         for _ in 0..NODE_TRIES {
             if missing.is_empty() {
                 break;
             }
-            let (chunks, mut stream) = mpsc::channel(WAITING_CHUNKS);
-            let reading = self.remote.read_chunks(missing.clone(), chunks);
+
+            let (chunks_tx, mut chunks_rx) = mpsc::channel(QUEUED_CHUNKS_MAX);
+            let reading = self.remote.read_chunks(missing.clone(), chunks_tx);
             let collecting = async {
-                let mut bad = Vec::new();
+                let mut corrupt = Vec::new();
                 for id in missing {
-                    let Some(data) = stream.recv().await else {
+                    let Some(data) = chunks_rx.recv().await else {
                         return Err(TransferError::Stopped);
                     };
                     if Digest::of(&data) != id {
-                        bad.push(id);
+                        corrupt.push(id);
                         continue;
                     }
                     nodes.insert(id, data.clone());
                     self.cache_tree_node(Chunk { id, data }).await?;
                 }
-                Ok(bad)
+                Ok(corrupt)
             };
-            let ((), bad) = futures::try_join!(reading, collecting)?;
-            missing = bad;
+            let ((), corrupt) = futures::try_join!(reading, collecting)?;
+            missing = corrupt;
         }
+
         match missing.first() {
             None => Ok(nodes),
             Some(&chunk) => Err(TransferError::Corrupt { chunk, path: "the tree".into() }),
@@ -264,41 +284,43 @@ impl Downloader {
             if let Err(error) = cache.put(&node) {
                 tracing::warn!(%error, "failed to cache tree node");
             }
-            Ok(())
         })
-        .await
+        .await?;
+        Ok(())
     }
 }
 
 /// Returns one job for each distinct content among `files`, in their order.
 fn jobs_for(files: &[&TreeFile]) -> Vec<DownloadJob> {
-    let (mut jobs, mut positions) = (Vec::<DownloadJob>::new(), HashMap::new());
+    let mut jobs = Vec::<DownloadJob>::new();
+    let mut positions = HashMap::new();
     for file in files {
         let position = *positions.entry(object_id(&file.chunks)).or_insert_with(|| {
-            let places = Vec::with_capacity(1);
-            jobs.push(DownloadJob { chunks: file.chunks.clone(), size: file.size, places });
+            let destinations = Vec::with_capacity(1);
+            jobs.push(DownloadJob { chunks: file.chunks.clone(), size: file.size, destinations });
             jobs.len() - 1
         });
-        jobs[position].places.push((file.path.clone(), file.executable));
+        jobs[position].destinations.push((file.path.clone(), file.executable));
     }
     jobs
 }
 
 /// Runs `jobs` in parallel lanes, reusing chunks from `cache` if given. Returns the jobs that must
 /// be retried.
-async fn round(
+async fn run_round(
     remote: &RemoteStore,
     jobs: Vec<DownloadJob>,
-    site: &Arc<DownloadContext>,
+    context: &Arc<DownloadContext>,
     cache: Option<&Arc<BlobCache>>,
 ) -> Result<Vec<FailedDownload>, TransferError> {
     let lanes = distribute_across_lanes(jobs).into_iter().map(|jobs| async {
         let cache = cache.cloned();
-        let plan = blocking(move || Ok(LanePlan::new(jobs, cache.as_ref()))).await?;
-        let (chunks, stream) = mpsc::channel(WAITING_CHUNKS);
-        let reading = remote.read_chunks_via_fast_path(plan.stream.clone(), chunks);
-        let site = site.clone();
-        let writing = blocking(move || site.run(plan, stream));
+        let plan = blocking(move || LanePlan::new(jobs, cache.as_ref())).await?;
+
+        let (chunks_tx, chunks_rx) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let reading = remote.read_chunks_via_fast_path(plan.chunks_to_fetch.clone(), chunks_tx);
+        let context = context.clone();
+        let writing = async { blocking(move || context.run(plan, chunks_rx)).await? };
         let ((), failed) = futures::try_join!(reading, writing)?;
         Ok::<_, TransferError>(failed)
     });
@@ -306,15 +328,18 @@ async fn round(
 }
 
 /// Returns the tree's directories above, at and below `path`, parents before children.
-fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
-    let below = |dir: &RelPath| {
+fn dirs_to_create(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
+    let is_on_path = |dir: &RelPath| {
         let (dir, path) = (dir.as_str(), path.as_str());
-        let inside = |a: &str, b: &str| {
-            b.is_empty() || a == b || a.strip_prefix(b).is_some_and(|rest| rest.starts_with('/'))
+        let is_within = |inner: &str, outer: &str| {
+            outer.is_empty()
+                || inner == outer
+                || inner.strip_prefix(outer).is_some_and(|rest| rest.starts_with('/'))
         };
-        inside(dir, path) || inside(path, dir)
+        is_within(dir, path) || is_within(path, dir)
     };
-    let mut dirs: Vec<RelPath> = tree.dirs.iter().filter(|dir| below(dir)).cloned().collect();
+
+    let mut dirs: Vec<RelPath> = tree.dirs.iter().filter(|dir| is_on_path(dir)).cloned().collect();
     dirs.sort_by_key(|dir| dir.names().count());
     dirs
 }
@@ -324,11 +349,13 @@ fn parents(tree: &Tree, path: &RelPath) -> Vec<RelPath> {
 /// packs in that order.
 fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
     /// Fixed overhead per file, expressed in bytes.
-    const PER_FILE: u64 = 32 << 10;
+    const FILE_OVERHEAD_BYTES: u64 = 32 << 10;
     const LARGE_BYTES: u64 = 1 << 20;
-    let cost = |job: &DownloadJob| job.size + PER_FILE * job.places.len() as u64;
-    let share = jobs.iter().map(cost).sum::<u64>().div_ceil(LANES as u64);
+
+    let cost = |job: &DownloadJob| job.size + FILE_OVERHEAD_BYTES * job.destinations.len() as u64;
+    let load_per_lane = jobs.iter().map(cost).sum::<u64>().div_ceil(LANES as u64);
     let mut lanes: Vec<(u64, Vec<DownloadJob>)> = (0..LANES).map(|_| (0, Vec::new())).collect();
+
     let (mut large, small): (Vec<_>, Vec<_>) =
         jobs.into_iter().partition(|job| job.size >= LARGE_BYTES);
     large.sort_by_key(|job| std::cmp::Reverse(job.size));
@@ -338,24 +365,27 @@ fn distribute_across_lanes(jobs: Vec<DownloadJob>) -> Vec<Vec<DownloadJob>> {
         lane.0 += cost(&job);
         lane.1.push(job);
     }
+
     for job in small {
-        let open = lanes.iter().position(|(load, _)| *load < share).unwrap_or(LANES - 1);
-        lanes[open].0 += cost(&job);
-        lanes[open].1.push(job);
+        let lane_index =
+            lanes.iter().position(|(load, _)| *load < load_per_lane).unwrap_or(LANES - 1);
+        lanes[lane_index].0 += cost(&job);
+        lanes[lane_index].1.push(job);
     }
+
     lanes.into_iter().map(|(_, jobs)| jobs).filter(|jobs| !jobs.is_empty()).collect()
 }
 
 /// Probes whether files can be reflinked from the cache to the destination.
-fn can_share(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
+fn can_reflink(cache: &Arc<BlobCache>, dest: &RootDir) -> bool {
     let probe = || -> Option<()> {
-        let mut from = cache.writer(4096).ok()??;
-        from.write(&[1; 4096]).ok()?;
+        let mut cached_file = cache.writer(4096).ok()??;
+        cached_file.write(&[1; 4096]).ok()?;
         let name = RelPath::parse(".runyard-probe").ok()?;
-        let to = dest.create_file(&name, false).ok()?;
-        let shared = clone_file(from.file()?, &to);
+        let dest_file = dest.create_file(&name, false).ok()?;
+        let reflink_result = clone_file(cached_file.file()?, &dest_file);
         dest.remove_file(&name).ok()?;
-        shared.ok()
+        reflink_result.ok()
     };
     probe().is_some()
 }

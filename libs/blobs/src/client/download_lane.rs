@@ -19,7 +19,7 @@ pub(super) struct DownloadJob {
     pub(super) chunks: Vec<ChunkRef>,
     pub(super) size: u64,
     /// Destination paths, each with its executable flag.
-    pub(super) places: Vec<(RelPath, bool)>,
+    pub(super) destinations: Vec<(RelPath, bool)>,
 }
 
 /// A job that must be retried, and the chunk that failed.
@@ -35,22 +35,23 @@ enum ChunkOrigin {
     /// The next chunk in the stream.
     Stream,
     /// A repeat of the previous chunk, as in a file of zeros.
-    Again,
+    Repeat,
+    /// A cached object, and the chunk's offset in it.
     Cache(PinnedObject, u64),
 }
 
 #[derive(Debug)]
 enum DownloadStep {
     /// The whole file is cached.
-    Whole(DownloadJob, PinnedObject),
-    Parts(DownloadJob, Vec<ChunkOrigin>),
+    CopyFromCache(DownloadJob, PinnedObject),
+    Assemble(DownloadJob, Vec<ChunkOrigin>),
 }
 
 /// A lane's steps, and the chunks that its stream must deliver, in order.
 #[derive(Debug, Default)]
 pub(super) struct LanePlan {
     steps: Vec<DownloadStep>,
-    pub(super) stream: Vec<Digest>,
+    pub(super) chunks_to_fetch: Vec<Digest>,
 }
 
 impl LanePlan {
@@ -58,26 +59,28 @@ impl LanePlan {
     pub(super) fn new(jobs: Vec<DownloadJob>, cache: Option<&Arc<BlobCache>>) -> Self {
         let mut plan = Self::default();
         for job in jobs {
-            let whole = cache.filter(|_| !job.chunks.is_empty());
-            if let Some(pinned) = whole.and_then(|cache| cache.pin(&job.chunks)) {
-                plan.steps.push(DownloadStep::Whole(job, pinned));
+            if !job.chunks.is_empty()
+                && let Some(pinned) = cache.and_then(|cache| cache.pin(&job.chunks))
+            {
+                plan.steps.push(DownloadStep::CopyFromCache(job, pinned));
                 continue;
             }
-            let mut sources = Vec::with_capacity(job.chunks.len());
-            let mut before = None;
+
+            let mut origins = Vec::with_capacity(job.chunks.len());
+            let mut previous_id = None;
             for chunk in &job.chunks {
-                let source = match cache.and_then(|cache| cache.pin_chunk(chunk)) {
-                    _ if before == Some(chunk.id) => ChunkOrigin::Again,
+                let origin = match cache.and_then(|cache| cache.pin_chunk(chunk)) {
+                    _ if previous_id == Some(chunk.id) => ChunkOrigin::Repeat,
                     Some((pinned, offset)) => ChunkOrigin::Cache(pinned, offset),
                     None => {
-                        plan.stream.push(chunk.id);
+                        plan.chunks_to_fetch.push(chunk.id);
                         ChunkOrigin::Stream
                     }
                 };
-                before = Some(chunk.id);
-                sources.push(source);
+                previous_id = Some(chunk.id);
+                origins.push(origin);
             }
-            plan.steps.push(DownloadStep::Parts(job, sources));
+            plan.steps.push(DownloadStep::Assemble(job, origins));
         }
         plan
     }
@@ -89,9 +92,9 @@ pub(super) struct DownloadContext {
     pub(super) dest: RootDir,
     pub(super) cache: Option<Arc<BlobCache>>,
     /// Whether files can be reflinked from the cache to the destination.
-    pub(super) share: bool,
+    pub(super) can_reflink: bool,
     /// Whether downloaded files are added to the cache.
-    pub(super) keeps: bool,
+    pub(super) fills_cache: bool,
     pub(super) meter: Arc<ProgressMeter>,
 }
 
@@ -104,43 +107,45 @@ impl DownloadContext {
     ) -> Result<Vec<FailedDownload>, TransferError> {
         let mut failed = Vec::new();
         for step in plan.steps {
-            let (job, bad) = match step {
-                DownloadStep::Whole(job, pinned) => {
-                    let bad = self.place(&job, &pinned)?;
-                    (job, bad)
+            let (job, bad_chunk) = match step {
+                DownloadStep::CopyFromCache(job, pinned) => {
+                    let bad_chunk = self.copy_from_cache(&job, &pinned)?;
+                    (job, bad_chunk)
                 }
-                DownloadStep::Parts(job, sources) => {
-                    let bad = self.write(&job, sources, &mut stream)?;
-                    (job, bad)
+                DownloadStep::Assemble(job, origins) => {
+                    let bad_chunk = self.write(&job, origins, &mut stream)?;
+                    (job, bad_chunk)
                 }
             };
-            match bad {
-                None => self.meter.add(job.places.len() as u64, job.size, 0),
+
+            match bad_chunk {
+                None => self.meter.add(job.destinations.len() as u64, job.size, 0),
                 Some(chunk) => failed.push(FailedDownload { job, chunk }),
             }
         }
         Ok(failed)
     }
 
-    fn place(
+    /// Copies a cached object to the job's destinations. Returns the first bad chunk, if any.
+    fn copy_from_cache(
         &self,
         job: &DownloadJob,
         pinned: &PinnedObject,
     ) -> Result<Option<Digest>, TransferError> {
         use crate::cache::CacheError;
-        for (path, executable) in &job.places {
+        for (path, executable) in &job.destinations {
             let file = self.dest.create_file(path, *executable)?;
-            match pinned.place(&job.chunks, &file, self.share) {
+            match pinned.copy_to(&job.chunks, &file, self.can_reflink) {
                 Ok(()) => {}
                 Err(CacheError::Corrupt(chunk)) => {
-                    self.clear(job)?;
+                    self.remove_files(job)?;
                     return Ok(Some(chunk));
                 }
                 // After any other cache error (such as a missing file), the data can still be
                 // fetched from the store.
                 Err(error) => {
                     tracing::warn!(%error, "failed to use cached object");
-                    self.clear(job)?;
+                    self.remove_files(job)?;
                     return Ok(Some(job.chunks[0].id));
                 }
             }
@@ -152,122 +157,126 @@ impl DownloadContext {
     fn write(
         &self,
         job: &DownloadJob,
-        sources: Vec<ChunkOrigin>,
+        origins: Vec<ChunkOrigin>,
         stream: &mut mpsc::Receiver<Bytes>,
     ) -> Result<Option<Digest>, TransferError> {
-        let mut out = DownloadSink::open(self, job)?;
-        let mut before = Bytes::new();
-        let mut bad = None;
-        for (chunk, source) in job.chunks.iter().zip(sources) {
-            let data = match source {
+        let mut sink = DownloadSink::open(self, job)?;
+        let mut previous_data = Bytes::new();
+        let mut bad_chunk = None;
+        for (chunk, origin) in job.chunks.iter().zip(origins) {
+            let data = match origin {
                 // Keep consuming the stream after a bad chunk, because the next job's chunks
                 // follow.
                 ChunkOrigin::Stream => {
                     let data = stream.blocking_recv().ok_or(TransferError::Stopped)?;
                     self.meter.add(0, 0, data.len() as u64);
-                    if verified(&data, chunk) { Some(data) } else { None }
+                    if matches_chunk(&data, chunk) { Some(data) } else { None }
                 }
-                ChunkOrigin::Again => Some(before.clone()).filter(|_| bad.is_none()),
+                ChunkOrigin::Repeat => bad_chunk.is_none().then(|| previous_data.clone()),
                 ChunkOrigin::Cache(pinned, offset) => {
                     let data = pinned.read(offset, chunk.len).ok();
-                    let data = data.filter(|data| verified(data, chunk));
+                    let data = data.filter(|data| matches_chunk(data, chunk));
                     if data.is_none() {
                         pinned.discard();
                     }
                     data
                 }
             };
+
             match data {
-                Some(data) if bad.is_none() => {
-                    before = data.clone();
-                    out.write(data)?;
+                Some(data) if bad_chunk.is_none() => {
+                    previous_data = data.clone();
+                    sink.write(data)?;
                 }
                 Some(_) => {}
-                None => bad = bad.or(Some(chunk.id)),
+                None => bad_chunk = bad_chunk.or(Some(chunk.id)),
             }
         }
-        match bad {
-            None => bad = out.finish()?,
-            Some(_) => drop(out),
+
+        match bad_chunk {
+            None => bad_chunk = sink.finish()?,
+            Some(_) => drop(sink),
         }
-        if bad.is_some() {
-            self.clear(job)?;
+        if bad_chunk.is_some() {
+            self.remove_files(job)?;
         }
-        Ok(bad)
+        Ok(bad_chunk)
     }
 
     /// Removes the files of a failed job.
-    fn clear(&self, job: &DownloadJob) -> Result<(), TransferError> {
-        for (path, _) in &job.places {
+    fn remove_files(&self, job: &DownloadJob) -> Result<(), TransferError> {
+        for (path, _) in &job.destinations {
             match self.dest.remove_file(path) {
                 Ok(()) => {}
                 Err(FileError::Io { source, .. })
                     if source.kind() == std::io::ErrorKind::NotFound => {}
-                Err(other) => return Err(other.into()),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(())
     }
 }
 
-fn verified(data: &Bytes, chunk: &ChunkRef) -> bool {
+fn matches_chunk(data: &Bytes, chunk: &ChunkRef) -> bool {
     data.len() == chunk.len as usize && Digest::of(data) == chunk.id
 }
 
 /// Writes a job's data to its first destination path, to the cache (alone, if reflinks work), or to
 /// both.
 struct DownloadSink<'a> {
-    waiting: Vec<Bytes>,
-    waiting_bytes: usize,
-    site: &'a DownloadContext,
+    buffered: Vec<Bytes>,
+    buffered_bytes: usize,
+    context: &'a DownloadContext,
     job: &'a DownloadJob,
-    cached: Option<ObjectWriter>,
-    direct: Option<File>,
+    cache_writer: Option<ObjectWriter>,
+    dest_file: Option<File>,
 }
 
 impl<'a> DownloadSink<'a> {
-    fn open(site: &'a DownloadContext, job: &'a DownloadJob) -> Result<Self, TransferError> {
-        let cache = site.cache.as_ref().filter(|_| site.keeps && !job.chunks.is_empty());
-        let cached = match cache.map(|cache| cache.writer(job.size)) {
-            None => None,
-            Some(Ok(writer)) => writer,
-            Some(Err(error)) => {
-                tracing::warn!(%error, "failed to cache downloaded file");
-                None
+    fn open(context: &'a DownloadContext, job: &'a DownloadJob) -> Result<Self, TransferError> {
+        let cache_writer = match &context.cache {
+            Some(cache) if context.fills_cache && !job.chunks.is_empty() => {
+                cache.writer(job.size).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "failed to cache downloaded file");
+                    None
+                })
             }
+            _ => None,
         };
-        let (path, executable) = &job.places[0];
-        let direct = match &cached {
-            Some(_) if site.share => None,
-            _ => Some(site.dest.create_file(path, *executable)?),
+
+        let (path, executable) = &job.destinations[0];
+        let dest_file = match &cache_writer {
+            Some(_) if context.can_reflink => None,
+            _ => Some(context.dest.create_file(path, *executable)?),
         };
-        Ok(Self { waiting: Vec::new(), waiting_bytes: 0, site, job, cached, direct })
+        Ok(Self { buffered: Vec::new(), buffered_bytes: 0, context, job, cache_writer, dest_file })
     }
 
     fn write(&mut self, data: Bytes) -> Result<(), TransferError> {
-        self.waiting_bytes += data.len();
-        self.waiting.push(data);
-        if self.waiting_bytes >= WRITE_BYTES { self.flush() } else { Ok(()) }
+        self.buffered_bytes += data.len();
+        self.buffered.push(data);
+        if self.buffered_bytes >= WRITE_BYTES { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<(), TransferError> {
-        self.waiting_bytes = 0;
-        let data = std::mem::take(&mut self.waiting);
-        if let Some(file) = &mut self.direct {
+        self.buffered_bytes = 0;
+        let data = std::mem::take(&mut self.buffered);
+        if let Some(file) = &mut self.dest_file {
             write_slices(file, &data).map_err(|source| {
-                let path = self.site.dest.path().join(self.job.places[0].0.as_str());
+                let path = self.context.dest.path().join(self.job.destinations[0].0.as_str());
                 FileError::Io { what: "write", path, source }
             })?;
         }
-        if let Some(writer) = &mut self.cached
+
+        if let Some(writer) = &mut self.cache_writer
             && let Err(error) = writer.write_slices(&data)
         {
-            if self.direct.is_none() {
+            if self.dest_file.is_none() {
                 return Err(error.into());
             }
             // A full cache disk must not fail a workspace on another disk.
             tracing::warn!(%error, "failed to cache downloaded file");
-            self.cached = None;
+            self.cache_writer = None;
         }
         Ok(())
     }
@@ -276,45 +285,48 @@ impl<'a> DownloadSink<'a> {
     /// copy was in the cache and has been lost.
     fn finish(mut self) -> Result<Option<Digest>, TransferError> {
         self.flush()?;
-        let Self { site, job, cached, direct, .. } = self;
-        if let Some(writer) = cached
+        let Self { context, job, cache_writer, dest_file, .. } = self;
+        if let Some(writer) = cache_writer
             && let Err(error) = writer.commit(&job.chunks)
         {
-            if direct.is_none() {
+            if dest_file.is_none() {
                 return Err(error.into());
             }
             tracing::warn!(%error, "failed to cache downloaded file");
         }
-        let done = usize::from(direct.is_some());
-        let mut rest = &job.places[done..];
-        if rest.is_empty() {
+
+        let written_count = usize::from(dest_file.is_some());
+        let mut unwritten = &job.destinations[written_count..];
+        if unwritten.is_empty() {
             return Ok(None);
         }
-        if let Some(pinned) = site.cache.as_ref().and_then(|cache| cache.pin(&job.chunks)) {
-            while let Some(((path, executable), after)) = rest.split_first() {
-                let file = site.dest.create_file(path, *executable)?;
-                if let Err(error) = pinned.place(&job.chunks, &file, site.share) {
+
+        if let Some(pinned) = context.cache.as_ref().and_then(|cache| cache.pin(&job.chunks)) {
+            while let Some(((path, executable), tail)) = unwritten.split_first() {
+                let file = context.dest.create_file(path, *executable)?;
+                if let Err(error) = pinned.copy_to(&job.chunks, &file, context.can_reflink) {
                     tracing::warn!(%error, "failed to use cached object");
-                    site.dest.remove_file(path)?;
+                    context.dest.remove_file(path)?;
                     break;
                 }
-                rest = after;
+                unwritten = tail;
             }
         }
+
         // Copy from the first destination, which has the data unless it was written only to the
         // cache.
-        if direct.is_none() && !rest.is_empty() {
+        if dest_file.is_none() && !unwritten.is_empty() {
             return Ok(Some(job.chunks[0].id));
         }
-        let (first, _) = &job.places[0];
-        for (path, executable) in rest {
-            let failed = |source| {
-                let path = site.dest.path().join(path.as_str());
+        let (first_path, _) = &job.destinations[0];
+        for (path, executable) in unwritten {
+            let io_error = |source| {
+                let path = context.dest.path().join(path.as_str());
                 FileError::Io { what: "copy to", path, source }
             };
-            let (mut from, mut to) =
-                (site.dest.read(first)?, site.dest.create_file(path, *executable)?);
-            std::io::copy(&mut from, &mut to).map_err(failed)?;
+            let mut original = context.dest.read(first_path)?;
+            let mut copy = context.dest.create_file(path, *executable)?;
+            std::io::copy(&mut original, &mut copy).map_err(io_error)?;
         }
         Ok(None)
     }

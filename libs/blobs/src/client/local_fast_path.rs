@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 
 use crate::blocks::BlockPool;
 use crate::files::{start_writeback, write_slices};
-use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, joins, unpack};
+use crate::pack::{Pack, PackEntry, RUN_BYTES, decode_index, extends_run, unpack};
 use crate::store::partial_upload_path;
 
 /// Maximum number of free blocks retained for reuse.
@@ -35,6 +35,7 @@ pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
     if file.metadata()?.len() != 0 {
         return Err(io::ErrorKind::AlreadyExists.into());
     }
+
     write_slices(&mut file, &pack.parts)?;
     // Start writeback now, so that it overlaps with the store's verification.
     start_writeback(&file, 0, pack.size);
@@ -45,10 +46,7 @@ pub(super) fn write_pack(file: &Path, pack: &Pack) -> io::Result<()> {
 fn open(path: &Path, options: &mut std::fs::OpenOptions) -> io::Result<File> {
     let flags = OFlag::O_NOFOLLOW | OFlag::O_NONBLOCK | OFlag::O_NOCTTY;
     let file = options.custom_flags(flags.bits()).open(path)?;
-    match file.metadata()?.is_file() {
-        true => Ok(file),
-        false => Err(io::ErrorKind::InvalidInput.into()),
-    }
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::ErrorKind::InvalidInput.into()) }
 }
 
 /// The locations of chunks in the store's files.
@@ -60,17 +58,21 @@ pub(super) struct ChunkLocations {
 }
 
 impl ChunkLocations {
-    /// Parses a response that locates a prefix of `asked`. Returns `None` if it does not match the
-    /// request.
-    pub(super) fn of(answer: LocateChunksResponse, asked: &[Digest]) -> Option<Self> {
-        let entries = decode_index(&answer.entries).ok()?;
-        let fits = entries.len() == answer.file_of.len()
-            && entries.len() <= asked.len()
-            && entries.iter().zip(asked).all(|(entry, id)| entry.id == *id);
-        let files = answer.file_of.iter().map(|&file| file as usize);
+    /// Parses a response that locates a prefix of `requested`. Returns `None` if it does not match
+    /// the request.
+    pub(super) fn from_response(
+        response: LocateChunksResponse,
+        requested: &[Digest],
+    ) -> Option<Self> {
+        let entries = decode_index(&response.entries).ok()?;
+        let matches_request = entries.len() == response.file_of.len()
+            && entries.len() <= requested.len()
+            && entries.iter().zip(requested).all(|(entry, id)| entry.id == *id);
+
+        let files = response.file_of.iter().map(|&file| file as usize);
         let chunks: Vec<_> = files.zip(entries).collect();
-        let known = chunks.iter().all(|(file, _)| *file < answer.files.len());
-        (fits && known).then_some(Self { files: answer.files, chunks })
+        let are_files_listed = chunks.iter().all(|(file, _)| *file < response.files.len());
+        (matches_request && are_files_listed).then_some(Self { files: response.files, chunks })
     }
 
     /// Returns whether this process can read the first chunk's file.
@@ -84,23 +86,25 @@ impl ChunkLocations {
 
     /// Sends the chunks' unverified data until a read fails or the receiver is dropped. Returns the
     /// number of chunks sent.
-    pub(super) fn read(&self, answers: &mpsc::Sender<Bytes>) -> usize {
+    pub(super) fn read(&self, chunks_tx: &mpsc::Sender<Bytes>) -> usize {
         let blocks = BlockPool::new(RUN_BYTES as usize, FREE_BLOCKS);
-        let (mut opened, mut sent) = (None, 0);
-        while let Some((at, _)) = self.chunks.get(sent) {
-            let file = match opened.take() {
-                Some((known, file)) if known == *at => Ok(file),
-                _ => self.open(*at),
+        let mut open_file = None;
+        let mut sent = 0;
+        while let Some((file_index, _)) = self.chunks.get(sent) {
+            let file = match open_file.take() {
+                Some((open_index, file)) if open_index == *file_index => Ok(file),
+                _ => self.open(*file_index),
             };
             let Ok(mut file) = file else { break };
-            let run = self.run(sent);
+            let run = self.run_from(sent);
             let Ok(stored) = read_run(&mut file, run, &blocks) else { break };
-            opened = Some((*at, file));
+            open_file = Some((*file_index, file));
+
             for (_, entry) in run {
                 let begin = (entry.offset - run[0].1.offset) as usize;
-                let stored = stored.slice(begin..begin + entry.stored as usize);
+                let stored = stored.slice(begin..begin + entry.stored_len as usize);
                 let Ok(data) = unpack(entry, stored) else { return sent };
-                if answers.blocking_send(data).is_err() {
+                if chunks_tx.blocking_send(data).is_err() {
                     return sent;
                 }
                 sent += 1;
@@ -109,22 +113,24 @@ impl ChunkLocations {
         sent
     }
 
-    /// Returns the chunk at index `from` and the following chunks that the same read can cover.
-    fn run(&self, from: usize) -> &[(usize, PackEntry)] {
-        let rest = &self.chunks[from..];
-        let joined = (1..rest.len()).take_while(|&n| joins(&rest[..n], &rest[n])).count();
-        &rest[..=joined]
+    /// Returns the chunk at index `start` and the following chunks that the same read can cover.
+    fn run_from(&self, start: usize) -> &[(usize, PackEntry)] {
+        let rest = &self.chunks[start..];
+        let joined_count =
+            (1..rest.len()).take_while(|&n| extends_run(&rest[..n], &rest[n])).count();
+        &rest[..=joined_count]
     }
 }
 
 fn read_run(file: &mut File, run: &[(usize, PackEntry)], blocks: &BlockPool) -> io::Result<Bytes> {
-    let len: u64 = run.iter().map(|(_, entry)| u64::from(entry.stored)).sum();
+    let len: u64 = run.iter().map(|(_, entry)| u64::from(entry.stored_len)).sum();
     file.seek(SeekFrom::Start(u64::from(run[0].1.offset)))?;
     let mut stored = blocks.take(usize::try_from(len).expect("a run is far below 4 GiB"));
     file.take(len).read_to_end(&mut stored)?;
-    match stored.len() as u64 == len {
-        true => Ok(blocks.share(stored)),
-        false => Err(io::ErrorKind::UnexpectedEof.into()),
+    if stored.len() as u64 == len {
+        Ok(blocks.share(stored))
+    } else {
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }
 

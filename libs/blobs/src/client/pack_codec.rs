@@ -51,6 +51,7 @@ impl PackMessage {
 #[derive(Debug)]
 pub(super) struct PackSlicer {
     parts: std::vec::IntoIter<Bytes>,
+    /// The unsent remainder of the current part.
     rest: Bytes,
 }
 
@@ -72,16 +73,18 @@ impl PackSlicer {
 
     /// Returns the next payload of up to [`DATA_BYTES`], or an empty one at the end.
     pub(super) fn next_data(&mut self) -> Vec<Bytes> {
-        let (mut data, mut room) = (Vec::new(), DATA_BYTES);
-        while room > 0 {
+        let mut data = Vec::new();
+        let mut free_bytes = DATA_BYTES;
+        while free_bytes > 0 {
             if self.rest.is_empty() {
                 match self.parts.next() {
                     Some(part) => self.rest = part,
                     None => break,
                 }
             }
-            let piece = self.rest.split_to(room.min(self.rest.len()));
-            room -= piece.len();
+
+            let piece = self.rest.split_to(free_bytes.min(self.rest.len()));
+            free_bytes -= piece.len();
             if !piece.is_empty() {
                 data.push(piece);
             }

@@ -22,9 +22,10 @@ pub(super) fn pack(
     mut chunks: mpsc::Receiver<Vec<Chunk>>,
     out: &mpsc::Sender<UploadUnit>,
 ) -> Result<(), TransferError> {
-    let io = |source| TransferError::Io { what: "build a pack", source };
-    let send = |parcel| out.blocking_send(parcel).map_err(|_| TransferError::Stopped);
-    let mut builder = PackBuilder::new().map_err(io)?;
+    let io_error = |source| TransferError::Io { what: "build a pack", source };
+    let send = |unit| out.blocking_send(unit).map_err(|_| TransferError::Stopped);
+
+    let mut builder = PackBuilder::new().map_err(io_error)?;
     let (mut loose, mut loose_bytes) = (Vec::new(), 0);
     while let Some(batch) = chunks.blocking_recv() {
         for chunk in batch {
@@ -32,20 +33,25 @@ pub(super) fn pack(
                 send(UploadUnit::Pack(builder.finish()))?;
                 builder.push(&chunk);
             }
+
             loose_bytes += chunk.data.len();
             if loose_bytes <= LOOSE_BYTES {
                 loose.push(chunk);
             } else {
                 loose = Vec::new();
             }
+
             if builder.stored_bytes() >= PACK_BYTES_TARGET {
                 send(UploadUnit::Pack(builder.finish()))?;
             }
         }
     }
-    match () {
-        () if builder.is_empty() => Ok(()),
-        () if loose_bytes <= LOOSE_BYTES => send(UploadUnit::Loose(loose)),
-        () => send(UploadUnit::Pack(builder.finish())),
+
+    if builder.is_empty() {
+        Ok(())
+    } else if loose_bytes <= LOOSE_BYTES {
+        send(UploadUnit::Loose(loose))
+    } else {
+        send(UploadUnit::Pack(builder.finish()))
     }
 }

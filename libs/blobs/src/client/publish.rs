@@ -12,13 +12,14 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::packer::{UploadUnit, pack};
 use super::reader::{ChunkedFile, ReadQueue};
-use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError, blocking};
+use super::{ProgressCallback, ProgressMeter, RemoteStore, TransferError};
 use crate::chunk::Chunk;
 use crate::files::{
     FileError, FileListing, RootDir, ScanLimits, ScanOptions, SkippedEntry, StatCache, scan_code,
@@ -29,12 +30,12 @@ use crate::tree::{BuiltTree, RelPath, TreeBuilder, TreeLimits};
 pub use measure::{MeasuredFile, MeasuredTree};
 
 /// Number of threads that read and hash files.
-const READERS: usize = 2;
+const READER_THREADS: usize = 2;
 /// Maximum concurrent `FindMissing` requests, each covering about 4 MiB of chunks. Several are
 /// needed because they queue behind pack uploads on the same connection.
 const FIND_MISSING_CONCURRENCY: usize = 8;
 /// Maximum packs in flight, so that one is transferred while another is fsynced.
-const UPLOADS: usize = 6;
+const UPLOAD_CONCURRENCY: usize = 6;
 
 /// The result of publishing a tree.
 #[derive(Debug, Clone)]
@@ -61,7 +62,7 @@ pub struct Uploader {
     options: ScanOptions,
     stat_cache: Option<PathBuf>,
     rejects_changes: bool,
-    told: Option<ProgressCallback>,
+    on_progress: Option<ProgressCallback>,
 }
 
 impl std::fmt::Debug for Uploader {
@@ -73,8 +74,14 @@ impl std::fmt::Debug for Uploader {
 impl Uploader {
     /// Creates an uploader that publishes to `remote`.
     pub fn new(remote: RemoteStore) -> Self {
-        let (limits, options) = (ScanLimits::default(), ScanOptions::default());
-        Self { remote, limits, options, stat_cache: None, rejects_changes: false, told: None }
+        Self {
+            remote,
+            limits: ScanLimits::default(),
+            options: ScanOptions::default(),
+            stat_cache: None,
+            rejects_changes: false,
+            on_progress: None,
+        }
     }
 
     /// Rejects input that exceeds `limits`.
@@ -106,10 +113,10 @@ impl Uploader {
         self
     }
 
-    /// Reports progress to the callback `told`.
+    /// Reports progress to the callback `on_progress`.
     #[must_use]
-    pub fn with_progress(mut self, told: ProgressCallback) -> Self {
-        self.told = Some(told);
+    pub fn with_progress(mut self, on_progress: ProgressCallback) -> Self {
+        self.on_progress = Some(on_progress);
         self
     }
 
@@ -124,8 +131,8 @@ impl Uploader {
     ) -> Result<PublishedTree, TransferError> {
         let (root, path, limits) = (root.to_owned(), path.clone(), self.limits);
         let options = self.options.clone();
-        let scan = move || Ok(scan_dir_with(RootDir::open(&root)?, &path, limits, &options)?);
-        self.publish(blocking(scan).await?).await
+        let scan = move || scan_dir_with(RootDir::open(&root)?, &path, limits, &options);
+        self.publish(blocking(scan).await??).await
     }
 
     /// Publishes a local path given by the user.
@@ -134,8 +141,7 @@ impl Uploader {
     /// those are also inside it; others are rejected with an error that names them.
     pub async fn publish_user_path(&self, path: &Path) -> Result<PublishedTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
-        let scan = move || Ok(scan_user_path(&path, limits)?);
-        self.publish(blocking(scan).await?).await
+        self.publish(blocking(move || scan_user_path(&path, limits)).await??).await
     }
 
     /// Publishes the given files and directories below `root`, keeping their paths.
@@ -146,15 +152,14 @@ impl Uploader {
     ) -> Result<PublishedTree, TransferError> {
         let (root, paths, limits) = (root.to_owned(), paths.to_owned(), self.limits);
         let options = self.options.clone();
-        let scan = move || Ok(scan_paths_with(RootDir::open(&root)?, &paths, limits, &options)?);
-        self.publish(blocking(scan).await?).await
+        let scan = move || scan_paths_with(RootDir::open(&root)?, &paths, limits, &options);
+        self.publish(blocking(scan).await??).await
     }
 
     /// Publishes the code in `dir`, as [`scan_code`] lists it.
     pub async fn snapshot_code(&self, dir: &Path) -> Result<PublishedTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
-        let scan = move || Ok(scan_code(&dir, limits)?);
-        self.publish(blocking(scan).await?).await
+        self.publish(blocking(move || scan_code(&dir, limits)).await??).await
     }
 
     /// Publishes the files in `listing`.
@@ -167,25 +172,35 @@ impl Uploader {
     ) -> Result<PublishedTree, TransferError> {
         let listing: Arc<FileListing> = listing.into();
         listing.check_tree_limits(&TreeLimits::default())?;
-        let meter =
-            ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
-        let (known, unread) = self.split(&listing, &meter).await?;
-        let unread_files = known.len() as u64;
-        let (chunks, to_filter) = mpsc::channel(8);
-        let (missing, to_pack) = mpsc::channel(4);
-        let (parcels, to_send) = mpsc::channel(2);
-        let nodes = OnceLock::new();
-        let packing = blocking(move || pack(to_pack, &parcels));
-        let reading = self.read(&listing, known, unread, &meter, chunks, &nodes);
-        let filtering = self.filter(to_filter, missing, &nodes);
-        let sending = self.send(to_send, &meter);
-        let ((read, root), new_bytes, (), ()) =
+
+        let meter = ProgressMeter::new(
+            listing.files.len() as u64,
+            listing.bytes(),
+            self.on_progress.clone(),
+        );
+        let (unchanged, to_read) = self.split_unchanged(&listing, &meter).await?;
+        let unread_files = unchanged.len() as u64;
+
+        let (chunks_tx, chunks_rx) = mpsc::channel(8);
+        let (missing_tx, missing_rx) = mpsc::channel(4);
+        let (units_tx, units_rx) = mpsc::channel(2);
+        let node_ids = OnceLock::new();
+        let packing = async { blocking(move || pack(missing_rx, &units_tx)).await? };
+        let reading = self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &node_ids);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &node_ids);
+        let sending = self.upload_units(units_rx, &meter);
+        let ((chunked_files, root), new_bytes, (), ()) =
             futures::try_join!(reading, filtering, packing, sending)?;
+
         Ok(PublishedTree {
             root,
-            bytes: read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum(),
-            files: read.len() as u64,
-            uploaded_bytes: meter.now().wire_bytes,
+            bytes: chunked_files
+                .iter()
+                .flat_map(|file| &file.chunks)
+                .map(|chunk| u64::from(chunk.len))
+                .sum(),
+            files: chunked_files.len() as u64,
+            uploaded_bytes: meter.progress().wire_bytes,
             new_bytes,
             unread_files,
             skipped: listing.skipped.clone(),
@@ -194,117 +209,130 @@ impl Uploader {
 
     /// Splits the listing into unchanged files whose chunks are all in the store, and the positions
     /// of the files that must be read.
-    async fn split(
+    async fn split_unchanged(
         &self,
         listing: &Arc<FileListing>,
         meter: &ProgressMeter,
     ) -> Result<(Vec<ChunkedFile>, Vec<usize>), TransferError> {
-        let Some(file) = self.stat_cache.clone() else {
+        let Some(cache_path) = self.stat_cache.clone() else {
             return Ok((Vec::new(), (0..listing.files.len()).collect()));
         };
-        let shared = listing.clone();
-        let (mut known, mut unread) = blocking(move || {
-            let (cache, mut known, mut unread) = (StatCache::load(&file), Vec::new(), Vec::new());
-            for (index, found) in shared.files.iter().enumerate() {
-                match cache.get(&found.path, &found.stat).map(Box::from) {
-                    Some(chunks) => known.push(ChunkedFile { index, chunks, is_cacheable: true }),
-                    None => unread.push(index),
+
+        let shared_listing = listing.clone();
+        let (mut unchanged, mut to_read) = blocking(move || {
+            let cache = StatCache::load(&cache_path);
+            let (mut unchanged, mut to_read) = (Vec::new(), Vec::new());
+            for (index, scanned) in shared_listing.files.iter().enumerate() {
+                match cache.get(&scanned.path, &scanned.stat).map(Box::from) {
+                    Some(chunks) => {
+                        unchanged.push(ChunkedFile { index, chunks, is_cacheable: true })
+                    }
+                    None => to_read.push(index),
                 }
             }
-            Ok((known, unread))
+            (unchanged, to_read)
         })
         .await?;
+
         let mut ids: Vec<Digest> =
-            known.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
+            unchanged.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id).collect();
         ids.sort_unstable();
         ids.dedup();
         let missing: HashSet<Digest> = self.remote.find_missing(&ids).await?.into_iter().collect();
-        let is_lost = |file: &mut ChunkedFile| file.chunks.iter().any(|c| missing.contains(&c.id));
-        unread.extend(known.extract_if(.., is_lost).map(|file| file.index));
-        let bytes = known.iter().map(|file| listing.files[file.index].stat.size).sum();
-        meter.add(known.len() as u64, bytes, 0);
-        Ok((known, unread))
+        let has_missing_chunk =
+            |file: &mut ChunkedFile| file.chunks.iter().any(|chunk| missing.contains(&chunk.id));
+        to_read.extend(unchanged.extract_if(.., has_missing_chunk).map(|file| file.index));
+
+        let bytes = unchanged.iter().map(|file| listing.files[file.index].stat.size).sum();
+        meter.add(unchanged.len() as u64, bytes, 0);
+        Ok((unchanged, to_read))
     }
 
-    /// Reads the `unread` files, updates the stat cache and builds the tree. Sends both file chunks
-    /// and tree nodes to `chunks`, and sets `nodes` before it sends the first node.
-    async fn read(
+    /// Reads the files in `to_read`, updates the stat cache and builds the tree. Sends both file
+    /// chunks and tree nodes to `chunks_tx`, and sets `node_ids` before it sends the first node.
+    async fn read_files(
         &self,
         listing: &Arc<FileListing>,
-        known: Vec<ChunkedFile>,
-        unread: Vec<usize>,
+        unchanged: Vec<ChunkedFile>,
+        to_read: Vec<usize>,
         meter: &Arc<ProgressMeter>,
-        chunks: mpsc::Sender<Vec<Chunk>>,
-        nodes: &OnceLock<HashSet<Digest>>,
+        chunks_tx: mpsc::Sender<Vec<Chunk>>,
+        node_ids: &OnceLock<HashSet<Digest>>,
     ) -> Result<(Vec<ChunkedFile>, Digest), TransferError> {
-        let readers = READERS.min(unread.len());
-        let queue = ReadQueue::new(listing.clone(), unread, self.rejects_changes, meter.clone());
-        let reading = (0..readers).map(|_| {
-            let (queue, chunks) = (queue.clone(), chunks.clone());
-            blocking(move || queue.run(&chunks))
+        let reader_count = READER_THREADS.min(to_read.len());
+        let queue = ReadQueue::new(listing.clone(), to_read, self.rejects_changes, meter.clone());
+        let reading = (0..reader_count).map(|_| {
+            let (queue, chunks_tx) = (queue.clone(), chunks_tx.clone());
+            async { blocking(move || queue.run(&chunks_tx)).await? }
         });
-        let mut read = known;
-        read.extend(futures::future::try_join_all(reading).await?.into_iter().flatten());
-        let (listing, cache) = (listing.clone(), self.stat_cache.clone().filter(|_| readers > 0));
-        let (read, tree) = blocking(move || {
-            if let Some(file) = cache {
-                remember(&file, &listing, &read);
+        let mut chunked_files = unchanged;
+        chunked_files.extend(futures::future::try_join_all(reading).await?.into_iter().flatten());
+
+        let listing = listing.clone();
+        let cache_path = self.stat_cache.clone();
+        let (chunked_files, tree) = blocking(move || {
+            if reader_count > 0
+                && let Some(cache_path) = cache_path
+            {
+                save_stat_cache(&cache_path, &listing, &chunked_files);
             }
-            build_tree(&listing, &read).map(|tree| (read, tree))
+            build_tree(&listing, &chunked_files).map(|tree| (chunked_files, tree))
         })
-        .await?;
-        nodes.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
+        .await??;
+
+        node_ids.get_or_init(|| tree.chunks.iter().map(|chunk| chunk.id).collect());
         for batch in tree.chunks.chunks(64) {
-            chunks.send(batch.to_vec()).await.map_err(|_| TransferError::Stopped)?;
+            chunks_tx.send(batch.to_vec()).await.map_err(|_| TransferError::Stopped)?;
         }
-        Ok((read, tree.root))
+        Ok((chunked_files, tree.root))
     }
 
-    /// Deduplicates `chunks` and forwards those that the store lacks to `missing`. Returns their
-    /// size, without that of `nodes`.
-    async fn filter(
+    /// Deduplicates `chunks_rx` and forwards those that the store lacks to `missing_tx`. Returns
+    /// their size, without that of `node_ids`.
+    async fn filter_missing(
         &self,
-        chunks: mpsc::Receiver<Vec<Chunk>>,
-        missing: mpsc::Sender<Vec<Chunk>>,
-        nodes: &OnceLock<HashSet<Digest>>,
+        chunks_rx: mpsc::Receiver<Vec<Chunk>>,
+        missing_tx: mpsc::Sender<Vec<Chunk>>,
+        node_ids: &OnceLock<HashSet<Digest>>,
     ) -> Result<u64, TransferError> {
         let mut seen: HashSet<Digest> = HashSet::new();
-        let asked = ReceiverStream::new(chunks).ready_chunks(4).map(|batches| {
-            let mut fresh: Vec<Chunk> = batches.into_iter().flatten().collect();
-            let whole = bytes_of(&fresh);
-            fresh.retain(|chunk| seen.insert(chunk.id));
+        let queries = ReceiverStream::new(chunks_rx).ready_chunks(4).map(|batches| {
+            let mut new_chunks: Vec<Chunk> = batches.into_iter().flatten().collect();
+            let read_bytes = total_bytes(&new_chunks);
+            new_chunks.retain(|chunk| seen.insert(chunk.id));
             async move {
-                let ids: Vec<Digest> = fresh.iter().map(|chunk| chunk.id).collect();
-                let lacking = self.remote.find_missing(&ids).await?;
-                let lacking: HashSet<Digest> = lacking.into_iter().collect();
-                fresh.retain(|chunk| lacking.contains(&chunk.id));
-                if bytes_of(&fresh) < whole / 2 {
-                    let_go(&mut fresh);
+                let ids: Vec<Digest> = new_chunks.iter().map(|chunk| chunk.id).collect();
+                let missing = self.remote.find_missing(&ids).await?;
+                let missing: HashSet<Digest> = missing.into_iter().collect();
+                new_chunks.retain(|chunk| missing.contains(&chunk.id));
+                if total_bytes(&new_chunks) < read_bytes / 2 {
+                    detach_from_blocks(&mut new_chunks);
                 }
-                Ok::<Vec<Chunk>, TransferError>(fresh)
+                Ok::<Vec<Chunk>, TransferError>(new_chunks)
             }
         });
-        let mut asked = std::pin::pin!(asked.buffered(FIND_MISSING_CONCURRENCY));
+
+        let mut queries = std::pin::pin!(queries.buffered(FIND_MISSING_CONCURRENCY));
         let mut new_bytes = 0;
-        while let Some(fresh) = asked.next().await {
-            let fresh = fresh?;
-            for chunk in &fresh {
-                if !nodes.get().is_some_and(|nodes| nodes.contains(&chunk.id)) {
+        while let Some(new_chunks) = queries.next().await {
+            let new_chunks = new_chunks?;
+            for chunk in &new_chunks {
+                if !node_ids.get().is_some_and(|node_ids| node_ids.contains(&chunk.id)) {
                     new_bytes += chunk.data.len() as u64;
                 }
             }
-            missing.send(fresh).await.map_err(|_| TransferError::Stopped)?;
+            missing_tx.send(new_chunks).await.map_err(|_| TransferError::Stopped)?;
         }
         Ok(new_bytes)
     }
 
-    async fn send(
+    async fn upload_units(
         &self,
-        parcels: mpsc::Receiver<UploadUnit>,
+        units_rx: mpsc::Receiver<UploadUnit>,
         meter: &Arc<ProgressMeter>,
     ) -> Result<(), TransferError> {
-        let sent = ReceiverStream::new(parcels).map(|parcel| async move {
-            match parcel {
+        let uploads = ReceiverStream::new(units_rx).map(|unit| async move {
+            match unit {
                 UploadUnit::Pack(pack) => self.remote.upload(&pack, meter).await,
                 UploadUnit::Loose(chunks) => {
                     self.remote.put_chunks(&chunks).await?;
@@ -313,58 +341,63 @@ impl Uploader {
                 }
             }
         });
-        sent.buffer_unordered(UPLOADS).try_collect().await
+        uploads.buffer_unordered(UPLOAD_CONCURRENCY).try_collect().await
     }
 }
 
 /// Replaces the stat cache. A failure is only logged: the next publish reads the files again.
-fn remember(file: &Path, listing: &FileListing, read: &[ChunkedFile]) {
+fn save_stat_cache(file: &Path, listing: &FileListing, chunked_files: &[ChunkedFile]) {
     let mut cache = StatCache::default();
-    for chunked in read.iter().filter(|file| file.is_cacheable) {
-        let found = &listing.files[chunked.index];
-        cache.record(&found.path, found.stat, &chunked.chunks);
+    for chunked in chunked_files.iter().filter(|file| file.is_cacheable) {
+        let scanned = &listing.files[chunked.index];
+        cache.record(&scanned.path, scanned.stat, &chunked.chunks);
     }
     if let Err(error) = cache.save(file) {
         tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
     }
 }
 
-fn build_tree(listing: &FileListing, read: &[ChunkedFile]) -> Result<BuiltTree, TransferError> {
+fn build_tree(
+    listing: &FileListing,
+    chunked_files: &[ChunkedFile],
+) -> Result<BuiltTree, TransferError> {
     let mut builder = TreeBuilder::new();
     for dir in &listing.dirs {
-        builder.dir(&listing.in_tree(dir)?)?;
+        builder.dir(&listing.path_in_tree(dir)?)?;
     }
-    for placed in in_tree(listing, read) {
-        let (path, file) = placed?;
+    for entry in files_in_tree(listing, chunked_files) {
+        let (path, file) = entry?;
         builder.file(&path, listing.files[file.index].executable, &file.chunks)?;
     }
     for link in &listing.links {
-        builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
+        builder.link(&listing.path_in_tree(&link.path)?, &listing.path_in_tree(&link.target)?)?;
     }
     Ok(builder.finish()?)
 }
 
 /// Returns the files with their paths in the tree. Symlink copies reuse the chunks of their
 /// targets, which are read only once.
-fn in_tree<'r>(
+fn files_in_tree<'r>(
     listing: &'r FileListing,
-    read: &'r [ChunkedFile],
+    chunked_files: &'r [ChunkedFile],
 ) -> impl Iterator<Item = Result<(RelPath, &'r ChunkedFile), FileError>> {
-    let files = read.iter().map(move |file| (&listing.files[file.index].path, file));
-    let by_path: HashMap<_, _> = files.clone().filter(|_| !listing.copies.is_empty()).collect();
+    let files = chunked_files.iter().map(move |file| (&listing.files[file.index].path, file));
+    let by_path: HashMap<_, _> =
+        if listing.copies.is_empty() { HashMap::new() } else { files.clone().collect() };
     let copies = listing.copies.iter();
-    let copies = copies.filter_map(move |copy| Some((&copy.at, *by_path.get(&copy.of)?)));
+    let copies = copies.filter_map(move |copy| Some((&copy.at, *by_path.get(&copy.target)?)));
+
     let files = files.filter(move |(path, _)| !listing.copy_sources.contains(*path));
-    files.chain(copies).map(move |(path, file)| Ok((listing.in_tree(path)?, file)))
+    files.chain(copies).map(move |(path, file)| Ok((listing.path_in_tree(path)?, file)))
 }
 
-fn bytes_of(chunks: &[Chunk]) -> usize {
+fn total_bytes(chunks: &[Chunk]) -> usize {
     chunks.iter().map(|chunk| chunk.data.len()).sum()
 }
 
 /// Copies chunks out of their read blocks, so that a few chunks do not keep whole blocks in memory
 /// until their pack is sent.
-fn let_go(chunks: &mut [Chunk]) {
+fn detach_from_blocks(chunks: &mut [Chunk]) {
     for chunk in chunks {
         chunk.data = Bytes::copy_from_slice(&chunk.data);
     }

@@ -48,8 +48,8 @@ impl ReadQueue {
         rejects_changes: bool,
         meter: Arc<ProgressMeter>,
     ) -> Arc<Self> {
-        let (unread, blocks) =
-            (Mutex::new(unread.into_iter()), BlockPool::new(BLOCK_BYTES, FREE_BLOCKS));
+        let unread = Mutex::new(unread.into_iter());
+        let blocks = BlockPool::new(BLOCK_BYTES, FREE_BLOCKS);
         Arc::new(Self { listing, unread, rejects_changes, meter, blocks })
     }
 
@@ -59,14 +59,15 @@ impl ReadQueue {
         out: &mpsc::Sender<Vec<Chunk>>,
     ) -> Result<Vec<ChunkedFile>, TransferError> {
         let mut batch = ChunkBatch { out, chunks: Vec::new(), bytes: 0 };
-        let mut read = Vec::new();
+        let mut chunked_files = Vec::new();
         loop {
             let claimed = self.claim();
             if claimed.is_empty() {
-                return Ok(read);
+                return Ok(chunked_files);
             }
+
             for index in claimed {
-                read.push(self.read(index, &mut batch)?);
+                chunked_files.push(self.read(index, &mut batch)?);
                 self.meter.add(1, 0, 0);
             }
             batch.flush()?;
@@ -89,38 +90,45 @@ impl ReadQueue {
     }
 
     fn read(&self, index: usize, batch: &mut ChunkBatch<'_>) -> Result<ChunkedFile, TransferError> {
-        let (root, found) = (&self.listing.root, &self.listing.files[index]);
-        let failed = |source| {
-            let path = root.path().join(found.path.as_str());
+        let root = &self.listing.root;
+        let scanned = &self.listing.files[index];
+        let io_error = |source| {
+            let path = root.path().join(scanned.path.as_str());
             TransferError::File(FileError::Io { what: "read", path, source })
         };
-        let changed = |how| FileError::Changed { path: found.path.to_string(), how }.into();
-        let seen = SystemTime::now();
-        let file = match root.read(&found.path) {
-            Err(FileError::Missing(..)) if self.rejects_changes => return Err(changed("removed")),
+        let changed_error =
+            |change| FileError::Changed { path: scanned.path.to_string(), how: change }.into();
+
+        let read_at = SystemTime::now();
+        let file = match root.read(&scanned.path) {
+            Err(FileError::Missing(..)) if self.rejects_changes => {
+                return Err(changed_error("removed"));
+            }
             opened => opened?,
         };
-        let before = file.metadata().map_err(failed)?;
-        if !before.is_file() {
+        let metadata = file.metadata().map_err(io_error)?;
+        if !metadata.is_file() {
             let kind = "no longer a regular file";
-            return Err(FileError::Kind { path: found.path.to_string(), kind }.into());
+            return Err(FileError::Kind { path: scanned.path.to_string(), kind }.into());
         }
-        let chunker = Chunker::with_pool(&file, before.len(), self.blocks.clone());
-        let mut chunker = chunker.map_err(failed)?;
+
+        let chunker = Chunker::with_pool(&file, metadata.len(), self.blocks.clone());
+        let mut chunker = chunker.map_err(io_error)?;
         let mut chunks = Vec::new();
-        while let Some(chunk) = chunker.next_chunk().map_err(failed)? {
-            if chunker.read_bytes() > found.stat.size.saturating_add(GROWTH_BYTES) {
-                return Err(TransferError::Growing(found.path.to_string()));
+        while let Some(chunk) = chunker.next_chunk().map_err(io_error)? {
+            if chunker.read_bytes() > scanned.stat.size.saturating_add(GROWTH_BYTES) {
+                return Err(TransferError::Growing(scanned.path.to_string()));
             }
             chunks.push(chunk.reference());
             self.meter.add(0, chunk.data.len() as u64, 0);
             batch.push(chunk)?;
         }
-        let is_unchanged = FileStat::stat_open_file(&file).map_err(failed)? == found.stat;
+
+        let is_unchanged = FileStat::stat_open_file(&file).map_err(io_error)? == scanned.stat;
         if self.rejects_changes && !is_unchanged {
-            return Err(changed("modified"));
+            return Err(changed_error("modified"));
         }
-        let is_cacheable = is_unchanged && found.stat.settled(seen);
+        let is_cacheable = is_unchanged && scanned.stat.is_settled(read_at);
         Ok(ChunkedFile { index, chunks: chunks.into(), is_cacheable })
     }
 }

@@ -9,6 +9,7 @@ use runyard_proto::v1::{
     FindMissingRequest, LocateChunksRequest, PackStatusRequest, PutChunksRequest,
     ReadChunksRequest, UploadPackRequest,
 };
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -39,16 +40,16 @@ pub struct RemoteStore {
     retry: TransferRetryPolicy,
     /// Limits concurrent pack transfers. An upload holds a permit while sending, but not while the
     /// server fsyncs.
-    moving: Arc<Semaphore>,
+    upload_permits: Arc<Semaphore>,
     /// How this process can read the store, once probed. `None` disables the local fast path.
-    beside: Option<Arc<OnceCell<StoreReach>>>,
+    store_access: Option<Arc<OnceCell<StoreAccess>>>,
     /// `None` disables direct transfers.
     direct: Option<Arc<DirectRoute>>,
 }
 
 /// The fastest way to read a store.
 #[derive(Debug, Clone, Copy)]
-enum StoreReach {
+enum StoreAccess {
     /// Its files are readable from this process: the local fast path.
     Files,
     PresignedUrls,
@@ -62,26 +63,23 @@ const PACK_UPLOAD_CONCURRENCY: usize = 2;
 impl RemoteStore {
     /// Creates a client for the blobs of `project` over `channel`.
     pub fn new(channel: Channel, project: ProjectName) -> Self {
-        let client = BlobsClient::new(channel.clone());
-        let (metadata, moving) =
-            (MetadataMap::new(), Arc::new(Semaphore::new(PACK_UPLOAD_CONCURRENCY)));
-        let (retry, beside) = (TransferRetryPolicy::default(), Some(Arc::default()));
         Self {
-            client,
+            client: BlobsClient::new(channel.clone()),
             channel,
             project,
-            metadata,
-            retry,
-            moving,
-            beside,
-            direct: DirectRoute::of_process(),
+            metadata: MetadataMap::new(),
+            retry: TransferRetryPolicy::default(),
+            upload_permits: Arc::new(Semaphore::new(PACK_UPLOAD_CONCURRENCY)),
+            store_access: Some(Arc::default()),
+            direct: DirectRoute::process_wide(),
         }
     }
 
     /// Disables the local fast path and direct transfers, so that all data goes over the connection.
     #[must_use]
     pub fn without_local_fast_path(mut self) -> Self {
-        (self.beside, self.direct) = (None, None);
+        self.store_access = None;
+        self.direct = None;
         self
     }
 
@@ -93,33 +91,35 @@ impl RemoteStore {
     }
 
     pub(crate) fn may_use_local_fast_path(&self) -> bool {
-        self.beside.is_some()
+        self.store_access.is_some()
     }
 
     /// Returns a client with only the shortcut that this store offers: the local fast path, direct
     /// transfers or neither. The first call probes the place of `chunk`.
     pub(crate) async fn for_download(&self, chunk: &Digest) -> Self {
-        let Some(beside) = &self.beside else { return self.clone() };
-        match beside.get_or_init(|| self.probe(chunk)).await {
-            StoreReach::Files => Self { direct: None, ..self.clone() },
-            StoreReach::PresignedUrls => Self { beside: None, ..self.clone() },
-            StoreReach::Coordinator => self.clone().without_local_fast_path(),
+        let Some(store_access) = &self.store_access else { return self.clone() };
+        match store_access.get_or_init(|| self.probe(chunk)).await {
+            StoreAccess::Files => Self { direct: None, ..self.clone() },
+            StoreAccess::PresignedUrls => Self { store_access: None, ..self.clone() },
+            StoreAccess::Coordinator => self.clone().without_local_fast_path(),
         }
     }
 
-    async fn probe(&self, chunk: &Digest) -> StoreReach {
+    async fn probe(&self, chunk: &Digest) -> StoreAccess {
         let ids = [*chunk];
         let message = LocateChunksRequest { project: self.project(), chunks: wire_ids(&ids) };
-        let Ok(answer) = self.client().locate_chunks(self.request(message)).await else {
-            return StoreReach::Coordinator;
+        let Ok(response) = self.client().locate_chunks(self.request(message)).await else {
+            return StoreAccess::Coordinator;
         };
-        if answer.get_ref().direct {
-            return StoreReach::PresignedUrls;
+        if response.get_ref().direct {
+            return StoreAccess::PresignedUrls;
         }
-        let places = ChunkLocations::of(answer.into_inner(), &ids);
-        match super::blocking(move || Ok(places.is_some_and(|places| places.can_read()))).await {
-            Ok(true) => StoreReach::Files,
-            Ok(false) | Err(_) => StoreReach::Coordinator,
+
+        let locations = ChunkLocations::from_response(response.into_inner(), &ids);
+        let can_read = blocking(move || locations.is_some_and(|locations| locations.can_read()));
+        match can_read.await.map_err(TransferError::from) {
+            Ok(true) => StoreAccess::Files,
+            Ok(false) | Err(_) => StoreAccess::Coordinator,
         }
     }
 
@@ -127,8 +127,8 @@ impl RemoteStore {
     /// over the network then reports the cause.
     async fn locate(&self, ids: &[Digest]) -> Option<ChunkLocations> {
         let message = LocateChunksRequest { project: self.project(), chunks: wire_ids(ids) };
-        let answer = self.client.clone().locate_chunks(self.request(message)).await.ok()?;
-        ChunkLocations::of(answer.into_inner(), ids)
+        let response = self.client.clone().locate_chunks(self.request(message)).await.ok()?;
+        ChunkLocations::from_response(response.into_inner(), ids)
     }
 
     /// Sends `metadata` (such as a token or an attempt ID) with every request.
@@ -169,12 +169,12 @@ impl RemoteStore {
         let mut missing = Vec::new();
         for ids in ids.chunks(IDS_MAX) {
             let message = FindMissingRequest { project: self.project(), chunks: wire_ids(ids) };
-            let answer = self
-                .repeat("query missing chunks", async |mut client| {
+            let response = self
+                .call_with_retries("query missing chunks", async |mut client| {
                     client.find_missing(self.request(message.clone())).await
                 })
                 .await?;
-            for id in &answer.missing {
+            for id in &response.missing {
                 missing.push(Digest::from_slice(id).map_err(|_| TransferError::Protocol)?);
             }
         }
@@ -192,9 +192,10 @@ impl RemoteStore {
                 bytes <= PUT_BYTES_MAX
             };
             let count = rest.iter().take_while(fits).count().max(1);
+
             let chunks = rest[..count].iter().map(|chunk| chunk.data.clone()).collect();
             let message = PutChunksRequest { project: self.project(), chunks };
-            self.repeat("store chunks", async |mut client| {
+            self.call_with_retries("store chunks", async |mut client| {
                 client.put_chunks(self.request(message.clone())).await
             })
             .await?;
@@ -213,27 +214,30 @@ impl RemoteStore {
             let source = Status::invalid_argument(text);
             return Err(TransferError::Remote { what: "store a blob", source });
         }
+
         let id = chunk.id;
         if chunk.data.len() <= PUT_BYTES_MAX - 16 {
             self.put_chunks(&[chunk]).await?;
             return Ok(id);
         }
-        let io = |source| TransferError::Io { what: "build a pack", source };
-        let pack = super::blocking(move || {
-            let mut builder = PackBuilder::new().map_err(io)?;
+
+        let io_error = |source| TransferError::Io { what: "build a pack", source };
+        let pack = blocking(move || {
+            let mut builder = PackBuilder::new()?;
             builder.push(&chunk);
             Ok(builder.finish())
         });
-        self.upload(&pack.await?, &ProgressMeter::new(0, 0, None)).await?;
+        let pack = pack.await?.map_err(io_error)?;
+        self.upload(&pack, &ProgressMeter::new(0, 0, None)).await?;
         Ok(id)
     }
 
     /// Fetches and verifies a blob. Retries once if the data is corrupt.
     pub async fn get_blob(&self, id: &Digest) -> Result<Bytes, TransferError> {
         for _ in 0..2 {
-            let (answers, mut received) = mpsc::channel(1);
-            let read = self.read_chunks(vec![*id], answers);
-            let (read, chunk) = tokio::join!(read, received.recv());
+            let (chunks_tx, mut chunks_rx) = mpsc::channel(1);
+            let read = self.read_chunks(vec![*id], chunks_tx);
+            let (read, chunk) = tokio::join!(read, chunks_rx.recv());
             read?;
             let data = chunk.ok_or(TransferError::Protocol)?;
             if Digest::of(&data) == *id {
@@ -249,41 +253,53 @@ impl RemoteStore {
         pack: &Pack,
         meter: &Arc<ProgressMeter>,
     ) -> Result<(), TransferError> {
-        let what = "upload a pack";
-        let (mut failures, mut farthest) = (FailureCounts::default(), 0);
-        let (mut beside, mut direct) = (self.may_use_local_fast_path(), self.direct.as_ref());
+        let operation = "upload a pack";
+        let mut failures = FailureCounts::default();
+        let mut max_received_bytes = 0;
+        let mut tries_fast_path = self.may_use_local_fast_path();
+        let mut direct = self.direct.as_ref();
+
         loop {
-            let name = Bytes::copy_from_slice(pack.id.as_bytes());
-            let message = PackStatusRequest { project: self.project(), pack: name, beside };
-            let there = self
-                .repeat(what, async |mut client| {
+            let pack_id = Bytes::copy_from_slice(pack.id.as_bytes());
+            let message = PackStatusRequest {
+                project: self.project(),
+                pack: pack_id,
+                beside: tries_fast_path,
+            };
+            let pack_status = self
+                .call_with_retries(operation, async |mut client| {
                     client.pack_status(self.request(message.clone())).await
                 })
                 .await?;
-            if there.received_bytes > farthest {
-                (failures, farthest) = (FailureCounts::default(), there.received_bytes);
+            if pack_status.received_bytes > max_received_bytes {
+                failures = FailureCounts::default();
+                max_received_bytes = pack_status.received_bytes;
             }
-            if let Some(route) = direct.take().filter(|_| there.direct)
+
+            if let Some(route) = direct.take()
+                && pack_status.direct
                 && Box::pin(route.upload(self, pack)).await
             {
                 meter.add(0, 0, pack.size);
                 return Ok(());
             }
-            let permit = self.moving.clone().acquire_owned().await;
+
+            let permit = self.upload_permits.clone().acquire_owned().await;
             let permit = permit.map_err(|_| TransferError::Stopped)?;
-            let from = match there.file.as_str() {
-                "" => there.received_bytes,
+            let offset = match pack_status.file.as_str() {
+                "" => pack_status.received_bytes,
                 file => write_pack_via_fast_path(file, pack, meter).await?,
             };
-            let messages = self.pack_messages(pack, from, meter.clone(), permit);
+            let messages = self.pack_messages(pack, offset, meter.clone(), permit);
             match self.send_pack(messages).await {
                 Ok(()) => return Ok(()),
                 Err(status) => {
-                    beside = false;
+                    tries_fast_path = false;
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what, source })?;
+                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
                 }
             }
+
             // The pack may have been stored and only the response lost.
             let ids: Vec<Digest> = pack.entries.iter().map(|entry| entry.id).collect();
             if self.find_missing(&ids).await?.is_empty() {
@@ -322,16 +338,18 @@ impl RemoteStore {
             offset: offset.min(pack.size),
             data: Bytes::new(),
         };
-        let mut first = true;
+
+        let mut is_first = true;
         let mut permit = Some(permit);
         std::iter::from_fn(move || {
             let data = slices.next_data();
-            if data.is_empty() && !first {
+            if data.is_empty() && !is_first {
                 // Let the next pack be transferred while this one is fsynced.
                 drop(permit.take());
                 return None;
             }
-            first = false;
+
+            is_first = false;
             let offset = head.offset;
             let message = PackMessage { head: std::mem::take(&mut head), data };
             head.offset = offset + message.len() as u64;
@@ -345,101 +363,106 @@ impl RemoteStore {
     pub(crate) async fn read_chunks_via_fast_path(
         &self,
         ids: Vec<Digest>,
-        answers: mpsc::Sender<Bytes>,
+        chunks_tx: mpsc::Sender<Bytes>,
     ) -> Result<(), TransferError> {
-        let mut done = 0;
-        while self.may_use_local_fast_path() && done < ids.len() {
-            let batch = &ids[done..(done + IDS_MAX).min(ids.len())];
-            let Some(places) = self.locate(batch).await else { break };
-            let (len, answers) = (batch.len(), answers.clone());
-            let read = super::blocking(move || Ok(places.read(&answers))).await?;
-            done += read;
-            if read < len {
+        let mut sent_count = 0;
+        while self.may_use_local_fast_path() && sent_count < ids.len() {
+            let batch = &ids[sent_count..(sent_count + IDS_MAX).min(ids.len())];
+            let Some(locations) = self.locate(batch).await else { break };
+            let chunks_tx = chunks_tx.clone();
+            let read_count = blocking(move || locations.read(&chunks_tx)).await?;
+            sent_count += read_count;
+            if read_count < batch.len() {
                 break;
             }
         }
+
         if let Some(route) = &self.direct {
-            done += Box::pin(route.read(self, &ids[done..], &answers)).await;
+            sent_count += Box::pin(route.read(self, &ids[sent_count..], &chunks_tx)).await;
         }
-        self.read_chunks(ids[done..].to_vec(), answers).await
+        self.read_chunks(ids[sent_count..].to_vec(), chunks_tx).await
     }
 
-    /// Sends the unverified data of `ids` to `answers`, in order, resuming after interruptions.
+    /// Sends the unverified data of `ids` to `chunks_tx`, in order, resuming after interruptions.
     /// Returns `Ok` early if the receiver is dropped.
     pub(crate) async fn read_chunks(
         &self,
         ids: Vec<Digest>,
-        answers: mpsc::Sender<Bytes>,
+        chunks_tx: mpsc::Sender<Bytes>,
     ) -> Result<(), TransferError> {
-        let what = "read chunks";
-        let (mut done, mut failures) = (0, FailureCounts::default());
-        while done < ids.len() {
-            let batch = &ids[done..(done + IDS_MAX).min(ids.len())];
-            let before = done;
-            match self.read_batch(batch, &answers, &mut done).await {
+        let operation = "read chunks";
+        let mut sent_count = 0;
+        let mut failures = FailureCounts::default();
+        while sent_count < ids.len() {
+            let batch = &ids[sent_count..(sent_count + IDS_MAX).min(ids.len())];
+            let sent_before = sent_count;
+            match self.read_batch(batch, &chunks_tx, &mut sent_count).await {
                 Ok(true) => failures = FailureCounts::default(),
                 Ok(false) => return Ok(()),
                 Err(status) => {
-                    if done > before {
+                    if sent_count > sent_before {
                         failures = FailureCounts::default();
                     }
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what, source })?;
+                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Makes one request, and counts the chunks that it sends in `done`. Returns `false` if the
-    /// receiver is dropped.
+    /// Makes one request, and counts the chunks that it sends in `sent_count`. Returns `false` if
+    /// the receiver is dropped.
     pub(super) async fn read_batch(
         &self,
         ids: &[Digest],
-        answers: &mpsc::Sender<Bytes>,
-        done: &mut usize,
+        chunks_tx: &mpsc::Sender<Bytes>,
+        sent_count: &mut usize,
     ) -> Result<bool, Status> {
         let message = ReadChunksRequest { project: self.project(), chunks: wire_ids(ids) };
         let mut stream = self.client.clone().read_chunks(self.request(message)).await?.into_inner();
+
         for id in ids {
-            let mut whole = BytesMut::new();
+            let mut assembled = BytesMut::new();
             let data = loop {
-                let cut = || Status::unavailable("the response ended unexpectedly");
-                let part = stream.message().await?.ok_or_else(cut)?;
-                let fits = part.chunk == id.as_bytes().as_slice()
-                    && part.offset == whole.len() as u64
-                    && whole.len() + part.data.len() <= CHUNK_BYTES_MAX;
-                if !fits {
+                let truncated_error = || Status::unavailable("the response ended unexpectedly");
+                let part = stream.message().await?.ok_or_else(truncated_error)?;
+                let is_expected = part.chunk == id.as_bytes().as_slice()
+                    && part.offset == assembled.len() as u64
+                    && assembled.len() + part.data.len() <= CHUNK_BYTES_MAX;
+                if !is_expected {
                     return Err(Status::internal("received chunks out of order"));
                 }
-                if part.last && whole.is_empty() {
+
+                if part.last && assembled.is_empty() {
                     break part.data;
                 }
-                whole.extend_from_slice(&part.data);
+                assembled.extend_from_slice(&part.data);
                 if part.last {
-                    break whole.freeze();
+                    break assembled.freeze();
                 }
             };
-            if answers.send(data).await.is_err() {
+
+            if chunks_tx.send(data).await.is_err() {
                 return Ok(false);
             }
-            *done += 1;
+            *sent_count += 1;
         }
         Ok(true)
     }
 
-    async fn repeat<T>(
+    async fn call_with_retries<T>(
         &self,
-        what: &'static str,
+        operation: &'static str,
         call: impl AsyncFn(BlobsClient<Channel>) -> Result<tonic::Response<T>, Status>,
     ) -> Result<T, TransferError> {
         let mut failures = FailureCounts::default();
         loop {
             match call(self.client.clone()).await {
-                Ok(answer) => return Ok(answer.into_inner()),
+                Ok(response) => return Ok(response.into_inner()),
                 Err(status) => {
                     let waited = self.retry.wait(&mut failures, status).await;
-                    waited.map_err(|source| TransferError::Remote { what, source })?;
+                    waited.map_err(|source| TransferError::Remote { what: operation, source })?;
                 }
             }
         }
@@ -457,9 +480,10 @@ async fn write_pack_via_fast_path(
     pack: &Pack,
     meter: &ProgressMeter,
 ) -> Result<u64, TransferError> {
-    let (file, size) = (PathBuf::from(file), pack.size);
+    let file = PathBuf::from(file);
+    let size = pack.size;
     let pack = pack.clone();
-    if !super::blocking(move || Ok(write_pack(&file, &pack).is_ok())).await? {
+    if blocking(move || write_pack(&file, &pack)).await?.is_err() {
         return Ok(0);
     }
     meter.add(0, 0, size);

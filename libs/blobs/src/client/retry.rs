@@ -1,8 +1,8 @@
 //! Retry policy for blob requests, with exponential backoff and jitter.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
-use runyard_transport::retry::{RetryDecision, classify};
+use runyard_transport::retry::{Backoff, RetryDecision, classify};
 use tonic::{Code, Status};
 
 /// Multiplies the number of tries when the server is shedding load, which means that it is healthy
@@ -21,16 +21,17 @@ pub(crate) struct FailureCounts {
 pub struct TransferRetryPolicy {
     /// Maximum consecutive tries without progress.
     pub tries: u32,
-    /// The initial backoff, which doubles with each retry.
-    pub pause: Duration,
-    pub pause_max: Duration,
+    /// The delays between tries. Its time budget is not used.
+    pub backoff: Backoff,
 }
 
 impl Default for TransferRetryPolicy {
     fn default() -> Self {
         // About 30 seconds in total, enough to outlast a coordinator restart.
-        let pause = Duration::from_millis(100);
-        Self { tries: 10, pause, pause_max: Duration::from_secs(5) }
+        Self {
+            tries: 10,
+            backoff: Backoff::new(Duration::from_millis(100), Duration::from_secs(5)),
+        }
     }
 }
 
@@ -49,13 +50,13 @@ impl TransferRetryPolicy {
             _ => (&mut failures.others, self.tries),
         };
         *count += 1;
-        let failed = *count;
-        if failed >= tries || !is_transient_status(&status) {
+        let failure_count = *count;
+        if failure_count >= tries || !is_transient_status(&status) {
             return Err(status);
         }
-        let pause = self.pause.saturating_mul(1 << failed.saturating_sub(1).min(16));
-        tracing::debug!(%status, failed, "retrying blob request");
-        tokio::time::sleep(spread(pause.min(self.pause_max))).await;
+
+        tracing::debug!(%status, failed = failure_count, "retrying blob request");
+        tokio::time::sleep(self.backoff.draw(failure_count - 1, None)).await;
         Ok(())
     }
 }
@@ -84,11 +85,4 @@ fn is_transient_status(status: &Status) -> bool {
         | Code::DataLoss
         | Code::Unauthenticated => false,
     }
-}
-
-/// Adds jitter: returns between half of `pause` and all of it, so that clients do not retry in
-/// lockstep.
-fn spread(pause: Duration) -> Duration {
-    let nanos = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.subsec_nanos());
-    pause / 2 + pause.mul_f64(f64::from(nanos % 1_000) / 2_000.0)
 }

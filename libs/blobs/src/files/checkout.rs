@@ -53,6 +53,7 @@ pub struct Checkout {
 /// The downloads that remain after the staged data has been verified.
 #[derive(Debug, Default)]
 pub struct PendingDownloads<'c> {
+    /// Files of which nothing is staged.
     pub whole: Vec<&'c TreeFile>,
     /// Partly staged files, each with the number of chunks that it has.
     pub partial: Vec<(&'c TreeFile, usize)>,
@@ -73,29 +74,34 @@ impl Checkout {
         let paths = tree.dirs.iter().chain(tree.files.iter().map(|file| &file.path));
         if paths
             .chain(tree.links.iter().map(|link| &link.path))
-            .any(|it| it.as_str() == STAGING_DIR)
+            .any(|path| path.as_str() == STAGING_DIR)
         {
             return Err(crate::tree::NameError::NotAName(STAGING_DIR.to_owned()).into());
         }
-        fs_err::create_dir_all(dest).map_err(failed("create", dest))?;
-        let dest = RootDir::open(&dest.canonicalize().map_err(failed("open", dest))?)?;
+
+        fs_err::create_dir_all(dest).map_err(io_error("create", dest))?;
+        let dest = RootDir::open(&dest.canonicalize().map_err(io_error("open", dest))?)?;
         let lock = File::from(dest.dir(&RelPath::default())?);
         // Other errors mean that the file system cannot lock a directory, as NFS cannot.
         if let Err(TryLockError::WouldBlock) = lock.try_lock() {
             return Err(FileError::Locked(dest.path().to_owned()));
         }
-        let difference = DirectoryDifference::of(&tree, &dest, is_selected, options)?;
-        let replaced = difference.replaced.iter().chain(&difference.obstacles);
-        let replaced = replaced.filter(|_| !options.overwrite);
-        let directories = difference.replaced_dirs.iter();
-        let refused: Vec<_> = replaced
-            .chain(directories.filter(|_| !(options.overwrite && options.delete)))
-            .collect();
+
+        let difference = DirectoryDifference::compute(&tree, &dest, is_selected, options)?;
+        let mut refused = Vec::new();
+        if !options.overwrite {
+            refused.extend(difference.replaced.iter().chain(&difference.obstacles));
+        }
+        if !(options.overwrite && options.delete) {
+            refused.extend(&difference.replaced_dirs);
+        }
         if let Some(first) = refused.iter().min() {
-            let (first, count) = (first.to_string(), refused.len() as u64);
+            let first = first.to_string();
+            let count = refused.len() as u64;
             let has_directory = !difference.replaced_dirs.is_empty();
             return Err(FileError::Occupied { first, count, has_directory });
         }
+
         Ok(Self { tree, dest, delete: options.delete, difference, _lock: DirectoryLock(lock) })
     }
 
@@ -132,16 +138,16 @@ impl Checkout {
         if !is_resumed {
             return Ok(PendingDownloads { whole: self.needed().collect(), partial: Vec::new() });
         }
+
         let mut pending = PendingDownloads::default();
         for file in self.needed() {
             let path = staging.path().join(file.path.as_str());
-            let Some((chunks, bytes)) = verified_prefix(&staging, file).filter(|it| it.0 > 0)
-            else {
+            let Some((chunks @ 1.., bytes)) = verified_prefix(&staging, file) else {
                 remove(&path)?;
                 pending.whole.push(file);
                 continue;
             };
-            staging.append(&file.path)?.set_len(bytes).map_err(failed("truncate", &path))?;
+            staging.append(&file.path)?.set_len(bytes).map_err(io_error("truncate", &path))?;
             if chunks < file.chunks.len() {
                 pending.partial.push((file, chunks));
             }
@@ -152,10 +158,12 @@ impl Checkout {
     /// Moves the staged files into place, and removes the staging directory. If this is
     /// interrupted, a new checkout finishes it.
     pub fn commit(&self) -> Result<(), FileError> {
-        let (staging, difference) = (RootDir::open(&self.staging_path())?, &self.difference);
-        let local = |path: &RelPath| self.dest.path().join(path.as_str());
+        let staging = RootDir::open(&self.staging_path())?;
+        let difference = &self.difference;
+        let local_path = |path: &RelPath| self.dest.path().join(path.as_str());
+
         for path in difference.obstacles.iter().chain(&difference.replaced_dirs) {
-            remove(&local(path))?;
+            remove(&local_path(path))?;
         }
         if self.delete {
             difference.extra.iter().try_for_each(|path| remove(&self.dest.path().join(path)))?;
@@ -164,16 +172,21 @@ impl Checkout {
                 let _ = fs_err::remove_dir(self.dest.path().join(dir));
             }
         }
-        if difference.is_untouched {
+
+        if difference.is_empty {
             // The staging directory is exactly the tree, so whole directories can be moved.
             let paths = self.tree.dirs.iter().chain(self.needed().map(|file| &file.path));
-            let top: BTreeSet<_> = paths.filter(|path| !path.as_str().contains('/')).collect();
-            top.into_iter().try_for_each(|path| staging.move_entry(path, &self.dest))?;
+            let top_level: BTreeSet<_> =
+                paths.filter(|path| !path.as_str().contains('/')).collect();
+            top_level.into_iter().try_for_each(|path| staging.move_entry(path, &self.dest))?;
         } else {
             self.tree.dirs.iter().try_for_each(|dir| self.dest.create_dir(dir))?;
             self.needed().try_for_each(|file| staging.move_entry(&file.path, &self.dest))?;
         }
-        for link in self.tree.links.iter().filter(|it| !difference.kept_links.contains(&it.path)) {
+
+        for link in
+            self.tree.links.iter().filter(|link| !difference.unchanged_links.contains(&link.path))
+        {
             self.dest.create_link(&link.path, &link.target)?;
         }
         remove(staging.path())
@@ -183,14 +196,14 @@ impl Checkout {
 /// Removes a file, link or directory, if there is one.
 fn remove(path: &Path) -> Result<(), FileError> {
     match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs_err::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs_err::remove_dir_all(path),
         Ok(_) => fs_err::remove_file(path),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
-    .map_err(failed("remove", path))
+    .map_err(io_error("remove", path))
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> FileError {
-    move |source| FileError::Io { what, path: path.to_owned(), source }
+fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> FileError {
+    move |source| FileError::Io { what: operation, path: path.to_owned(), source }
 }

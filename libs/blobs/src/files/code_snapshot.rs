@@ -8,7 +8,7 @@ use std::path::Path;
 use nix::sys::stat::SFlag;
 
 use super::ignore_rules::IgnoreRules;
-use super::scan::{kind, non_regular_file_kind, utf8};
+use super::scan::{file_kind, non_regular_file_kind, parse_name};
 use super::{FileError, FileListing, RootDir, ScanLimits, ScannedFile, links};
 use crate::tree::RelPath;
 
@@ -35,55 +35,67 @@ pub fn scan_checkout(dir: &Path, limits: ScanLimits) -> Result<FileListing, File
 
 fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing, FileError> {
     let mut listing = FileListing::new(RootDir::open(dir)?);
-    let failed = |path: &Path, source| FileError::Io { what: "list", path: path.into(), source };
-    let top = dir.canonicalize().map_err(|error| failed(dir, error))?;
-    let relative = |path: &Path| rel_path(path.strip_prefix(&top).unwrap_or(path).as_os_str());
-    let (mut bytes, mut found_links) = (0_u64, Vec::new());
-    let mut todo =
-        vec![(top.clone(), IgnoreRules::above(&top, all_tracked, &mut listing.git_errors)?)];
-    while let Some((folder, mut rules)) = todo.pop() {
+    let list_error =
+        |path: &Path, source| FileError::Io { what: "list", path: path.into(), source };
+    let root = dir.canonicalize().map_err(|error| list_error(dir, error))?;
+    let relative = |path: &Path| rel_path(path.strip_prefix(&root).unwrap_or(path).as_os_str());
+
+    let mut bytes = 0_u64;
+    let mut found_links = Vec::new();
+    let mut pending_dirs = vec![(
+        root.clone(),
+        IgnoreRules::inherited_by(&root, all_tracked, &mut listing.git_errors)?,
+    )];
+    while let Some((folder, mut rules)) = pending_dirs.pop() {
         let entries = std::fs::read_dir(&folder).and_then(Iterator::collect);
-        let entries: Vec<std::fs::DirEntry> = entries.map_err(|error| failed(&folder, error))?;
-        if entries.is_empty() && folder != top && rules.is_submodule(&folder) {
+        let entries: Vec<std::fs::DirEntry> =
+            entries.map_err(|error| list_error(&folder, error))?;
+        if entries.is_empty() && folder != root && rules.is_submodule(&folder) {
             listing.missing_submodules.push(relative(&folder)?);
         }
+
         rules.enter(&folder, &mut listing.git_errors)?;
         for entry in entries {
-            let full = entry.path();
-            if ALWAYS_IGNORED.iter().any(|never| entry.file_name() == *never) {
+            let full_path = entry.path();
+            if ALWAYS_IGNORED.iter().any(|ignored| entry.file_name() == *ignored) {
                 continue;
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                todo.extend(rules.for_subdirectory(&full).map(|inner| (full, inner)));
+                pending_dirs.extend(
+                    rules.for_subdirectory(&full_path).map(|inner_rules| (full_path, inner_rules)),
+                );
                 continue;
             }
-            if !rules.includes_file(&full) {
+            if !rules.includes_file(&full_path) {
                 continue;
             }
-            let path = relative(&full)?;
+
+            let path = relative(&full_path)?;
             let stat = match listing.root.stat(&path) {
                 Ok(stat) => stat,
                 // An editor's temporary file may have been deleted since it was listed.
                 Err(FileError::Missing(..)) => continue,
-                Err(other) => return Err(other),
+                Err(error) => return Err(error),
             };
-            if kind(&stat) == SFlag::S_IFLNK {
+            if file_kind(&stat) == SFlag::S_IFLNK {
                 found_links.push(path);
                 continue;
             }
-            if let Some(why) = non_regular_file_kind(&stat) {
-                listing.skip(&path, why);
+            if let Some(reason) = non_regular_file_kind(&stat) {
+                listing.skip(&path, reason);
                 continue;
             }
+
             bytes = bytes.saturating_add(u64::try_from(stat.st_size).unwrap_or(0));
             if bytes > limits.bytes {
                 let (path, limit) = (dir.to_owned(), limits.bytes);
                 return Err(FileError::TooLarge { path, what: "bytes of code", limit });
             }
             listing.files.push(ScannedFile::new(path, &stat));
-            listing.check(&limits, 0)?;
+            listing.check_entry_limit(&limits, 0)?;
         }
     }
+
     listing.files.sort_by(|a, b| a.path.cmp(&b.path));
     listing.missing_submodules.sort();
     links::resolve(&mut listing, dir, &found_links, &limits)?;
@@ -92,11 +104,11 @@ fn scan(dir: &Path, limits: ScanLimits, all_tracked: bool) -> Result<FileListing
 }
 
 fn rel_path(path: &OsStr) -> Result<RelPath, FileError> {
-    let mut whole = RelPath::default();
+    let mut joined = RelPath::default();
     for name in path.as_bytes().split(|&byte| byte == b'/') {
-        whole = whole.join(&utf8(&whole, name)?)?;
+        joined = joined.join(&parse_name(&joined, name)?)?;
     }
-    Ok(whole)
+    Ok(joined)
 }
 
 #[cfg(test)]

@@ -22,9 +22,9 @@ pub enum FileOrigin {
 }
 
 impl FileListing {
-    /// Returns warnings about LFS pointers, missing submodules and git's refusals. `what` names the
-    /// listing, such as "the code snapshot".
-    pub fn gap_warnings(&self, what: &str, origin: FileOrigin) -> Vec<String> {
+    /// Returns warnings about LFS pointers, missing submodules and git's refusals. `subject` names
+    /// the listing, such as "the code snapshot".
+    pub fn gap_warnings(&self, subject: &str, origin: FileOrigin) -> Vec<String> {
         let (lfs_remedy, submodule_remedy) = match origin {
             FileOrigin::WorkTree => {
                 ("run `git lfs pull`", "run `git submodule update --init --recursive`")
@@ -34,25 +34,28 @@ impl FileListing {
                 "give them a URL in .gitmodules, without `update = none`",
             ),
         };
-        let refusal = |error| {
+
+        let git_warning = |error| {
             format!(
-                "{what} lacks any tracked files that an ignore rule matches, because git failed: {error}"
+                "{subject} lacks any tracked files that an ignore rule matches, because git failed: {error}"
             )
         };
-        let mut warnings: Vec<String> = self.git_errors.iter().map(refusal).collect();
+        let mut warnings: Vec<String> = self.git_errors.iter().map(git_warning).collect();
         warnings.dedup();
+
         if !self.missing_submodules.is_empty() {
             warnings.push(format!(
-                "{what} lacks submodules that are not checked out: {}; {submodule_remedy}, or list \
+                "{subject} lacks submodules that are not checked out: {}; {submodule_remedy}, or list \
                  them in .runyardignore",
-                some_of(&self.missing_submodules)
+                abbreviated_list(&self.missing_submodules)
             ));
         }
+
         let pointers = self.lfs_pointers();
         if !pointers.is_empty() {
             warnings.push(format!(
-                "{what} has Git LFS pointers in place of the content of {}; {lfs_remedy}",
-                some_of(&pointers)
+                "{subject} has Git LFS pointers in place of the content of {}; {lfs_remedy}",
+                abbreviated_list(&pointers)
             ));
         }
         warnings
@@ -61,20 +64,23 @@ impl FileListing {
     fn lfs_pointers(&self) -> Vec<RelPath> {
         let is_pointer = |path: &&RelPath| {
             let mut start = [0; LFS_FIRST_LINE.len()];
-            let is_read = self.root.read(path).is_ok_and(|mut f| f.read_exact(&mut start).is_ok());
+            let is_read =
+                self.root.read(path).is_ok_and(|mut file| file.read_exact(&mut start).is_ok());
             is_read && start == LFS_FIRST_LINE
         };
-        let small = self.files.iter().filter(|file| LFS_POINTER_BYTES.contains(&file.stat.size));
-        let pointers = small.map(|file| &file.path).filter(is_pointer);
-        pointers.filter_map(|path| self.in_tree(path).ok()).collect()
+        let candidates =
+            self.files.iter().filter(|file| LFS_POINTER_BYTES.contains(&file.stat.size));
+        let pointers = candidates.map(|file| &file.path).filter(is_pointer);
+        pointers.filter_map(|path| self.path_in_tree(path).ok()).collect()
     }
 }
 
-fn some_of(paths: &[RelPath]) -> String {
-    let shown: Vec<String> = paths.iter().take(PATHS_SHOWN).map(|one| format!("`{one}`")).collect();
+fn abbreviated_list(paths: &[RelPath]) -> String {
+    let shown: Vec<String> =
+        paths.iter().take(PATHS_SHOWN).map(|path| format!("`{path}`")).collect();
     match paths.len() - shown.len() {
         0 => shown.join(", "),
-        more => format!("{} and {more} more", shown.join(", ")),
+        omitted => format!("{} and {omitted} more", shown.join(", ")),
     }
 }
 

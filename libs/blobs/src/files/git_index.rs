@@ -12,9 +12,10 @@ use std::process::{Command, Stdio};
 pub(super) struct TrackedPaths(BTreeMap<PathBuf, bool>);
 
 impl TrackedPaths {
-    /// Lists the entries below `dir` in the work tree at `top`. The error has git's own words.
-    pub(super) fn read(top: &Path, dir: &Path) -> Result<Self, String> {
-        let output = git(top, dir, &["ls-files", "-z", "--stage"])?;
+    /// Lists the entries below `dir` in the work tree at `work_tree`. The error has git's own
+    /// words.
+    pub(super) fn read(work_tree: &Path, dir: &Path) -> Result<Self, String> {
+        let output = git(work_tree, dir, &["ls-files", "-z", "--stage"])?;
         let entries = output.split(|&byte| byte == 0).filter_map(|record| {
             let path = &record[record.iter().position(|&byte| byte == b'\t')? + 1..];
             Some((dir.join(OsStr::from_bytes(path)), record.starts_with(b"160000 ")))
@@ -24,8 +25,8 @@ impl TrackedPaths {
 
     /// Returns whether `path` is tracked, or is a directory with a tracked entry.
     pub(super) fn covers(&self, path: &Path) -> bool {
-        let mut from = self.0.range::<Path, _>((Bound::Included(path), Bound::Unbounded));
-        from.next().is_some_and(|(next, _)| next.starts_with(path))
+        let mut following = self.0.range::<Path, _>((Bound::Included(path), Bound::Unbounded));
+        following.next().is_some_and(|(next, _)| next.starts_with(path))
     }
 
     pub(super) fn is_submodule(&self, path: &Path) -> bool {
@@ -33,17 +34,17 @@ impl TrackedPaths {
     }
 }
 
-/// Returns the path of the `info/exclude` file of the work tree at `top`.
-pub(super) fn exclude_file(top: &Path) -> Option<PathBuf> {
-    if top.join(".git").is_dir() {
-        return Some(top.join(".git/info/exclude"));
+/// Returns the path of the `info/exclude` file of the work tree at `work_tree`.
+pub(super) fn exclude_file(work_tree: &Path) -> Option<PathBuf> {
+    if work_tree.join(".git").is_dir() {
+        return Some(work_tree.join(".git/info/exclude"));
     }
     // A submodule or a linked work tree has its git directory elsewhere.
-    let output = git(top, top, &["rev-parse", "--git-path", "info/exclude"]).ok()?;
-    Some(top.join(OsStr::from_bytes(output.strip_suffix(b"\n")?)))
+    let output = git(work_tree, work_tree, &["rev-parse", "--git-path", "info/exclude"]).ok()?;
+    Some(work_tree.join(OsStr::from_bytes(output.strip_suffix(b"\n")?)))
 }
 
-fn git(top: &Path, dir: &Path, arguments: &[&str]) -> Result<Vec<u8>, String> {
+fn git(work_tree: &Path, dir: &Path, arguments: &[&str]) -> Result<Vec<u8>, String> {
     let mut command = Command::new("git");
     // A repository's fsmonitor hook must not run.
     command.arg("-C").arg(dir).args(["-c", "core.fsmonitor=false"]).args(arguments);
@@ -51,7 +52,10 @@ fn git(top: &Path, dir: &Path, arguments: &[&str]) -> Result<Vec<u8>, String> {
     for name in ["GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR"] {
         command.env_remove(name);
     }
-    command.env("GIT_CEILING_DIRECTORIES", top.parent().unwrap_or(top)).stdin(Stdio::null());
+    command
+        .env("GIT_CEILING_DIRECTORIES", work_tree.parent().unwrap_or(work_tree))
+        .stdin(Stdio::null());
+
     let output = command.output().map_err(|error| format!("cannot run git: {error}"))?;
     if output.status.success() {
         return Ok(output.stdout);

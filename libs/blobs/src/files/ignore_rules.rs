@@ -15,9 +15,9 @@ const IGNORE_FILE: &str = ".runyardignore";
 #[derive(Debug, Clone, Default)]
 pub(super) struct IgnoreRules {
     /// The `.runyardignore` files, outermost first. They also apply inside submodules.
-    own: Vec<Rc<Gitignore>>,
+    runyard_files: Vec<Rc<Gitignore>>,
     /// The ignore files of the innermost repository, outermost first.
-    git: Vec<Rc<Gitignore>>,
+    git_files: Vec<Rc<Gitignore>>,
     /// The innermost repository's index, or `None` if every file is tracked.
     tracked: Option<Rc<TrackedPaths>>,
     /// Whether git ignores this directory, which is entered only for its tracked files.
@@ -27,16 +27,20 @@ pub(super) struct IgnoreRules {
 impl IgnoreRules {
     /// Returns the rules that `dir` inherits from the directories up to its repository's root.
     /// With `all_tracked`, git and its ignore files are not consulted.
-    pub(super) fn above(
+    pub(super) fn inherited_by(
         dir: &Path,
         all_tracked: bool,
         git_errors: &mut Vec<String>,
     ) -> Result<Self, FileError> {
         let mut rules = Self { tracked: (!all_tracked).then(Rc::default), ..Self::default() };
-        let top = dir.ancestors().find(|above| is_repository(above));
-        let Some(top) = top.filter(|top| *top != dir) else { return Ok(rules) };
-        rules.enter_repository(top, dir, git_errors)?;
-        let parents: Vec<&Path> = dir.ancestors().skip(1).filter(|p| p.starts_with(top)).collect();
+        let work_tree = dir.ancestors().find(|ancestor| is_repository(ancestor));
+        let Some(work_tree) = work_tree.filter(|work_tree| *work_tree != dir) else {
+            return Ok(rules);
+        };
+
+        rules.enter_repository(work_tree, dir, git_errors)?;
+        let parents: Vec<&Path> =
+            dir.ancestors().skip(1).filter(|parent| parent.starts_with(work_tree)).collect();
         for parent in parents.into_iter().rev() {
             rules.read_ignore_files(parent)?;
         }
@@ -73,38 +77,39 @@ impl IgnoreRules {
 
     /// Returns `None` to leave `path` out, and otherwise whether it is in only for being tracked.
     fn check(&self, path: &Path, is_dir: bool) -> Option<bool> {
-        if let Some(is_ignored) = innermost_match(&self.own, path, is_dir) {
+        if let Some(is_ignored) = innermost_match(&self.runyard_files, path, is_dir) {
             return (!is_ignored).then_some(false);
         }
         let is_ignored =
-            self.is_git_ignored || innermost_match(&self.git, path, is_dir) == Some(true);
+            self.is_git_ignored || innermost_match(&self.git_files, path, is_dir) == Some(true);
         let is_tracked = || self.tracked.as_ref().is_none_or(|tracked| tracked.covers(path));
         (!is_ignored || is_tracked()).then_some(is_ignored)
     }
 
     fn enter_repository(
         &mut self,
-        top: &Path,
+        work_tree: &Path,
         dir: &Path,
         git_errors: &mut Vec<String>,
     ) -> Result<(), FileError> {
         let Some(tracked) = &mut self.tracked else { return Ok(()) };
-        *tracked = Rc::new(TrackedPaths::read(top, dir).unwrap_or_else(|error| {
+        *tracked = Rc::new(TrackedPaths::read(work_tree, dir).unwrap_or_else(|error| {
             git_errors.push(error);
             TrackedPaths::default()
         }));
+
         self.is_git_ignored = false;
-        self.git.clear();
-        if let Some(file) = exclude_file(top) {
-            self.git.extend(read_patterns(top, &file)?);
+        self.git_files.clear();
+        if let Some(file) = exclude_file(work_tree) {
+            self.git_files.extend(read_patterns(work_tree, &file)?);
         }
         Ok(())
     }
 
     fn read_ignore_files(&mut self, dir: &Path) -> Result<(), FileError> {
-        self.own.extend(read_patterns(dir, &dir.join(IGNORE_FILE))?);
+        self.runyard_files.extend(read_patterns(dir, &dir.join(IGNORE_FILE))?);
         if self.tracked.is_some() && !self.is_git_ignored {
-            self.git.extend(read_patterns(dir, &dir.join(".gitignore"))?);
+            self.git_files.extend(read_patterns(dir, &dir.join(".gitignore"))?);
         }
         Ok(())
     }
@@ -117,7 +122,7 @@ fn is_repository(dir: &Path) -> bool {
 /// Returns whether the innermost file with a matching pattern ignores `path`.
 fn innermost_match(files: &[Rc<Gitignore>], path: &Path, is_dir: bool) -> Option<bool> {
     let mut matches = files.iter().rev().map(|file| file.matched(path, is_dir));
-    matches.find(|found| !found.is_none()).map(|found| found.is_ignore())
+    matches.find(|matched| !matched.is_none()).map(|matched| matched.is_ignore())
 }
 
 /// Reads the patterns in `file`, which are relative to `dir`, if it exists.
@@ -125,14 +130,18 @@ fn read_patterns(dir: &Path, file: &Path) -> Result<Option<Rc<Gitignore>>, FileE
     if !file.is_file() {
         return Ok(None);
     }
-    let failed = |why: String| FileError::Ignore(file.to_owned(), why);
-    let bytes = fs_err::read(file).map_err(|error| failed(error.to_string()))?;
+    let ignore_error = |reason: String| FileError::Ignore(file.to_owned(), reason);
+    let bytes = fs_err::read(file).map_err(|error| ignore_error(error.to_string()))?;
     // A comment in another encoding must not hide the patterns after it.
     let text = String::from_utf8_lossy(&bytes);
+
     let mut builder = GitignoreBuilder::new(dir);
     for (index, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let added = builder.add_line(None, line);
-        added.map_err(|error| failed(format!("line {}: {error}", index + 1)))?;
+        added.map_err(|error| ignore_error(format!("line {}: {error}", index + 1)))?;
     }
-    builder.build().map(|rules| Some(Rc::new(rules))).map_err(|error| failed(error.to_string()))
+    builder
+        .build()
+        .map(|rules| Some(Rc::new(rules)))
+        .map_err(|error| ignore_error(error.to_string()))
 }

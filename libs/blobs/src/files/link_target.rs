@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::SFlag;
 
-use super::scan::{kind, utf8};
+use super::scan::{file_kind, parse_name};
 use super::{FileError, RootDir};
 use crate::tree::RelPath;
 
@@ -29,57 +29,62 @@ pub fn resolve_link(
     root_aliases: &[PathBuf],
 ) -> Result<RelPath, FileError> {
     // The components that are left, last first.
-    let mut todo: Vec<OsString> = path.names().map(OsString::from).collect();
-    todo.reverse();
-    let (mut at, mut hops) = (RelPath::default(), 0);
+    let mut remaining: Vec<OsString> = path.names().map(OsString::from).collect();
+    remaining.reverse();
+    let mut resolved = RelPath::default();
+    let mut hops = 0;
     let mut first_link: Option<(RelPath, PathBuf)> = None;
-    let refuse = |first_link: &Option<(RelPath, PathBuf)>, why| match first_link {
-        Some((link, text)) => bad_link(link, text, why),
+    let refuse = |first_link: &Option<(RelPath, PathBuf)>, reason| match first_link {
+        Some((link, text)) => bad_link(link, text, reason),
         None => FileError::Missing(path.to_string(), root.path().to_owned()),
     };
-    while let Some(name) = todo.pop() {
+
+    while let Some(name) = remaining.pop() {
         if name == ".." {
-            at = at.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?.0;
+            resolved = resolved.split().ok_or_else(|| refuse(&first_link, OUTSIDE))?.0;
             continue;
         }
-        let next = at.join(&utf8(&at, name.as_bytes())?)?;
-        let found = match root.stat(&next) {
+
+        let next = resolved.join(&parse_name(&resolved, name.as_bytes())?)?;
+        let kind = match root.stat(&next) {
             Err(FileError::Missing(..)) => return Err(refuse(&first_link, DANGLING)),
-            other => kind(&other?),
+            stat => file_kind(&stat?),
         };
-        if found != SFlag::S_IFLNK {
-            if found != SFlag::S_IFDIR && !todo.is_empty() {
+        if kind != SFlag::S_IFLNK {
+            if kind != SFlag::S_IFDIR && !remaining.is_empty() {
                 return Err(refuse(&first_link, DANGLING));
             }
-            at = next;
+            resolved = next;
             continue;
         }
+
         let text = root.read_link(&next)?;
         first_link.get_or_insert_with(|| (next, text.clone()));
         hops += 1;
         if hops > HOPS_MAX {
             return Err(refuse(&first_link, LOOP));
         }
+
         let mut rest = text.as_path();
         if rest.is_absolute() {
-            let inside = below_root(root, root_aliases, rest);
-            rest = inside.ok_or_else(|| refuse(&first_link, OUTSIDE))?;
-            at = RelPath::default();
+            let relative = strip_root(root, root_aliases, rest);
+            rest = relative.ok_or_else(|| refuse(&first_link, OUTSIDE))?;
+            resolved = RelPath::default();
         }
-        todo.extend(rest.iter().rev().filter(|name| *name != ".").map(OsString::from));
+        remaining.extend(rest.iter().rev().filter(|name| *name != ".").map(OsString::from));
     }
-    Ok(at)
+    Ok(resolved)
 }
 
 /// Returns the rest of the absolute path `text` after one of the root's names.
-fn below_root<'t>(root: &RootDir, aliases: &[PathBuf], text: &'t Path) -> Option<&'t Path> {
+fn strip_root<'t>(root: &RootDir, aliases: &[PathBuf], text: &'t Path) -> Option<&'t Path> {
     let mut names = aliases.iter().map(PathBuf::as_path).chain([root.path()]);
     let as_written = names.find_map(|name| text.strip_prefix(name).ok());
     // A program that asks for its working directory gets the canonical path.
     as_written.or_else(|| text.strip_prefix(root.proc_fd_path().canonicalize().ok()?).ok())
 }
 
-pub(super) fn bad_link(link: &RelPath, text: &Path, why: &'static str) -> FileError {
+pub(super) fn bad_link(link: &RelPath, text: &Path, reason: &'static str) -> FileError {
     let target = text.to_string_lossy().chars().take(300).collect();
-    FileError::BadLink { path: link.to_string(), target, why }
+    FileError::BadLink { path: link.to_string(), target, why: reason }
 }

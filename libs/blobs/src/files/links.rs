@@ -20,42 +20,49 @@ pub(super) fn resolve(
     if links.is_empty() {
         return Ok(());
     }
-    let whole = dir.canonicalize().map_err(|source| FileError::Io {
+
+    let root = dir.canonicalize().map_err(|source| FileError::Io {
         what: "open",
         path: dir.to_owned(),
         source,
     })?;
     let mut targets: BTreeMap<&str, String> = BTreeMap::new();
     for link in links {
-        match target(&whole, link) {
+        match relative_target(&root, link) {
             Ok(target) => drop(targets.insert(link.as_str(), target)),
-            Err(why) => listing.skip(link, why),
+            Err(reason) => listing.skip(link, reason),
         }
     }
-    let mut copier =
-        SymlinkResolver { listing, targets: &targets, limits, through: Vec::new(), steps: 0 };
+
+    let mut resolver = SymlinkResolver {
+        listing,
+        targets: &targets,
+        limits,
+        active_targets: Vec::new(),
+        followed_links: 0,
+    };
     for (link, target) in &targets {
-        let before = copier.listing.copies.len();
-        copier.copy(link, target)?;
-        if copier.listing.copies.len() == before {
-            copier.listing.skip(link, "a symlink to an excluded path");
+        let copies_before = resolver.listing.copies.len();
+        resolver.copy(link, target)?;
+        if resolver.listing.copies.len() == copies_before {
+            resolver.listing.skip(link, "a symlink to an excluded path");
         }
     }
     Ok(())
 }
 
-/// Returns the link's target relative to `whole`, or the reason to skip the link.
-fn target(whole: &Path, link: &RelPath) -> Result<String, &'static str> {
-    let Ok(real) = whole.join(link.as_str()).canonicalize() else {
+/// Returns the link's target relative to `root`, or the reason to skip the link.
+fn relative_target(root: &Path, link: &RelPath) -> Result<String, &'static str> {
+    let Ok(canonical) = root.join(link.as_str()).canonicalize() else {
         return Err("a broken symlink");
     };
-    let Some(inside) = real.strip_prefix(whole).ok().and_then(Path::to_str) else {
+    let Some(relative) = canonical.strip_prefix(root).ok().and_then(Path::to_str) else {
         return Err("a symlink that points outside the directory");
     };
-    match inside.is_empty() || below(link.as_str(), inside).is_some() {
-        true => Err("a symlink to one of its parent directories"),
-        false => Ok(inside.to_owned()),
+    if relative.is_empty() || strip_folder(link.as_str(), relative).is_some() {
+        return Err("a symlink to one of its parent directories");
     }
+    Ok(relative.to_owned())
 }
 
 struct SymlinkResolver<'a> {
@@ -63,50 +70,53 @@ struct SymlinkResolver<'a> {
     targets: &'a BTreeMap<&'a str, String>,
     limits: &'a ScanLimits,
     /// The directories currently being copied; used to detect symlink cycles.
-    through: Vec<&'a str>,
+    active_targets: Vec<&'a str>,
     /// Number of links followed. It counts against the entry limit, because a few directories of
     /// links can expand to any number of paths.
-    steps: u64,
+    followed_links: u64,
 }
 
 impl<'a> SymlinkResolver<'a> {
-    /// Copies the file or directory at `target` to `at`, resolving nested links recursively.
-    fn copy(&mut self, at: &str, target: &'a str) -> Result<(), FileError> {
-        if self.through.contains(&target) {
+    /// Copies the file or directory at `target` to `copy_path`, resolving nested links recursively.
+    fn copy(&mut self, copy_path: &str, target: &'a str) -> Result<(), FileError> {
+        if self.active_targets.contains(&target) {
             return Ok(());
         }
         // The limit on path length also bounds the recursion depth.
-        RelPath::parse(at)?;
-        self.steps += 1;
+        RelPath::parse(copy_path)?;
+        self.followed_links += 1;
+
         let files = &self.listing.files;
         let first = files.partition_point(|file| file.path.as_str() < target);
         // Not every prefix match is below `target`: `a-b` sorts between `a` and `a/b`.
-        let there = files[first..].iter().take_while(|file| file.path.as_str().starts_with(target));
+        let candidates =
+            files[first..].iter().take_while(|file| file.path.as_str().starts_with(target));
         let mut copies = Vec::new();
-        for file in there {
-            if let Some(rest) = below(file.path.as_str(), target) {
-                let at = RelPath::parse(&format!("{at}{rest}"))?;
-                copies.push(SymlinkCopy { at, of: file.path.clone() });
+        for file in candidates {
+            if let Some(rest) = strip_folder(file.path.as_str(), target) {
+                let path = RelPath::parse(&format!("{copy_path}{rest}"))?;
+                copies.push(SymlinkCopy { at: path, target: file.path.clone() });
             }
         }
         self.listing.copies.extend(copies);
-        self.listing.check(self.limits, self.steps)?;
-        self.through.push(target);
+        self.listing.check_entry_limit(self.limits, self.followed_links)?;
+
+        self.active_targets.push(target);
         let targets = self.targets;
         let links = targets.range(target..).take_while(|(link, _)| link.starts_with(target));
-        for (link, next) in links {
-            if let Some(rest) = below(link, target) {
-                self.copy(&format!("{at}{rest}"), next)?;
+        for (link, next_target) in links {
+            if let Some(rest) = strip_folder(link, target) {
+                self.copy(&format!("{copy_path}{rest}"), next_target)?;
             }
         }
-        self.through.pop();
+        self.active_targets.pop();
         Ok(())
     }
 }
 
 /// Returns the rest of `path` after `folder`: empty for the directory itself, `/…` for a
 /// descendant, otherwise `None`.
-fn below<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
+fn strip_folder<'p>(path: &'p str, folder: &str) -> Option<&'p str> {
     path.strip_prefix(folder).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
@@ -130,7 +140,7 @@ mod tests {
     }
 
     fn copies(listing: &FileListing) -> Vec<(&str, &str)> {
-        listing.copies.iter().map(|copy| (copy.at.as_str(), copy.of.as_str())).collect()
+        listing.copies.iter().map(|copy| (copy.at.as_str(), copy.target.as_str())).collect()
     }
 
     fn skipped(listing: &FileListing) -> Vec<(&str, &str)> {
@@ -215,7 +225,7 @@ mod tests {
         // The stage sees the file under the name that the user gave, not that of the link's target.
         let file = scan("train.csv").expect("lists");
         let [found] = file.files.as_slice() else { panic!("{file:?}") };
-        assert_eq!(file.in_tree(&found.path).expect("a name").as_str(), "train.csv");
+        assert_eq!(file.path_in_tree(&found.path).expect("a name").as_str(), "train.csv");
         symlink("/etc/passwd", real.join("sub/out")).expect("links");
         let error = scan("data").expect_err("leads out").to_string();
         assert!(error.contains("`sub/out`") && error.contains("outside"), "{error}");

@@ -13,31 +13,35 @@ impl FileListing {
     /// Fails if the tree is certain to exceed `limits`, which its readers would find only after the
     /// whole upload.
     pub(crate) fn check_tree_limits(&self, limits: &TreeLimits) -> Result<(), TreeError> {
-        let too_large = |what, limit| Err(TreeError::TooLarge { what, limit });
+        let too_large = |unit, limit| Err(TreeError::TooLarge { what: unit, limit });
         let files = || self.files.iter().filter(|file| !self.copy_sources.contains(&file.path));
-        let paths = || files().map(|file| &file.path).chain(self.copies.iter().map(|it| &it.at));
-        let stripped = |path: &RelPath| match self.strip.as_str().len() {
+        let paths =
+            || files().map(|file| &file.path).chain(self.copies.iter().map(|copy| &copy.at));
+
+        let tree_path_len = |path: &RelPath| match self.stripped_prefix.as_str().len() {
             0 => path.as_str().len() as u64,
             prefix => path.as_str().len().saturating_sub(prefix + 1) as u64,
         };
-        let path_bytes: u64 = paths().chain(&self.dirs).map(stripped).sum();
+        let path_bytes: u64 = paths().chain(&self.dirs).map(tree_path_len).sum();
         if path_bytes > limits.path_bytes {
             return too_large("bytes of total path length", limits.path_bytes);
         }
+
         let sizes = files().map(|file| file.stat.size);
-        let chunked = sizes.filter(|size| *size > WHOLE_BYTES_MAX as u64);
-        let chunks: u64 = chunked.map(|size| size.div_ceil(CUT_BYTES[2] as u64)).sum();
+        let large_sizes = sizes.filter(|size| *size > WHOLE_BYTES_MAX as u64);
+        let chunks: u64 = large_sizes.map(|size| size.div_ceil(CUT_BYTES[2] as u64)).sum();
         let entries = (paths().count() + self.dirs.len()) as u64;
         if entries + chunks > limits.entries {
             return too_large("files, directories and chunks", limits.entries);
         }
+
         if path_bytes + entries * FILE_ENTRY_BYTES > DIR_BYTES_MAX {
-            let mut nodes: HashMap<&str, u64> = HashMap::new();
+            let mut node_bytes: HashMap<&str, u64> = HashMap::new();
             for path in paths().map(RelPath::as_str) {
                 let (dir, name) = path.rsplit_once('/').unwrap_or(("", path));
-                *nodes.entry(dir).or_default() += FILE_ENTRY_BYTES + name.len() as u64;
+                *node_bytes.entry(dir).or_default() += FILE_ENTRY_BYTES + name.len() as u64;
             }
-            if nodes.values().any(|bytes| *bytes > DIR_BYTES_MAX) {
+            if node_bytes.values().any(|bytes| *bytes > DIR_BYTES_MAX) {
                 return too_large("bytes per directory node", DIR_BYTES_MAX);
             }
         }
@@ -47,7 +51,9 @@ impl FileListing {
     /// Fails with [`FileError::Changed`] unless `later`, a new scan of the same path, lists the same
     /// files with the same metadata.
     pub fn check_unchanged(&self, later: &Self) -> Result<(), FileError> {
-        let changed = |path: &RelPath, how| Err(FileError::Changed { path: path.to_string(), how });
+        let changed = |path: &RelPath, change| {
+            Err(FileError::Changed { path: path.to_string(), how: change })
+        };
         match first_difference(&self.files, &later.files) {
             (Some(old), Some(new)) if old.path == new.path => changed(&old.path, "modified"),
             (Some(old), Some(new)) if old.path < new.path => changed(&old.path, "removed"),
@@ -62,8 +68,8 @@ impl FileListing {
 }
 
 fn first_difference<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> (Option<&'a T>, Option<&'a T>) {
-    let equal = a.iter().zip(b).take_while(|(a, b)| a == b).count();
-    (a.get(equal), b.get(equal))
+    let common_len = a.iter().zip(b).take_while(|(a, b)| a == b).count();
+    (a.get(common_len), b.get(common_len))
 }
 
 #[cfg(test)]

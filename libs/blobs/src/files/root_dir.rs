@@ -32,7 +32,7 @@ impl RootDir {
         let flags = DIRECTORY | OFlag::O_NOFOLLOW;
         let fd = nix::fcntl::open(path, flags, Mode::empty()).map_err(|errno| match errno {
             Errno::ELOOP => FileError::Link(path.display().to_string(), path.to_owned()),
-            _ => io("open", path, errno),
+            _ => errno_error("open", path, errno),
         })?;
         Ok(Self { fd, path: path.to_owned() })
     }
@@ -94,80 +94,84 @@ impl RootDir {
     /// Creates a directory whose parent exists. Succeeds if the directory already exists.
     pub fn create_dir(&self, path: &RelPath) -> Result<(), FileError> {
         let Some((parent, name)) = path.split() else { return Ok(()) };
-        let made =
-            self.within(&parent, |dir| mkdirat(dir, name, Mode::from_bits_truncate(0o755)))?;
-        match made {
+        let result =
+            self.in_parent(&parent, |dir| mkdirat(dir, name, Mode::from_bits_truncate(0o755)))?;
+        match result {
             Ok(()) => Ok(()),
             // The existing entry must be a directory, not a symlink to one.
             Err(Errno::EEXIST) => self.dir(path).map(drop),
-            Err(errno) => Err(io("create", &self.path.join(path.as_str()), errno)),
+            Err(errno) => Err(errno_error("create", &self.path.join(path.as_str()), errno)),
         }
     }
 
     /// Creates a relative symlink at `path` to `target`, a path from this root. Fails if `path`
     /// exists, or unless `target` is a file or directory that is reached without any symlink.
     pub fn create_link(&self, path: &RelPath, target: &RelPath) -> Result<(), FileError> {
-        let failed = |errno| io("create", &self.path.join(path.as_str()), errno);
-        let (parent, name) = path.split().ok_or_else(|| failed(Errno::EEXIST))?;
+        let to_error = |errno| errno_error("create", &self.path.join(path.as_str()), errno);
+        let (parent, name) = path.split().ok_or_else(|| to_error(Errno::EEXIST))?;
         if self.stat(target)?.st_mode & SFlag::S_IFMT.bits() == SFlag::S_IFLNK.bits() {
             return Err(FileError::Link(target.to_string(), self.path.clone()));
         }
+
         let text = target.relative_to(&parent);
-        self.within(&parent, |dir| nix::unistd::symlinkat(text.as_str(), dir, name))?
-            .map_err(failed)
+        self.in_parent(&parent, |dir| nix::unistd::symlinkat(text.as_str(), dir, name))?
+            .map_err(to_error)
     }
 
     /// Returns the text of the symlink at `path`.
     pub fn read_link(&self, path: &RelPath) -> Result<PathBuf, FileError> {
-        let failed = |errno| match errno {
+        let to_error = |errno| match errno {
             Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
-            _ => io("read", &self.path.join(path.as_str()), errno),
+            _ => errno_error("read", &self.path.join(path.as_str()), errno),
         };
-        let (parent, name) = path.split().ok_or_else(|| failed(Errno::EINVAL))?;
-        let text = self.within(&parent, |dir| nix::fcntl::readlinkat(dir, name))?;
-        text.map(PathBuf::from).map_err(failed)
+        let (parent, name) = path.split().ok_or_else(|| to_error(Errno::EINVAL))?;
+        let text = self.in_parent(&parent, |dir| nix::fcntl::readlinkat(dir, name))?;
+        text.map(PathBuf::from).map_err(to_error)
     }
 
     /// Removes a file.
     pub fn remove_file(&self, path: &RelPath) -> Result<(), FileError> {
         let Some((parent, name)) = path.split() else { return Ok(()) };
         let flag = nix::unistd::UnlinkatFlags::NoRemoveDir;
-        self.within(&parent, |dir| nix::unistd::unlinkat(dir, name, flag))?
-            .map_err(|errno| io("remove", &self.path.join(path.as_str()), errno))
+        self.in_parent(&parent, |dir| nix::unistd::unlinkat(dir, name, flag))?
+            .map_err(|errno| errno_error("remove", &self.path.join(path.as_str()), errno))
     }
 
     /// Moves the entry at `path` to the same path below `dest`, replacing any file there.
     pub fn move_entry(&self, path: &RelPath, dest: &Self) -> Result<(), FileError> {
         let Some((parent, name)) = path.split() else { return Ok(()) };
-        let to = dest.dir(&parent)?;
-        self.within(&parent, |from| nix::fcntl::renameat(from, name, &to, name))?
-            .map_err(|errno| io("create", &dest.path.join(path.as_str()), errno))
+        let dest_dir = dest.dir(&parent)?;
+        self.in_parent(&parent, |source_dir| {
+            nix::fcntl::renameat(source_dir, name, &dest_dir, name)
+        })?
+        .map_err(|errno| errno_error("create", &dest.path.join(path.as_str()), errno))
     }
 
     /// Returns the metadata of `path`, without following a symlink.
     pub fn stat(&self, path: &RelPath) -> Result<nix::sys::stat::FileStat, FileError> {
         let Some((parent, name)) = path.split() else {
-            return nix::sys::stat::fstat(&self.fd).map_err(|errno| io("read", &self.path, errno));
+            return nix::sys::stat::fstat(&self.fd)
+                .map_err(|errno| errno_error("read", &self.path, errno));
         };
         let flag = nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW;
-        self.within(&parent, |dir| nix::sys::stat::fstatat(dir, name, flag))?.map_err(|errno| {
+        self.in_parent(&parent, |dir| nix::sys::stat::fstatat(dir, name, flag))?.map_err(|errno| {
             match errno {
                 Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
-                _ => io("read", &self.path.join(path.as_str()), errno),
+                _ => errno_error("read", &self.path.join(path.as_str()), errno),
             }
         })
     }
 
-    fn within<T>(
+    fn in_parent<T>(
         &self,
         parent: &RelPath,
-        act: impl FnOnce(BorrowedFd<'_>) -> nix::Result<T>,
+        syscall: impl FnOnce(BorrowedFd<'_>) -> nix::Result<T>,
     ) -> Result<nix::Result<T>, FileError> {
         if parent.is_empty() {
-            return Ok(act(self.fd.as_fd()));
+            return Ok(syscall(self.fd.as_fd()));
         }
         let dir = self.dir(parent)?;
-        Ok(act(dir.as_fd()))
+        Ok(syscall(dir.as_fd()))
     }
 
     fn open_at(&self, path: &RelPath, flags: OFlag, mode: Mode) -> Result<OwnedFd, FileError> {
@@ -187,14 +191,15 @@ impl RootDir {
                     }
                     opened
                 }
-                other => other,
+                result => result,
             }
         };
+
         opened.map_err(|errno| match errno {
             Errno::ELOOP | Errno::EXDEV => FileError::Link(path.to_string(), self.path.clone()),
             Errno::ENOENT => FileError::Missing(path.to_string(), self.path.clone()),
             Errno::ENXIO => FileError::Kind { path: path.to_string(), kind: "a socket or pipe" },
-            _ => io("open", &self.path.join(text), errno),
+            _ => errno_error("open", &self.path.join(text), errno),
         })
     }
 
@@ -203,10 +208,11 @@ impl RootDir {
         let Some((parent, name)) = path.split() else {
             return openat(&self.fd, ".", flags, mode);
         };
+
         let mut dir: Option<OwnedFd> = None;
-        for step in parent.names() {
-            let at = dir.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
-            let next = openat(at, step, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
+        for component in parent.names() {
+            let current_dir = dir.as_ref().map_or(self.fd.as_fd(), AsFd::as_fd);
+            let next = openat(current_dir, component, DIRECTORY | OFlag::O_NOFOLLOW, Mode::empty());
             // With both `O_DIRECTORY` and `O_NOFOLLOW`, the kernel returns `ENOTDIR` for a symlink.
             dir = Some(
                 next.map_err(|errno| if errno == Errno::ENOTDIR { Errno::ELOOP } else { errno })?,
@@ -216,8 +222,8 @@ impl RootDir {
     }
 }
 
-pub(super) fn io(what: &'static str, path: &Path, errno: Errno) -> FileError {
-    FileError::Io { what, path: path.to_owned(), source: errno.into() }
+pub(super) fn errno_error(operation: &'static str, path: &Path, errno: Errno) -> FileError {
+    FileError::Io { what: operation, path: path.to_owned(), source: errno.into() }
 }
 
 #[cfg(test)]

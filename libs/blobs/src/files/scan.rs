@@ -8,7 +8,7 @@ use std::sync::Arc;
 use ignore::gitignore::Gitignore;
 use nix::sys::stat::{FileStat as RawStat, SFlag};
 
-use super::root_dir::io;
+use super::root_dir::errno_error;
 use super::{FileError, FileStat, LinkPolicy, RootDir, ScanOptions, links, resolve_link};
 use crate::tree::{RelPath, TreeLink, check_name};
 
@@ -70,7 +70,7 @@ pub struct SymlinkCopy {
     /// The copy's path, relative to the listing's root.
     pub at: RelPath,
     /// The target, which is one of the listing's files.
-    pub of: RelPath,
+    pub target: RelPath,
 }
 
 /// A sorted list of the files and directories below a root.
@@ -93,9 +93,9 @@ pub struct FileListing {
     /// The files that are read only for their copies, and are not in the tree themselves.
     pub(crate) copy_sources: BTreeSet<RelPath>,
     /// The prefix removed from each path in the tree.
-    pub(crate) strip: RelPath,
+    pub(crate) stripped_prefix: RelPath,
     /// Overrides the name of a single file in the tree.
-    pub(crate) name: Option<RelPath>,
+    pub(crate) single_file_name: Option<RelPath>,
 }
 
 impl FileListing {
@@ -112,8 +112,8 @@ impl FileListing {
             missing_submodules: Vec::new(),
             git_errors: Vec::new(),
             copy_sources: BTreeSet::new(),
-            strip: RelPath::default(),
-            name: None,
+            stripped_prefix: RelPath::default(),
+            single_file_name: None,
         }
     }
 
@@ -123,11 +123,12 @@ impl FileListing {
     }
 
     /// Converts a path in the listing to its path in the tree.
-    pub(crate) fn in_tree(&self, path: &RelPath) -> Result<RelPath, FileError> {
-        if let Some(name) = &self.name {
+    pub(crate) fn path_in_tree(&self, path: &RelPath) -> Result<RelPath, FileError> {
+        if let Some(name) = &self.single_file_name {
             return Ok(name.clone());
         }
-        let rest = path.as_str().strip_prefix(self.strip.as_str()).unwrap_or(path.as_str());
+        let rest =
+            path.as_str().strip_prefix(self.stripped_prefix.as_str()).unwrap_or(path.as_str());
         Ok(RelPath::parse(rest.trim_start_matches('/'))?)
     }
 
@@ -136,23 +137,29 @@ impl FileListing {
         let files = self.files.iter().map(|file| &file.path);
         let files = files.filter(|path| !self.copy_sources.contains(path));
         let copies = self.copies.iter().map(|copy| &copy.at);
-        let all = files.chain(copies).chain(self.links.iter().map(|link| &link.path));
-        let mut paths: Vec<RelPath> = all.filter_map(|path| self.in_tree(path).ok()).collect();
+        let listed_paths = files.chain(copies).chain(self.links.iter().map(|link| &link.path));
+        let mut paths: Vec<RelPath> =
+            listed_paths.filter_map(|path| self.path_in_tree(path).ok()).collect();
         paths.sort();
         paths
     }
 
-    pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), why: &'static str) {
-        self.skipped.push(SkippedEntry { path: path.to_string(), why });
+    pub(super) fn skip(&mut self, path: &(impl ToString + ?Sized), reason: &'static str) {
+        self.skipped.push(SkippedEntry { path: path.to_string(), why: reason });
     }
 
-    /// Checks the number of entries, plus `more` other visited entries, against the limit.
-    pub(super) fn check(&self, limits: &ScanLimits, more: u64) -> Result<(), FileError> {
-        let too_large = |what, limit| {
-            Err(FileError::TooLarge { path: self.root.path().to_owned(), what, limit })
+    /// Checks the number of entries, plus the `extra_entries` that were only visited, against the
+    /// limit.
+    pub(super) fn check_entry_limit(
+        &self,
+        limits: &ScanLimits,
+        extra_entries: u64,
+    ) -> Result<(), FileError> {
+        let too_large = |unit, limit| {
+            Err(FileError::TooLarge { path: self.root.path().to_owned(), what: unit, limit })
         };
         let entries = self.files.len() + self.copies.len() + self.links.len() + self.dirs.len();
-        if entries as u64 + more > limits.entries {
+        if entries as u64 + extra_entries > limits.entries {
             return too_large("files and directories", limits.entries);
         }
         Ok(())
@@ -178,22 +185,25 @@ pub fn scan_dir_with(
     limits: ScanLimits,
     options: &ScanOptions,
 ) -> Result<FileListing, FileError> {
-    let real = match options.links {
+    let resolved = match options.links {
         LinkPolicy::Reject => path.clone(),
         _ => resolve_link(&root, path, &options.root_aliases)?,
     };
-    let mut scan = FileScanner::new(root, limits, options)?;
-    let stat = scan.listing.root.stat(&real)?;
-    if kind(&stat) == SFlag::S_IFDIR {
-        scan.listing.strip = real.clone();
-        scan.directory(real)?;
+
+    let mut scanner = FileScanner::new(root, limits, options)?;
+    let stat = scanner.listing.root.stat(&resolved)?;
+    if file_kind(&stat) == SFlag::S_IFDIR {
+        scanner.listing.stripped_prefix = resolved.clone();
+        scanner.add_directory(resolved)?;
     } else {
-        scan.listing.name = path.split().map(|(_, name)| RelPath::parse(name)).transpose()?;
-        scan.links = None;
-        scan.file(real, &stat)?;
+        scanner.listing.single_file_name =
+            path.split().map(|(_, name)| RelPath::parse(name)).transpose()?;
+        scanner.links = None;
+        scanner.add_file(resolved, &stat)?;
     }
-    options.add_links(&mut scan)?;
-    scan.finish()
+
+    options.add_links(&mut scanner)?;
+    scanner.finish()
 }
 
 /// Lists a local path given by the user: a directory's contents or a single file.
@@ -212,30 +222,32 @@ pub fn scan_user_path_excluding(
     limits: ScanLimits,
     exclude: &[String],
 ) -> Result<FileListing, FileError> {
-    let real = path.canonicalize().map_err(|source| FileError::Io {
+    let resolved = path.canonicalize().map_err(|source| FileError::Io {
         what: "open",
         path: path.to_owned(),
         source,
     })?;
-    let name =
-        |path: &Path| utf8(&RelPath::default(), path.file_name().unwrap_or_default().as_bytes());
-    if !real.is_dir() {
-        let root = RootDir::open(real.parent().unwrap_or(Path::new("/")))?;
-        let mut listing = scan_dir(root, &RelPath::parse(&name(&real)?)?, limits)?;
-        listing.name = Some(RelPath::parse(&name(path)?)?);
+    let file_name = |path: &Path| {
+        parse_name(&RelPath::default(), path.file_name().unwrap_or_default().as_bytes())
+    };
+    if !resolved.is_dir() {
+        let root = RootDir::open(resolved.parent().unwrap_or(Path::new("/")))?;
+        let mut listing = scan_dir(root, &RelPath::parse(&file_name(&resolved)?)?, limits)?;
+        listing.single_file_name = Some(RelPath::parse(&file_name(path)?)?);
         return Ok(listing);
     }
+
     let options = ScanOptions { exclude: exclude.to_vec(), ..ScanOptions::default() };
-    let mut scan = FileScanner::new(RootDir::open(&real)?, limits, &options)?;
-    scan.links = Some(Vec::new());
-    scan.directory(RelPath::default())?;
-    let links = scan.links.take().unwrap_or_default();
-    let mut listing = scan.finish()?;
-    links::resolve(&mut listing, &real, &links, &limits)?;
+    let mut scanner = FileScanner::new(RootDir::open(&resolved)?, limits, &options)?;
+    scanner.links = Some(Vec::new());
+    scanner.add_directory(RelPath::default())?;
+    let links = scanner.links.take().unwrap_or_default();
+    let mut listing = scanner.finish()?;
+
+    links::resolve(&mut listing, &resolved, &links, &limits)?;
     match listing.skipped.pop() {
-        Some(SkippedEntry { path, why }) => {
-            scan_hub_snapshot(&real, limits, options).ok_or(FileError::Kind { path, kind: why })
-        }
+        Some(SkippedEntry { path, why: reason }) => scan_hub_snapshot(&resolved, limits, options)
+            .ok_or(FileError::Kind { path, kind: reason }),
         None => Ok(listing),
     }
 }
@@ -244,9 +256,10 @@ pub fn scan_user_path_excluding(
 /// it lead to `REPOSITORY/blobs`. The search for that layout stops at the root of a git work tree,
 /// so a committed link never reaches files outside its repository.
 fn scan_hub_snapshot(dir: &Path, limits: ScanLimits, options: ScanOptions) -> Option<FileListing> {
-    let mut above = dir.ancestors().take_while(|above| !above.join(".git").exists());
-    let repository = above.find(|above| above.ends_with("snapshots"))?.parent()?;
+    let mut ancestors = dir.ancestors().take_while(|ancestor| !ancestor.join(".git").exists());
+    let repository = ancestors.find(|ancestor| ancestor.ends_with("snapshots"))?.parent()?;
     let path = RelPath::parse(dir.strip_prefix(repository).ok()?.to_str()?).ok()?;
+
     let options = ScanOptions { links: LinkPolicy::Copy, ..options };
     let listing = scan_dir_with(RootDir::open(repository).ok()?, &path, limits, &options).ok()?;
     let is_hub = listing.copy_sources.iter().all(|source| source.as_str().starts_with("blobs/"));
@@ -269,27 +282,28 @@ pub fn scan_paths_with(
     limits: ScanLimits,
     options: &ScanOptions,
 ) -> Result<FileListing, FileError> {
-    let mut scan = FileScanner::new(root, limits, options)?;
+    let mut scanner = FileScanner::new(root, limits, options)?;
     for path in paths {
-        let stat = scan.listing.root.stat(path)?;
-        if kind(&stat) == SFlag::S_IFDIR {
-            scan.directory(path.clone())?;
+        let stat = scanner.listing.root.stat(path)?;
+        if file_kind(&stat) == SFlag::S_IFDIR {
+            scanner.add_directory(path.clone())?;
             if !path.is_empty() {
-                scan.listing.dirs.push(path.clone());
+                scanner.listing.dirs.push(path.clone());
             }
         } else {
-            scan.file(path.clone(), &stat)?;
+            scanner.add_file(path.clone(), &stat)?;
         }
     }
-    options.add_links(&mut scan)?;
-    scan.finish()
+
+    options.add_links(&mut scanner)?;
+    scanner.finish()
 }
 
 pub(super) struct FileScanner {
     pub(super) listing: FileListing,
     limits: ScanLimits,
     bytes: u64,
-    owner: u32,
+    owner_uid: u32,
     /// The symlinks found so far, or `None` if symlinks are rejected.
     pub(super) links: Option<Vec<RelPath>>,
     exclude: Gitignore,
@@ -297,65 +311,75 @@ pub(super) struct FileScanner {
 
 impl FileScanner {
     fn new(root: RootDir, limits: ScanLimits, options: &ScanOptions) -> Result<Self, FileError> {
-        let owner = root.stat(&RelPath::default())?.st_uid;
+        let owner_uid = root.stat(&RelPath::default())?.st_uid;
         let links = (options.links != LinkPolicy::Reject).then(Vec::new);
         let exclude = options.exclude_matcher()?;
-        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner, links, exclude })
+        Ok(Self { listing: FileListing::new(root), limits, bytes: 0, owner_uid, links, exclude })
     }
 
     /// Lists a directory and its descendants, using an explicit stack instead of recursion.
-    fn directory(&mut self, top: RelPath) -> Result<(), FileError> {
-        let mut todo = vec![(top, 0)];
-        while let Some((path, depth)) = todo.pop() {
+    fn add_directory(&mut self, start: RelPath) -> Result<(), FileError> {
+        let mut pending_dirs = vec![(start, 0)];
+        while let Some((path, depth)) = pending_dirs.pop() {
             if depth > self.limits.depth {
-                let at = self.listing.root.path().to_owned();
+                let full_path = self.listing.root.path().to_owned();
                 let limit = self.limits.depth as u64;
-                return Err(FileError::TooLarge { path: at, what: "nested directories", limit });
+                return Err(FileError::TooLarge {
+                    path: full_path,
+                    what: "nested directories",
+                    limit,
+                });
             }
+
             let fd = self.listing.root.dir(&path)?;
-            let at = self.listing.root.path().join(path.as_str());
-            let mut dir = nix::dir::Dir::from_fd(fd).map_err(|errno| io("list", &at, errno))?;
+            let full_path = self.listing.root.path().join(path.as_str());
+            let mut dir = nix::dir::Dir::from_fd(fd)
+                .map_err(|errno| errno_error("list", &full_path, errno))?;
             let mut names = Vec::new();
             for entry in dir.iter() {
-                let entry = entry.map_err(|errno| io("list", &at, errno))?;
+                let entry = entry.map_err(|errno| errno_error("list", &full_path, errno))?;
                 let name = entry.file_name();
                 if name == c"." || name == c".." {
                     continue;
                 }
-                names.push(utf8(&path, name.to_bytes())?);
+                names.push(parse_name(&path, name.to_bytes())?);
                 if names.len() as u64 > self.limits.entries {
-                    self.listing.check(&self.limits, names.len() as u64)?;
+                    self.listing.check_entry_limit(&self.limits, names.len() as u64)?;
                 }
             }
+
             for name in names {
                 let path = path.join(&name)?;
                 let flag = nix::fcntl::AtFlags::AT_SYMLINK_NOFOLLOW;
                 let stat = nix::sys::stat::fstatat(&dir, name.as_str(), flag);
-                let stat = stat.map_err(|errno| io("read", &at.join(&name), errno))?;
-                let is_dir = kind(&stat) == SFlag::S_IFDIR;
+                let stat =
+                    stat.map_err(|errno| errno_error("read", &full_path.join(&name), errno))?;
+                let is_dir = file_kind(&stat) == SFlag::S_IFDIR;
                 if self.is_excluded(&path, is_dir)? {
-                    self.listing.excluded.add(self.listing.in_tree(&path)?);
+                    self.listing.excluded.add(self.listing.path_in_tree(&path)?);
                     continue;
                 }
                 if is_dir {
                     self.listing.dirs.push(path.clone());
-                    todo.push((path, depth + 1));
+                    pending_dirs.push((path, depth + 1));
                 } else {
-                    self.file(path, &stat)?;
+                    self.add_file(path, &stat)?;
                 }
             }
-            self.listing.check(&self.limits, self.links.as_ref().map_or(0, Vec::len) as u64)?;
+
+            self.listing
+                .check_entry_limit(&self.limits, self.links.as_ref().map_or(0, Vec::len) as u64)?;
         }
         Ok(())
     }
 
     fn is_excluded(&self, path: &RelPath, is_dir: bool) -> Result<bool, FileError> {
         Ok(!self.exclude.is_empty()
-            && self.exclude.matched(self.listing.in_tree(path)?.as_str(), is_dir).is_ignore())
+            && self.exclude.matched(self.listing.path_in_tree(path)?.as_str(), is_dir).is_ignore())
     }
 
-    pub(super) fn file(&mut self, path: RelPath, stat: &RawStat) -> Result<(), FileError> {
-        if let (SFlag::S_IFLNK, Some(links)) = (kind(stat), &mut self.links) {
+    pub(super) fn add_file(&mut self, path: RelPath, stat: &RawStat) -> Result<(), FileError> {
+        if let (SFlag::S_IFLNK, Some(links)) = (file_kind(stat), &mut self.links) {
             links.push(path);
             return Ok(());
         }
@@ -364,16 +388,17 @@ impl FileScanner {
         }
         // A stage could hard-link a file that it cannot read into its outputs. Links to its own
         // files are allowed.
-        if stat.st_nlink > 1 && stat.st_uid != self.owner {
+        if stat.st_nlink > 1 && stat.st_uid != self.owner_uid {
             return Err(FileError::HardLink(path.to_string()));
         }
-        let found = ScannedFile::new(path, stat);
-        self.bytes = self.bytes.saturating_add(found.stat.size);
+
+        let scanned = ScannedFile::new(path, stat);
+        self.bytes = self.bytes.saturating_add(scanned.stat.size);
         if self.bytes > self.limits.bytes {
             let path = self.listing.root.path().to_owned();
             return Err(FileError::TooLarge { path, what: "bytes", limit: self.limits.bytes });
         }
-        self.listing.files.push(found);
+        self.listing.files.push(scanned);
         Ok(())
     }
 
@@ -382,34 +407,34 @@ impl FileScanner {
         self.listing.files.dedup_by(|a, b| a.path == b.path);
         self.listing.dirs.sort();
         self.listing.dirs.dedup();
-        self.listing.check(&self.limits, 0)?;
+        self.listing.check_entry_limit(&self.limits, 0)?;
         Ok(self.listing)
     }
 }
 
 impl ScannedFile {
     pub(super) fn new(path: RelPath, stat: &RawStat) -> Self {
-        Self { path, executable: stat.st_mode & 0o100 != 0, stat: FileStat::of(stat) }
+        Self { path, executable: stat.st_mode & 0o100 != 0, stat: FileStat::from_raw(stat) }
     }
 }
 
-pub(super) fn utf8(dir: &RelPath, name: &[u8]) -> Result<String, FileError> {
+pub(super) fn parse_name(dir: &RelPath, name: &[u8]) -> Result<String, FileError> {
     use crate::tree::NameError;
     let name = std::str::from_utf8(name).map_err(|_| {
-        let shown = String::from_utf8_lossy(name).into_owned();
-        NameError::NotUtf8(dir.join(&shown).map_or(shown, |path| path.to_string()))
+        let lossy_name = String::from_utf8_lossy(name).into_owned();
+        NameError::NotUtf8(dir.join(&lossy_name).map_or(lossy_name, |path| path.to_string()))
     })?;
     check_name(name)?;
     Ok(name.to_owned())
 }
 
-pub(super) fn kind(stat: &RawStat) -> SFlag {
+pub(super) fn file_kind(stat: &RawStat) -> SFlag {
     SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
 }
 
 /// Describes the file's type, or returns `None` for a regular file.
 pub(super) fn non_regular_file_kind(stat: &RawStat) -> Option<&'static str> {
-    match kind(stat) {
+    match file_kind(stat) {
         SFlag::S_IFREG => None,
         SFlag::S_IFLNK => Some("a symbolic link"),
         SFlag::S_IFIFO => Some("a named pipe"),
@@ -528,7 +553,7 @@ mod tests {
         assert_eq!(names, ["a", "b.x", "b/1", "b/2"]);
         assert_eq!(all.dirs, [path("b"), path("empty")]);
         let one = scan(dir.path(), "b/1").expect("lists");
-        assert_eq!(one.in_tree(&one.files[0].path).expect("a name").as_str(), "1");
+        assert_eq!(one.path_in_tree(&one.files[0].path).expect("a name").as_str(), "1");
         let root = || RootDir::open(dir.path()).expect("opens");
         let few = ScanLimits { entries: 3, ..ScanLimits::default() };
         assert!(matches!(scan_dir(root(), &path(""), few), Err(FileError::TooLarge { .. })));

@@ -7,7 +7,7 @@ use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use nix::sys::stat::SFlag;
 
 use super::link_target::{bad_link, resolve_link};
-use super::scan::{FileScanner, kind};
+use super::scan::{FileScanner, file_kind};
 use super::{FileError, SymlinkCopy};
 use crate::tree::{RelPath, TreeLink};
 
@@ -62,43 +62,50 @@ impl ScanOptions {
             .map_err(|error| FileError::Exclude(self.exclude.join(", "), error.to_string()))
     }
 
-    /// Applies the link policy to the symlinks that `scan` has found.
-    pub(super) fn add_links(&self, scan: &mut FileScanner) -> Result<(), FileError> {
-        let mut links = scan.links.take().unwrap_or_default();
+    /// Applies the link policy to the symlinks that `scanner` has found.
+    pub(super) fn add_links(&self, scanner: &mut FileScanner) -> Result<(), FileError> {
+        let mut links = scanner.links.take().unwrap_or_default();
         if links.is_empty() {
             return Ok(());
         }
         links.sort();
         links.dedup();
-        let root = scan.listing.root.clone();
-        let files = scan.listing.files.iter().map(|file| &file.path);
-        let listed: BTreeSet<RelPath> =
-            files.chain(&scan.listing.dirs).chain([&scan.listing.strip]).cloned().collect();
+
+        let root = scanner.listing.root.clone();
+        let files = scanner.listing.files.iter().map(|file| &file.path);
+        let listed: BTreeSet<RelPath> = files
+            .chain(&scanner.listing.dirs)
+            .chain([&scanner.listing.stripped_prefix])
+            .cloned()
+            .collect();
+
         for path in links {
             let target = resolve_link(&root, &path, &self.root_aliases)?;
             let is_listed = listed.contains(&target);
-            let is_read = is_listed || scan.listing.copy_sources.contains(&target);
+            let is_read = is_listed || scanner.listing.copy_sources.contains(&target);
             if self.links == LinkPolicy::Keep && is_listed {
-                scan.listing.links.push(TreeLink { path, target });
+                scanner.listing.links.push(TreeLink { path, target });
                 continue;
             }
             if self.links == LinkPolicy::Deduplicate && is_read {
                 continue;
             }
+
             let stat = root.stat(&target)?;
-            if kind(&stat) != SFlag::S_IFREG {
-                let why = match kind(&stat) {
+            if file_kind(&stat) != SFlag::S_IFREG {
+                let reason = match file_kind(&stat) {
                     SFlag::S_IFDIR if is_listed => UNSUPPORTED_DIRECTORY,
                     SFlag::S_IFDIR => UNLISTED_DIRECTORY,
                     _ => SPECIAL_FILE,
                 };
-                return Err(bad_link(&path, &root.read_link(&path)?, why));
+                return Err(bad_link(&path, &root.read_link(&path)?, reason));
             }
+
             if !is_read {
-                scan.file(target.clone(), &stat)?;
-                scan.listing.copy_sources.insert(target.clone());
+                scanner.add_file(target.clone(), &stat)?;
+                scanner.listing.copy_sources.insert(target.clone());
             }
-            scan.listing.copies.push(SymlinkCopy { at: path, of: target });
+            scanner.listing.copies.push(SymlinkCopy { at: path, target });
         }
         Ok(())
     }

@@ -26,8 +26,8 @@ pub struct FileStat {
 }
 
 impl FileStat {
-    pub(super) fn of(stat: &RawStat) -> Self {
-        let nanos = |s: i64, ns: i64| s.saturating_mul(1_000_000_000).saturating_add(ns);
+    pub(super) fn from_raw(stat: &RawStat) -> Self {
+        let nanos = |secs: i64, ns: i64| secs.saturating_mul(1_000_000_000).saturating_add(ns);
         Self {
             dev: stat.st_dev,
             ino: stat.st_ino,
@@ -39,13 +39,13 @@ impl FileStat {
 
     /// Returns the metadata of an open file.
     pub(crate) fn stat_open_file(file: &std::fs::File) -> std::io::Result<Self> {
-        Ok(Self::of(&nix::sys::stat::fstat(file)?))
+        Ok(Self::from_raw(&nix::sys::stat::fstat(file)?))
     }
 
-    /// Returns whether a change after `seen` would be detected, because the file system's clock has
-    /// ticked since the last change.
-    pub(crate) fn settled(&self, seen: SystemTime) -> bool {
-        has_ticked(self.modified_ns.max(self.changed_ns), seen)
+    /// Returns whether a change after `read_at` would be detected, because the file system's clock
+    /// has ticked since the last change.
+    pub(crate) fn is_settled(&self, read_at: SystemTime) -> bool {
+        has_ticked(self.modified_ns.max(self.changed_ns), read_at)
     }
 
     fn to_bytes(self) -> [u8; STAT_BYTES] {
@@ -57,11 +57,11 @@ impl FileStat {
     }
 }
 
-fn has_ticked(since_ns: i64, seen: SystemTime) -> bool {
-    let seen = seen.duration_since(UNIX_EPOCH).map_or(0, |d| d.as_nanos());
+fn has_ticked(changed_at_ns: i64, read_at: SystemTime) -> bool {
+    let read_at = read_at.duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_nanos());
     // Timestamps without a fraction indicate a file system with a resolution of up to two seconds.
-    let tick: i64 = if since_ns % 1_000_000_000 == 0 { 2_000_000_000 } else { 20_000_000 };
-    i64::try_from(seen).is_ok_and(|seen| since_ns < seen.saturating_sub(tick))
+    let tick_ns: i64 = if changed_at_ns % 1_000_000_000 == 0 { 2_000_000_000 } else { 20_000_000 };
+    i64::try_from(read_at).is_ok_and(|read_at| changed_at_ns < read_at.saturating_sub(tick_ns))
 }
 
 /// The metadata and chunks of previously read files below one root.
@@ -87,7 +87,7 @@ const STAT_BYTES: usize = 40;
 
 /// The parts of an encoded entry.
 struct EncodedEntry<'a> {
-    whole: &'a [u8],
+    encoded: &'a [u8],
     path: &'a [u8],
     body: &'a [u8],
 }
@@ -98,7 +98,7 @@ impl<'a> EncodedEntry<'a> {
         let (path_len, body_len) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
         let (path, rest) = rest.split_at_checked(path_len as usize)?;
         let (body, rest) = rest.split_at_checked(body_len as usize)?;
-        Some(Self { whole: &bytes[..bytes.len() - rest.len()], path, body })
+        Some(Self { encoded: &bytes[..bytes.len() - rest.len()], path, body })
     }
 
     fn at(bytes: &'a [u8], offset: usize) -> Self {
@@ -119,10 +119,12 @@ impl StatCache {
             return None;
         }
         bytes.truncate(bytes.len() - 4);
-        let (mut loaded, mut offset) = (Vec::new(), MAGIC.len());
+
+        let mut loaded = Vec::new();
+        let mut offset = MAGIC.len();
         while offset < bytes.len() {
             loaded.push(offset);
-            offset += EncodedEntry::parse(&bytes[offset..])?.whole.len();
+            offset += EncodedEntry::parse(&bytes[offset..])?.encoded.len();
         }
         Some(Self { bytes, loaded, recorded: Vec::new() })
     }
@@ -133,16 +135,18 @@ impl StatCache {
         let mut offsets = [self.loaded.as_slice(), &self.recorded].concat();
         offsets.sort_by_key(|offset| (entry(offset).path, std::cmp::Reverse(*offset)));
         offsets.dedup_by_key(|offset| entry(offset).path);
+
         if let Some(dir) = path.parent().filter(|dir| !dir.as_os_str().is_empty()) {
             fs_err::create_dir_all(dir)?;
         }
         let temp = path.with_extension(format!("tmp-{}", std::process::id()));
         let write = || {
-            let (mut file, mut crc) = (BufWriter::new(fs_err::File::create(&temp)?), 0);
+            let mut file = BufWriter::new(fs_err::File::create(&temp)?);
+            let mut crc = 0;
             file.write_all(MAGIC)?;
-            for EncodedEntry { whole, .. } in offsets.iter().map(entry) {
-                crc = crc32c::crc32c_append(crc, whole);
-                file.write_all(whole)?;
+            for EncodedEntry { encoded, .. } in offsets.iter().map(entry) {
+                crc = crc32c::crc32c_append(crc, encoded);
+                file.write_all(encoded)?;
             }
             file.write_all(&crc.to_le_bytes())?;
             file.flush()?;
@@ -154,8 +158,9 @@ impl StatCache {
     /// Returns a file's chunks if `stat` matches the metadata that the cache file had for it.
     pub fn get(&self, path: &RelPath, stat: &FileStat) -> Option<Vec<ChunkRef>> {
         let entry = |offset: &usize| EncodedEntry::at(&self.bytes, *offset);
-        let wanted = path.as_str().as_bytes();
-        let index = self.loaded.binary_search_by(|offset| entry(offset).path.cmp(wanted)).ok()?;
+        let path_bytes = path.as_str().as_bytes();
+        let index =
+            self.loaded.binary_search_by(|offset| entry(offset).path.cmp(path_bytes)).ok()?;
         let chunks = entry(&self.loaded[index]).body.strip_prefix(&stat.to_bytes())?;
         let mut chunks = crate::tree::decode_refs(&Bytes::copy_from_slice(chunks))?;
         chunks.shrink_to_fit();
@@ -165,8 +170,10 @@ impl StatCache {
     /// Records a file for the next `save`. The caller must have checked that a later change to the
     /// file would also change `stat`.
     pub(crate) fn record(&mut self, path: &RelPath, stat: FileStat, chunks: &[ChunkRef]) {
-        let (path, chunks) = (path.as_str().as_bytes(), crate::tree::encode_refs(chunks));
+        let path = path.as_str().as_bytes();
+        let chunks = crate::tree::encode_refs(chunks);
         let Ok(body_len) = u32::try_from(STAT_BYTES + chunks.len()) else { return };
+
         self.recorded.push(self.bytes.len());
         self.bytes.put_u32_le(u32::try_from(path.len()).expect("paths are at most 3,000 bytes"));
         self.bytes.put_u32_le(body_len);
@@ -188,8 +195,8 @@ mod tests {
         let stat = FileStat { dev: 1, ino: 2, size: 3, modified_ns: 5_000_000_001, changed_ns: 0 };
         let coarse = FileStat { modified_ns: 5_000_000_000, ..stat };
         let at = |ms| UNIX_EPOCH + Duration::from_millis(ms);
-        assert!(!stat.settled(at(5_010)) && stat.settled(at(5_021)));
-        assert!(!coarse.settled(at(6_999)) && coarse.settled(at(7_001)));
+        assert!(!stat.is_settled(at(5_010)) && stat.is_settled(at(5_021)));
+        assert!(!coarse.is_settled(at(6_999)) && coarse.is_settled(at(7_001)));
     }
 
     #[test]

@@ -10,9 +10,9 @@ use std::os::fd::AsRawFd as _;
 pub(crate) fn clone_file(from: &File, to: &File) -> io::Result<()> {
     // SAFETY: both descriptors are open for the whole call, and FICLONE takes a descriptor by
     // value, so the kernel does not access this process's memory.
-    let done =
+    let result =
         unsafe { nix::libc::ioctl(to.as_raw_fd(), nix::libc::FICLONE as _, from.as_raw_fd()) };
-    if done == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Starts asynchronous writeback of `len` bytes at `offset`, so that the final fsync has less to

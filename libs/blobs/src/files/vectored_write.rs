@@ -21,15 +21,16 @@ pub(crate) fn write_slices(out: &mut impl Write, data: &[Bytes]) -> io::Result<(
             bytes <= WRITE_BYTES
         };
         let count = rest.iter().take(SLICES_MAX).take_while(fits).count().max(1);
-        let (now, later) = rest.split_at(count);
-        rest = later;
-        let mut slices: Vec<IoSlice<'_>> = now.iter().map(|part| IoSlice::new(part)).collect();
-        let mut left = &mut slices[..];
-        IoSlice::advance_slices(&mut left, 0);
-        while !left.is_empty() {
-            match out.write_vectored(left) {
+        let (batch, tail) = rest.split_at(count);
+        rest = tail;
+
+        let mut slices: Vec<IoSlice<'_>> = batch.iter().map(|part| IoSlice::new(part)).collect();
+        let mut unwritten = &mut slices[..];
+        IoSlice::advance_slices(&mut unwritten, 0);
+        while !unwritten.is_empty() {
+            match out.write_vectored(unwritten) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(count) => IoSlice::advance_slices(&mut left, count),
+                Ok(count) => IoSlice::advance_slices(&mut unwritten, count),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }

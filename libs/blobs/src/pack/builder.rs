@@ -5,7 +5,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::{
-    ChunkCompressor, ChunkEncoding, END, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC,
+    ChunkCompressor, ChunkEncoding, END_MAGIC, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC,
     PACK_BYTES_MAX, PACK_CHUNKS_MAX, PackEntry, PackId, VERSION,
 };
 use crate::chunk::Chunk;
@@ -25,17 +25,22 @@ pub struct Pack {
 /// Collects chunks into a pack. Keeps the chunks' buffers alive instead of copying them.
 #[derive(Debug)]
 pub struct PackBuilder {
-    squeezer: ChunkCompressor,
+    compressor: ChunkCompressor,
     parts: Vec<Bytes>,
-    end: usize,
+    data_end: usize,
     entries: Vec<PackEntry>,
 }
 
 impl PackBuilder {
     /// Creates an empty builder. Fails only if zstd cannot allocate memory.
     pub fn new() -> io::Result<Self> {
-        let squeezer = ChunkCompressor::new()?;
-        Ok(Self { squeezer, parts: vec![header().into()], end: HEADER_BYTES, entries: Vec::new() })
+        let compressor = ChunkCompressor::new()?;
+        Ok(Self {
+            compressor,
+            parts: vec![header().into()],
+            data_end: HEADER_BYTES,
+            entries: Vec::new(),
+        })
     }
 
     /// Adds a chunk unless the pack would exceed [`PACK_BYTES_MAX`] or [`PACK_CHUNKS_MAX`]. Returns
@@ -43,31 +48,32 @@ impl PackBuilder {
     ///
     /// A chunk added twice is stored twice: deduplication is up to the caller.
     pub fn push(&mut self, chunk: &Chunk) -> bool {
-        let (encoding, stored) = self.squeezer.compress_if_smaller(&chunk.data);
-        let tail = (self.entries.len() + 1) * ENTRY_BYTES + FOOTER_BYTES;
-        let fits = (self.end + stored.len() + tail) as u64 <= PACK_BYTES_MAX;
+        let (encoding, stored) = self.compressor.compress_if_smaller(&chunk.data);
+        let trailer_bytes = (self.entries.len() + 1) * ENTRY_BYTES + FOOTER_BYTES;
+        let fits = (self.data_end + stored.len() + trailer_bytes) as u64 <= PACK_BYTES_MAX;
         if !fits || self.entries.len() == PACK_CHUNKS_MAX {
             return false;
         }
+
         let stored = match encoding {
             ChunkEncoding::Raw => chunk.data.clone(),
             ChunkEncoding::Zstd => Bytes::from(stored.into_owned()),
         };
         self.entries.push(PackEntry {
             id: chunk.id,
-            offset: small(self.end),
-            stored: small(stored.len()),
-            raw: small(chunk.data.len()),
+            offset: to_u32(self.data_end),
+            stored_len: to_u32(stored.len()),
+            raw_len: to_u32(chunk.data.len()),
             encoding,
         });
-        self.end += stored.len();
+        self.data_end += stored.len();
         self.parts.push(stored);
         true
     }
 
     /// Returns the stored size of the chunks added so far.
     pub fn stored_bytes(&self) -> usize {
-        self.end - HEADER_BYTES
+        self.data_end - HEADER_BYTES
     }
 
     /// Returns whether the builder holds no chunks.
@@ -79,11 +85,12 @@ impl PackBuilder {
     pub fn finish(&mut self) -> Pack {
         let entries = std::mem::take(&mut self.entries);
         let mut parts = std::mem::replace(&mut self.parts, vec![header().into()]);
-        let index_at = std::mem::replace(&mut self.end, HEADER_BYTES);
+        let index_offset = std::mem::replace(&mut self.data_end, HEADER_BYTES);
+
         let index = Bytes::from(encode_index(&entries));
         parts.push(index.clone());
-        parts.push(encode_footer(index_at, &index).into());
-        let size = (index_at + index.len() + FOOTER_BYTES) as u64;
+        parts.push(encode_footer(index_offset, &index).into());
+        let size = (index_offset + index.len() + FOOTER_BYTES) as u64;
         Pack { id: PackId::for_pack_index(&index), index, parts, size, entries }
     }
 }
@@ -97,15 +104,15 @@ pub(crate) fn encode_index(entries: &[PackEntry]) -> Vec<u8> {
     index
 }
 
-/// Encodes the footer for an `index` that starts at offset `index_at`.
-pub(super) fn encode_footer(index_at: usize, index: &[u8]) -> Vec<u8> {
+/// Encodes the footer for an `index` that starts at offset `index_offset`.
+pub(super) fn encode_footer(index_offset: usize, index: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(FOOTER_BYTES);
     let count = index.len() / ENTRY_BYTES;
-    for number in [small(index_at), small(count), crc32c::crc32c(index)] {
+    for number in [to_u32(index_offset), to_u32(count), crc32c::crc32c(index)] {
         out.extend_from_slice(&number.to_le_bytes());
     }
     out.extend_from_slice(&VERSION.to_le_bytes());
-    out.extend_from_slice(END);
+    out.extend_from_slice(END_MAGIC);
     out
 }
 
@@ -115,6 +122,6 @@ pub(super) fn header() -> Vec<u8> {
     out
 }
 
-fn small(number: usize) -> u32 {
+fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("packs and chunks are far below 4 GiB")
 }

@@ -16,75 +16,86 @@ use super::{
 pub struct PackVerifier {
     entries: Vec<PackEntry>,
     /// The expected index and footer.
-    tail: Vec<u8>,
+    trailer: Vec<u8>,
     /// Number of bytes consumed.
-    at: usize,
-    /// Index of the entry that contains `at`, if any does.
-    next: usize,
+    position: usize,
+    /// Index of the entry that contains `position`, if any does.
+    entry_index: usize,
     /// Hash state of a partially received uncompressed chunk.
     hasher: blake3::Hasher,
     /// The received part of a compressed chunk.
-    held: Vec<u8>,
+    compressed: Vec<u8>,
 }
 
 impl PackVerifier {
     /// Creates a verifier for a pack of `size` bytes with the given index.
     pub fn new(index: &[u8], size: u64) -> Result<Self, PackError> {
         let size = usize::try_from(size).ok().filter(|&size| size as u64 <= PACK_BYTES_MAX);
-        let index_at = size
+        let index_offset = size
             .and_then(|size| size.checked_sub(index.len() + FOOTER_BYTES))
             .ok_or(PackError::Malformed("size does not match the index"))?;
-        let entries = parse_entries(index, index_at)?;
+        let entries = parse_entries(index, index_offset)?;
+
         let mut end = HEADER_BYTES;
         for entry in &entries {
             if entry.offset as usize != end {
                 return Err(PackError::Malformed("chunks are not contiguous"));
             }
-            end += entry.stored as usize;
+            end += entry.stored_len as usize;
         }
-        if end != index_at {
+        if end != index_offset {
             return Err(PackError::Malformed("size does not match the index"));
         }
-        let tail = [index, &encode_footer(index_at, index)].concat();
-        let (hasher, held) = (blake3::Hasher::new(), Vec::new());
-        Ok(Self { entries, tail, at: 0, next: 0, hasher, held })
+
+        let trailer = [index, &encode_footer(index_offset, index)].concat();
+        Ok(Self {
+            entries,
+            trailer,
+            position: 0,
+            entry_index: 0,
+            hasher: blake3::Hasher::new(),
+            compressed: Vec::new(),
+        })
     }
 
     /// Restarts verification from the first byte.
     pub fn reset(&mut self) {
-        (self.at, self.next) = (0, 0);
+        self.position = 0;
+        self.entry_index = 0;
         self.hasher.reset();
-        self.held.clear();
+        self.compressed.clear();
     }
 
     /// Verifies the next bytes. Must not be called again after an error.
     pub fn push(&mut self, mut data: &[u8]) -> Result<(), PackError> {
         while !data.is_empty() {
-            let taken = match self.entries.get(self.next) {
-                _ if self.at < HEADER_BYTES => expect(&header()[self.at..], data)?,
+            let consumed = match self.entries.get(self.entry_index) {
+                _ if self.position < HEADER_BYTES => {
+                    match_prefix(&header()[self.position..], data)?
+                }
                 Some(entry) => {
                     let entry = *entry;
-                    self.chunk(&entry, data)?
+                    self.push_chunk_data(&entry, data)?
                 }
                 None => {
-                    let from = self.at - (self.index_at());
-                    expect(&self.tail[from..], data)?
+                    let trailer_offset = self.position - (self.index_offset());
+                    match_prefix(&self.trailer[trailer_offset..], data)?
                 }
             };
-            self.at += taken;
-            data = &data[taken..];
+            self.position += consumed;
+            data = &data[consumed..];
         }
         Ok(())
     }
 
     /// Returns the number of bytes consumed.
     pub fn seen(&self) -> u64 {
-        self.at as u64
+        self.position as u64
     }
 
     /// Returns the size of the whole pack in bytes.
     pub fn size(&self) -> u64 {
-        (self.index_at() + self.tail.len()) as u64
+        (self.index_offset() + self.trailer.len()) as u64
     }
 
     /// Returns the entries if the whole pack has been verified.
@@ -92,46 +103,48 @@ impl PackVerifier {
         (self.seen() == self.size()).then_some(self.entries.as_slice())
     }
 
-    fn index_at(&self) -> usize {
-        self.entries.last().map_or(HEADER_BYTES, |entry| (entry.offset + entry.stored) as usize)
+    fn index_offset(&self) -> usize {
+        self.entries.last().map_or(HEADER_BYTES, |entry| (entry.offset + entry.stored_len) as usize)
     }
 
     /// Consumes the part of `data` that belongs to `entry`. Returns its length.
-    fn chunk(&mut self, entry: &PackEntry, data: &[u8]) -> Result<usize, PackError> {
-        let before = self.at - entry.offset as usize;
-        let taken = data.len().min(entry.stored as usize - before);
-        let (data, whole) = (&data[..taken], before + taken == entry.stored as usize);
+    fn push_chunk_data(&mut self, entry: &PackEntry, data: &[u8]) -> Result<usize, PackError> {
+        let already_received = self.position - entry.offset as usize;
+        let consumed = data.len().min(entry.stored_len as usize - already_received);
+        let data = &data[..consumed];
+        let is_complete = already_received + consumed == entry.stored_len as usize;
+
         match entry.encoding {
             ChunkEncoding::Raw => {
-                let id = if whole && before == 0 {
+                let id = if is_complete && already_received == 0 {
                     Some(Digest::of(data))
                 } else {
                     self.hasher.update(data);
-                    whole.then(|| Digest::from_bytes(*self.hasher.finalize().as_bytes()))
+                    is_complete.then(|| Digest::from_bytes(*self.hasher.finalize().as_bytes()))
                 };
                 if id.is_some_and(|id| id != entry.id) {
-                    let why = "digest mismatch";
-                    return Err(PackError::Corrupt { chunk: entry.id, why });
+                    return Err(PackError::Corrupt { chunk: entry.id, why: "digest mismatch" });
                 }
             }
             ChunkEncoding::Zstd => {
-                self.held.extend_from_slice(data);
-                if whole {
-                    decode_stored_chunk(entry, Bytes::from(std::mem::take(&mut self.held)))?;
+                self.compressed.extend_from_slice(data);
+                if is_complete {
+                    decode_stored_chunk(entry, Bytes::from(std::mem::take(&mut self.compressed)))?;
                 }
             }
         }
-        if whole {
+
+        if is_complete {
             self.hasher.reset();
-            self.next += 1;
+            self.entry_index += 1;
         }
-        Ok(taken)
+        Ok(consumed)
     }
 }
 
 /// Checks that `data` matches `expected` over the shorter of their lengths, and returns that
 /// length.
-fn expect(expected: &[u8], data: &[u8]) -> Result<usize, PackError> {
+fn match_prefix(expected: &[u8], data: &[u8]) -> Result<usize, PackError> {
     let len = expected.len().min(data.len());
     if len == 0 {
         return Err(PackError::Malformed("unexpected data after the footer"));
@@ -192,7 +205,7 @@ mod tests {
             bad[at] ^= 0x10;
             // Flipping a bit of a zstd frame that the decoder ignores yields the same chunk.
             let stored = pack.entries[1];
-            let inside = (stored.offset..stored.offset + stored.stored).contains(&(at as u32));
+            let inside = (stored.offset..stored.offset + stored.stored_len).contains(&(at as u32));
             assert!(inside || check(&pack.index, &bad, 64).is_err(), "byte {at}");
             let mut cut = PackVerifier::new(&pack.index, pack.size).expect("a good index");
             cut.push(&bytes[..at]).expect("good so far");

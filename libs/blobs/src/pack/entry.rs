@@ -24,16 +24,16 @@ pub struct PackEntry {
     /// Offset of the stored bytes in the file.
     pub offset: u32,
     /// Stored (possibly compressed) length in bytes.
-    pub stored: u32,
+    pub stored_len: u32,
     /// Uncompressed length in bytes.
-    pub raw: u32,
+    pub raw_len: u32,
     pub encoding: ChunkEncoding,
 }
 
 impl PackEntry {
     pub(super) fn write(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(self.id.as_bytes());
-        for number in [self.offset, self.stored, self.raw] {
+        for number in [self.offset, self.stored_len, self.raw_len] {
             out.extend_from_slice(&number.to_le_bytes());
         }
         out.push(match self.encoding {
@@ -43,20 +43,23 @@ impl PackEntry {
     }
 
     pub(super) fn read(bytes: &[u8; ENTRY_BYTES]) -> Result<Self, PackError> {
-        let number = |at: usize| {
-            u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice is 4 bytes long"))
+        let u32_at = |position: usize| {
+            u32::from_le_bytes(
+                bytes[position..position + 4].try_into().expect("the slice is 4 bytes long"),
+            )
         };
         let id = Digest::from_slice(&bytes[..32]).expect("the slice is 32 bytes long");
-        let (offset, stored, raw) = (number(32), number(36), number(40));
+        let (offset, stored_len, raw_len) = (u32_at(32), u32_at(36), u32_at(40));
         let encoding = match bytes[44] {
-            0 if stored == raw => ChunkEncoding::Raw,
+            0 if stored_len == raw_len => ChunkEncoding::Raw,
             1 => ChunkEncoding::Zstd,
             _ => return Err(PackError::Malformed("an entry has an unknown encoding")),
         };
-        if raw == 0 || stored == 0 || raw as usize > CHUNK_BYTES_MAX {
+
+        if raw_len == 0 || stored_len == 0 || raw_len as usize > CHUNK_BYTES_MAX {
             return Err(PackError::Malformed("an entry has an invalid length"));
         }
-        Ok(Self { id, offset, stored, raw, encoding })
+        Ok(Self { id, offset, stored_len, raw_len, encoding })
     }
 }
 
@@ -64,25 +67,25 @@ impl PackEntry {
 pub fn decode_stored_chunk(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
     let data = unpack(entry, stored)?;
     if Digest::of(&data) != entry.id {
-        let why = "digest mismatch";
-        return Err(PackError::Corrupt { chunk: entry.id, why });
+        return Err(PackError::Corrupt { chunk: entry.id, why: "digest mismatch" });
     }
     Ok(data)
 }
 
 /// Decodes a stored chunk and checks its length, but not its digest.
 pub(crate) fn unpack(entry: &PackEntry, stored: Bytes) -> Result<Bytes, PackError> {
-    let corrupt = |why| PackError::Corrupt { chunk: entry.id, why };
-    if stored.len() != entry.stored as usize {
+    let corrupt = |reason| PackError::Corrupt { chunk: entry.id, why: reason };
+    if stored.len() != entry.stored_len as usize {
         return Err(corrupt("stored data is truncated"));
     }
+
     let data = match entry.encoding {
         ChunkEncoding::Raw => stored,
-        ChunkEncoding::Zstd => zstd::bulk::decompress(&stored, entry.raw as usize)
+        ChunkEncoding::Zstd => zstd::bulk::decompress(&stored, entry.raw_len as usize)
             .map_err(|_| corrupt("decompression failed"))?
             .into(),
     };
-    if data.len() != entry.raw as usize {
+    if data.len() != entry.raw_len as usize {
         return Err(corrupt("length mismatch"));
     }
     Ok(data)
@@ -93,10 +96,10 @@ pub(crate) const RUN_BYTES: u32 = 1 << 20;
 
 /// Returns whether `next` can be read together with `run`: it follows directly in the same file,
 /// and the total stays within `RUN_BYTES`.
-pub(crate) fn joins<H: PartialEq>(run: &[(H, PackEntry)], next: &(H, PackEntry)) -> bool {
-    let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored);
-    let (Some((home, first)), Some((_, last))) = (run.first(), run.last()) else { return true };
-    next.0 == *home
+pub(crate) fn extends_run<F: PartialEq>(run: &[(F, PackEntry)], next: &(F, PackEntry)) -> bool {
+    let end = |entry: &PackEntry| u64::from(entry.offset) + u64::from(entry.stored_len);
+    let (Some((file, first)), Some((_, last))) = (run.first(), run.last()) else { return true };
+    next.0 == *file
         && u64::from(next.1.offset) == end(last)
         && end(&next.1) - u64::from(first.offset) <= u64::from(RUN_BYTES)
 }
@@ -106,7 +109,7 @@ pub(crate) struct ChunkCompressor(zstd::bulk::Compressor<'static>);
 
 impl std::fmt::Debug for ChunkCompressor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Squeezer")
+        f.write_str("ChunkCompressor")
     }
 }
 
@@ -114,7 +117,7 @@ impl ChunkCompressor {
     const LEVEL: i32 = 1;
     /// For chunks of at least this size, a sample from the middle is tested for compressibility
     /// first.
-    const PROBED_BYTES: usize = 32 << 10;
+    const SAMPLED_CHUNK_BYTES_MIN: usize = 32 << 10;
     const SAMPLE_BYTES: usize = 4 << 10;
 
     pub(crate) fn new() -> io::Result<Self> {
@@ -130,23 +133,24 @@ impl ChunkCompressor {
         if data.len() < 128 {
             return raw;
         }
-        if data.len() >= Self::PROBED_BYTES {
-            let at = data.len() / 2;
-            if self.gain(&data[at..at + Self::SAMPLE_BYTES]).is_none() {
+        if data.len() >= Self::SAMPLED_CHUNK_BYTES_MIN {
+            let middle = data.len() / 2;
+            if self.try_compress(&data[middle..middle + Self::SAMPLE_BYTES]).is_none() {
                 return raw;
             }
         }
-        match self.gain(data) {
-            Some(mut smaller) => {
+
+        match self.try_compress(data) {
+            Some(mut compressed) => {
                 // The buffer has the uncompressed size, and lives as long as its pack.
-                smaller.shrink_to_fit();
-                (ChunkEncoding::Zstd, Cow::Owned(smaller))
+                compressed.shrink_to_fit();
+                (ChunkEncoding::Zstd, Cow::Owned(compressed))
             }
             None => raw,
         }
     }
 
-    fn gain(&mut self, data: &[u8]) -> Option<Vec<u8>> {
+    fn try_compress(&mut self, data: &[u8]) -> Option<Vec<u8>> {
         let out = self.0.compress(data).ok()?;
         (out.len() <= data.len() - data.len() / 16).then_some(out)
     }

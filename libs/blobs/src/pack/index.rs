@@ -7,12 +7,12 @@ use std::os::unix::fs::FileExt as _;
 use bytes::Bytes;
 
 use super::{
-    END, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX, PackEntry, PackError,
-    PackId, PackVerifier, VERSION,
+    END_MAGIC, ENTRY_BYTES, FOOTER_BYTES, HEADER_BYTES, MAGIC, PACK_BYTES_MAX, PackEntry,
+    PackError, PackId, PackVerifier, VERSION,
 };
 
 struct PackFooter {
-    index_at: usize,
+    index_offset: usize,
     count: usize,
     crc: u32,
 }
@@ -25,9 +25,10 @@ pub fn read_index(file: &File, len: u64) -> Result<Vec<PackEntry>, PackError> {
     let mut footer = [0; FOOTER_BYTES];
     file.read_exact_at(&mut footer, (len - FOOTER_BYTES) as u64)?;
     check_versions(&header, &footer)?;
+
     let footer = parse_footer(&footer, len)?;
     let mut index = vec![0; footer.count * ENTRY_BYTES];
-    file.read_exact_at(&mut index, footer.index_at as u64)?;
+    file.read_exact_at(&mut index, footer.index_offset as u64)?;
     parse_index(&footer, &index)
 }
 
@@ -38,15 +39,17 @@ pub(crate) fn read_index_by<E: From<PackError>>(
     mut read: impl FnMut(Range<usize>) -> Result<Bytes, E>,
 ) -> Result<Vec<PackEntry>, E> {
     let len = checked_size(len)?;
-    let short = |_| PackError::Malformed("file is too short");
+    let too_short = |_| PackError::Malformed("file is too short");
     let footer: [u8; FOOTER_BYTES] =
-        read(len - FOOTER_BYTES..len)?[..].try_into().map_err(short)?;
+        read(len - FOOTER_BYTES..len)?[..].try_into().map_err(too_short)?;
     if footer[12..14] != VERSION.to_le_bytes() {
-        let header: [u8; HEADER_BYTES] = read(0..HEADER_BYTES)?[..].try_into().map_err(short)?;
+        let header: [u8; HEADER_BYTES] =
+            read(0..HEADER_BYTES)?[..].try_into().map_err(too_short)?;
         check_versions(&header, &footer)?;
     }
+
     let footer = parse_footer(&footer, len)?;
-    Ok(parse_index(&footer, &read(footer.index_at..len - FOOTER_BYTES)?)?)
+    Ok(parse_index(&footer, &read(footer.index_offset..len - FOOTER_BYTES)?)?)
 }
 
 /// Checks every byte of `pack` against `id`, and returns its entries.
@@ -75,18 +78,22 @@ pub(crate) fn decode_index(index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     parse_entries(index, usize::MAX)
 }
 
-/// Parses index entries and checks that each chunk lies between the header and `index_at`.
-pub(super) fn parse_entries(index: &[u8], index_at: usize) -> Result<Vec<PackEntry>, PackError> {
+/// Parses index entries and checks that each chunk lies between the header and `index_offset`.
+pub(super) fn parse_entries(
+    index: &[u8],
+    index_offset: usize,
+) -> Result<Vec<PackEntry>, PackError> {
     let (entries, rest) = index.as_chunks::<ENTRY_BYTES>();
     if !rest.is_empty() {
         return Err(PackError::Malformed("index is truncated"));
     }
+
     entries
         .iter()
         .map(|bytes| {
             let entry = PackEntry::read(bytes)?;
-            let end = entry.offset as usize + entry.stored as usize;
-            if (entry.offset as usize) < HEADER_BYTES || end > index_at {
+            let end = entry.offset as usize + entry.stored_len as usize;
+            if (entry.offset as usize) < HEADER_BYTES || end > index_offset {
                 return Err(PackError::Malformed("an entry is out of bounds"));
             }
             Ok(entry)
@@ -103,11 +110,12 @@ fn check_versions(
     if &header[..6] != MAGIC {
         return Err(PackError::Malformed("bad magic number"));
     }
+
     let version = u16::from_le_bytes([header[6], header[7]]);
-    let ends_alike = &footer[14..] == END;
+    let has_end_marker = &footer[14..] == END_MAGIC;
     match (version == VERSION, u16::from_le_bytes([footer[12], footer[13]]) == VERSION) {
         (true, true) => Ok(()),
-        (true, false) | (false, true) if ends_alike => {
+        (true, false) | (false, true) if has_end_marker => {
             Err(PackError::Malformed("header and footer have different format versions"))
         }
         // A pack without the end marker is torn; [`parse_footer`] reports that.
@@ -117,25 +125,30 @@ fn check_versions(
 }
 
 fn parse_footer(bytes: &[u8; FOOTER_BYTES], len: usize) -> Result<PackFooter, PackError> {
-    let number = |at: usize| {
-        u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the slice is 4 bytes long"))
+    let u32_at = |position: usize| {
+        u32::from_le_bytes(
+            bytes[position..position + 4].try_into().expect("the slice is 4 bytes long"),
+        )
     };
-    if &bytes[14..] != END {
+    if &bytes[14..] != END_MAGIC {
         return Err(PackError::Malformed("end marker is missing"));
     }
-    let (index_at, count, crc) = (number(0) as usize, number(4) as usize, number(8));
-    let end = count.checked_mul(ENTRY_BYTES).and_then(|size| size.checked_add(index_at));
-    if index_at < HEADER_BYTES || end != Some(len - FOOTER_BYTES) {
+
+    let index_offset = u32_at(0) as usize;
+    let count = u32_at(4) as usize;
+    let crc = u32_at(8);
+    let end = count.checked_mul(ENTRY_BYTES).and_then(|size| size.checked_add(index_offset));
+    if index_offset < HEADER_BYTES || end != Some(len - FOOTER_BYTES) {
         return Err(PackError::Malformed("index is out of bounds"));
     }
-    Ok(PackFooter { index_at, count, crc })
+    Ok(PackFooter { index_offset, count, crc })
 }
 
 fn parse_index(footer: &PackFooter, index: &[u8]) -> Result<Vec<PackEntry>, PackError> {
     if crc32c::crc32c(index) != footer.crc {
         return Err(PackError::Malformed("index checksum mismatch"));
     }
-    parse_entries(index, footer.index_at)
+    parse_entries(index, footer.index_offset)
 }
 
 #[cfg(test)]
@@ -163,7 +176,7 @@ mod tests {
             .iter()
             .map(|e| {
                 let at = e.offset as usize;
-                let stored = Bytes::copy_from_slice(&pack[at..at + e.stored as usize]);
+                let stored = Bytes::copy_from_slice(&pack[at..at + e.stored_len as usize]);
                 Ok(Chunk { id: e.id, data: decode_stored_chunk(e, stored)? })
             })
             .collect()

@@ -52,9 +52,9 @@ impl SegmentManifest {
     }
 
     /// Appends a segment. Idempotent for the most recent segment, so that sealing can be retried.
-    pub fn push(&mut self, segment: SegmentRef, last: bool) -> Result<(), ManifestError> {
-        let repeated = self.segments.last() == Some(&segment);
-        if !repeated {
+    pub fn push(&mut self, segment: SegmentRef, is_last: bool) -> Result<(), ManifestError> {
+        let is_repeat = self.segments.last() == Some(&segment);
+        if !is_repeat {
             if self.last {
                 return Err(ManifestError::Complete(self.sealed_to()));
             }
@@ -64,25 +64,26 @@ impl SegmentManifest {
             }
             self.segments.push(segment);
         }
-        self.last |= last;
+
+        self.last |= is_last;
         Ok(())
     }
 
-    /// Appends a segment to a manifest that is stored under the digest `stored`.
+    /// Appends a segment to a manifest that is stored under the digest `stored_digest`.
     ///
     /// If the manifest is full, starts a new one that links to it. The total manifest data written
     /// is therefore linear in the log's length, not quadratic.
     pub fn append_chained_segment(
         &mut self,
-        stored: Digest,
+        stored_digest: Digest,
         segment: SegmentRef,
-        last: bool,
+        is_last: bool,
     ) -> Result<(), ManifestError> {
-        let known = self.segments.len();
-        self.push(segment, last)?;
-        if known >= SEGMENTS_MAX && self.segments.len() > known {
-            self.segments.drain(..known);
-            self.before = Some(stored);
+        let previous_count = self.segments.len();
+        self.push(segment, is_last)?;
+        if previous_count >= SEGMENTS_MAX && self.segments.len() > previous_count {
+            self.segments.drain(..previous_count);
+            self.before = Some(stored_digest);
         }
         Ok(())
     }
@@ -91,6 +92,7 @@ impl SegmentManifest {
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)
     }
+
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         runyard_types::decode("a log manifest", bytes)

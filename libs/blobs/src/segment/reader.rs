@@ -5,7 +5,7 @@ use std::ops::Range;
 use bytes::{Buf as _, Bytes};
 
 use super::{
-    BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, HEADER_BYTES, MAGIC, SegmentError,
+    BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END_MAGIC, FOOTER_BYTES, HEADER_BYTES, MAGIC, SegmentError,
     SegmentRecord, VERSION,
 };
 
@@ -19,11 +19,13 @@ pub struct Segment {
 
 #[derive(Debug, Clone, Copy)]
 struct SegmentBlock {
-    first: u64,
+    start_offset: u64,
+    /// Timestamp of the first record.
     at_ms: u64,
+    /// Position of the compressed block in the segment.
     pos: usize,
-    stored: usize,
-    raw: usize,
+    stored_len: usize,
+    raw_len: usize,
     lines: u32,
     crc: u32,
 }
@@ -36,26 +38,30 @@ impl Segment {
             return Err(Malformed("too short or bad magic number"));
         }
         check_version(&bytes[6..8])?;
-        let footer_at = bytes.len() - FOOTER_BYTES;
-        let mut footer = bytes.slice(footer_at..);
+
+        let footer_pos = bytes.len() - FOOTER_BYTES;
+        let mut footer = bytes.slice(footer_pos..);
         let end = footer.get_u64_le();
-        let (index_pos, count) = (footer.get_u32_le() as usize, footer.get_u32_le() as usize);
+        let index_pos = footer.get_u32_le() as usize;
+        let count = footer.get_u32_le() as usize;
         let crc = footer.get_u32_le();
         check_version(&footer.split_to(2))?;
-        if footer != END.as_slice() {
+        if footer != END_MAGIC.as_slice() {
             return Err(Malformed("end marker is missing"));
         }
+
         let index_end = count.checked_mul(BLOCK_ENTRY_BYTES).and_then(|n| n.checked_add(index_pos));
-        if index_pos < HEADER_BYTES || index_end != Some(footer_at) {
+        if index_pos < HEADER_BYTES || index_end != Some(footer_pos) {
             return Err(Malformed("index is out of bounds"));
         }
-        let index = bytes.slice(index_pos..footer_at);
+        let index = bytes.slice(index_pos..footer_pos);
         // The checksum covers only the index. `end` is validated when the last block is read.
         if crc32c::crc32c(&index) != crc {
             return Err(Malformed("index checksum mismatch"));
         }
+
         let blocks = parse_blocks(index, index_pos)?;
-        if blocks.last().is_some_and(|last| last.first > end) {
+        if blocks.last().is_some_and(|last| last.start_offset > end) {
             return Err(Malformed("offsets are out of order"));
         }
         Ok(Self { bytes, blocks, end })
@@ -63,12 +69,14 @@ impl Segment {
 
     /// Returns the start offset, which equals the end offset for an empty segment.
     pub fn from(&self) -> u64 {
-        self.blocks.first().map_or(self.end, |block| block.first)
+        self.blocks.first().map_or(self.end, |block| block.start_offset)
     }
+
     /// Returns the offset just past the last record.
     pub fn end(&self) -> u64 {
         self.end
     }
+
     /// Returns the number of newlines in the segment.
     pub fn lines(&self) -> u64 {
         self.blocks.iter().map(|block| u64::from(block.lines)).sum()
@@ -76,14 +84,18 @@ impl Segment {
 
     /// Iterates over the index: each block's offsets and its number of newlines.
     pub fn block_extents(&self) -> impl Iterator<Item = (Range<u64>, u64)> {
-        let ends = self.blocks.iter().skip(1).map(|block| block.first).chain([self.end]);
-        self.blocks.iter().zip(ends).map(|(block, end)| (block.first..end, block.lines.into()))
+        let ends = self.blocks.iter().skip(1).map(|block| block.start_offset).chain([self.end]);
+        self.blocks
+            .iter()
+            .zip(ends)
+            .map(|(block, end)| (block.start_offset..end, block.lines.into()))
     }
 
     /// Iterates over the records from `offset` onward. A record that spans `offset` is trimmed to
     /// start there.
     pub fn records_from(&self, offset: u64) -> SegmentRecords<'_> {
-        let block = self.blocks.partition_point(|block| block.first <= offset).saturating_sub(1);
+        let block =
+            self.blocks.partition_point(|block| block.start_offset <= offset).saturating_sub(1);
         self.records(block, offset)
     }
 
@@ -97,29 +109,37 @@ impl Segment {
     /// Returns where to start searching for the last `lines` lines: the offset of the last block
     /// that has more than `lines` newlines from there on, or else the segment's start.
     pub fn tail_offset(&self, lines: u64) -> u64 {
-        let mut seen = 0;
+        let mut line_count = 0;
         for block in self.blocks.iter().rev() {
-            seen += u64::from(block.lines);
-            if seen > lines {
-                return block.first;
+            line_count += u64::from(block.lines);
+            if line_count > lines {
+                return block.start_offset;
             }
         }
         self.from()
     }
 
-    fn records(&self, block: usize, from: u64) -> SegmentRecords<'_> {
-        let at = self.blocks.get(block).map_or(self.end, |block| block.first);
-        SegmentRecords { segment: self, block, open: Bytes::new(), base_ms: 0, at, from }
+    fn records(&self, block: usize, min_offset: u64) -> SegmentRecords<'_> {
+        let offset = self.blocks.get(block).map_or(self.end, |block| block.start_offset);
+        SegmentRecords {
+            segment: self,
+            block,
+            block_data: Bytes::new(),
+            base_ms: 0,
+            offset,
+            min_offset,
+        }
     }
 
     fn open_block(&self, block: &SegmentBlock) -> Result<Bytes, SegmentError> {
-        let stored = &self.bytes[block.pos..block.pos + block.stored];
+        let stored = &self.bytes[block.pos..block.pos + block.stored_len];
         if crc32c::crc32c(stored) != block.crc {
             return Err(SegmentError::Malformed("block checksum mismatch"));
         }
-        let raw = zstd::bulk::decompress(stored, block.raw)
+
+        let raw = zstd::bulk::decompress(stored, block.raw_len)
             .map_err(|_| SegmentError::Malformed("failed to decompress a block"))?;
-        if raw.len() != block.raw {
+        if raw.len() != block.raw_len {
             return Err(SegmentError::Malformed("block length mismatch"));
         }
         Ok(raw.into())
@@ -137,17 +157,21 @@ fn check_version(bytes: &[u8]) -> Result<(), SegmentError> {
 fn parse_blocks(mut index: Bytes, data_end: usize) -> Result<Vec<SegmentBlock>, SegmentError> {
     let mut blocks: Vec<SegmentBlock> = Vec::new();
     while !index.is_empty() {
-        let (first, at_ms) = (index.get_u64_le(), index.get_u64_le());
-        let (pos, stored) = (index.get_u32_le() as usize, index.get_u32_le() as usize);
-        let (raw, lines) = (index.get_u32_le() as usize, index.get_u32_le());
+        let start_offset = index.get_u64_le();
+        let at_ms = index.get_u64_le();
+        let pos = index.get_u32_le() as usize;
+        let stored_len = index.get_u32_le() as usize;
+        let raw_len = index.get_u32_le() as usize;
+        let lines = index.get_u32_le();
         let crc = index.get_u32_le();
-        if pos < HEADER_BYTES || pos + stored > data_end || raw > BLOCK_BYTES_MAX {
+
+        if pos < HEADER_BYTES || pos + stored_len > data_end || raw_len > BLOCK_BYTES_MAX {
             return Err(SegmentError::Malformed("a block is out of bounds"));
         }
-        if blocks.last().is_some_and(|last| last.first > first) {
+        if blocks.last().is_some_and(|last| last.start_offset > start_offset) {
             return Err(SegmentError::Malformed("offsets are out of order"));
         }
-        blocks.push(SegmentBlock { first, at_ms, pos, stored, raw, lines, crc });
+        blocks.push(SegmentBlock { start_offset, at_ms, pos, stored_len, raw_len, lines, crc });
     }
     Ok(blocks)
 }
@@ -158,10 +182,10 @@ pub struct SegmentRecords<'a> {
     segment: &'a Segment,
     /// The block to open next.
     block: usize,
-    open: Bytes,
+    block_data: Bytes,
     base_ms: u64,
-    at: u64,
-    from: u64,
+    offset: u64,
+    min_offset: u64,
 }
 
 impl Iterator for SegmentRecords<'_> {
@@ -169,11 +193,12 @@ impl Iterator for SegmentRecords<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            match self.step() {
-                Ok(Some(record)) if record.end() <= self.from => {}
-                Ok(record) => return record.map(|record| Ok(trim(record, self.from))),
+            match self.next_record() {
+                Ok(Some(record)) if record.end() <= self.min_offset => {}
+                Ok(record) => return record.map(|record| Ok(trim(record, self.min_offset))),
                 Err(error) => {
-                    (self.open, self.block) = (Bytes::new(), usize::MAX);
+                    self.block_data = Bytes::new();
+                    self.block = usize::MAX;
                     return Some(Err(error));
                 }
             }
@@ -182,45 +207,54 @@ impl Iterator for SegmentRecords<'_> {
 }
 
 impl SegmentRecords<'_> {
-    fn step(&mut self) -> Result<Option<SegmentRecord>, SegmentError> {
-        while self.open.is_empty() {
+    fn next_record(&mut self) -> Result<Option<SegmentRecord>, SegmentError> {
+        while self.block_data.is_empty() {
             let Some(block) = self.segment.blocks.get(self.block) else {
-                let whole = self.block == usize::MAX || self.at == self.segment.end;
-                return if whole { Ok(None) } else { Err(SegmentError::Malformed(ENDS)) };
+                let is_complete = self.block == usize::MAX || self.offset == self.segment.end;
+                return if is_complete {
+                    Ok(None)
+                } else {
+                    Err(SegmentError::Malformed(END_MISMATCH))
+                };
             };
-            if self.at != block.first {
+            if self.offset != block.start_offset {
                 return Err(SegmentError::Malformed("blocks are not contiguous"));
             }
-            self.open = self.segment.open_block(block)?;
-            (self.base_ms, self.block) = (block.at_ms, self.block + 1);
+            self.block_data = self.segment.open_block(block)?;
+            self.base_ms = block.at_ms;
+            self.block += 1;
         }
-        let at_ms = unzigzag(get_varint(&mut self.open)?, self.base_ms);
-        let flags = self.open.try_get_u8().map_err(|_| SHORT)?;
-        let cut_bytes = if flags & 2 == 0 { 0 } else { get_varint(&mut self.open)? };
-        let len = usize::try_from(get_varint(&mut self.open)?).map_err(|_| SHORT)?;
-        if len > self.open.len() {
-            return Err(SHORT);
+
+        let at_ms = unzigzag(get_varint(&mut self.block_data)?, self.base_ms);
+        let flags = self.block_data.try_get_u8().map_err(|_| TRUNCATED_RECORD)?;
+        let cut_bytes = if flags & 2 == 0 { 0 } else { get_varint(&mut self.block_data)? };
+        let len =
+            usize::try_from(get_varint(&mut self.block_data)?).map_err(|_| TRUNCATED_RECORD)?;
+        if len > self.block_data.len() {
+            return Err(TRUNCATED_RECORD);
         }
-        let data = self.open.split_to(len);
+
+        let data = self.block_data.split_to(len);
         let record =
-            SegmentRecord { offset: self.at, at_ms, stderr: flags & 1 == 1, data, cut_bytes };
-        self.at = record.end();
+            SegmentRecord { offset: self.offset, at_ms, stderr: flags & 1 == 1, data, cut_bytes };
+        self.offset = record.end();
         Ok(Some(record))
     }
 }
 
-const SHORT: SegmentError = SegmentError::Malformed("a record is truncated");
-const ENDS: &str = "records do not match the end offset";
+const TRUNCATED_RECORD: SegmentError = SegmentError::Malformed("a record is truncated");
+const END_MISMATCH: &str = "records do not match the end offset";
 
 /// Removes the part of `record` before offset `from`.
 fn trim(mut record: SegmentRecord, from: u64) -> SegmentRecord {
     if record.offset >= from {
         return record;
     }
-    let before = from - record.offset;
-    let data = usize::try_from(before).unwrap_or(usize::MAX).min(record.data.len());
-    record.data.advance(data);
-    record.cut_bytes -= before - data as u64;
+
+    let skipped_bytes = from - record.offset;
+    let skipped_data = usize::try_from(skipped_bytes).unwrap_or(usize::MAX).min(record.data.len());
+    record.data.advance(skipped_data);
+    record.cut_bytes -= skipped_bytes - skipped_data as u64;
     record.offset = from;
     record
 }
@@ -231,15 +265,7 @@ fn unzigzag(number: u64, base: u64) -> u64 {
 }
 
 fn get_varint(bytes: &mut Bytes) -> Result<u64, SegmentError> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = bytes.try_get_u8().map_err(|_| SHORT)?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte < 0x80 {
-            return Ok(number);
-        }
-    }
-    Err(SHORT)
+    prost::encoding::decode_varint(bytes).map_err(|_| TRUNCATED_RECORD)
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! Encodes log records as a segment.
 
 use bytes::Bytes;
+use prost::encoding::encode_varint;
 
 use super::{
-    BLOCK_BYTES, BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END, FOOTER_BYTES, MAGIC, SegmentError,
+    BLOCK_BYTES, BLOCK_BYTES_MAX, BLOCK_ENTRY_BYTES, END_MAGIC, FOOTER_BYTES, MAGIC, SegmentError,
     SegmentRecord, VERSION,
 };
 
@@ -20,9 +21,9 @@ pub struct SegmentWriter {
     zstd: zstd::bulk::Compressor<'static>,
     out: Vec<u8>,
     index: Vec<u8>,
-    blocks: u32,
+    block_count: u32,
     block: Vec<u8>,
-    block_first: u64,
+    block_start_offset: u64,
     block_at_ms: u64,
     block_lines: u32,
     from: u64,
@@ -43,16 +44,16 @@ impl std::fmt::Debug for SegmentWriter {
 impl SegmentWriter {
     /// Starts a segment at offset `from` of the worker's log.
     pub fn new(from: u64) -> Result<Self, SegmentError> {
-        let zstd = zstd::bulk::Compressor::new(LEVEL).map_err(compress)?;
+        let zstd = zstd::bulk::Compressor::new(LEVEL).map_err(compress_error)?;
         let mut out = MAGIC.to_vec();
         out.extend_from_slice(&VERSION.to_le_bytes());
         Ok(Self {
             zstd,
             out,
             index: Vec::new(),
-            blocks: 0,
+            block_count: 0,
             block: Vec::new(),
-            block_first: from,
+            block_start_offset: from,
             block_at_ms: 0,
             block_lines: 0,
             from,
@@ -74,20 +75,24 @@ impl SegmentWriter {
         if record.data.len() > BLOCK_BYTES_MAX - 64 {
             return Err(SegmentError::TooLarge(record.data.len()));
         }
+
         if self.block.len() + record.data.len() + 64 > BLOCK_BYTES && !self.block.is_empty() {
             self.close_block()?;
         }
         if self.block.is_empty() {
-            (self.block_first, self.block_at_ms) = (self.end, record.at_ms);
+            self.block_start_offset = self.end;
+            self.block_at_ms = record.at_ms;
         }
+
         // The clock can go backward, so the delta from the block's first timestamp is signed.
-        put_varint(&mut self.block, zigzag(record.at_ms, self.block_at_ms));
+        encode_varint(zigzag(record.at_ms, self.block_at_ms), &mut self.block);
         self.block.push(u8::from(record.stderr) | (u8::from(record.cut_bytes > 0) << 1));
         if record.cut_bytes > 0 {
-            put_varint(&mut self.block, record.cut_bytes);
+            encode_varint(record.cut_bytes, &mut self.block);
         }
-        put_varint(&mut self.block, record.data.len() as u64);
+        encode_varint(record.data.len() as u64, &mut self.block);
         self.block.extend_from_slice(&record.data);
+
         let lines = record.data.iter().filter(|&&byte| byte == b'\n').count();
         self.block_lines += u32::try_from(lines).expect("a record is far below 4 GiB");
         self.lines += lines as u64;
@@ -100,10 +105,12 @@ impl SegmentWriter {
     pub fn end(&self) -> u64 {
         self.end
     }
+
     /// Returns the number of newlines written so far.
     pub fn lines(&self) -> u64 {
         self.lines
     }
+
     /// Returns the timestamp of the last record.
     pub fn last_at_ms(&self) -> u64 {
         self.last_at_ms
@@ -114,56 +121,53 @@ impl SegmentWriter {
         if !self.block.is_empty() {
             self.close_block()?;
         }
-        let index_pos = small(self.out.len());
+
+        let index_pos = to_u32(self.out.len());
         self.out.reserve_exact(self.index.len() + FOOTER_BYTES);
         self.out.extend_from_slice(&self.index);
         self.out.extend_from_slice(&self.end.to_le_bytes());
-        for number in [index_pos, self.blocks, crc32c::crc32c(&self.index)] {
+        for number in [index_pos, self.block_count, crc32c::crc32c(&self.index)] {
             self.out.extend_from_slice(&number.to_le_bytes());
         }
         self.out.extend_from_slice(&VERSION.to_le_bytes());
-        self.out.extend_from_slice(END);
+        self.out.extend_from_slice(END_MAGIC);
         Ok(self.out.into())
     }
 
     fn close_block(&mut self) -> Result<(), SegmentError> {
-        let stored = self.zstd.compress(&self.block).map_err(compress)?;
+        let stored = self.zstd.compress(&self.block).map_err(compress_error)?;
+
         self.index.reserve(BLOCK_ENTRY_BYTES);
-        for number in [self.block_first, self.block_at_ms] {
+        for number in [self.block_start_offset, self.block_at_ms] {
             self.index.extend_from_slice(&number.to_le_bytes());
         }
-        let (pos, len, raw) = (small(self.out.len()), small(stored.len()), small(self.block.len()));
-        for number in [pos, len, raw, self.block_lines, crc32c::crc32c(&stored)] {
+        let pos = to_u32(self.out.len());
+        let stored_len = to_u32(stored.len());
+        let raw_len = to_u32(self.block.len());
+        for number in [pos, stored_len, raw_len, self.block_lines, crc32c::crc32c(&stored)] {
             self.index.extend_from_slice(&number.to_le_bytes());
         }
+
         if (SMALL_BYTES..LARGE_CAPACITY_BYTES).contains(&(self.out.len() + stored.len())) {
             self.out.reserve_exact(LARGE_CAPACITY_BYTES - self.out.len());
         }
         self.out.extend_from_slice(&stored);
-        self.blocks += 1;
+        self.block_count += 1;
         self.block.clear();
         self.block_lines = 0;
         Ok(())
     }
 }
 
-fn compress(error: std::io::Error) -> SegmentError {
+fn compress_error(error: std::io::Error) -> SegmentError {
     SegmentError::Compress(error.to_string())
 }
 
-fn small(number: usize) -> u32 {
+fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("a segment is sealed at a few MiB")
 }
 
-fn zigzag(at: u64, base: u64) -> u64 {
-    let delta = at.wrapping_sub(base).cast_signed();
+fn zigzag(at_ms: u64, base_ms: u64) -> u64 {
+    let delta = at_ms.wrapping_sub(base_ms).cast_signed();
     ((delta << 1) ^ (delta >> 63)).cast_unsigned()
-}
-
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push((number as u8 & 0x7f) | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
 }

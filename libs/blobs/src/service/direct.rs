@@ -7,19 +7,20 @@ use runyard_proto::v1::{
     FinishDirectUploadResponse, PresignChunksRequest, PresignChunksResponse,
 };
 use runyard_transport::ConnectInfo;
-use tokio::task::spawn_blocking;
+use runyard_transport::task::blocking;
 use tonic::{Extensions, Request, Status};
 
-use super::{BlobAccess, BlobService, digests, joined, pack_id, status};
+use super::{BlobAccess, BlobService, parse_digests, parse_pack_id, task_result};
+use crate::store::StoreError;
 
 /// Set this variable to `0` to switch direct transfers off: on a client for that client, and on a
 /// coordinator for all.
-const SWITCH: &str = "RUNYARD_DIRECT_TRANSFERS";
+const DIRECT_TRANSFERS_VAR: &str = "RUNYARD_DIRECT_TRANSFERS";
 /// Bounds the work of one request.
 const CHUNKS_MAX: usize = 4096;
 
 pub(crate) fn are_direct_transfers_on() -> bool {
-    !matches!(std::env::var(SWITCH).as_deref(), Ok("0" | "false"))
+    !matches!(std::env::var(DIRECT_TRANSFERS_VAR).as_deref(), Ok("0" | "false"))
 }
 
 impl BlobService {
@@ -38,18 +39,21 @@ impl BlobService {
         request: Request<BeginDirectUploadRequest>,
     ) -> Result<BeginDirectUploadResponse, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
-        let pack = pack_id(&request.pack)?;
+        let project =
+            self.authorize(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let pack = parse_pack_id(&request.pack)?;
         if !self.offers_direct_transfers(&extensions) {
             return Ok(BeginDirectUploadResponse::default());
         }
-        let (permit, store) = (self.stream(&project)?, self.store.clone());
-        let begin = spawn_blocking(move || {
+
+        let permit = self.acquire_stream_permit(&project)?;
+        let store = self.store.clone();
+        let begin = blocking(move || {
             let _permit = permit;
             store.begin_direct_upload(&project, pack, request.size_bytes)
         });
-        let begun = joined(begin.await)?.map_err(|error| status(&error))?;
-        let (url, ticket) = begun.map(|upload| (upload.url, upload.ticket)).unwrap_or_default();
+        let upload = task_result(begin.await)?;
+        let (url, ticket) = upload.map(|upload| (upload.url, upload.ticket)).unwrap_or_default();
         Ok(BeginDirectUploadResponse { url, ticket })
     }
 
@@ -58,24 +62,26 @@ impl BlobService {
         request: Request<FinishDirectUploadRequest>,
     ) -> Result<FinishDirectUploadResponse, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Write)?;
-        let pack = pack_id(&request.pack)?;
-        let (permit, store, traffic) =
-            (self.stream(&project)?, self.store.clone(), self.traffic.clone());
-        let finish = spawn_blocking(move || {
+        let project =
+            self.authorize(&metadata, &extensions, &request.project, BlobAccess::Write)?;
+        let pack = parse_pack_id(&request.pack)?;
+
+        let permit = self.acquire_stream_permit(&project)?;
+        let (store, traffic) = (self.store.clone(), self.traffic.clone());
+        let finish = blocking(move || {
             let _permit = permit;
             if request.etag.is_empty() {
                 store.abandon_direct_upload(&project, &request.ticket);
                 traffic.direct_uploads_abandoned.fetch_add(1, Ordering::Relaxed);
                 return Ok(0);
             }
-            store.adopt_direct_upload(&project, pack, &request.ticket, &request.etag).inspect(
-                |_| {
-                    traffic.direct_uploads_stored.fetch_add(1, Ordering::Relaxed);
-                },
-            )
+
+            let chunks =
+                store.adopt_direct_upload(&project, pack, &request.ticket, &request.etag)?;
+            traffic.direct_uploads_stored.fetch_add(1, Ordering::Relaxed);
+            Ok::<_, StoreError>(chunks)
         });
-        let chunks = joined(finish.await)?.map_err(|error| status(&error))?;
+        let chunks = task_result(finish.await)?;
         Ok(FinishDirectUploadResponse { chunks })
     }
 
@@ -84,17 +90,20 @@ impl BlobService {
         request: Request<PresignChunksRequest>,
     ) -> Result<PresignChunksResponse, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        let project = self.enter(&metadata, &extensions, &request.project, BlobAccess::Read)?;
-        let ids = digests(&request.chunks[..request.chunks.len().min(CHUNKS_MAX)])?;
+        let project = self.authorize(&metadata, &extensions, &request.project, BlobAccess::Read)?;
+        let ids = parse_digests(&request.chunks[..request.chunks.len().min(CHUNKS_MAX)])?;
         if !self.offers_direct_transfers(&extensions) {
             return Ok(PresignChunksResponse::default());
         }
-        let (permit, store) = (self.stream(&project)?, self.store.clone());
-        let presign = spawn_blocking(move || {
+
+        let permit = self.acquire_stream_permit(&project)?;
+        let store = self.store.clone();
+        let presign = blocking(move || {
             let _permit = permit;
             store.presign_windows(&project, &ids)
         });
-        let windows = joined(presign.await)?.map_err(|error| status(&error))?;
+        let windows = task_result(presign.await)?;
+
         let ranges = windows.iter().flat_map(|window| &window.ranges);
         let bytes = ranges.map(|range| range.end - range.start).sum();
         self.traffic.presigned.fetch_add(bytes, Ordering::Relaxed);

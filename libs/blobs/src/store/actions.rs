@@ -25,11 +25,11 @@ use super::StoreError;
 use super::durable::{create, create_dir_unsynced, list, remove};
 
 const MAGIC: &[u8; 8] = b"RYACTS\x01\x00";
-const HEAD_BYTES: usize = 4 + 4 + 4 + 32;
+const HEADER_BYTES: usize = 4 + 4 + 4 + 32;
 /// Maximum size of an action object, in bytes.
 pub(super) const ACTION_BYTES_MAX: usize = 1 << 20;
 /// Number of full files that fit within the size limit.
-const FILES: u64 = 64;
+const FILES_PER_LIMIT: u64 = 64;
 /// The size of a full file that is mirrored to a bucket, where every change uploads all of it.
 const MIRRORED_FILE_BYTES: u64 = 512 << 10;
 /// The numbers reserved for the mirrored files of one term.
@@ -46,16 +46,16 @@ pub(super) struct ActionCache {
     /// The lowest number for a new file.
     first_file: u64,
     /// The index, loaded on first use.
-    known: Option<ActionIndex>,
+    index: Option<ActionIndex>,
 }
 
 #[derive(Debug, Default)]
 struct ActionIndex {
-    places: HashMap<Digest, ActionLocation>,
+    locations: HashMap<Digest, ActionLocation>,
     /// File lengths by file number. Newer files have higher numbers.
     files: BTreeMap<u64, u64>,
     /// The file that this process appends to.
-    open: Option<(u64, File)>,
+    active_file: Option<(u64, File)>,
 }
 
 impl ActionIndex {
@@ -66,12 +66,12 @@ impl ActionIndex {
 
     /// Returns the oldest file, unless it is the only one.
     fn oldest(&self) -> Option<u64> {
-        self.files.first_key_value().filter(|_| self.files.len() > 1).map(|(file, _)| *file)
+        if self.files.len() > 1 { self.files.keys().next().copied() } else { None }
     }
 
     fn actions_in_file(&self, file: u64) -> Vec<(Digest, ActionLocation)> {
-        let there = self.places.iter().filter(|(_, place)| place.file == file);
-        there.map(|(key, place)| (*key, *place)).collect()
+        let in_file = self.locations.iter().filter(|(_, location)| location.file == file);
+        in_file.map(|(key, location)| (*key, *location)).collect()
     }
 }
 
@@ -79,14 +79,14 @@ impl ActionIndex {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ActionLocation {
     file: u64,
-    at: u64,
+    offset: u64,
     /// Length of the record in bytes, including its header.
     length: usize,
 }
 
 impl ActionCache {
     pub(super) fn new(dir: PathBuf, limit: u64) -> Self {
-        Self { dir, limit, file_bytes: limit / FILES, first_file: 0, known: None }
+        Self { dir, limit, file_bytes: limit / FILES_PER_LIMIT, first_file: 0, index: None }
     }
 
     /// Makes new files suitable for mirroring to a bucket by the writer of `term`.
@@ -103,8 +103,8 @@ impl ActionCache {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
                 read => read.map_err(StoreError::io("read", self.path(file)))?,
             };
-            for (key, place) in records(file, &bytes) {
-                match value_of(&key, &bytes[place.at as usize..][..place.length]) {
+            for (key, location) in records(file, &bytes) {
+                match value_of(&key, &bytes[location.offset as usize..][..location.length]) {
                     Some(value) => values.insert(key, value.to_vec()),
                     None => values.remove(&key),
                 };
@@ -115,20 +115,21 @@ impl ActionCache {
 
     /// Drops the index so that it is reloaded on next use, since another process may have written.
     pub(super) fn forget(&mut self) {
-        self.known = None;
+        self.index = None;
     }
 
     /// Returns the object for `key`, if it is still cached. Records the use if `may_write` is set.
     pub(super) fn get(&mut self, key: &Digest, may_write: bool) -> Option<Vec<u8>> {
-        let place = *self.known().places.get(key)?;
-        let Some(value) = self.read(key, place) else {
+        let location = *self.index().locations.get(key)?;
+        let Some(value) = self.read(key, location) else {
             tracing::warn!(%key, "removed corrupt or missing action object");
-            self.known().places.remove(key);
+            self.index().locations.remove(key);
             return None;
         };
-        if may_write && self.is_old(place) {
+
+        if may_write && self.is_old(location) {
             // If this fails, the object is merely evicted a little earlier.
-            let _ = self.keep(key, &value);
+            let _ = self.append_and_evict(key, &value);
         }
         Some(value)
     }
@@ -138,12 +139,12 @@ impl ActionCache {
         if value.len() > ACTION_BYTES_MAX {
             return Err(StoreError::ActionSize(value.len(), ACTION_BYTES_MAX));
         }
-        self.keep(key, value)
+        self.append_and_evict(key, value)
     }
 
-    fn keep(&mut self, key: &Digest, value: &[u8]) -> Result<(), StoreError> {
+    fn append_and_evict(&mut self, key: &Digest, value: &[u8]) -> Result<(), StoreError> {
         self.append(key, value)?;
-        self.retire();
+        self.evict_oldest_files();
         Ok(())
     }
 
@@ -151,131 +152,142 @@ impl ActionCache {
         self.dir.join(format!("{file:016}.log"))
     }
 
-    fn known(&mut self) -> &mut ActionIndex {
-        if self.known.is_none() {
-            let found = self.find().unwrap_or_else(|error| {
+    fn index(&mut self) -> &mut ActionIndex {
+        if self.index.is_none() {
+            let loaded = self.load_index().unwrap_or_else(|error| {
                 let error = &error as &dyn std::error::Error;
                 tracing::warn!(error, "failed to read stage cache; starting with an empty cache");
                 ActionIndex::default()
             });
-            self.known = Some(found);
+            self.index = Some(loaded);
         }
-        self.known.as_mut().expect("the index was just loaded")
+        self.index.as_mut().expect("the index was just loaded")
     }
 
     /// Returns the numbers of the files, oldest first.
     fn file_numbers(&self) -> Result<Vec<u64>, StoreError> {
         let names = list(&self.dir)?;
-        let number = |name: &str| name.strip_suffix(".log").and_then(|stem| stem.parse().ok());
-        let mut files: Vec<u64> = names.iter().filter_map(|(name, _)| number(name)).collect();
+        let parse_number =
+            |name: &str| name.strip_suffix(".log").and_then(|stem| stem.parse().ok());
+        let mut files: Vec<u64> = names.iter().filter_map(|(name, _)| parse_number(name)).collect();
         files.sort_unstable();
         Ok(files)
     }
 
-    fn find(&self) -> Result<ActionIndex, StoreError> {
-        let mut known = ActionIndex::default();
+    fn load_index(&self) -> Result<ActionIndex, StoreError> {
+        let mut index = ActionIndex::default();
         for file in self.file_numbers()? {
             let path = self.path(file);
             match fs::read(&path) {
                 Ok(bytes) => {
-                    known.files.insert(file, bytes.len() as u64);
-                    known.places.extend(records(file, &bytes));
+                    index.files.insert(file, bytes.len() as u64);
+                    index.locations.extend(records(file, &bytes));
                 }
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 // Track the file anyway, so that it is eventually evicted like any other.
                 Err(error) => {
-                    known.files.insert(file, 0);
+                    index.files.insert(file, 0);
                     tracing::warn!(%error, "failed to read stage cache file; its results will be cache misses");
                 }
             }
         }
-        Ok(known)
+        Ok(index)
     }
 
-    fn read(&self, key: &Digest, place: ActionLocation) -> Option<Vec<u8>> {
-        let mut record = vec![0; place.length];
-        let file = File::open(self.path(place.file)).ok()?;
-        file.file().read_exact_at(&mut record, place.at).ok()?;
+    fn read(&self, key: &Digest, location: ActionLocation) -> Option<Vec<u8>> {
+        let mut record = vec![0; location.length];
+        let file = File::open(self.path(location.file)).ok()?;
+        file.file().read_exact_at(&mut record, location.offset).ok()?;
         value_of(key, &record).map(<[u8]>::to_vec)
     }
 
     /// Returns whether a record is in the older half of the files.
-    fn is_old(&mut self, place: ActionLocation) -> bool {
-        let files = &self.known().files;
-        let newer = files.range(place.file + 1..).count();
-        newer > files.len() / 2
+    fn is_old(&mut self, location: ActionLocation) -> bool {
+        let files = &self.index().files;
+        let newer_files = files.range(location.file + 1..).count();
+        newer_files > files.len() / 2
     }
 
     fn append(&mut self, key: &Digest, value: &[u8]) -> Result<(), StoreError> {
         let file = self.open_file()?;
         let path = self.path(file);
-        let known = self.known();
-        let at = known.files.get(&file).copied().unwrap_or_default();
-        let record = record(key, value);
-        let (_, open) = known.open.as_ref().expect("the file was just opened");
-        if let Err(source) = open.file().write_all_at(&record, at) {
+        let index = self.index();
+        let offset = index.files.get(&file).copied().unwrap_or_default();
+        let record = encode_record(key, value);
+
+        let (_, active_file) = index.active_file.as_ref().expect("the file was just opened");
+        if let Err(source) = active_file.file().write_all_at(&record, offset) {
             // A partial record may have been written, so the next record starts a new file.
-            known.open = None;
+            index.active_file = None;
             return Err(StoreError::io("append to", path)(source));
         }
-        known.files.insert(file, at + record.len() as u64);
-        known.places.insert(*key, ActionLocation { file, at, length: record.len() });
+
+        index.files.insert(file, offset + record.len() as u64);
+        index.locations.insert(*key, ActionLocation { file, offset, length: record.len() });
         Ok(())
     }
 
     /// Returns the number of the file to append to, creating a new file if necessary.
     fn open_file(&mut self) -> Result<u64, StoreError> {
-        let (full, first_file) = (self.file_bytes, self.first_file);
-        let known = self.known();
-        if let Some((file, _)) = &known.open
-            && known.files.get(file).is_some_and(|bytes| *bytes < full)
+        let max_file_bytes = self.file_bytes;
+        let first_file = self.first_file;
+        let index = self.index();
+        if let Some((file, _)) = &index.active_file
+            && index.files.get(file).is_some_and(|bytes| *bytes < max_file_bytes)
         {
             return Ok(*file);
         }
-        let mut next = known.files.last_key_value().map_or(0, |(last, _)| last + 1).max(first_file);
+
+        let mut number =
+            index.files.last_key_value().map_or(0, |(last, _)| last + 1).max(first_file);
         create_dir_unsynced(&self.dir)?;
-        let (path, made) = loop {
-            let path = self.path(next);
+        let (path, created) = loop {
+            let path = self.path(number);
             match create(&path) {
                 // Another process, an earlier or later writer of this store, created this file.
-                Err(error) if error.kind() == ErrorKind::AlreadyExists => next += 1,
-                made => break (path, made),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => number += 1,
+                created => break (path, created),
             }
         };
-        let begun = made.and_then(|file| {
+
+        let initialized = created.and_then(|file| {
             // Remove the file on failure; on a full disk it would obstruct the next one.
-            let begun = file.file().write_all_at(MAGIC, 0).inspect_err(|_| drop(remove(&path)));
-            begun.map(|()| file)
+            let initialized =
+                file.file().write_all_at(MAGIC, 0).inspect_err(|_| drop(remove(&path)));
+            initialized.map(|()| file)
         });
-        let file = begun.map_err(StoreError::io("create", &path))?;
-        let known = self.known();
-        known.files.insert(next, MAGIC.len() as u64);
-        known.open = Some((next, file));
-        Ok(next)
+        let file = initialized.map_err(StoreError::io("create", &path))?;
+
+        let index = self.index();
+        index.files.insert(number, MAGIC.len() as u64);
+        index.active_file = Some((number, file));
+        Ok(number)
     }
 
     /// Deletes the oldest files while the size limit is exceeded. If live records take at most half
     /// the limit, they are first copied to the newest file (compaction).
-    fn retire(&mut self) {
+    fn evict_oldest_files(&mut self) {
         let limit = self.limit;
-        let known = self.known();
-        if known.bytes() <= limit {
+        let index = self.index();
+        if index.bytes() <= limit {
             return;
         }
-        let live: u64 = known.places.values().map(|place| place.length as u64).sum();
-        while self.known().bytes() > limit
-            && let Some(oldest) = self.known().oldest()
+
+        let live_bytes: u64 = index.locations.values().map(|location| location.length as u64).sum();
+        while self.index().bytes() > limit
+            && let Some(oldest) = self.index().oldest()
         {
-            for (key, place) in self.known().actions_in_file(oldest) {
-                let moved = live <= limit / 2
+            for (key, location) in self.index().actions_in_file(oldest) {
+                let is_moved = live_bytes <= limit / 2
                     && self
-                        .read(&key, place)
+                        .read(&key, location)
                         .is_some_and(|value| self.append(&key, &value).is_ok());
-                if !moved {
-                    self.known().places.remove(&key);
+                if !is_moved {
+                    self.index().locations.remove(&key);
                 }
             }
-            self.known().files.remove(&oldest);
+
+            self.index().files.remove(&oldest);
             // A file that cannot be removed is found and evicted after the next start.
             let _ = remove(&self.path(oldest));
         }
@@ -291,25 +303,27 @@ struct ActionHeader {
 
 impl ActionHeader {
     fn parse(bytes: &[u8]) -> Option<Self> {
-        let head = bytes.get(..HEAD_BYTES)?;
-        let number = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().expect("four"));
-        let length = number(8) as usize;
-        let whole = number(0) == crc32c::crc32c(&head[4..]) && length <= ACTION_BYTES_MAX;
-        let key = Digest::from_slice(&head[12..]).ok()?;
-        whole.then_some(Self { value_crc: number(4), length, key })
+        let header = bytes.get(..HEADER_BYTES)?;
+        let u32_at = |offset: usize| {
+            u32::from_le_bytes(header[offset..offset + 4].try_into().expect("four"))
+        };
+        let length = u32_at(8) as usize;
+        let is_intact = u32_at(0) == crc32c::crc32c(&header[4..]) && length <= ACTION_BYTES_MAX;
+        let key = Digest::from_slice(&header[12..]).ok()?;
+        is_intact.then_some(Self { value_crc: u32_at(4), length, key })
     }
 }
 
 /// Returns the value in `record`, if that is intact and has the key `key`.
 fn value_of<'a>(key: &Digest, record: &'a [u8]) -> Option<&'a [u8]> {
-    let head = ActionHeader::parse(record).filter(|head| head.key == *key)?;
-    let value = &record[HEAD_BYTES..];
-    (crc32c::crc32c(value) == head.value_crc).then_some(value)
+    let header = ActionHeader::parse(record).filter(|header| header.key == *key)?;
+    let value = &record[HEADER_BYTES..];
+    (crc32c::crc32c(value) == header.value_crc).then_some(value)
 }
 
-fn record(key: &Digest, value: &[u8]) -> Vec<u8> {
+fn encode_record(key: &Digest, value: &[u8]) -> Vec<u8> {
     let length = u32::try_from(value.len()).expect("an action object is at most 1 MiB");
-    let mut record = Vec::with_capacity(HEAD_BYTES + value.len());
+    let mut record = Vec::with_capacity(HEADER_BYTES + value.len());
     record.extend([0; 4]);
     record.extend(crc32c::crc32c(value).to_le_bytes());
     record.extend(length.to_le_bytes());
@@ -323,13 +337,13 @@ fn record(key: &Digest, value: &[u8]) -> Vec<u8> {
 /// Iterates over the keys and locations of a file's records. Yields nothing for an unknown format
 /// version, and stops at a torn record.
 fn records(file: u64, bytes: &[u8]) -> impl Iterator<Item = (Digest, ActionLocation)> {
-    let mut at = if bytes.starts_with(MAGIC) { MAGIC.len() } else { bytes.len() };
+    let mut offset = if bytes.starts_with(MAGIC) { MAGIC.len() } else { bytes.len() };
     std::iter::from_fn(move || {
-        let head = ActionHeader::parse(&bytes[at..])?;
-        let length = HEAD_BYTES + head.length;
-        let place = ActionLocation { file, at: at as u64, length };
-        at = at.checked_add(length).filter(|end| *end <= bytes.len())?;
-        Some((head.key, place))
+        let header = ActionHeader::parse(&bytes[offset..])?;
+        let length = HEADER_BYTES + header.length;
+        let location = ActionLocation { file, offset: offset as u64, length };
+        offset = offset.checked_add(length).filter(|end| *end <= bytes.len())?;
+        Some((header.key, location))
     })
 }
 
@@ -350,7 +364,7 @@ mod tests {
         }
         for n in 0..2_000_u32 {
             actions.put(&key(99), &n.to_le_bytes().repeat(250)).expect("puts");
-            assert!(actions.known().bytes() < 70_000);
+            assert!(actions.index().bytes() < 70_000);
         }
         actions.forget();
         for n in 0..20 {
@@ -369,7 +383,7 @@ mod tests {
         }
         assert!(actions.get(&key(1), true).is_none());
         assert!(actions.get(&key(999), true).is_some());
-        assert!(actions.known().bytes() < 66_000);
+        assert!(actions.index().bytes() < 66_000);
     }
 
     #[test]
@@ -399,7 +413,7 @@ mod tests {
             fs::write(&path, &whole[..cut]).expect("writes");
             actions.forget();
             let there = (0..3).filter(|n| actions.get(&key(*n), false).is_some()).count();
-            assert_eq!(there, cut.saturating_sub(MAGIC.len()) / (HEAD_BYTES + 100));
+            assert_eq!(there, cut.saturating_sub(MAGIC.len()) / (HEADER_BYTES + 100));
             actions.put(&key(3), b"new").expect("begins a file of its own");
             assert_eq!(actions.get(&key(3), false).as_deref(), Some(b"new".as_slice()));
         }

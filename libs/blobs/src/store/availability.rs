@@ -48,7 +48,7 @@ pub(super) fn record_failure(error: &StoreError) {
 pub(super) fn warn_of_outage(error: &StoreError) {
     static WARNED_AT: Mutex<Option<Instant>> = Mutex::new(None);
     let mut warned_at = WARNED_AT.lock().unwrap_or_else(PoisonError::into_inner);
-    if warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+    if warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
         *warned_at = Some(Instant::now());
         drop(warned_at);
         let error = error as &dyn std::error::Error;

@@ -86,7 +86,7 @@ pub(super) fn is_missing(error: &PackError) -> bool {
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct WriteOptions<'a> {
     /// The directory for the temporary file. If it is set, the file's own directory must exist.
-    pub(super) making: Option<&'a Path>,
+    pub(super) work_dir: Option<&'a Path>,
     /// Whether only the owner may read the file.
     pub(super) is_private: bool,
 }

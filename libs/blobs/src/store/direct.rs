@@ -46,7 +46,7 @@ impl std::fmt::Debug for DirectUpload {
 pub(super) struct OpenDirectUpload {
     multipart_id: String,
     size: u64,
-    begun: Instant,
+    started_at: Instant,
 }
 
 pub(super) type OpenDirectUploads = HashMap<PackName, OpenDirectUpload>;
@@ -55,8 +55,8 @@ fn open_uploads(writer: &ProjectWriter) -> MutexGuard<'_, OpenDirectUploads> {
     writer.direct_uploads.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn rejected(pack: PackId, why: impl std::fmt::Display) -> StoreError {
-    StoreError::BadPack { pack, why: format!("{why}; upload it again"), source: None }
+fn rejection(pack: PackId, reason: impl std::fmt::Display) -> StoreError {
+    StoreError::BadPack { pack, why: format!("{reason}; upload it again"), source: None }
 }
 
 impl BlobStore {
@@ -75,15 +75,17 @@ impl BlobStore {
         let Some(bucket) = self.side_files().backend.as_bucket() else { return Ok(None) };
         check_size(pack, size)?;
         let (project, writer) = self.writer(project)?;
+
         project.abort_expired_direct_uploads(&writer, 2);
-        let open = open_uploads(&writer).len();
-        if open >= OPEN_UPLOADS_MAX {
-            return Err(StoreError::Busy(open));
+        let open_count = open_uploads(&writer).len();
+        if open_count >= OPEN_UPLOADS_MAX {
+            return Err(StoreError::Busy(open_count));
         }
+
         let name = PackName::unique_direct(pack);
         let (multipart_id, url) =
             bucket.presign_upload(&project.pack_file(name), size, DIRECT_URL_TTL)?;
-        let upload = OpenDirectUpload { multipart_id, size, begun: Instant::now() };
+        let upload = OpenDirectUpload { multipart_id, size, started_at: Instant::now() };
         open_uploads(&writer).insert(name, upload);
         Ok(Some(DirectUpload { url, ticket: name.to_string() }))
     }
@@ -99,14 +101,16 @@ impl BlobStore {
     ) -> Result<u64, StoreError> {
         let (project, writer) = self.writer(project)?;
         let name = PackName::parse(ticket).filter(|name| name.id == pack);
-        let open = name.and_then(|name| open_uploads(&writer).remove_entry(&name));
-        let (Some(bucket), Some((name, upload))) = (project.files.backend.as_bucket(), open) else {
+        let open_upload = name.and_then(|name| open_uploads(&writer).remove_entry(&name));
+        let (Some(bucket), Some((name, upload))) = (project.files.backend.as_bucket(), open_upload)
+        else {
             // The client may have missed the first answer.
             let chunks = project.chunks_in(pack)?;
-            let chunks = chunks.ok_or_else(|| rejected(pack, "its direct upload is not known"))?;
-            return writer.claim.judge(Ok(chunks));
+            let chunks = chunks.ok_or_else(|| rejection(pack, "its direct upload is not known"))?;
+            return writer.claim.unless_fenced(Ok(chunks));
         };
-        match writer.claim.judge(project.keep_direct_upload(bucket, name, &upload, etag)) {
+
+        match writer.claim.unless_fenced(project.complete_and_verify(bucket, name, &upload, etag)) {
             Ok(entries) => {
                 project.cache_pack_index(name, &entries);
                 project.index_written_pack(name, &entries);
@@ -123,7 +127,7 @@ impl BlobStore {
 
     /// Frees a direct upload that its client has given up.
     pub fn abandon_direct_upload(&self, project: &ProjectName, ticket: &str) {
-        if let Some(project) = self.existing(project)
+        if let Some(project) = self.existing_project(project)
             && let (Some(writer), Some(name)) = (project.writer(), PackName::parse(ticket))
         {
             project.abort_direct_upload(&writer, name);
@@ -132,7 +136,7 @@ impl BlobStore {
 }
 
 impl ProjectStore {
-    fn keep_direct_upload(
+    fn complete_and_verify(
         &self,
         bucket: &BucketBackend,
         name: PackName,
@@ -142,8 +146,9 @@ impl ProjectStore {
         let file = self.pack_file(name);
         if etag.len() > ETAG_BYTES_MAX {
             bucket.abort_upload(&file, &upload.multipart_id);
-            return Err(rejected(name.id, "its ETag is too long"));
+            return Err(rejection(name.id, "its ETag is too long"));
         }
+
         // A repeated request fails although the first has succeeded, so the read decides.
         let completed = bucket.complete_upload(&file, &upload.multipart_id, etag);
         match (bucket.verify_upload(&file, name.id, upload.size), completed) {
@@ -153,20 +158,20 @@ impl ProjectStore {
             }
             (Err(PackReadError::Unavailable(error)), _) => Err(error),
             (Err(PackReadError::Damaged(damage)), Err(error)) if is_missing(&damage) => {
-                let may_pass = match &error {
+                let is_retryable = match &error {
                     StoreError::Bucket(cause) => cause.is_transient() || error.is_full(),
                     error => error.is_transient(),
                 };
-                if may_pass {
+                if is_retryable {
                     return Err(error);
                 }
                 bucket.abort_upload(&file, &upload.multipart_id);
-                Err(rejected(name.id, error))
+                Err(rejection(name.id, error))
             }
             (Err(PackReadError::Damaged(damage)), _) => {
                 // Without a marker the file is ignored, and it is swept later if this fails.
                 let _ = self.files.backend.delete(&file);
-                Err(rejected(name.id, damage))
+                Err(rejection(name.id, damage))
             }
         }
     }
@@ -180,10 +185,11 @@ impl ProjectStore {
 
     /// Aborts up to `count_max` uploads that have been open for too long.
     pub(super) fn abort_expired_direct_uploads(&self, writer: &ProjectWriter, count_max: usize) {
-        let open = open_uploads(writer);
-        let expired = open.iter().filter(|(_, upload)| upload.begun.elapsed() > OPEN_UPLOAD_TTL);
+        let uploads = open_uploads(writer);
+        let expired =
+            uploads.iter().filter(|(_, upload)| upload.started_at.elapsed() > OPEN_UPLOAD_TTL);
         let expired: Vec<PackName> = expired.map(|(name, _)| *name).take(count_max).collect();
-        drop(open);
+        drop(uploads);
         expired.into_iter().for_each(|name| self.abort_direct_upload(writer, name));
     }
 }

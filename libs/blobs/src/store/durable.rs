@@ -25,25 +25,25 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {
     File::open(dir).and_then(|dir| dir.sync_all()).map_err(StoreError::io("sync", dir))
 }
 
-/// Atomically writes `parts` to `path` through a temporary file in `making`. If `durable` is set,
+/// Atomically writes `parts` to `path` through a temporary file in `work_dir`. If `durable` is set,
 /// fsyncs both the file and its directory.
 pub(super) fn write_atomic(
     path: &Path,
-    making: &Path,
+    work_dir: &Path,
     parts: &[Bytes],
     durable: bool,
 ) -> Result<(), StoreError> {
-    fill_atomic(path, making, durable, |file| write_slices(file, parts))
+    fill_atomic(path, work_dir, durable, |file| write_slices(file, parts))
 }
 
 /// Like [`write_atomic`], with the contents that `fill` writes.
 pub(super) fn fill_atomic(
     path: &Path,
-    making: &Path,
+    work_dir: &Path,
     durable: bool,
     fill: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<(), StoreError> {
-    let temp = temp_path(making);
+    let temp = temp_path(work_dir);
     let written = (|| {
         let mut file = create(&temp)?;
         fill(&mut file)?;
@@ -57,13 +57,18 @@ pub(super) fn fill_atomic(
         let _ = remove(&temp);
         return Err(StoreError::io("write", path)(source));
     }
+
     let dir = path.parent().expect("a store file has a parent directory");
     if durable { sync_dir(dir) } else { Ok(()) }
 }
 
 /// Creates `dir` and any missing parents, and makes each new directory entry durable.
 pub(super) fn create_dir_durably(dir: &Path) -> Result<(), StoreError> {
-    let Some(parent) = dir.parent().filter(|_| !dir.is_dir()) else { return Ok(()) };
+    let Some(parent) = dir.parent() else { return Ok(()) };
+    if dir.is_dir() {
+        return Ok(());
+    }
+
     create_dir_durably(parent)?;
     create_dir_unsynced(dir)?;
     sync_dir(parent)
@@ -71,27 +76,27 @@ pub(super) fn create_dir_durably(dir: &Path) -> Result<(), StoreError> {
 
 /// Creates `dir` and any missing parents without fsync; the caller must make them durable.
 pub(super) fn create_dir_unsynced(dir: &Path) -> Result<(), StoreError> {
-    alive().and_then(|()| fs::create_dir_all(dir)).map_err(StoreError::io("create", dir))
+    fault_point().and_then(|()| fs::create_dir_all(dir)).map_err(StoreError::io("create", dir))
 }
 
 /// Creates a new file, without syncing its directory. Fails if the file exists.
 pub(super) fn create(path: &Path) -> io::Result<File> {
-    alive()?;
+    fault_point()?;
     File::create_new(path)
 }
 
 pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    alive()?;
+    fault_point()?;
     fs::rename(from, to)
 }
 
 pub(super) fn remove(path: &Path) -> io::Result<()> {
-    alive()?;
+    fault_point()?;
     fs::remove_file(path)
 }
 
 pub(super) fn remove_all(dir: &Path) -> io::Result<()> {
-    alive()?;
+    fault_point()?;
     fs::remove_dir_all(dir)
 }
 
@@ -105,21 +110,22 @@ pub(super) fn list(dir: &Path) -> Result<DirListing, StoreError> {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries?,
         };
-        let named =
+        let name_and_path =
             |entry: fs::DirEntry| (entry.file_name().to_string_lossy().into_owned(), entry.path());
-        entries.map(|entry| entry.map(named)).collect()
+        entries.map(|entry| entry.map(name_and_path)).collect()
     };
     read().map_err(StoreError::io("list", dir))
 }
 
+/// Marks a step at which a test can kill or interrupt the writer.
 #[cfg(not(test))]
 #[expect(clippy::unnecessary_wraps, reason = "fails in tests that simulate a crashed writer")]
-fn alive() -> io::Result<()> {
+fn fault_point() -> io::Result<()> {
     Ok(())
 }
 
 #[cfg(test)]
-pub(super) use steps::{alive, killed_after, meanwhile};
+pub(super) use steps::{fault_point, killed_after, meanwhile};
 
 /// Fault injection for tests: kills or interrupts a writer between two file system steps.
 #[cfg(test)]
@@ -131,16 +137,16 @@ mod steps {
 
     thread_local! {
         /// Steps remaining until the event fires, and until the writer is killed.
-        static LEFT: Cell<(u32, u32)> = const { Cell::new((u32::MAX, u32::MAX)) };
+        static STEPS_LEFT: Cell<(u32, u32)> = const { Cell::new((u32::MAX, u32::MAX)) };
         static EVENT: RefCell<Option<Event>> = const { RefCell::new(None) };
     }
 
     /// Runs `work`, failing every step after the first `steps` as if the process had been killed.
     /// Also returns whether that point was reached.
     pub(in crate::store) fn killed_after<T>(steps: u32, work: impl FnOnce() -> T) -> (T, bool) {
-        LEFT.set((u32::MAX, steps));
-        let done = work();
-        (done, LEFT.replace((u32::MAX, u32::MAX)).1 == 0)
+        STEPS_LEFT.set((u32::MAX, steps));
+        let result = work();
+        (result, STEPS_LEFT.replace((u32::MAX, u32::MAX)).1 == 0)
     }
 
     /// Runs `work`, and runs `act` just before step number `step`. Also returns the result of `act`
@@ -150,23 +156,23 @@ mod steps {
         act: impl FnOnce() -> A + 'static,
         work: impl FnOnce() -> T,
     ) -> (T, Option<A>) {
-        let came_to = std::rc::Rc::new(Cell::new(None));
-        let kept = came_to.clone();
-        EVENT.set(Some(Box::new(move || kept.set(Some(act())))));
-        LEFT.set((step, u32::MAX));
-        let done = work();
-        LEFT.set((u32::MAX, u32::MAX));
+        let act_result = std::rc::Rc::new(Cell::new(None));
+        let result_slot = act_result.clone();
+        EVENT.set(Some(Box::new(move || result_slot.set(Some(act())))));
+        STEPS_LEFT.set((step, u32::MAX));
+        let result = work();
+        STEPS_LEFT.set((u32::MAX, u32::MAX));
         EVENT.set(None);
-        (done, came_to.take())
+        (result, act_result.take())
     }
 
-    pub(in crate::store) fn alive() -> io::Result<()> {
-        let (event, death) = LEFT.get();
-        if death == 0 {
+    pub(in crate::store) fn fault_point() -> io::Result<()> {
+        let (steps_to_event, steps_to_kill) = STEPS_LEFT.get();
+        if steps_to_kill == 0 {
             return Err(io::Error::other("killed"));
         }
-        LEFT.set((event.saturating_sub(1), death - 1));
-        if event == 0
+        STEPS_LEFT.set((steps_to_event.saturating_sub(1), steps_to_kill - 1));
+        if steps_to_event == 0
             && let Some(event) = EVENT.take()
         {
             event();

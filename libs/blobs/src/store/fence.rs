@@ -70,13 +70,13 @@ impl fmt::Display for FenceOwner {
 }
 
 /// Returns the directory that contains the directories of all current and former writers.
-pub(super) fn folder(store: &Path) -> PathBuf {
+pub(super) fn writers_dir(store: &Path) -> PathBuf {
     store.join(WRITERS_DIR)
 }
 
 fn owners(files: &StoreFiles) -> Result<Vec<FenceOwner>, StoreError> {
-    let all = files.backend.names(WRITERS_DIR)?;
-    Ok(all.iter().filter_map(|name| FenceOwner::parse(name)).collect())
+    let names = files.backend.names(WRITERS_DIR)?;
+    Ok(names.iter().filter_map(|name| FenceOwner::parse(name)).collect())
 }
 
 /// Returns the current writer of a shared store: the one with the highest term.
@@ -107,37 +107,37 @@ pub(super) fn fenced_write_error(files: &StoreFiles) -> StoreError {
 pub(super) struct WriteClaim {
     files: StoreFiles,
     /// The store's directory, or the scratch directory of a bucket.
-    store: PathBuf,
+    store_dir: PathBuf,
     /// `None` for a standalone coordinator, which holds the store's exclusive lock.
     owner: Option<FenceOwner>,
-    resigned: AtomicBool,
+    has_resigned: AtomicBool,
     has_unique_names: AtomicBool,
     /// Uploads hold it for reading from choosing a pack's name until they have indexed the pack.
-    naming: RwLock<()>,
+    naming_lock: RwLock<()>,
 }
 
 impl WriteClaim {
     /// Creates the claim of a standalone coordinator.
-    pub(super) fn alone(files: &StoreFiles, store: &Path) -> Self {
+    pub(super) fn standalone(files: &StoreFiles, store_dir: &Path) -> Self {
         Self {
             files: files.clone(),
-            store: store.to_owned(),
+            store_dir: store_dir.to_owned(),
             owner: None,
-            resigned: AtomicBool::new(false),
+            has_resigned: AtomicBool::new(false),
             has_unique_names: AtomicBool::new(false),
-            naming: RwLock::default(),
+            naming_lock: RwLock::default(),
         }
     }
 
     /// Raises the fence to `owner`. Fails if it is already higher.
     pub(super) fn raise(
         files: &StoreFiles,
-        store: &Path,
+        store_dir: &Path,
         owner: FenceOwner,
     ) -> Result<Self, StoreError> {
-        let claim = Self { owner: Some(owner), ..Self::alone(files, store) };
+        let claim = Self { owner: Some(owner), ..Self::standalone(files, store_dir) };
         files.backend.create_marker(&format!("{WRITERS_DIR}/{owner}"))?;
-        create_dir_durably(&folder(store).join(owner.to_string()))?;
+        create_dir_durably(&writers_dir(store_dir).join(owner.to_string()))?;
         claim.confirm()?;
         Ok(claim)
     }
@@ -156,29 +156,30 @@ impl WriteClaim {
     /// that have chosen a plain name. One of them could otherwise bring back a condemned name.
     pub(super) fn use_unique_names(&self) {
         if !self.has_unique_names.swap(true, Ordering::AcqRel) {
-            drop(self.naming.write());
+            drop(self.naming_lock.write());
         }
     }
 
     /// Delays [`Self::use_unique_names`] until the result is dropped.
     pub(super) fn hold_naming(&self) -> RwLockReadGuard<'_, ()> {
-        self.naming.read().unwrap_or_else(PoisonError::into_inner)
+        self.naming_lock.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the name under which to store the pack `id`.
     pub(super) fn name_pack(&self, id: PackId) -> PackName {
-        match self.has_unique_names.load(Ordering::Acquire) {
-            true => PackName::unique(id),
-            false => PackName::plain(id),
+        if self.has_unique_names.load(Ordering::Acquire) {
+            PackName::unique(id)
+        } else {
+            PackName::plain(id)
         }
     }
 
     /// Checks that this writer has not been fenced. Call after the data is durable and before
     /// acknowledging it.
     pub(super) fn confirm(&self) -> Result<(), StoreError> {
-        let Some(own) = self.owner else { return Ok(()) };
+        let Some(owner) = self.owner else { return Ok(()) };
         let highest = highest(&self.files)?;
-        if self.resigned.load(Ordering::Acquire) || highest != Some(own) {
+        if self.has_resigned.load(Ordering::Acquire) || highest != Some(owner) {
             let term = highest.map_or(0, |highest| highest.term);
             return Err(StoreError::Fenced { dir: self.files.location().describe(""), term });
         }
@@ -186,9 +187,9 @@ impl WriteClaim {
     }
 
     /// Returns the outcome of an attempted write, or `Fenced` if this writer has been fenced.
-    pub(super) fn judge<T>(&self, tried: Result<T, StoreError>) -> Result<T, StoreError> {
-        match tried {
-            Ok(done) => self.confirm().map(|()| done),
+    pub(super) fn unless_fenced<T>(&self, result: Result<T, StoreError>) -> Result<T, StoreError> {
+        match result {
+            Ok(value) => self.confirm().map(|()| value),
             Err(error) => Err(self.explain(error)),
         }
     }
@@ -200,55 +201,57 @@ impl WriteClaim {
         if matches!(error, StoreError::Bucket(_) | StoreError::Overloaded) {
             return error;
         }
+
         match self.confirm() {
-            Err(fenced_write_error @ StoreError::Fenced { .. }) => fenced_write_error,
+            Err(fenced @ StoreError::Fenced { .. }) => fenced,
             _ => error,
         }
     }
 
     /// Gives up the claim. No further writes are acknowledged under it.
     pub(super) fn resign(&self) {
-        self.resigned.store(true, Ordering::Release);
+        self.has_resigned.store(true, Ordering::Release);
     }
 
     /// Returns this writer's directory, or `None` for a standalone coordinator, which writes in the
     /// project directories.
-    pub(super) fn own_folder(&self) -> Option<PathBuf> {
-        self.owner.map(|own| folder(&self.store).join(own.to_string()))
+    pub(super) fn writer_dir(&self) -> Option<PathBuf> {
+        self.owner.map(|owner| writers_dir(&self.store_dir).join(owner.to_string()))
     }
 
     /// Creates a subdirectory for each project in this writer's directory, with a single fsync.
-    pub(super) fn make_room<'a>(
+    pub(super) fn create_project_dirs<'a>(
         &self,
         mut projects: impl Iterator<Item = &'a ProjectName>,
     ) -> Result<(), StoreError> {
-        let Some(own) = self.own_folder() else { return Ok(()) };
-        projects.try_for_each(|name| create_dir_unsynced(&own.join(name.as_str())))?;
-        sync_dir(&own)
+        let Some(writer_dir) = self.writer_dir() else { return Ok(()) };
+        projects.try_for_each(|name| create_dir_unsynced(&writer_dir.join(name.as_str())))?;
+        sync_dir(&writer_dir)
     }
 
     /// Returns the directories of earlier writers, or of all writers for a standalone coordinator.
     ///
     /// Includes this writer's own directory, because a peer whose disk was rolled back may lead a
     /// term that was already used.
-    pub(super) fn before(&self) -> Result<Vec<PathBuf>, StoreError> {
-        let folder = folder(&self.store);
-        let all = list(&folder)?.into_iter().filter_map(|(name, _)| FenceOwner::parse(&name));
-        let before = all.filter(|owner| self.owner.is_none_or(|own| *owner <= own));
-        Ok(before.map(|owner| folder.join(owner.to_string())).collect())
+    pub(super) fn earlier_writer_dirs(&self) -> Result<Vec<PathBuf>, StoreError> {
+        let dir = writers_dir(&self.store_dir);
+        let owners = list(&dir)?.into_iter().filter_map(|(name, _)| FenceOwner::parse(&name));
+        let earlier = owners.filter(|owner| self.owner.is_none_or(|current| *owner <= current));
+        Ok(earlier.map(|owner| dir.join(owner.to_string())).collect())
     }
 
     /// Removes the directories of earlier writers. Their data has been recovered, so only
     /// unfinished files remain.
-    pub(super) fn sweep(&self, before: &[PathBuf]) {
-        let own = self.own_folder();
-        for folder in before.iter().filter(|folder| own.as_ref() != Some(*folder)) {
+    pub(super) fn sweep(&self, earlier_dirs: &[PathBuf]) {
+        let writer_dir = self.writer_dir();
+        for dir in earlier_dirs.iter().filter(|dir| writer_dir.as_ref() != Some(*dir)) {
             // A stale writer may still be writing there, or hold a file open on NFS. The next
             // writer retries.
-            if let Err(error) = remove_all(folder) {
+            if let Err(error) = remove_all(dir) {
                 tracing::warn!(%error, "failed to remove unfinished files of a previous writer");
             }
         }
+
         if self.files.is_bucket()
             && let Err(error) = self.sweep_markers()
         {
@@ -259,8 +262,9 @@ impl WriteClaim {
     fn sweep_markers(&self) -> Result<(), StoreError> {
         let mut owners = owners(&self.files)?;
         owners.sort_unstable();
-        let old = &owners[..owners.len().saturating_sub(MARKERS_KEPT)];
-        old.iter()
+        let obsolete = &owners[..owners.len().saturating_sub(MARKERS_KEPT)];
+        obsolete
+            .iter()
             .try_for_each(|owner| self.files.backend.delete(&format!("{WRITERS_DIR}/{owner}")))
     }
 }
@@ -280,10 +284,10 @@ mod tests {
         assert!(matches!(five.confirm(), Err(StoreError::Fenced { term: 10, .. })));
         // A writer that was stopped before it created its directory.
         assert!(matches!(raise(7, 3), Err(StoreError::Fenced { term: 10, .. })));
-        ten.sweep(&ten.before().expect("lists"));
+        ten.sweep(&ten.earlier_writer_dirs().expect("lists"));
         ten.confirm().expect("it stays");
         assert!(matches!(five.confirm(), Err(StoreError::Fenced { term: 10, .. })));
-        assert_eq!(ten.before().expect("lists").len(), 1, "its own");
+        assert_eq!(ten.earlier_writer_dirs().expect("lists").len(), 1, "its own");
         ten.resign();
         assert!(ten.confirm().is_err());
     }

@@ -76,60 +76,61 @@ impl StoreFiles {
 
     /// Returns the files in `dir`, sorted by name. A missing directory counts as empty.
     pub fn list(&self, dir: &str) -> Result<Vec<StoredFile>, StoreError> {
-        let mut files = self.backend.list(checked(dir)?)?.files;
-        files.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut files = self.backend.list(validated_name(dir)?)?.files;
+        files.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(files)
     }
 
     /// Returns the names of the directories in `dir`, sorted.
     pub fn list_dirs(&self, dir: &str) -> Result<Vec<String>, StoreError> {
-        let mut dirs = self.backend.list(checked(dir)?)?.dirs;
+        let mut dirs = self.backend.list(validated_name(dir)?)?.dirs;
         dirs.sort();
         Ok(dirs)
     }
 
     /// Reads a file. Returns `None` if it does not exist.
     pub fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        self.backend.get(checked(name)?)
+        self.backend.get(validated_name(name)?)
     }
 
     /// Reads at most the first `bytes` of a file. Returns `None` if it does not exist, or has just
     /// been replaced by a shorter one.
     pub fn get_start(&self, name: &str, bytes: u32) -> Result<Option<Bytes>, StoreError> {
-        let Some(size) = self.backend.size(checked(name)?)? else { return Ok(None) };
-        let read = self.backend.read_range(name, 0..size.min(bytes.into()) as u32);
+        let Some(size) = self.backend.size(validated_name(name)?)? else { return Ok(None) };
+        let result = self.backend.read_range(name, 0..size.min(bytes.into()) as u32);
         // Unlike a pack, the file may be replaced, so it must not stay cached.
         self.backend.close(name);
-        match read {
+
+        match result {
             Ok(data) => Ok(Some(data)),
             Err(PackReadError::Damaged(_)) => Ok(None),
             Err(PackReadError::Unavailable(error)) => Err(error),
         }
     }
 
-    /// Copies a file to the local file `to`, which only its owner may read if it is new. Returns
+    /// Copies a file to the local file `dest`, which only its owner may read if it is new. Returns
     /// `false` if `name` does not exist.
-    pub fn get_file(&self, name: &str, to: &Path) -> Result<bool, StoreError> {
+    pub fn get_file(&self, name: &str, dest: &Path) -> Result<bool, StoreError> {
         let Some(data) = self.get(name)? else { return Ok(false) };
-        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(to);
-        opened.and_then(|mut file| file.write_all(&data)).map_err(StoreError::io("write", to))?;
+        let opened = File::options().write(true).create(true).truncate(true).mode(0o600).open(dest);
+        opened.and_then(|mut file| file.write_all(&data)).map_err(StoreError::io("write", dest))?;
         Ok(true)
     }
 
     /// Creates or replaces a file, atomically and durably.
     pub fn put(&self, name: &str, data: impl Into<Bytes>) -> Result<(), StoreError> {
-        self.backend.put(checked(name)?, &[data.into()], WriteOptions::default())
+        self.backend.put(validated_name(name)?, &[data.into()], WriteOptions::default())
     }
 
     /// Like [`Self::put`], with the contents of a local file. In a directory, a private file stays
     /// private.
     pub fn put_file(&self, name: &str, source: &Path) -> Result<(), StoreError> {
-        self.backend.put_file(checked(name)?, source)
+        self.backend.put_file(validated_name(name)?, source)
     }
 
     /// Deletes a file, if it exists.
     pub fn delete(&self, name: &str) -> Result<(), StoreError> {
-        self.backend.delete(checked(name)?)
+        self.backend.delete(validated_name(name)?)
     }
 
     /// Returns whether a store has been created here.
@@ -149,7 +150,7 @@ impl StoreFiles {
 }
 
 /// Rejects a name that could lead out of the store.
-fn checked(name: &str) -> Result<&str, StoreError> {
+fn validated_name(name: &str) -> Result<&str, StoreError> {
     if name.starts_with('/') || name.split('/').any(|part| part == "..") {
         return Err(StoreError::io("use the file name", name)(
             std::io::ErrorKind::InvalidInput.into(),

@@ -31,8 +31,8 @@ impl StoreFormat {
 /// the format.
 pub(super) fn read(files: &StoreFiles) -> Result<Option<StoreFormat>, StoreError> {
     let Some(text) = files.backend.get(FORMAT_FILE)? else { return Ok(None) };
-    let known = [StoreFormat::Standalone, StoreFormat::Shared, StoreFormat::UniquePackNames];
-    match known.into_iter().find(|format| format.text().as_bytes() == text) {
+    let formats = [StoreFormat::Standalone, StoreFormat::Shared, StoreFormat::UniquePackNames];
+    match formats.into_iter().find(|format| format.text().as_bytes() == text) {
         Some(format) => Ok(Some(format)),
         None => {
             let text = String::from_utf8_lossy(&text[..text.len().min(100)]).into_owned();
@@ -46,12 +46,13 @@ pub(super) fn read(files: &StoreFiles) -> Result<Option<StoreFormat>, StoreError
 pub(super) fn raise(
     files: &StoreFiles,
     needed: StoreFormat,
-    making: Option<&Path>,
+    work_dir: Option<&Path>,
 ) -> Result<StoreFormat, StoreError> {
-    if let Some(known) = read(files)?.filter(|known| *known >= needed) {
-        return Ok(known);
+    if let Some(current) = read(files)?.filter(|current| *current >= needed) {
+        return Ok(current);
     }
-    let options = WriteOptions { making, ..WriteOptions::default() };
+
+    let options = WriteOptions { work_dir, ..WriteOptions::default() };
     files.backend.put(FORMAT_FILE, &[needed.text().into()], options)?;
     Ok(needed)
 }
@@ -69,9 +70,10 @@ pub(super) fn lock(
     let path = dir.join("lock");
     let options = File::options().read(true).write(true).create(true).truncate(false).clone();
     let file = options.open(&path).map_err(StoreError::io("open", &path))?.into_file();
-    let how =
+
+    let mode =
         if is_shared { FlockArg::LockSharedNonblock } else { FlockArg::LockExclusiveNonblock };
-    match Flock::lock(file, how) {
+    match Flock::lock(file, mode) {
         Ok(lock) => Ok(Some(lock)),
         // Fencing protects a cluster's coordinators from each other even on file systems without
         // locks.
@@ -79,6 +81,6 @@ pub(super) fn lock(
             tracing::warn!(%error, "failed to lock shared blob store; a standalone coordinator could also open it");
             Ok(None)
         }
-        Err((_, error)) => Err(StoreError::of_failed_lock(dir, error)),
+        Err((_, error)) => Err(StoreError::from_lock_error(dir, error)),
     }
 }

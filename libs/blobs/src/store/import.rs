@@ -35,33 +35,38 @@ impl BlobStore {
     ) -> Result<Digest, ImportError> {
         let mut batch = ChunkBatch { store: self, project, chunks: Vec::new(), bytes: 0 };
         let mut builder = TreeBuilder::new();
-        let mut read = HashMap::new();
+        let mut imported = HashMap::new();
         for dir in &listing.dirs {
-            builder.dir(&listing.in_tree(dir)?)?;
+            builder.dir(&listing.path_in_tree(dir)?)?;
         }
-        for found in &listing.files {
-            let path = || listing.root.path().join(found.path.as_str());
-            let failed = |source| FileError::Io { what: "read", path: path(), source };
-            let file = listing.root.read(&found.path)?;
-            let mut chunker = Chunker::new(&file, found.stat.size).map_err(failed)?;
+
+        for scanned in &listing.files {
+            let path = || listing.root.path().join(scanned.path.as_str());
+            let read_error = |source| FileError::Io { what: "read", path: path(), source };
+            let file = listing.root.read(&scanned.path)?;
+            let mut chunker = Chunker::new(&file, scanned.stat.size).map_err(read_error)?;
             let mut chunks = Vec::new();
-            while let Some(chunk) = chunker.next_chunk().map_err(failed)? {
+            while let Some(chunk) = chunker.next_chunk().map_err(read_error)? {
                 chunks.push(chunk.reference());
                 batch.push(chunk)?;
             }
-            if !listing.copy_sources.contains(&found.path) {
-                builder.file(&listing.in_tree(&found.path)?, found.executable, &chunks)?;
+
+            if !listing.copy_sources.contains(&scanned.path) {
+                builder.file(&listing.path_in_tree(&scanned.path)?, scanned.executable, &chunks)?;
             }
-            read.insert(&found.path, (found.executable, chunks));
+            imported.insert(&scanned.path, (scanned.executable, chunks));
         }
+
         for copy in &listing.copies {
-            if let Some((executable, chunks)) = read.get(&copy.of) {
-                builder.file(&listing.in_tree(&copy.at)?, *executable, chunks)?;
+            if let Some((executable, chunks)) = imported.get(&copy.target) {
+                builder.file(&listing.path_in_tree(&copy.at)?, *executable, chunks)?;
             }
         }
         for link in &listing.links {
-            builder.link(&listing.in_tree(&link.path)?, &listing.in_tree(&link.target)?)?;
+            builder
+                .link(&listing.path_in_tree(&link.path)?, &listing.path_in_tree(&link.target)?)?;
         }
+
         let tree = builder.finish()?;
         tree.chunks.into_iter().try_for_each(|chunk| batch.push(chunk))?;
         batch.flush()?;

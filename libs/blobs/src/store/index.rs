@@ -37,37 +37,43 @@ impl ChunkFile {
 /// A chunk's location and last use. Kept to 24 bytes, because there is one per chunk of the project.
 #[derive(Debug)]
 struct ChunkLocation {
-    home: u32,
+    /// The position of the chunk's file in `ChunkIndex::files`.
+    file_number: u32,
     offset: u32,
-    stored: u32,
+    stored_len: u32,
     /// The uncompressed length. The highest bit is set if the chunk is compressed.
-    raw: u32,
+    raw_len: u32,
     /// A [`UseTime`]. It is atomic, so that lookups need only the read lock.
-    used: AtomicU64,
+    last_use: AtomicU64,
 }
 
 const COMPRESSED_FLAG: u32 = 1 << 31;
 
 impl ChunkLocation {
-    fn new(home: u32, entry: &PackEntry, used: UseTime) -> Self {
+    fn new(file_number: u32, entry: &PackEntry, last_use: UseTime) -> Self {
         let compressed = if entry.encoding == ChunkEncoding::Zstd { COMPRESSED_FLAG } else { 0 };
-        let (offset, stored, raw) = (entry.offset, entry.stored, entry.raw | compressed);
-        Self { home, offset, stored, raw, used: AtomicU64::new(used.0) }
+        Self {
+            file_number,
+            offset: entry.offset,
+            stored_len: entry.stored_len,
+            raw_len: entry.raw_len | compressed,
+            last_use: AtomicU64::new(last_use.0),
+        }
     }
 
     fn record_use(&self) {
         // The index's lock orders this before any removal.
-        self.used.fetch_max(UseTime::now().0, Ordering::Relaxed);
+        self.last_use.fetch_max(UseTime::now().0, Ordering::Relaxed);
     }
 
-    fn used(&self) -> UseTime {
-        UseTime(self.used.load(Ordering::Relaxed))
+    fn last_use(&self) -> UseTime {
+        UseTime(self.last_use.load(Ordering::Relaxed))
     }
 
     /// Points to another copy of the chunk, and corrects the index's total size in `bytes`.
-    fn move_to(&mut self, home: u32, entry: &PackEntry, bytes: &mut u64) {
-        *bytes = *bytes + u64::from(entry.stored) - u64::from(self.stored);
-        *self = Self::new(home, entry, self.used());
+    fn move_to(&mut self, file_number: u32, entry: &PackEntry, bytes: &mut u64) {
+        *bytes = *bytes + u64::from(entry.stored_len) - u64::from(self.stored_len);
+        *self = Self::new(file_number, entry, self.last_use());
     }
 }
 
@@ -75,7 +81,7 @@ impl ChunkLocation {
 #[derive(Debug)]
 struct IndexedFile {
     file: ChunkFile,
-    added: UseTime,
+    indexed_at: UseTime,
     /// Total stored size of a pack's entries, or `None` if its index could not be read.
     entry_bytes: Option<u64>,
     /// Whether some of its chunks are served from other files.
@@ -91,9 +97,9 @@ pub(super) struct ChunkIndex {
     chunks: HashMap<Digest, ChunkLocation>,
     /// Total stored size of the chunks, counting each once.
     bytes: u64,
-    /// The files by number. The numbers in `free` are unused.
-    homes: Vec<IndexedFile>,
-    free: Vec<u32>,
+    /// The files by number. The numbers in `free_numbers` are unused.
+    files: Vec<IndexedFile>,
+    free_numbers: Vec<u32>,
     packs: BTreeMap<PackName, u32>,
     journals: HashMap<ChunkFile, u32>,
     /// Packs that collection has removed from the index, but not deleted yet.
@@ -105,36 +111,41 @@ pub(super) struct ChunkIndex {
 impl ChunkIndex {
     /// Adds a file's chunks. A known chunk keeps its location, except that a pack takes precedence
     /// over a journal, because journals are deleted.
-    pub(super) fn add(&mut self, home: ChunkFile, entries: &[PackEntry]) {
-        let (number, now) = (self.number(home), UseTime::now());
+    pub(super) fn add(&mut self, file: ChunkFile, entries: &[PackEntry]) {
+        let number = self.register_file(file);
+        let now = UseTime::now();
         let mut has_duplicates = false;
         for entry in entries {
             match self.chunks.entry(entry.id) {
                 Slot::Vacant(slot) => {
                     slot.insert(ChunkLocation::new(number, entry, now));
-                    self.bytes += u64::from(entry.stored);
+                    self.bytes += u64::from(entry.stored_len);
                 }
                 Slot::Occupied(slot) => {
-                    let known = slot.into_mut();
-                    if self.homes[known.home as usize].file.is_journal() && !home.is_journal() {
-                        known.move_to(number, entry, &mut self.bytes);
+                    let location = slot.into_mut();
+                    if self.files[location.file_number as usize].file.is_journal()
+                        && !file.is_journal()
+                    {
+                        location.move_to(number, entry, &mut self.bytes);
                     } else {
-                        known.record_use();
-                        has_duplicates |= known.home != number;
+                        location.record_use();
+                        has_duplicates |= location.file_number != number;
                     }
                 }
             }
         }
-        let file = &mut self.homes[number as usize];
-        file.has_duplicates |= has_duplicates;
-        file.entry_bytes = file.entry_bytes.max(Some(stored_bytes(entries)));
+
+        let indexed_file = &mut self.files[number as usize];
+        indexed_file.has_duplicates |= has_duplicates;
+        indexed_file.entry_bytes = indexed_file.entry_bytes.max(Some(stored_bytes(entries)));
     }
 
     /// Adds all chunks of a newly written or discovered file, which may replace a corrupt one.
-    pub(super) fn renew(&mut self, home: ChunkFile, entries: &[PackEntry]) {
-        let number = self.number(home) as usize;
-        (self.homes[number].is_partial, self.homes[number].has_duplicates) = (false, false);
-        self.add(home, entries);
+    pub(super) fn add_intact_file(&mut self, file: ChunkFile, entries: &[PackEntry]) {
+        let number = self.register_file(file) as usize;
+        self.files[number].is_partial = false;
+        self.files[number].has_duplicates = false;
+        self.add(file, entries);
     }
 
     /// Adds the intact copy of a chunk that was found corrupt elsewhere, unless `pack` has left the
@@ -147,8 +158,8 @@ impl ChunkIndex {
 
     /// Records a pack as unreadable, so that it is not scanned repeatedly.
     pub(super) fn add_damaged(&mut self, pack: PackName) {
-        let number = self.number(ChunkFile::Pack(pack));
-        self.homes[number as usize].is_partial = true;
+        let number = self.register_file(ChunkFile::Pack(pack));
+        self.files[number as usize].is_partial = true;
     }
 
     /// Removes chunks that are only in journals. All journals have been converted to packs by now,
@@ -162,34 +173,38 @@ impl ChunkIndex {
 
     /// Returns the file that holds a chunk, and the chunk's entry. Records a use.
     pub(super) fn find(&self, id: &Digest) -> Option<(ChunkFile, PackEntry)> {
-        let place = self.chunks.get(id)?;
-        place.record_use();
-        let encoding =
-            if place.raw & COMPRESSED_FLAG == 0 { ChunkEncoding::Raw } else { ChunkEncoding::Zstd };
+        let location = self.chunks.get(id)?;
+        location.record_use();
+
+        let encoding = if location.raw_len & COMPRESSED_FLAG == 0 {
+            ChunkEncoding::Raw
+        } else {
+            ChunkEncoding::Zstd
+        };
         let entry = PackEntry {
             id: *id,
-            offset: place.offset,
-            stored: place.stored,
-            raw: place.raw & !COMPRESSED_FLAG,
+            offset: location.offset,
+            stored_len: location.stored_len,
+            raw_len: location.raw_len & !COMPRESSED_FLAG,
             encoding,
         };
-        Some((self.homes[place.home as usize].file, entry))
+        Some((self.files[location.file_number as usize].file, entry))
     }
 
     /// Returns whether the project has a chunk. Records a use.
     pub(super) fn contains(&self, id: &Digest) -> bool {
-        self.chunks.get(id).inspect(|place| place.record_use()).is_some()
+        self.chunks.get(id).inspect(|location| location.record_use()).is_some()
     }
 
-    /// Removes a chunk that was found corrupt in `home`, unless it has moved since. The file is
+    /// Removes a chunk that was found corrupt in `file`, unless it has moved since. The file is
     /// then reported as absent, so that it can be uploaded again.
-    pub(super) fn forget(&mut self, id: &Digest, home: ChunkFile) {
+    pub(super) fn forget(&mut self, id: &Digest, file: ChunkFile) {
         if let Slot::Occupied(slot) = self.chunks.entry(*id)
-            && self.homes[slot.get().home as usize].file == home
+            && self.files[slot.get().file_number as usize].file == file
         {
-            let gone = slot.remove();
-            self.bytes -= u64::from(gone.stored);
-            self.homes[gone.home as usize].is_partial = true;
+            let removed = slot.remove();
+            self.bytes -= u64::from(removed.stored_len);
+            self.files[removed.file_number as usize].is_partial = true;
         }
     }
 
@@ -200,7 +215,7 @@ impl ChunkIndex {
 
     /// Returns whether all chunks of a stored pack are in the index.
     pub(super) fn is_intact(&self, pack: PackName) -> bool {
-        self.packs.get(&pack).is_some_and(|number| !self.homes[*number as usize].is_partial)
+        self.packs.get(&pack).is_some_and(|number| !self.files[*number as usize].is_partial)
     }
 
     /// Returns the name of an intact copy of the pack `id`.
@@ -228,32 +243,34 @@ impl ChunkIndex {
     }
 
     /// Returns a file's number, adding the file if it is new.
-    fn number(&mut self, file: ChunkFile) -> u32 {
-        let known = match file {
+    fn register_file(&mut self, file: ChunkFile) -> u32 {
+        let existing_number = match file {
             ChunkFile::Pack(pack) => self.packs.get(&pack),
             ChunkFile::Journal { .. } => self.journals.get(&file),
         };
-        if let Some(number) = known {
+        if let Some(number) = existing_number {
             return *number;
         }
-        let added = UseTime::now();
-        let new = IndexedFile {
+
+        let indexed_at = UseTime::now();
+        let indexed_file = IndexedFile {
             file,
-            added,
+            indexed_at,
             entry_bytes: None,
             has_duplicates: false,
             is_partial: false,
         };
-        let number = match self.free.pop() {
+        let number = match self.free_numbers.pop() {
             Some(number) => {
-                self.homes[number as usize] = new;
+                self.files[number as usize] = indexed_file;
                 number
             }
             None => {
-                self.homes.push(new);
-                u32::try_from(self.homes.len() - 1).expect("a store has far fewer than 2^32 packs")
+                self.files.push(indexed_file);
+                u32::try_from(self.files.len() - 1).expect("a store has far fewer than 2^32 packs")
             }
         };
+
         match file {
             ChunkFile::Pack(pack) => {
                 self.evicted.remove(&pack);
@@ -266,14 +283,14 @@ impl ChunkIndex {
 
     /// Removes the chunks that are served from the files with these numbers, and frees the numbers.
     fn drop_files(&mut self, numbers: &BTreeSet<u32>) {
-        self.chunks.retain(|_, place| !numbers.contains(&place.home));
-        self.bytes = self.chunks.values().map(|place| u64::from(place.stored)).sum();
-        self.free.extend(numbers);
+        self.chunks.retain(|_, location| !numbers.contains(&location.file_number));
+        self.bytes = self.chunks.values().map(|location| u64::from(location.stored_len)).sum();
+        self.free_numbers.extend(numbers);
     }
 }
 
 fn stored_bytes(entries: &[PackEntry]) -> u64 {
-    entries.iter().map(|entry| u64::from(entry.stored)).sum()
+    entries.iter().map(|entry| u64::from(entry.stored_len)).sum()
 }
 
 #[cfg(test)]
@@ -282,7 +299,7 @@ mod tests {
 
     fn entry(name: &[u8], stored: u32) -> PackEntry {
         let (id, encoding) = (Digest::of(name), ChunkEncoding::Raw);
-        PackEntry { id, offset: 0, stored, raw: stored, encoding }
+        PackEntry { id, offset: 0, stored_len: stored, raw_len: stored, encoding }
     }
 
     fn pack(name: &[u8]) -> PackName {

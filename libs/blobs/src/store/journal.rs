@@ -21,7 +21,7 @@ use super::durable::sync_dir;
 use crate::chunk::{CHUNK_BYTES_MAX, Chunk};
 use crate::pack::{ChunkCompressor, ChunkEncoding, PackEntry};
 
-const HEAD_BYTES: usize = 4 + 32 + 4 + 4 + 1 + 4;
+const HEADER_BYTES: usize = 4 + 32 + 4 + 4 + 1 + 4;
 const VERSION: u8 = 1;
 const MAGIC: &[u8; 8] = b"RYJRNL\x01\x00";
 
@@ -29,13 +29,13 @@ const MAGIC: &[u8; 8] = b"RYJRNL\x01\x00";
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
     state: Mutex<GroupCommitState>,
-    turn: Condvar,
+    batch_finished: Condvar,
 }
 
 #[derive(Debug, Default)]
 struct GroupCommitState {
     waiting: Vec<(Vec<Chunk>, CommitResultSlot)>,
-    writing: bool,
+    is_writing: bool,
 }
 
 type CommitResultSlot = Arc<Mutex<Option<Result<(), Arc<StoreError>>>>>;
@@ -50,28 +50,31 @@ impl GroupCommit {
         chunks: Vec<Chunk>,
         write: impl Fn(&[Chunk]) -> Result<(), StoreError>,
     ) -> Result<(), Arc<StoreError>> {
-        let ticket = CommitResultSlot::default();
+        let slot = CommitResultSlot::default();
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.waiting.push((chunks, ticket.clone()));
+        state.waiting.push((chunks, slot.clone()));
+
         loop {
-            let done = ticket.lock().unwrap_or_else(PoisonError::into_inner).take();
-            if let Some(result) = done {
+            let outcome = slot.lock().unwrap_or_else(PoisonError::into_inner).take();
+            if let Some(result) = outcome {
                 return result;
             }
-            if state.writing {
-                state = self.turn.wait(state).unwrap_or_else(PoisonError::into_inner);
+            if state.is_writing {
+                state = self.batch_finished.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             }
-            state.writing = true;
-            let (group, tickets) = take_commit_group(&mut state.waiting);
+
+            state.is_writing = true;
+            let (group, slots) = take_commit_group(&mut state.waiting);
             drop(state);
             let result = write(&group).map_err(Arc::new);
+
             state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
-            state.writing = false;
-            for ticket in tickets {
-                *ticket.lock().unwrap_or_else(PoisonError::into_inner) = Some(result.clone());
+            state.is_writing = false;
+            for slot in slots {
+                *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(result.clone());
             }
-            self.turn.notify_all();
+            self.batch_finished.notify_all();
         }
     }
 }
@@ -88,12 +91,13 @@ fn take_commit_group(
             fits
         })
         .count();
-    let (mut group, mut tickets) = (Vec::new(), Vec::new());
-    for (chunks, ticket) in waiting.drain(..count) {
+
+    let (mut group, mut slots) = (Vec::new(), Vec::new());
+    for (chunks, slot) in waiting.drain(..count) {
         group.extend(chunks);
-        tickets.push(ticket);
+        slots.push(slot);
     }
-    (group, tickets)
+    (group, slots)
 }
 
 /// A journal that is open for appending.
@@ -102,7 +106,7 @@ pub(super) struct Journal {
     pub(super) number: u64,
     pub(super) path: PathBuf,
     file: File,
-    squeezer: ChunkCompressor,
+    compressor: ChunkCompressor,
     pub(super) len: u64,
     pub(super) entries: Vec<PackEntry>,
 }
@@ -114,20 +118,21 @@ pub(super) fn journal_name(number: u64) -> String {
 }
 
 impl Journal {
-    /// Creates a journal in the writer's directory `making` and fsyncs the directory.
-    pub(super) fn create(making: &Path, number: u64) -> Result<Self, StoreError> {
-        let path = making.join(journal_name(number));
-        let io = StoreError::io("create", &path);
+    /// Creates a journal in the writer's directory `work_dir` and fsyncs the directory.
+    pub(super) fn create(work_dir: &Path, number: u64) -> Result<Self, StoreError> {
+        let path = work_dir.join(journal_name(number));
+        let create_error = StoreError::io("create", &path);
         let file = (|| {
             let file = File::create_new(&path)?;
             file.file().write_all_at(MAGIC, 0)?;
-            let squeezer = ChunkCompressor::new()?;
-            Ok((file, squeezer))
+            let compressor = ChunkCompressor::new()?;
+            Ok((file, compressor))
         })();
-        let (file, squeezer) = file.map_err(io)?;
-        sync_dir(making)?;
+        let (file, compressor) = file.map_err(create_error)?;
+        sync_dir(work_dir)?;
+
         let len = MAGIC.len() as u64;
-        Ok(Self { number, path, file, squeezer, len, entries: Vec::new() })
+        Ok(Self { number, path, file, compressor, len, entries: Vec::new() })
     }
 
     /// Appends chunks and fsyncs them. After an error, the journal must not be written again.
@@ -135,35 +140,37 @@ impl Journal {
         let mut out = Vec::new();
         let mut entries = Vec::with_capacity(chunks.len());
         for chunk in chunks {
-            let (encoding, stored) = self.squeezer.compress_if_smaller(&chunk.data);
-            let number = |n: usize| u32::try_from(n).expect("chunks are far below 4 GiB");
-            let offset = number(self.len as usize + out.len() + HEAD_BYTES);
-            let (stored_len, raw) = (number(stored.len()), number(chunk.data.len()));
-            let entry = PackEntry { id: chunk.id, offset, stored: stored_len, raw, encoding };
-            out.extend_from_slice(&head(&entry, &stored));
+            let (encoding, stored) = self.compressor.compress_if_smaller(&chunk.data);
+            let to_u32 = |n: usize| u32::try_from(n).expect("chunks are far below 4 GiB");
+            let offset = to_u32(self.len as usize + out.len() + HEADER_BYTES);
+            let (stored_len, raw_len) = (to_u32(stored.len()), to_u32(chunk.data.len()));
+            let entry = PackEntry { id: chunk.id, offset, stored_len, raw_len, encoding };
+            out.extend_from_slice(&encode_header(&entry, &stored));
             out.extend_from_slice(&stored);
             entries.push(entry);
         }
+
         let written = self.file.file().write_all_at(&out, self.len);
         written
             .and_then(|()| self.file.file().sync_data())
             .map_err(StoreError::io("append to", &self.path))?;
+
         self.len += out.len() as u64;
         self.entries.extend_from_slice(&entries);
         Ok(entries)
     }
 }
 
-fn head(entry: &PackEntry, stored: &[u8]) -> [u8; HEAD_BYTES] {
-    let mut head = [0; HEAD_BYTES];
-    head[4..36].copy_from_slice(entry.id.as_bytes());
-    head[36..40].copy_from_slice(&entry.stored.to_le_bytes());
-    head[40..44].copy_from_slice(&entry.raw.to_le_bytes());
-    head[44] = u8::from(entry.encoding == ChunkEncoding::Zstd);
-    head[45..49].copy_from_slice(&crc32c::crc32c(stored).to_le_bytes());
-    let crc = crc32c::crc32c(&head[4..]);
-    head[..4].copy_from_slice(&crc.to_le_bytes());
-    head
+fn encode_header(entry: &PackEntry, stored: &[u8]) -> [u8; HEADER_BYTES] {
+    let mut header = [0; HEADER_BYTES];
+    header[4..36].copy_from_slice(entry.id.as_bytes());
+    header[36..40].copy_from_slice(&entry.stored_len.to_le_bytes());
+    header[40..44].copy_from_slice(&entry.raw_len.to_le_bytes());
+    header[44] = u8::from(entry.encoding == ChunkEncoding::Zstd);
+    header[45..49].copy_from_slice(&crc32c::crc32c(stored).to_le_bytes());
+    let crc = crc32c::crc32c(&header[4..]);
+    header[..4].copy_from_slice(&crc.to_le_bytes());
+    header
 }
 
 /// The contents of a journal left by an earlier process.
@@ -190,25 +197,31 @@ impl RecoveredJournal {
 pub(super) fn recover(path: &Path) -> Result<RecoveredJournal, StoreError> {
     let bytes = Bytes::from(fs::read(path).map_err(StoreError::io("read", path))?);
     check_version(path, &bytes)?;
-    let (chunks, entries) = (Vec::new(), Vec::new());
-    let mut recovered = RecoveredJournal { chunks, entries, torn_bytes: 0, damaged_bytes: 0 };
-    let mut at = MAGIC.len().min(bytes.len());
+
+    let mut recovered = RecoveredJournal {
+        chunks: Vec::new(),
+        entries: Vec::new(),
+        torn_bytes: 0,
+        damaged_bytes: 0,
+    };
+    let mut position = MAGIC.len().min(bytes.len());
     // Unparsable bytes since the last valid record.
-    let mut odd = if bytes.starts_with(MAGIC) { 0 } else { at };
-    while at < bytes.len() {
-        let (step, chunk) = record(&bytes, at).unwrap_or((1, None));
+    let mut unparsable_bytes = if bytes.starts_with(MAGIC) { 0 } else { position };
+    while position < bytes.len() {
+        let (len_to_skip, chunk) = parse_record(&bytes, position).unwrap_or((1, None));
         match chunk {
-            None => odd += step,
+            None => unparsable_bytes += len_to_skip,
             Some((entry, chunk)) => {
-                recovered.damaged_bytes += odd as u64;
+                recovered.damaged_bytes += unparsable_bytes as u64;
                 recovered.entries.push(entry);
                 recovered.chunks.push(chunk);
-                odd = 0;
+                unparsable_bytes = 0;
             }
         }
-        at += step;
+        position += len_to_skip;
     }
-    recovered.torn_bytes = odd as u64;
+
+    recovered.torn_bytes = unparsable_bytes as u64;
     Ok(recovered)
 }
 
@@ -220,13 +233,13 @@ pub(super) fn is_gone(error: &io::Error) -> bool {
 
 /// Rejects a journal in a newer format, because recovering it with this version could lose data.
 pub(super) fn reject_newer_journal_format(path: &Path) -> Result<(), StoreError> {
-    let begin = || {
-        let mut begin = Vec::new();
-        File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut begin)?;
-        Ok(begin)
+    let read_magic = || {
+        let mut magic = Vec::new();
+        File::open(path)?.take(MAGIC.len() as u64).read_to_end(&mut magic)?;
+        Ok(magic)
     };
-    match begin() {
-        Ok(begin) => check_version(path, &begin),
+    match read_magic() {
+        Ok(magic) => check_version(path, &magic),
         Err(error) if is_gone(&error) => Ok(()),
         Err(source) => Err(StoreError::Unreadable { path: path.to_owned(), source }),
     }
@@ -241,35 +254,42 @@ fn check_version(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
     }
 }
 
-/// Parses the record at `at`, if there is one. Returns its length, and its chunk if that passes
-/// verification.
-fn record(bytes: &Bytes, at: usize) -> Option<(usize, Option<(PackEntry, Chunk)>)> {
-    let entry = parse_head(&bytes[at..], at)?;
-    let begin = entry.offset as usize;
-    let end = begin + entry.stored as usize;
+/// Parses the record at `position`, if there is one. Returns its length, and its chunk if that
+/// passes verification.
+fn parse_record(bytes: &Bytes, position: usize) -> Option<(usize, Option<(PackEntry, Chunk)>)> {
+    let entry = parse_header(&bytes[position..], position)?;
+    let start = entry.offset as usize;
+    let end = start + entry.stored_len as usize;
     if end > bytes.len() {
         return None;
     }
-    let data = crate::pack::decode_stored_chunk(&entry, bytes.slice(begin..end)).ok();
-    Some((end - at, data.map(|data| (entry, Chunk { id: entry.id, data }))))
+    let data = crate::pack::decode_stored_chunk(&entry, bytes.slice(start..end)).ok();
+    Some((end - position, data.map(|data| (entry, Chunk { id: entry.id, data }))))
 }
 
-fn parse_head(bytes: &[u8], at: usize) -> Option<PackEntry> {
-    let head: &[u8; HEAD_BYTES] = bytes.get(..HEAD_BYTES)?.try_into().ok()?;
-    let number = |at: usize| {
-        u32::from_le_bytes(head[at..at + 4].try_into().expect("the slice is 4 bytes long"))
+fn parse_header(bytes: &[u8], position: usize) -> Option<PackEntry> {
+    let header: &[u8; HEADER_BYTES] = bytes.get(..HEADER_BYTES)?.try_into().ok()?;
+    let u32_at = |position: usize| {
+        u32::from_le_bytes(
+            header[position..position + 4].try_into().expect("the slice is 4 bytes long"),
+        )
     };
-    let (stored, raw) = (number(36), number(40));
+    let (stored_len, raw_len) = (u32_at(36), u32_at(40));
+
     // Do the cheap checks first: after corruption, this runs at every byte offset.
-    let encoding = match head[44] {
+    let encoding = match header[44] {
         0 => ChunkEncoding::Raw,
         1 => ChunkEncoding::Zstd,
         _ => return None,
     };
-    if raw == 0 || raw as usize > CHUNK_BYTES_MAX || number(0) != crc32c::crc32c(&head[4..]) {
+    if raw_len == 0
+        || raw_len as usize > CHUNK_BYTES_MAX
+        || u32_at(0) != crc32c::crc32c(&header[4..])
+    {
         return None;
     }
-    let offset = u32::try_from(at + HEAD_BYTES).ok()?;
-    let id = Digest::from_slice(&head[4..36]).ok()?;
-    Some(PackEntry { id, offset, stored, raw, encoding })
+
+    let offset = u32::try_from(position + HEADER_BYTES).ok()?;
+    let id = Digest::from_slice(&header[4..36]).ok()?;
+    Some(PackEntry { id, offset, stored_len, raw_len, encoding })
 }

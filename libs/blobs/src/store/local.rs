@@ -19,7 +19,7 @@ use super::index::ChunkFile;
 use super::parallel::try_map;
 use super::prefetch::Prefetcher;
 use super::project::{ProjectStore, ProjectWriter};
-use super::upload::check;
+use super::upload::new_verifier;
 use super::{
     BlobLocation, ChunkLocator, LocatedChunk, PackStatus, PackUpload, StoreError, StoreFiles,
 };
@@ -46,7 +46,8 @@ pub struct StoreOptions {
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        let open_threads = std::thread::available_parallelism().map_or(2, |n| n.get().min(8));
+        let open_threads =
+            std::thread::available_parallelism().map_or(2, |cores| cores.get().min(8));
         Self { action_bytes_max: 256 << 20, uploads_max: 64, part_bytes_max: 8 << 30, open_threads }
     }
 }
@@ -67,11 +68,11 @@ pub struct BlobStore {
     /// This coordinator's peer ID if the store is shared, or `None` if it is standalone.
     peer: Option<u64>,
     projects: RwLock<HashMap<ProjectName, Arc<ProjectStore>>>,
-    right: RwLock<ClaimState>,
+    claim_state: RwLock<ClaimState>,
     /// Serializes scans for data written by other coordinators.
-    looking: Mutex<()>,
+    scan_lock: Mutex<()>,
     /// Whether this process has ever seen the store's files.
-    is_there: AtomicBool,
+    has_seen_store: AtomicBool,
     /// The store's lock, held from the first write until drop. A cluster's coordinators hold it in
     /// shared mode, to exclude a standalone coordinator. Readers do not need it. The inner value is
     /// `None` if the file system does not support locks.
@@ -85,7 +86,7 @@ struct ClaimState {
     /// This process's write claim, or `None` while another process is the writer.
     claim: Option<Arc<WriteClaim>>,
     /// The last term in which this process resigned as leader.
-    over: u64,
+    resigned_term: u64,
     /// The term in which this process serves although its takeover is incomplete.
     catching_up: Option<u64>,
 }
@@ -99,9 +100,9 @@ impl BlobStore {
     /// Opens or creates the store in `dir`: takes its lock, recovers from any crash and rebuilds
     /// the index.
     pub fn open_with(dir: &Path, options: StoreOptions) -> Result<Self, StoreError> {
-        let store = Self::over(StoreFiles::folder(dir), None, options, None)?;
+        let store = Self::new(StoreFiles::folder(dir), None, options, None)?;
         store.lock()?;
-        store.begin(WriteClaim::alone(&store.files, &store.dir))?;
+        store.begin_writing(WriteClaim::standalone(&store.files, &store.dir))?;
         Ok(store)
     }
 
@@ -110,7 +111,7 @@ impl BlobStore {
     /// The store serves the data found by the last [scan](Self::look), and rejects writes until it
     /// [takes over](Self::take_over).
     pub fn share(dir: impl AsRef<Path>, peer: u64) -> Result<Self, StoreError> {
-        Self::over(StoreFiles::folder(dir), None, StoreOptions::default(), Some(peer))
+        Self::new(StoreFiles::folder(dir), None, StoreOptions::default(), Some(peer))
     }
 
     /// Like [`Self::share`], for either kind of location.
@@ -118,7 +119,7 @@ impl BlobStore {
     /// For a bucket, the private local directory `scratch` holds partial uploads and caches. It may
     /// be deleted while the store is closed.
     pub fn open_at(files: StoreFiles, peer: u64, scratch: &Path) -> Result<Self, StoreError> {
-        Self::over(files, Some(scratch), StoreOptions::default(), Some(peer))
+        Self::new(files, Some(scratch), StoreOptions::default(), Some(peer))
     }
 
     /// Opens a read-only view of the store in `dir`, without modifying it or disturbing its user.
@@ -133,39 +134,45 @@ impl BlobStore {
         if let Some(dir) = &dir {
             fs::metadata(dir).map_err(StoreError::io("access", dir))?;
         }
+
         let writer = fence::highest(&files)?;
         let peer = writer.map(|writer| writer.peer);
-        let store = Self::over(files, None, StoreOptions::default(), peer)?;
-        let making =
-            writer.zip(dir).map(|(writer, dir)| fence::folder(&dir).join(writer.to_string()));
-        let projects = store.all_projects(making.as_slice())?;
-        store.for_each(&projects, |project| project.view(writer, store.options.open_threads))?;
+        let store = Self::new(files, None, StoreOptions::default(), peer)?;
+
+        let writer_dir =
+            writer.zip(dir).map(|(writer, dir)| fence::writers_dir(&dir).join(writer.to_string()));
+        let projects = store.all_projects(writer_dir.as_slice())?;
+        store.for_each_project(&projects, |project| {
+            project.view(writer, store.options.open_threads)
+        })?;
         Ok(store)
     }
 
-    fn over(
+    fn new(
         files: StoreFiles,
         scratch: Option<&Path>,
         mut options: StoreOptions,
         peer: Option<u64>,
     ) -> Result<Self, StoreError> {
-        let local = files.location().folder().or(scratch);
-        let local = local.map(|dir| std::path::absolute(dir).map_err(StoreError::io("find", dir)));
-        let local = local.transpose()?;
-        local.as_deref().map(create_dir_durably).transpose()?;
+        let local_dir = files.location().folder().or(scratch);
+        let local_dir =
+            local_dir.map(|dir| std::path::absolute(dir).map_err(StoreError::io("find", dir)));
+        let local_dir = local_dir.transpose()?;
+        local_dir.as_deref().map(create_dir_durably).transpose()?;
+
         if files.is_bucket() {
             options.open_threads = BUCKET_OPEN_THREADS;
         }
         Ok(Self {
-            has_scratch: files.is_bucket() && local.is_some(),
-            dir: local.unwrap_or_else(|| files.location().describe("")),
-            is_there: AtomicBool::new(files.has_store()?),
+            has_scratch: files.is_bucket() && local_dir.is_some(),
+            dir: local_dir.unwrap_or_else(|| files.location().describe("")),
+            has_seen_store: AtomicBool::new(files.has_store()?),
             files,
             options,
             peer,
             projects: RwLock::default(),
-            right: RwLock::default(),
-            looking: Mutex::default(),
+            claim_state: RwLock::default(),
+            scan_lock: Mutex::default(),
             lock: OnceLock::new(),
             guards: GuardSet::default(),
             prefetcher: Prefetcher::default(),
@@ -173,7 +180,7 @@ impl BlobStore {
     }
 
     /// Applies `work` to each project, concurrently if it mostly waits for a bucket.
-    fn for_each(
+    fn for_each_project(
         &self,
         projects: &[Arc<ProjectStore>],
         work: impl Fn(&Arc<ProjectStore>) -> Result<(), StoreError> + Sync,
@@ -199,11 +206,12 @@ impl BlobStore {
     pub fn reach(&self) -> Result<(), StoreError> {
         // This is polled, and a bucket charges far more for a listing than for a read.
         if !self.files.is_bucket() {
-            list(&fence::folder(&self.dir))?;
+            list(&fence::writers_dir(&self.dir))?;
         }
+
         if self.files.has_store()? {
-            self.is_there.store(true, Ordering::Release);
-        } else if self.is_there.load(Ordering::Acquire) {
+            self.has_seen_store.store(true, Ordering::Release);
+        } else if self.has_seen_store.load(Ordering::Acquire) {
             return Err(StoreError::vanished(self.location()));
         }
         Ok(())
@@ -212,11 +220,13 @@ impl BlobStore {
     /// Indexes the packs that the current writer has added since the last call, so that a takeover
     /// is fast. Does nothing if this process is the writer.
     pub fn look(&self) -> Result<(), StoreError> {
-        let _looking = self.looking.lock().unwrap_or_else(PoisonError::into_inner);
+        let _scan_lock = self.scan_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if self.claim().is_some() {
             return Ok(());
         }
-        self.for_each(&self.all_projects(&[])?, |project| project.look(self.options.open_threads))
+        self.for_each_project(&self.all_projects(&[])?, |project| {
+            project.look(self.options.open_threads)
+        })
     }
 
     /// Makes sure that the index of `project` is current, before a chunk is declared corrupt.
@@ -224,10 +234,10 @@ impl BlobStore {
     pub(super) fn refresh(&self, project: &ProjectStore) -> Result<(), StoreError> {
         self.check_caught_up()?;
         let _permit = self.files.admit_waiting()?;
-        let looking = self.claim().is_none().then(|| self.looking.lock());
-        match (self.claim(), looking) {
+        let scan_lock = self.claim().is_none().then(|| self.scan_lock.lock());
+        match (self.claim(), scan_lock) {
             (Some(claim), _) => claim.confirm(),
-            (None, Some(_looking)) => project.look(self.options.open_threads),
+            (None, Some(_scan_lock)) => project.look(self.options.open_threads),
             (None, None) => Err(fenced_write_error(&self.files)),
         }
     }
@@ -238,16 +248,12 @@ impl BlobStore {
     /// acknowledge writes, even if it does not know that yet. May be retried after an error. Does
     /// nothing for a standalone store.
     pub fn take_over(&self, term: u64) -> Result<(), StoreError> {
-        match self.peer {
-            Some(peer) => {
-                self.reach()?;
-                // Lock before raising the fence, which a standalone coordinator could otherwise
-                // remove.
-                self.lock()?;
-                self.begin(WriteClaim::raise(&self.files, &self.dir, FenceOwner { term, peer })?)
-            }
-            None => Ok(()),
-        }
+        let Some(peer) = self.peer else { return Ok(()) };
+        self.reach()?;
+
+        // Lock before raising the fence, which a standalone coordinator could otherwise remove.
+        self.lock()?;
+        self.begin_writing(WriteClaim::raise(&self.files, &self.dir, FenceOwner { term, peer })?)
     }
 
     /// Declares that this process serves as the leader of `term` before its takeover is complete.
@@ -256,28 +262,28 @@ impl BlobStore {
     /// on a complete index fails with [`StoreError::CatchingUp`], and no chunk is offered for
     /// deduplication.
     pub fn begin_catching_up(&self, term: u64) {
-        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
-        if term > right.over {
-            right.catching_up = right.catching_up.max(Some(term));
+        let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
+        if term > claim_state.resigned_term {
+            claim_state.catching_up = claim_state.catching_up.max(Some(term));
         }
     }
 
     /// Declares that the takeover of `term` is complete.
     pub fn finish_catching_up(&self, term: u64) {
-        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
-        right.catching_up.take_if(|awaited| *awaited <= term);
-        drop(right);
+        let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
+        claim_state.catching_up.take_if(|pending_term| *pending_term <= term);
+        drop(claim_state);
         self.notify_pending();
     }
 
     pub(super) fn is_catching_up(&self) -> bool {
-        self.right.read().unwrap_or_else(PoisonError::into_inner).catching_up.is_some()
+        self.claim_state.read().unwrap_or_else(PoisonError::into_inner).catching_up.is_some()
     }
 
     /// Fails while the store is [catching up](Self::begin_catching_up).
     pub fn check_caught_up(&self) -> Result<(), StoreError> {
-        let checked = if self.is_catching_up() { Err(StoreError::CatchingUp) } else { Ok(()) };
-        checked.inspect_err(record_failure)
+        let result = if self.is_catching_up() { Err(StoreError::CatchingUp) } else { Ok(()) };
+        result.inspect_err(record_failure)
     }
 
     /// Durably switches to pack names that are never reused, which makes it safe to delete packs.
@@ -285,8 +291,12 @@ impl BlobStore {
     pub fn use_unique_pack_names(&self) -> Result<(), StoreError> {
         let claim = self.writing_claim()?;
         claim.confirm()?;
-        let making = claim.own_folder().unwrap_or_else(|| self.dir.clone());
-        claim.judge(format::raise(&self.files, StoreFormat::UniquePackNames, Some(&making)))?;
+        let work_dir = claim.writer_dir().unwrap_or_else(|| self.dir.clone());
+        claim.unless_fenced(format::raise(
+            &self.files,
+            StoreFormat::UniquePackNames,
+            Some(&work_dir),
+        ))?;
         claim.use_unique_names();
         Ok(())
     }
@@ -325,16 +335,16 @@ impl BlobStore {
     /// Stops acknowledging writes of `term`, including those in flight, because this process is no
     /// longer the leader.
     pub fn resign(&self, term: u64) {
-        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
-        right.over = right.over.max(term);
-        right.catching_up.take_if(|awaited| *awaited <= term);
-        if let Some(claim) = right.claim.take_if(|claim| claim.term() <= term) {
+        let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
+        claim_state.resigned_term = claim_state.resigned_term.max(term);
+        claim_state.catching_up.take_if(|pending_term| *pending_term <= term);
+        if let Some(claim) = claim_state.claim.take_if(|claim| claim.term() <= term) {
             claim.resign();
         }
     }
 
     pub(super) fn claim(&self) -> Option<Arc<WriteClaim>> {
-        self.right.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
+        self.claim_state.read().unwrap_or_else(PoisonError::into_inner).claim.clone()
     }
 
     /// Returns the claim for a new write.
@@ -345,69 +355,79 @@ impl BlobStore {
         self.claim().ok_or_else(|| fenced_write_error(&self.files))
     }
 
-    fn begin(&self, claim: WriteClaim) -> Result<(), StoreError> {
-        let _looking = self.looking.lock().unwrap_or_else(PoisonError::into_inner);
+    fn begin_writing(&self, claim: WriteClaim) -> Result<(), StoreError> {
+        let _scan_lock = self.scan_lock.lock().unwrap_or_else(PoisonError::into_inner);
         let claim = Arc::new(claim);
-        let begun = self.take_up(&claim);
-        if begun.is_err() {
+        let result = self.recover_and_install(&claim);
+        if result.is_err() {
             // Some projects may already be using the claim, and `resign` could not revoke it when
             // the term ends.
             claim.resign();
         }
-        begun
+        result
     }
 
-    fn take_up(&self, claim: &Arc<WriteClaim>) -> Result<(), StoreError> {
-        let before = claim.before()?;
-        let needed = match (self.files.is_bucket(), claim.is_shared()) {
+    /// Recovers what earlier writers left in every project, and makes `claim` the current one.
+    fn recover_and_install(&self, claim: &Arc<WriteClaim>) -> Result<(), StoreError> {
+        let earlier_dirs = claim.earlier_writer_dirs()?;
+        let needed_format = match (self.files.is_bucket(), claim.is_shared()) {
             (true, _) => StoreFormat::UniquePackNames,
             (false, true) => StoreFormat::Shared,
             (false, false) => StoreFormat::Standalone,
         };
         // The next writer removes this directory, so a paused write cannot lower the format later.
-        let making = claim.own_folder().unwrap_or_else(|| self.dir.clone());
-        if format::raise(&self.files, needed, Some(&making))? == StoreFormat::UniquePackNames {
+        let work_dir = claim.writer_dir().unwrap_or_else(|| self.dir.clone());
+        if format::raise(&self.files, needed_format, Some(&work_dir))?
+            == StoreFormat::UniquePackNames
+        {
             claim.use_unique_names();
         }
-        let projects = self.all_projects(if self.files.is_bucket() { &[] } else { &before })?;
-        claim.make_room(projects.iter().map(|project| &project.name))?;
+
+        let projects =
+            self.all_projects(if self.files.is_bucket() { &[] } else { &earlier_dirs })?;
+        claim.create_project_dirs(projects.iter().map(|project| &project.name))?;
         let threads = self.options.open_threads;
-        self.for_each(&projects, |project| project.begin(claim, &before, threads).map(drop))?;
+        self.for_each_project(&projects, |project| {
+            project.begin(claim, &earlier_dirs, threads).map(drop)
+        })?;
         claim.confirm()?;
-        claim.sweep(&before);
-        let mut right = self.right.write().unwrap_or_else(PoisonError::into_inner);
-        if claim.is_shared() && claim.term() <= right.over {
+        claim.sweep(&earlier_dirs);
+
+        let mut claim_state = self.claim_state.write().unwrap_or_else(PoisonError::into_inner);
+        if claim.is_shared() && claim.term() <= claim_state.resigned_term {
             // The term ended during the takeover. Release the lock first, so that `resign` never
             // waits for the file system.
-            drop(right);
+            drop(claim_state);
             return Err(fenced_write_error(&self.files));
         }
-        right.claim = Some(Arc::clone(claim));
+        claim_state.claim = Some(Arc::clone(claim));
         Ok(())
     }
 
     /// Returns, sorted by name, the projects that have a project directory or a subdirectory in one
-    /// of the writer directories `before`. After a power failure, either may be the only trace of a
+    /// of the writers' `earlier_dirs`. After a power failure, either may be the only trace of a
     /// new project.
-    fn all_projects(&self, before: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
-        let mut found = Vec::new();
-        for folder in before {
-            found.extend(list(folder)?.into_iter().map(|(name, _)| name));
+    fn all_projects(&self, earlier_dirs: &[PathBuf]) -> Result<Vec<Arc<ProjectStore>>, StoreError> {
+        let mut dir_names = Vec::new();
+        for folder in earlier_dirs {
+            dir_names.extend(list(folder)?.into_iter().map(|(name, _)| name));
         }
-        found.extend(self.files.backend.names("projects")?);
+        dir_names.extend(self.files.backend.names("projects")?);
+
         let mut names: BTreeSet<_> =
-            found.iter().filter_map(|name| ProjectName::new(name).ok()).collect();
+            dir_names.iter().filter_map(|name| ProjectName::new(name).ok()).collect();
         if self.files.is_bucket() {
             // A project whose packs have all been collected is no longer listed.
             names.extend(self.project_names());
         }
+
         let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
-        let known =
-            |name| projects.entry(name).or_insert_with_key(|name| self.unseen(name)).clone();
-        Ok(names.into_iter().map(known).collect())
+        let get_or_create =
+            |name| projects.entry(name).or_insert_with_key(|name| self.new_project(name)).clone();
+        Ok(names.into_iter().map(get_or_create).collect())
     }
 
-    fn unseen(&self, name: &ProjectName) -> Arc<ProjectStore> {
+    fn new_project(&self, name: &ProjectName) -> Arc<ProjectStore> {
         let peer = self.peer.unwrap_or(0);
         Arc::new(ProjectStore::new(
             &self.files,
@@ -419,7 +439,7 @@ impl BlobStore {
         ))
     }
 
-    pub(super) fn existing(&self, project: &ProjectName) -> Option<Arc<ProjectStore>> {
+    pub(super) fn existing_project(&self, project: &ProjectName) -> Option<Arc<ProjectStore>> {
         self.projects.read().unwrap_or_else(PoisonError::into_inner).get(project).cloned()
     }
 
@@ -429,10 +449,11 @@ impl BlobStore {
         name: &ProjectName,
     ) -> Result<(Arc<ProjectStore>, Arc<ProjectWriter>), StoreError> {
         let claim = self.writing_claim()?;
-        let project = self.existing(name).unwrap_or_else(|| {
+        let project = self.existing_project(name).unwrap_or_else(|| {
             let mut projects = self.projects.write().unwrap_or_else(PoisonError::into_inner);
-            projects.entry(name.clone()).or_insert_with(|| self.unseen(name)).clone()
+            projects.entry(name.clone()).or_insert_with(|| self.new_project(name)).clone()
         });
+
         let writer = match project.writer().filter(|writer| writer.can_serve_claim(&claim)) {
             Some(writer) => writer,
             // Everything that earlier writers acknowledged was recovered during the takeover.
@@ -449,20 +470,20 @@ impl BlobStore {
 
     /// Returns the chunks among `chunks` that the project lacks, in the same order.
     pub fn find_missing(&self, project: &ProjectName, chunks: &[Digest]) -> Vec<Digest> {
-        match self.existing(project).filter(|_| self.check_caught_up().is_ok()) {
-            Some(project) => project.missing(chunks),
-            None => chunks.to_vec(),
+        match self.existing_project(project) {
+            Some(project) if self.check_caught_up().is_ok() => project.missing(chunks),
+            _ => chunks.to_vec(),
         }
     }
 
     /// Returns the number of chunks in the project.
     pub fn chunk_count(&self, project: &ProjectName) -> usize {
-        self.existing(project).map_or(0, |project| project.chunk_count())
+        self.existing_project(project).map_or(0, |project| project.chunk_count())
     }
 
     /// Returns the size of the project's chunks on disk, in bytes.
     pub fn stored_bytes(&self, project: &ProjectName) -> u64 {
-        self.existing(project).map_or(0, |project| project.stored_bytes())
+        self.existing_project(project).map_or(0, |project| project.stored_bytes())
     }
 
     /// Returns how much of a pack has been received.
@@ -472,7 +493,7 @@ impl BlobStore {
         pack: PackId,
     ) -> Result<PackStatus, StoreError> {
         self.check_caught_up()?;
-        match self.existing(project) {
+        match self.existing_project(project) {
             Some(project) => project.status(pack),
             None => Ok(PackStatus { complete: false, received_bytes: 0 }),
         }
@@ -494,7 +515,7 @@ impl BlobStore {
         size: u64,
     ) -> Result<PackUpload, StoreError> {
         let (project, writer) = self.writer(project)?;
-        project.upload(&writer, pack, check(pack, index, size)?)
+        project.upload(&writer, pack, new_verifier(pack, index, size)?)
     }
 
     /// Stores small chunks and returns once they are durable. Concurrent calls share one fsync, or
@@ -533,9 +554,10 @@ impl BlobStore {
     /// Returns the path of the file that holds a chunk, and the chunk's entry. Returns `None`
     /// for a bucket.
     pub fn place(&self, project: &ProjectName, id: &Digest) -> Option<(PathBuf, PackEntry)> {
-        let (dir, project) = (self.location().folder()?, self.existing(project)?);
-        let (home, entry) = project.locate(id)?;
-        Some((dir.join(project.file_name(home)), entry))
+        let dir = self.location().folder()?;
+        let project = self.existing_project(project)?;
+        let (file, entry) = project.locate(id)?;
+        Some((dir.join(project.file_name(file)), entry))
     }
 
     /// Returns the pack locations of the chunks of the tree at `root`. Chunks that are still in a
@@ -543,15 +565,21 @@ impl BlobStore {
     pub fn locate(&self, project: &ProjectName, root: Digest) -> Result<ChunkLocator, StoreError> {
         let tree = self.tree(project, root)?;
         let mut locator = ChunkLocator { version: 1, ..ChunkLocator::default() };
-        let Some(project) = self.existing(project) else { return Ok(locator) };
+        let Some(project) = self.existing_project(project) else { return Ok(locator) };
+
         for chunk in tree.all_chunks() {
-            let (home, entry) = project.locate(&chunk).ok_or(StoreError::NotFound(chunk))?;
-            if let ChunkFile::Pack(pack) = home {
-                let located = LocatedChunk { chunk, offset: entry.offset, length: entry.stored };
+            let (file, entry) = project.locate(&chunk).ok_or(StoreError::NotFound(chunk))?;
+            if let ChunkFile::Pack(pack) = file {
+                let located =
+                    LocatedChunk { chunk, offset: entry.offset, length: entry.stored_len };
                 locator.packs.entry(pack.id.to_string()).or_default().push(located);
             }
         }
-        locator.packs.values_mut().for_each(|places| places.sort_by_key(|place| place.offset));
+
+        locator
+            .packs
+            .values_mut()
+            .for_each(|chunks_in_pack| chunks_in_pack.sort_by_key(|chunk| chunk.offset));
         Ok(locator)
     }
 }

@@ -26,8 +26,8 @@ impl BlobLocation {
 
     /// Returns the path or URL of the store's file `name`, for messages.
     pub(super) fn describe(&self, name: &str) -> PathBuf {
-        let top = self.folder().map_or_else(|| self.to_string().into(), Path::to_owned);
-        if name.is_empty() { top } else { top.join(name) }
+        let root = self.folder().map_or_else(|| self.to_string().into(), Path::to_owned);
+        if name.is_empty() { root } else { root.join(name) }
     }
 }
 
@@ -35,7 +35,7 @@ impl FromStr for BlobLocation {
     type Err = StoreError;
 
     fn from_str(text: &str) -> Result<Self, StoreError> {
-        let invalid = |why: String| Err(StoreError::InvalidLocation(why));
+        let invalid = |reason: String| Err(StoreError::InvalidLocation(reason));
         // A mistyped or unsupported URL must not become a local directory.
         let scheme = text.split_once(":/").map(|(scheme, _)| scheme);
         match scheme.filter(|scheme| scheme.chars().all(|c| c.is_ascii_alphanumeric() || c == '+'))

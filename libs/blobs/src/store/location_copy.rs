@@ -19,7 +19,7 @@ use super::{PackName, StoreError, StoreFiles};
 use crate::pack::verify_pack;
 
 /// The number of files in flight.
-const THREADS: usize = 6;
+const COPY_THREADS: usize = 6;
 
 /// A copy of all blobs, and of the files in the directories beside them, such as backups.
 ///
@@ -38,6 +38,7 @@ pub struct StoreCopy<'a> {
 pub struct CopyProgress {
     /// Bytes present at the destination, including those from earlier rounds.
     pub there: u64,
+    /// Size of all files to be copied.
     pub all: u64,
 }
 
@@ -53,55 +54,62 @@ impl StoreCopy<'_> {
     /// Copies the files that `to` lacks and returns the number of bytes copied. The copies are
     /// durable on return.
     ///
-    /// Calls `goes_on` with the progress before the first file and after each, and stops if it
-    /// returns `false`.
+    /// Calls `should_continue` with the progress before the first file and after each, and stops if
+    /// it returns `false`.
     ///
     /// # Errors
     /// Fails if a file cannot be read or written. The files already copied are complete, and the
     /// next round resumes from them.
-    pub fn run(&self, goes_on: impl Fn(CopyProgress) -> bool) -> Result<u64, StoreError> {
+    pub fn run(&self, should_continue: impl Fn(CopyProgress) -> bool) -> Result<u64, StoreError> {
         let source_format = format::read(self.from)?;
         let has_unique_names =
             self.to.is_bucket() || source_format == Some(StoreFormat::UniquePackNames);
         if has_unique_names {
             format::raise(self.to, StoreFormat::UniquePackNames, None)?;
         }
+
         // Read journals before packs, because data only moves from journals to packs.
-        let from_journals = if self.in_use { 0 } else { self.copy_journals(has_unique_names)? };
+        let journal_bytes = if self.in_use { 0 } else { self.copy_journals(has_unique_names)? };
         let mut plan = CopyPlan::default();
         self.plan("", &mut plan)?;
-        let copied = self.copy_files(&plan, goes_on)?;
+        let copied = self.copy_files(&plan, should_continue)?;
+
         // Sync even if nothing was copied: an earlier round may have been interrupted before this
         // point.
         if let Some(to) = self.to.location().folder() {
             plan.dirs.iter().try_for_each(|dir| sync_dir(&to.join(dir)))?;
         }
+
         // A source that was unmounted meanwhile has looked empty.
         if source_format.is_some() && !self.from.has_store()? {
             return Err(StoreError::vanished(self.from.location()));
         }
-        Ok(from_journals + copied)
+        Ok(journal_bytes + copied)
     }
 
     /// Adds `dir` and what is below it to `plan`.
     fn plan(&self, dir: &str, plan: &mut CopyPlan) -> Result<(), StoreError> {
-        let below =
+        let path_of =
             |name: &str| if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };
         self.prepare_dir(dir)?;
         plan.dirs.push(dir.to_owned());
+
         let source = self.from.backend.list(dir)?;
         if !dir.is_empty() {
-            let there = self.to.backend.list(dir)?.files.into_iter();
-            let there: HashMap<String, u64> = there.map(|file| (file.name, file.size)).collect();
+            let dest_files = self.to.backend.list(dir)?.files.into_iter();
+            let dest_sizes: HashMap<String, u64> =
+                dest_files.map(|file| (file.name, file.size)).collect();
             for file in source.files.iter().filter(|file| !file.name.ends_with(JOURNAL_SUFFIX)) {
                 plan.progress.all += file.size;
-                match there.get(&file.name) == Some(&file.size) {
-                    true => plan.progress.there += file.size,
-                    false => plan.files.push((below(&file.name), file.size)),
+                if dest_sizes.get(&file.name) == Some(&file.size) {
+                    plan.progress.there += file.size;
+                } else {
+                    plan.files.push((path_of(&file.name), file.size));
                 }
             }
         }
-        let dirs = source.dirs.iter().map(|name| below(name));
+
+        let dirs = source.dirs.iter().map(|name| path_of(name));
         dirs.filter(|dir| !is_work_in_progress(dir) && !belongs_to_file_system(dir))
             .try_for_each(|dir| self.plan(&dir, plan))
     }
@@ -119,24 +127,25 @@ impl StoreCopy<'_> {
     fn copy_files(
         &self,
         plan: &CopyPlan,
-        goes_on: impl Fn(CopyProgress) -> bool,
+        should_continue: impl Fn(CopyProgress) -> bool,
     ) -> Result<u64, StoreError> {
         let mut progress = plan.progress;
-        let is_stopped = &AtomicBool::new(!goes_on(progress));
-        let (report, reports) = channel();
+        let is_stopped = &AtomicBool::new(!should_continue(progress));
+        let (sizes_tx, sizes_rx) = channel();
         let copy = move |(name, size): &(String, u64)| {
             if is_stopped.load(Ordering::Relaxed) {
                 return Ok(0);
             }
-            let was_there = self.copy_file(name)?;
-            let _ = report.send(*size);
-            Ok(if was_there { *size } else { 0 })
+            let existed = self.copy_file(name)?;
+            let _ = sizes_tx.send(*size);
+            Ok(if existed { *size } else { 0 })
         };
+
         std::thread::scope(|scope| {
-            let copying = scope.spawn(move || try_map(&plan.files, THREADS, copy));
-            for size in reports {
+            let copying = scope.spawn(move || try_map(&plan.files, COPY_THREADS, copy));
+            for size in sizes_rx {
                 progress.there += size;
-                if !goes_on(progress) {
+                if !should_continue(progress) {
                     is_stopped.store(true, Ordering::Relaxed);
                 }
             }
@@ -147,19 +156,20 @@ impl StoreCopy<'_> {
 
     /// Copies one file. Returns `false` if it has since been deleted.
     fn copy_file(&self, name: &str) -> Result<bool, StoreError> {
-        let pack = name.rsplit('/').next().and_then(PackName::of_file);
+        let pack = name.rsplit('/').next().and_then(PackName::from_file_name);
         if let (None, Some(from)) = (pack, self.from.location().folder()) {
             return match self.to.backend.put_file(name, &from.join(name)) {
                 Err(StoreError::Io { what: "read", source, .. })
                     if source.kind() == ErrorKind::NotFound =>
                 {
-                    self.expect_deletion(name)
+                    self.confirm_deleted(name)
                 }
                 copied => copied.map(|()| true),
             };
         }
+
         let Some(mut data) = self.from.backend.get(name)? else {
-            return self.expect_deletion(name);
+            return self.confirm_deleted(name);
         };
         if let Some(pack) = pack.filter(|pack| verify_pack(&data, pack.id).is_err()) {
             // The damage may have happened in transit. If not, the pack's other chunks are still
@@ -170,13 +180,14 @@ impl StoreCopy<'_> {
                 tracing::error!(path = %path.display(), %error, "copying corrupt pack as it is");
             }
         }
+
         // A bucket has no modes, so the files beside the blobs get the strictest.
-        let options = WriteOptions { making: None, is_private: !name.starts_with("projects/") };
+        let options = WriteOptions { work_dir: None, is_private: !name.starts_with("projects/") };
         self.to.backend.put(name, &[data], options).map(|()| true)
     }
 
     /// Handles a listed file that is missing. In the last round, nothing else would copy a blob.
-    fn expect_deletion(&self, name: &str) -> Result<bool, StoreError> {
+    fn confirm_deleted(&self, name: &str) -> Result<bool, StoreError> {
         let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
         if !self.in_use && self.from.backend.names(dir)?.iter().any(|listed| listed == file) {
             let path = self.from.location().describe(name);
@@ -197,6 +208,7 @@ impl StoreCopy<'_> {
                 dirs.push((format!("writers/{writer}/{project}"), project));
             }
         }
+
         let mut copied = 0;
         for (dir, project) in dirs {
             let listed = list(&from.join(dir))?;
@@ -206,8 +218,10 @@ impl StoreCopy<'_> {
                     tracing::error!(path = %path.display(), "copying the readable part of corrupt journal");
                 }
                 build_packs(&recovered.chunks, |pack| {
-                    let name = if has_unique_names { PackName::unique } else { PackName::plain };
-                    let file = format!("projects/{project}/packs/{}", name(pack.id).file_name());
+                    let name_pack =
+                        if has_unique_names { PackName::unique } else { PackName::plain };
+                    let file =
+                        format!("projects/{project}/packs/{}", name_pack(pack.id).file_name());
                     copied += pack.size;
                     self.to.backend.put(&file, &pack.parts, WriteOptions::default())
                 })?;

@@ -27,6 +27,7 @@ impl ChunkLocator {
     pub fn encode(&self) -> Vec<u8> {
         runyard_types::encode(self)
     }
+
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         runyard_types::decode("a locator", bytes)

@@ -69,7 +69,7 @@ impl PackName {
         format!("{self}{PACK_SUFFIX}")
     }
 
-    pub(super) fn of_file(file_name: &str) -> Option<Self> {
+    pub(super) fn from_file_name(file_name: &str) -> Option<Self> {
         Self::parse(file_name.strip_suffix(PACK_SUFFIX)?)
     }
 
@@ -78,7 +78,7 @@ impl PackName {
         format!("{self}{MARKER_SUFFIX}")
     }
 
-    pub(super) fn of_marker(file_name: &str) -> Option<Self> {
+    pub(super) fn from_marker_name(file_name: &str) -> Option<Self> {
         Self::parse(file_name.strip_suffix(MARKER_SUFFIX)?)
     }
 }
@@ -107,8 +107,8 @@ mod tests {
         let id = PackId::for_pack_index(b"index");
         assert_eq!(PackName::plain(id).file_name(), format!("{id}.pack"));
         for name in [PackName::plain(id), PackName::unique(id), PackName::unique_direct(id)] {
-            assert_eq!(PackName::of_file(&name.file_name()), Some(name));
-            assert_eq!(PackName::of_file(&name.marker_name()), None);
+            assert_eq!(PackName::from_file_name(&name.file_name()), Some(name));
+            assert_eq!(PackName::from_file_name(&name.marker_name()), None);
         }
         assert_ne!(PackName::unique(id), PackName::unique(id));
         assert!(PackName::unique_direct(id).is_direct() && !PackName::unique(id).is_direct());

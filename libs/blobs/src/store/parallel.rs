@@ -14,23 +14,31 @@ pub(super) fn try_map<I: Sync, T: Send>(
     if items.len() <= 1 || threads <= 1 {
         return items.iter().map(work).collect();
     }
-    let (next, has_failed) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let take_turns = || {
-        let mut done = Vec::new();
+
+    let next_index = AtomicUsize::new(0);
+    let has_failed = AtomicBool::new(false);
+    let run_worker = || {
+        let mut results = Vec::new();
         while !has_failed.load(Ordering::Relaxed) {
-            let at = next.fetch_add(1, Ordering::Relaxed);
-            let Some(item) = items.get(at) else { break };
-            done.push((at, work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed))));
+            let index = next_index.fetch_add(1, Ordering::Relaxed);
+            let Some(item) = items.get(index) else { break };
+            results.push((
+                index,
+                work(item).inspect_err(|_| has_failed.store(true, Ordering::Relaxed)),
+            ));
         }
-        done
+        results
     };
-    let mut done: Vec<_> = std::thread::scope(|scope| {
-        let all: Vec<_> = (0..threads.min(items.len())).map(|_| scope.spawn(take_turns)).collect();
-        let joined = all.into_iter().map(|thread| thread.join());
+
+    let mut results: Vec<_> = std::thread::scope(|scope| {
+        let workers: Vec<_> =
+            (0..threads.min(items.len())).map(|_| scope.spawn(run_worker)).collect();
+        let joined = workers.into_iter().map(|thread| thread.join());
         joined
-            .flat_map(|done| done.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+            .flat_map(|results| results.unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect()
     });
-    done.sort_unstable_by_key(|(at, _)| *at);
-    done.into_iter().map(|(_, result)| result).collect()
+
+    results.sort_unstable_by_key(|(index, _)| *index);
+    results.into_iter().map(|(_, result)| result).collect()
 }

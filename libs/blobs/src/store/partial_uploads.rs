@@ -16,39 +16,43 @@ const COUNT_MAX: usize = 1_024;
 const SUFFIX: &str = ".part";
 
 /// Returns the path of a pack's partial upload.
-pub(crate) fn partial_upload_path(uploads: &Path, pack: PackId) -> PathBuf {
-    uploads.join(format!("{pack}{SUFFIX}"))
+pub(crate) fn partial_upload_path(uploads_dir: &Path, pack: PackId) -> PathBuf {
+    uploads_dir.join(format!("{pack}{SUFFIX}"))
 }
 
 /// Removes partial uploads that have not grown for a day, then the oldest until at most `bytes_max`
-/// bytes remain. Active uploads, for which `busy` returns `true`, are neither removed nor counted.
+/// bytes remain. Active uploads, for which `is_active` returns `true`, are neither removed nor
+/// counted.
 pub(super) fn sweep(
-    uploads: &Path,
+    uploads_dir: &Path,
     bytes_max: u64,
     now: SystemTime,
-    busy: impl Fn(PackId) -> bool,
+    is_active: impl Fn(PackId) -> bool,
 ) -> Result<(), StoreError> {
     let mut idle = Vec::new();
-    for file in fs::read_dir(uploads).map_err(StoreError::io("list", uploads))? {
-        let file = file.map_err(StoreError::io("list", uploads))?;
+    for file in fs::read_dir(uploads_dir).map_err(StoreError::io("list", uploads_dir))? {
+        let file = file.map_err(StoreError::io("list", uploads_dir))?;
         let name = file.file_name().to_string_lossy().into_owned();
         // In a cluster, the writer keeps other files in the same directory.
         let Some(name) = name.strip_suffix(SUFFIX) else { continue };
-        if PackId::parse(name).is_some_and(&busy) {
+        if PackId::parse(name).is_some_and(&is_active) {
             continue;
         }
         // The file may have been removed in the meantime.
         let Ok(meta) = file.metadata() else { continue };
-        let grown = meta.modified().unwrap_or(now);
-        idle.push((grown, meta.len(), file.path()));
+        let modified = meta.modified().unwrap_or(now);
+        idle.push((modified, meta.len(), file.path()));
     }
+
     idle.sort();
-    let (mut bytes, mut count) = (idle.iter().map(|(_, len, _)| len).sum::<u64>(), idle.len());
-    for (grown, len, path) in idle {
-        let old = now.duration_since(grown).is_ok_and(|age| age > PARTIAL_UPLOAD_TTL);
-        if !old && bytes <= bytes_max && count <= COUNT_MAX {
+    let mut bytes: u64 = idle.iter().map(|(_, len, _)| len).sum();
+    let mut count = idle.len();
+    for (modified, len, path) in idle {
+        let is_expired = now.duration_since(modified).is_ok_and(|age| age > PARTIAL_UPLOAD_TTL);
+        if !is_expired && bytes <= bytes_max && count <= COUNT_MAX {
             break;
         }
+
         match fs::remove_file(&path) {
             Ok(()) => {
                 tracing::info!(path = %path.display(), len, "removed partial upload")

@@ -23,7 +23,7 @@ const PENDING_MAX: Duration = Duration::from_secs(10);
 /// How long failed work is not started again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The size above which prefetched chunks are dropped once they are idle.
-const KEPT_BYTES: usize = 32 << 20;
+const CACHED_BYTES_TARGET: usize = 32 << 20;
 /// How long a chunk is kept after its last use whatever the size, so that a tree of any size is
 /// still there for the next pass.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -32,7 +32,7 @@ const OVERHEAD_BYTES: usize = 128;
 
 thread_local! {
     /// The store of the current [`BlobStore::without_waiting`] call.
-    static IMPATIENT_STORE: RefCell<Option<Arc<BlobStore>>> = const { RefCell::new(None) };
+    static NON_WAITING_STORE: RefCell<Option<Arc<BlobStore>>> = const { RefCell::new(None) };
 }
 
 /// Restores the store of the enclosing call on drop.
@@ -40,7 +40,7 @@ struct EnclosingStore(Option<Arc<BlobStore>>);
 
 impl Drop for EnclosingStore {
     fn drop(&mut self) {
-        IMPATIENT_STORE.set(self.0.take());
+        NON_WAITING_STORE.set(self.0.take());
     }
 }
 
@@ -68,15 +68,19 @@ type JobKey = (ProjectName, BackgroundJob);
 struct BackgroundJobs {
     running: HashSet<JobKey>,
     /// When each job that has not succeeded yet was first and last asked for.
-    wanted: HashMap<JobKey, (Instant, Instant)>,
+    requested_at: HashMap<JobKey, (Instant, Instant)>,
 }
 
 impl BackgroundJobs {
     /// Records that a call needs the job, and returns the call's error.
-    fn want(&mut self, key: JobKey, now: Instant) -> StoreError {
-        let (first, last) = self.wanted.entry(key).or_insert((now, now));
-        *last = now;
-        if now - *first < PENDING_MAX { StoreError::Pending } else { StoreError::Overloaded }
+    fn record_request(&mut self, key: JobKey, now: Instant) -> StoreError {
+        let (first_request, last_request) = self.requested_at.entry(key).or_insert((now, now));
+        *last_request = now;
+        if now - *first_request < PENDING_MAX {
+            StoreError::Pending
+        } else {
+            StoreError::Overloaded
+        }
     }
 }
 
@@ -113,7 +117,7 @@ impl Prefetcher {
         Some(data.clone())
     }
 
-    pub(super) fn keep(&self, id: Digest, data: &[u8]) {
+    pub(super) fn insert(&self, id: Digest, data: &[u8]) {
         let PrefetchedChunks { by_id, bytes } = &mut *self.chunks();
         by_id.entry(id).or_insert_with(|| {
             *bytes += data.len() + OVERHEAD_BYTES;
@@ -123,12 +127,12 @@ impl Prefetcher {
     }
 
     fn drop_idle(&self) {
-        self.jobs().wanted.retain(|_, (_, last)| last.elapsed() < IDLE_MAX);
+        self.jobs().requested_at.retain(|_, (_, last_request)| last_request.elapsed() < IDLE_MAX);
         let PrefetchedChunks { by_id, bytes } = &mut *self.chunks();
         by_id.retain(|_, (used_at, data)| {
-            let stays = *bytes <= KEPT_BYTES || used_at.elapsed() < IDLE_MAX;
-            *bytes -= if stays { 0 } else { data.len() + OVERHEAD_BYTES };
-            stays
+            let is_retained = *bytes <= CACHED_BYTES_TARGET || used_at.elapsed() < IDLE_MAX;
+            *bytes -= if is_retained { 0 } else { data.len() + OVERHEAD_BYTES };
+            is_retained
         });
     }
 }
@@ -153,7 +157,7 @@ impl BlobStore {
     /// A directory is read as usual.
     pub fn without_waiting<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
         let store = self.side_files().is_bucket().then(|| Arc::clone(self));
-        let _enclosing = EnclosingStore(IMPATIENT_STORE.replace(store));
+        let _enclosing = EnclosingStore(NON_WAITING_STORE.replace(store));
         work()
     }
 
@@ -167,8 +171,9 @@ impl BlobStore {
     }
 
     /// Returns this store if the current thread must not wait for it.
-    pub(super) fn if_impatient(&self) -> Option<Arc<Self>> {
-        IMPATIENT_STORE.with_borrow(|store| store.clone().filter(|it| std::ptr::eq(&**it, self)))
+    pub(super) fn if_non_waiting(&self) -> Option<Arc<Self>> {
+        NON_WAITING_STORE
+            .with_borrow(|store| store.clone().filter(|current| std::ptr::eq(&**current, self)))
     }
 
     /// Runs `work` on its own thread, unless the same job or too many others are running. It may be
@@ -181,34 +186,39 @@ impl BlobStore {
     ) -> StoreError {
         let key = (project.clone(), job);
         let mut jobs = self.prefetcher.jobs();
-        let pending = jobs.want(key.clone(), Instant::now());
+        let pending = jobs.record_request(key.clone(), Instant::now());
         if jobs.running.len() >= JOBS_MAX || !jobs.running.insert(key.clone()) {
             return pending;
         }
         drop(jobs);
+
         let running = RunningJob { store: self, key };
         let run = move || {
-            let (store, begun) = (Arc::clone(&running.store), Instant::now());
-            let mut done = work(&store, &running.key.0);
+            let store = Arc::clone(&running.store);
+            let started = Instant::now();
+            let mut result = work(&store, &running.key.0);
             // The first chunks of a long job would count as idle before they could be used.
-            if done.is_ok() && begun.elapsed() > IDLE_MAX / 2 {
-                done = work(&store, &running.key.0);
+            if result.is_ok() && started.elapsed() > IDLE_MAX / 2 {
+                result = work(&store, &running.key.0);
             }
-            match done.as_ref().map_err(|error| &**error) {
+
+            match result.as_ref().map_err(|error| &**error) {
                 // The next call gets the same answer without a request.
                 Ok(())
                 | Err(StoreError::NotFound(_) | StoreError::Corrupt(_) | StoreError::Tree(_)) => {
-                    store.prefetcher.jobs().wanted.remove(&running.key);
+                    store.prefetcher.jobs().requested_at.remove(&running.key);
                 }
                 Err(error) => {
                     warn_of_outage(error);
                     std::thread::sleep(RETRY_DELAY);
                 }
             }
+
             store.prefetcher.drop_idle();
             drop(running);
             store.notify_pending();
         };
+
         if let Err(error) = std::thread::Builder::new().name("prefetch".into()).spawn(run) {
             warn_of_outage(&StoreError::io("start a thread for", "the bucket")(error));
         }
@@ -225,10 +235,10 @@ mod tests {
         let (mut jobs, now) = (BackgroundJobs::default(), Instant::now());
         let key =
             |id: &[u8]| (ProjectName::default_project(), BackgroundJob::ReadTree(Digest::of(id)));
-        assert!(jobs.want(key(b"a"), now).is_pending());
-        assert!(jobs.want(key(b"a"), now + PENDING_MAX / 2).is_pending());
-        let stalled = jobs.want(key(b"a"), now + PENDING_MAX);
+        assert!(jobs.record_request(key(b"a"), now).is_pending());
+        assert!(jobs.record_request(key(b"a"), now + PENDING_MAX / 2).is_pending());
+        let stalled = jobs.record_request(key(b"a"), now + PENDING_MAX);
         assert!(stalled.is_transient() && !stalled.is_pending());
-        assert!(jobs.want(key(b"b"), now + PENDING_MAX).is_pending());
+        assert!(jobs.record_request(key(b"b"), now + PENDING_MAX).is_pending());
     }
 }

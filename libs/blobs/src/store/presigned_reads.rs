@@ -28,17 +28,20 @@ impl BlobStore {
         chunks: &[Digest],
     ) -> Result<Vec<PresignedWindow>, StoreError> {
         let (Some(bucket), Some(project)) =
-            (self.side_files().backend.as_bucket(), self.existing(project))
+            (self.side_files().backend.as_bucket(), self.existing_project(project))
         else {
             return Ok(Vec::new());
         };
+
         let located: Vec<_> = chunks.iter().map_while(|id| project.locate(id)).collect();
-        let (mut windows, mut url_count) = (Vec::new(), 0);
+        let mut windows = Vec::new();
+        let mut url_count = 0;
         for window in plan_windows(&located) {
-            let named =
+            let named_ranges =
                 window.ranges.iter().map(|(file, range)| (project.file_name(*file), range.clone()));
-            let urls = bucket.presign_ranges(named, DIRECT_URL_TTL)?;
+            let urls = bucket.presign_ranges(named_ranges, DIRECT_URL_TTL)?;
             url_count += urls.len();
+
             let ranges = urls.into_iter().zip(window.ranges);
             let ranges = ranges.map(|(url, (_, range))| PresignedRange {
                 url,

@@ -30,23 +30,23 @@ pub(super) use writing::{ProjectWriter, build_packs};
 pub(super) struct ProjectStore {
     pub(super) files: StoreFiles,
     /// The store's directory, or the scratch directory of a bucket, which has the same layout.
-    store: PathBuf,
+    store_dir: PathBuf,
     pub(super) name: ProjectName,
     /// This coordinator's peer ID, or 0 if it is standalone.
     peer: u64,
     /// The directories of the packs and the action files, relative to the store.
     packs_dir: String,
     actions_dir: String,
-    /// `packs_dir` below `store`.
-    packs: PathBuf,
-    uploads: PathBuf,
+    /// `packs_dir` below `store_dir`.
+    packs_path: PathBuf,
+    uploads_dir: PathBuf,
     options: StoreOptions,
     pub(super) index: RwLock<ChunkIndex>,
     /// Set when packs were found whose directory entries may not be durable yet, because their
     /// writer may not have fsynced the directory.
-    is_loose: AtomicBool,
+    has_unsynced_packs: AtomicBool,
     /// Held while a writer is being created, which can take long.
-    beginning: Mutex<()>,
+    writer_creation_lock: Mutex<()>,
     /// The writer of the last term in which this process wrote, if any.
     writer: RwLock<Option<Arc<ProjectWriter>>>,
     pub(super) actions: Mutex<ActionCache>,
@@ -59,26 +59,26 @@ impl ProjectStore {
     /// Creates the project's state with an empty index, without accessing the store.
     pub(super) fn new(
         files: &StoreFiles,
-        store: &Path,
+        store_dir: &Path,
         has_scratch: bool,
         name: &ProjectName,
         peer: u64,
         options: &StoreOptions,
     ) -> Self {
-        let dir = store.join("projects").join(name.as_str());
+        let dir = store_dir.join("projects").join(name.as_str());
         Self {
             files: files.clone(),
-            store: store.to_owned(),
+            store_dir: store_dir.to_owned(),
             name: name.clone(),
             peer,
             packs_dir: format!("projects/{name}/packs"),
             actions_dir: format!("projects/{name}/actions"),
-            packs: dir.join("packs"),
-            uploads: dir.join("uploads"),
+            packs_path: dir.join("packs"),
+            uploads_dir: dir.join("uploads"),
             options: *options,
             index: RwLock::default(),
-            is_loose: AtomicBool::new(false),
-            beginning: Mutex::default(),
+            has_unsynced_packs: AtomicBool::new(false),
+            writer_creation_lock: Mutex::default(),
             writer: RwLock::default(),
             actions: Mutex::new(ActionCache::new(dir.join("actions"), options.action_bytes_max)),
             index_cache: has_scratch.then(|| PackIndexCache { dir: dir.join("indexes") }),
@@ -88,7 +88,7 @@ impl ProjectStore {
 
     /// Returns the directory for this process's journals and temporary files in `term`, relative to
     /// the store.
-    fn making_dir(&self, term: u64) -> String {
+    fn work_dir_name(&self, term: u64) -> String {
         match term {
             // A standalone coordinator keeps them in the packs directory.
             0 => self.packs_dir.clone(),
@@ -113,17 +113,17 @@ impl ProjectStore {
         self.index.read().unwrap_or_else(PoisonError::into_inner).knows_pack(pack)
     }
 
-    fn add(&self, home: ChunkFile, entries: &[PackEntry]) {
-        self.index.write().unwrap_or_else(PoisonError::into_inner).add(home, entries);
+    fn add(&self, file: ChunkFile, entries: &[PackEntry]) {
+        self.index.write().unwrap_or_else(PoisonError::into_inner).add(file, entries);
     }
 
     /// Indexes a newly written pack, which may replace a corrupt one.
     pub(super) fn index_written_pack(&self, pack: PackName, entries: &[PackEntry]) {
-        let home = ChunkFile::Pack(pack);
+        let file = ChunkFile::Pack(pack);
         if self.knows_pack(pack) {
-            self.close(home);
+            self.close(file);
         }
-        self.index.write().unwrap_or_else(PoisonError::into_inner).renew(home, entries);
+        self.index.write().unwrap_or_else(PoisonError::into_inner).add_intact_file(file, entries);
     }
 
     pub(super) fn contains(&self, id: &Digest) -> bool {
@@ -155,8 +155,8 @@ impl ProjectStore {
             // It has just been compacted.
             Err(error) if is_missing(&error) && !self.knows_pack(name) => Ok(None),
             Err(source) => {
-                let why = "it is no longer readable".into();
-                Err(StoreError::BadPack { pack, why, source: Some(source) })
+                let reason = "it is no longer readable".into();
+                Err(StoreError::BadPack { pack, why: reason, source: Some(source) })
             }
         }
     }
@@ -174,13 +174,14 @@ impl ProjectStore {
                 None => {}
             }
         }
-        let absent = |complete| Ok(PackStatus { complete, received_bytes: 0 });
-        let Some(writer) = self.writer() else { return absent(false) };
-        let part = partial_upload_path(&writer.uploads, pack);
+
+        let nothing_received = |complete| Ok(PackStatus { complete, received_bytes: 0 });
+        let Some(writer) = self.writer() else { return nothing_received(false) };
+        let part = partial_upload_path(&writer.uploads_dir, pack);
         match fs::metadata(&part) {
             Ok(meta) => Ok(PackStatus { complete: false, received_bytes: meta.len() }),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                absent(self.has_pack(pack))
+                nothing_received(self.has_pack(pack))
             }
             Err(error) => Err(StoreError::io("read", part)(error)),
         }

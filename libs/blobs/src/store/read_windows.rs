@@ -31,7 +31,7 @@ pub(super) fn plan_windows<F: Copy + Eq + Hash>(
     std::iter::from_fn(move || {
         let mut bytes = 0;
         let fits = |(_, entry): &&(F, PackEntry)| {
-            bytes += entry.stored as usize;
+            bytes += entry.stored_len as usize;
             bytes <= WINDOW_BYTES
         };
         let (window, rest) =
@@ -49,10 +49,13 @@ fn plan_window<F: Copy + Eq + Hash>(chunks: &[(F, PackEntry)]) -> ReadWindow<F> 
         order.push((*first_use.entry(*file).or_insert(index), entry.offset, index));
     }
     order.sort_unstable();
-    let (mut ranges, mut range_of) = (Vec::<(F, Range<u64>)>::new(), vec![0; chunks.len()]);
+
+    let mut ranges = Vec::<(F, Range<u64>)>::new();
+    let mut range_of = vec![0; chunks.len()];
     for (_, offset, index) in order {
         let (file, entry) = chunks[index];
-        let (start, end) = (u64::from(offset), u64::from(offset) + u64::from(entry.stored));
+        let start = u64::from(offset);
+        let end = start + u64::from(entry.stored_len);
         match ranges.last_mut() {
             Some((last_file, last)) if *last_file == file && start <= last.end => {
                 last.end = last.end.max(end);
@@ -61,6 +64,7 @@ fn plan_window<F: Copy + Eq + Hash>(chunks: &[(F, PackEntry)]) -> ReadWindow<F> 
         }
         range_of[index] = ranges.len() as u32 - 1;
     }
+
     let bytes: u64 = ranges.iter().map(|(_, range)| range.end - range.start).sum();
     if ranges.len() as u64 > SHORT_RANGES_MAX + bytes / MEAN_RANGE_BYTES_MIN {
         (ranges, range_of) = Default::default();
@@ -77,7 +81,7 @@ mod tests {
 
     fn chunk(file: char, offset: u32, stored: u32) -> (char, PackEntry) {
         let (id, encoding) = (Digest::of(b""), ChunkEncoding::Raw);
-        (file, PackEntry { id, offset, stored, raw: stored, encoding })
+        (file, PackEntry { id, offset, stored_len: stored, raw_len: stored, encoding })
     }
 
     #[test]

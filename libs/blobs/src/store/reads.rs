@@ -49,28 +49,31 @@ impl ChunkSource for ProjectReader<'_> {
         let was_catching_up = self.store.is_catching_up();
         match self.read(id) {
             Err(StoreError::NotFound(_)) if was_catching_up => Err(StoreError::CatchingUp),
-            read => read,
+            result => result,
         }
     }
 }
 
 impl ProjectReader<'_> {
     fn read(&self, id: &Digest) -> Result<Bytes, StoreError> {
-        let (store, missing) = (self.store, || StoreError::NotFound(*id));
-        let project = store.existing(self.project).ok_or_else(missing)?;
+        let store = self.store;
+        let not_found = || StoreError::NotFound(*id);
+        let project = store.existing_project(self.project).ok_or_else(not_found)?;
+
         let from_store = || project.read_refreshing(id, &|| store.refresh(&project));
         // The index decides whether the project has the chunk, and records its use.
         let from_memory = || {
-            let (home, entry) = project.locate(id).ok_or_else(missing)?;
-            let data = store.prefetcher.get(id).or_else(|| project.read_cached(home, &entry));
+            let (file, entry) = project.locate(id).ok_or_else(not_found)?;
+            let data = store.prefetcher.get(id).or_else(|| project.read_cached(file, &entry));
             Ok::<_, StoreError>(data)
         };
+
         match self.mode {
             ReadMode::Waiting => from_store(),
             ReadMode::FromMemory => from_memory()?.ok_or(StoreError::Pending),
             ReadMode::Prefetching => {
                 let data = from_memory()?.map_or_else(from_store, Ok)?;
-                store.prefetcher.keep(*id, &data);
+                store.prefetcher.insert(*id, &data);
                 Ok(data)
             }
         }
@@ -81,10 +84,10 @@ impl ProjectReader<'_> {
     }
 
     fn has_tree(&self, root: Digest) -> Result<bool, StoreError> {
-        let Some(project) = self.store.existing(self.project) else { return Ok(false) };
+        let Some(project) = self.store.existing_project(self.project) else { return Ok(false) };
         match is_tree_complete(self, root, TreeLimits::default(), |id| project.contains(id)) {
             Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => Ok(false),
-            answer => answer,
+            result => result,
         }
     }
 }
@@ -98,21 +101,23 @@ impl BlobStore {
         read: impl Fn(&ProjectReader<'_>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, StoreError> {
         let read_in = |mode| run_blocking(|| read(&ProjectReader { store: self, project, mode }));
-        let Some(store) = self.if_impatient() else {
+        let Some(store) = self.if_non_waiting() else {
             return read_in(ReadMode::Waiting).inspect_err(record_failure);
         };
-        let answer = match self.prefetcher.is_running(project, job) {
-            true => Err(StoreError::Pending),
-            false => read_in(ReadMode::FromMemory),
+
+        let result = if self.prefetcher.is_running(project, job) {
+            Err(StoreError::Pending)
+        } else {
+            read_in(ReadMode::FromMemory)
         };
-        let answer = answer.map_err(|error| match error {
+        let result = result.map_err(|error| match error {
             StoreError::Pending => store.start_job(project, job, move |store, project| {
                 let reader = ProjectReader { store, project, mode: ReadMode::Prefetching };
                 read(&reader).map(drop).map_err(Arc::new)
             }),
             error => error,
         });
-        answer.inspect_err(record_failure)
+        result.inspect_err(record_failure)
     }
 
     /// Reads and verifies a blob.
@@ -123,7 +128,9 @@ impl BlobStore {
     /// Reads and verifies a chunk.
     pub fn read_chunk(&self, project: &ProjectName, id: &Digest) -> Result<Bytes, StoreError> {
         let id = *id;
-        self.read_or_prefetch(project, BackgroundJob::ReadChunk(id), move |it| it.chunk(&id))
+        self.read_or_prefetch(project, BackgroundJob::ReadChunk(id), move |reader| {
+            reader.chunk(&id)
+        })
     }
 
     /// Reads and verifies the first of `ids`, and as many of the following ones as are adjacent on
@@ -134,11 +141,13 @@ impl BlobStore {
         ids: &[Digest],
     ) -> Vec<Result<Bytes, StoreError>> {
         let read_one = |id: &Digest| self.read_chunk(project, id);
-        let run: Vec<_> = match self.existing(project).filter(|_| self.if_impatient().is_none()) {
-            Some(project) => run_blocking(|| project.read_run(ids, read_one)),
-            None => ids.first().map(read_one).into_iter().collect(),
+        let run: Vec<_> = match self.existing_project(project) {
+            Some(project) if self.if_non_waiting().is_none() => {
+                run_blocking(|| project.read_run(ids, read_one))
+            }
+            _ => ids.first().map(read_one).into_iter().collect(),
         };
-        run.iter().filter_map(|read| read.as_ref().err()).for_each(record_failure);
+        run.iter().filter_map(|result| result.as_ref().err()).for_each(record_failure);
         run
     }
 
@@ -149,7 +158,9 @@ impl BlobStore {
 
     /// Reads the structure of the tree at `root`, without file contents.
     pub fn tree(&self, project: &ProjectName, root: Digest) -> Result<Tree, StoreError> {
-        self.read_or_prefetch(project, BackgroundJob::ReadTree(root), move |it| it.tree(root))
+        self.read_or_prefetch(project, BackgroundJob::ReadTree(root), move |reader| {
+            reader.tree(root)
+        })
     }
 
     /// Returns whether the store has every chunk of the tree at `root`: nodes, chunk lists and file
@@ -164,7 +175,9 @@ impl BlobStore {
     /// uploaded again.
     pub fn has_tree(&self, project: &ProjectName, root: Digest) -> Result<bool, StoreError> {
         self.check_caught_up()?;
-        self.read_or_prefetch(project, BackgroundJob::CheckTree(root), move |it| it.has_tree(root))
+        self.read_or_prefetch(project, BackgroundJob::CheckTree(root), move |reader| {
+            reader.has_tree(root)
+        })
     }
 
     /// Stores the union of several trees and returns its root. The result is durable on return.
@@ -181,7 +194,8 @@ impl BlobStore {
         let trees: Result<Vec<Tree>, StoreError> =
             roots.iter().map(|root| self.tree(project, *root)).collect();
         let BuiltTree { root, chunks, .. } = merge(&trees?).map_err(StoreError::from)?;
-        let written = match self.if_impatient() {
+
+        let written = match self.if_non_waiting() {
             None => run_blocking(|| self.put_chunks(project, chunks)),
             Some(store) => {
                 let ids: Vec<Digest> = chunks.iter().map(|chunk| chunk.id).collect();

@@ -11,7 +11,7 @@ use super::{BlobStore, StoreError};
 impl BlobStore {
     /// Returns the action object `ac/KEY`, if it is still cached. Never waits for a bucket.
     pub fn ac_get(&self, project: &ProjectName, key: &Digest) -> Option<Vec<u8>> {
-        let project = self.existing(project)?;
+        let project = self.existing_project(project)?;
         let may_write = project.writer().is_some() && !self.is_catching_up();
         run_blocking(|| {
             project.actions.lock().unwrap_or_else(PoisonError::into_inner).get(key, may_write)
@@ -26,18 +26,22 @@ impl BlobStore {
         key: &Digest,
         value: &[u8],
     ) -> Result<(), StoreError> {
-        if let Some(store) = self.if_impatient().filter(|_| !self.has_writer(project)) {
+        if let Some(store) = self.if_non_waiting()
+            && !self.has_writer(project)
+        {
             let (key, value) = (*key, value.to_vec());
             store.start_job(project, BackgroundJob::WriteAction(key), move |store, project| {
                 store.ac_put(project, &key, &value).map_err(Arc::new)
             });
             return Ok(());
         }
+
         let (project, writer) = self.writer(project)?;
         // For a bucket, the upload confirms the claim.
         if !project.files.is_bucket() {
             writer.claim.confirm()?;
         }
+
         project.actions.lock().unwrap_or_else(PoisonError::into_inner).put(key, value)?;
         project.schedule_action_upload();
         Ok(())
@@ -45,9 +49,9 @@ impl BlobStore {
 
     /// Returns whether [`Self::writer`] would answer without a request.
     fn has_writer(&self, project: &ProjectName) -> bool {
-        let writer = self.existing(project).and_then(|project| project.writer());
+        let writer = self.existing_project(project).and_then(|project| project.writer());
         let is_ready =
-            writer.zip(self.claim()).is_some_and(|(it, claim)| it.can_serve_claim(&claim));
+            writer.zip(self.claim()).is_some_and(|(writer, claim)| writer.can_serve_claim(&claim));
         is_ready || self.is_catching_up()
     }
 
@@ -59,7 +63,7 @@ impl BlobStore {
         if self.side_files().is_bucket() {
             self.writing_claim()?;
         }
-        let Some(project) = self.existing(project) else { return Ok(Vec::new()) };
+        let Some(project) = self.existing_project(project) else { return Ok(Vec::new()) };
         run_blocking(|| project.actions.lock().unwrap_or_else(PoisonError::into_inner).entries())
     }
 
@@ -70,7 +74,7 @@ impl BlobStore {
             return Ok(());
         }
         let names = self.project_names();
-        let mut projects = names.iter().filter_map(|name| self.existing(name));
+        let mut projects = names.iter().filter_map(|name| self.existing_project(name));
         projects.try_for_each(|project| project.upload_actions())
     }
 }

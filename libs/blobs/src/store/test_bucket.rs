@@ -19,6 +19,7 @@ use object_store::{
     PutResult, Result,
 };
 use runyard_s3::S3Settings;
+use runyard_transport::task::blocking;
 
 use super::backend::BucketBackend;
 use super::pack_name::random_number;
@@ -122,11 +123,13 @@ impl FaultyServer {
         let key = path.as_ref().trim_start_matches("blobs").trim_start_matches('/').to_owned();
         let request = BucketRequest { method, key };
         self.requests.lock().expect("not poisoned").push(request.clone());
+
         let picker = self.picker.read().expect("not poisoned").clone();
         let fault = match picker {
-            Some(picker) => tokio::task::spawn_blocking(move || picker(&request)).await?,
+            Some(picker) => blocking(move || picker(&request)).await.map_err(|error| error.0)?,
             None => BucketFault::None,
         };
+
         let failed = |text: &str| Err(Error::Generic { store: "S3", source: text.into() });
         match fault {
             BucketFault::None => work.await,

@@ -102,10 +102,10 @@ fn f12_journal_packed_during_takeover_is_found_in_its_pack() {
         let other = tempfile::tempdir().expect("a folder");
         let store = BlobStore::open(other.path()).expect("opens");
         kept.push(store.put_blob(&project(), "of term 1").expect("is durable"));
-        let making = dir.path().join(format!("writers/1-{:016x}/default", 1));
-        fs::create_dir_all(&making).expect("creates");
+        let work_dir = dir.path().join(format!("writers/1-{:016x}/default", 1));
+        fs::create_dir_all(&work_dir).expect("creates");
         let first = other.path().join("projects/default/packs/0.journal");
-        fs::copy(first, making.join("0.journal")).expect("copies");
+        fs::copy(first, work_dir.join("0.journal")).expect("copies");
         let journal = dir.path().join(format!("writers/2-{:016x}/default/0.journal", 2));
         let packs = dir.path().join("projects/default/packs");
         let mut builder = PackBuilder::new().expect("zstd has memory");
@@ -206,7 +206,7 @@ fn concurrent_takeovers_do_not_share_temporary_files() {
 #[test]
 fn only_a_held_lock_is_reported_as_in_use() {
     use nix::errno::Errno;
-    let text = |errno| super::StoreError::of_failed_lock("store".as_ref(), errno).to_string();
+    let text = |errno| super::StoreError::from_lock_error("store".as_ref(), errno).to_string();
     assert!(text(Errno::EWOULDBLOCK).contains("in use"));
     let error = text(Errno::ENOLCK);
     assert!(error.contains("ENOLCK") && !error.contains("in use"), "{error}");

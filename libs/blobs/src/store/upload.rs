@@ -31,7 +31,7 @@ pub struct PackStatus {
 pub(super) struct PartialPack {
     path: PathBuf,
     file: Option<File>,
-    check: PackVerifier,
+    verifier: PackVerifier,
 }
 
 /// One client's handle on a pack upload. Several clients may upload the same pack; each byte is
@@ -45,46 +45,52 @@ pub struct PackUpload {
 }
 
 /// Validates a pack's size and checks its index against its ID. Returns a verifier for its data.
-pub(super) fn check(pack: PackId, index: &[u8], size: u64) -> Result<PackVerifier, StoreError> {
-    let refused = |why: String, source| StoreError::BadPack { pack, why, source };
+pub(super) fn new_verifier(
+    pack: PackId,
+    index: &[u8],
+    size: u64,
+) -> Result<PackVerifier, StoreError> {
+    let rejection = |reason: String, source| StoreError::BadPack { pack, why: reason, source };
     check_size(pack, size)?;
     if PackId::for_pack_index(index) != pack {
-        return Err(refused("its ID does not match the BLAKE3 digest of its index".into(), None));
+        return Err(rejection("its ID does not match the BLAKE3 digest of its index".into(), None));
     }
     PackVerifier::new(index, size)
-        .map_err(|source| refused("no data was accepted".into(), Some(source)))
+        .map_err(|source| rejection("no data was accepted".into(), Some(source)))
 }
 
 pub(super) fn check_size(pack: PackId, size: u64) -> Result<(), StoreError> {
     if size > PACK_BYTES_MAX {
-        let why = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
-        return Err(StoreError::BadPack { pack, why, source: None });
+        let reason = format!("its size of {size} bytes exceeds the limit of {PACK_BYTES_MAX}");
+        return Err(StoreError::BadPack { pack, why: reason, source: None });
     }
     Ok(())
 }
 
 impl PartialPack {
-    pub(super) fn new(path: PathBuf, check: PackVerifier) -> Self {
-        Self { path, file: None, check }
+    pub(super) fn new(path: PathBuf, verifier: PackVerifier) -> Self {
+        Self { path, file: None, verifier }
     }
 
     /// Opens the file if necessary, re-verifying any data received earlier.
-    fn ready(&mut self) -> Result<&File, StoreError> {
+    fn open_file(&mut self) -> Result<&File, StoreError> {
         if self.file.is_none() {
             let open = || {
                 File::options().read(true).write(true).create(true).truncate(false).open(&self.path)
             };
             let mut file = open().map_err(StoreError::io("open", &self.path))?;
+
             let mut buffer = vec![0; RESUME_READ_BYTES];
             loop {
-                let got = file.read(&mut buffer).map_err(StoreError::io("read", &self.path))?;
-                if got == 0 {
+                let read_len =
+                    file.read(&mut buffer).map_err(StoreError::io("read", &self.path))?;
+                if read_len == 0 {
                     break;
                 }
-                if self.check.push(&buffer[..got]).is_err() {
+                if self.verifier.push(&buffer[..read_len]).is_err() {
                     // The data was corrupted on disk, so restart the upload.
                     file.set_len(0).map_err(StoreError::io("empty", &self.path))?;
-                    self.check.reset();
+                    self.verifier.reset();
                     break;
                 }
             }
@@ -94,8 +100,8 @@ impl PartialPack {
     }
 
     fn received(&mut self) -> Result<u64, StoreError> {
-        self.ready()?;
-        Ok(self.check.seen())
+        self.open_file()?;
+        Ok(self.verifier.seen())
     }
 
     fn append(
@@ -103,28 +109,29 @@ impl PartialPack {
         data: &[u8],
         will_sync: bool,
     ) -> Result<Result<(), PackError>, StoreError> {
-        let at = self.received()?;
-        let written = self.ready()?.file().write_all_at(data, at);
+        let offset = self.received()?;
+        let written = self.open_file()?.file().write_all_at(data, offset);
         if let Err(source) = written {
             // Anything that the failed write left past the verified length is overwritten when the
             // upload resumes.
             return Err(StoreError::io("append to", &self.path)(source));
         }
-        if let Err(damage) = self.check.push(data) {
+        if let Err(damage) = self.verifier.push(data) {
             return Ok(Err(damage));
         }
+
         // Overlap writeback with the rest of the transfer.
-        let (before, now) = (at / WRITEBACK_BYTES, self.check.seen() / WRITEBACK_BYTES);
-        if will_sync && now > before {
-            let (from, len) = (before * WRITEBACK_BYTES, (now - before) * WRITEBACK_BYTES);
-            crate::files::start_writeback(self.ready()?.file(), from, len);
+        let start = offset / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        let end = self.verifier.seen() / WRITEBACK_BYTES * WRITEBACK_BYTES;
+        if will_sync && end > start {
+            crate::files::start_writeback(self.open_file()?.file(), start, end - start);
         }
         Ok(Ok(()))
     }
 
     /// Discards the received data, so that the next upload starts from the beginning.
     fn discard(&mut self) {
-        self.check.reset();
+        self.verifier.reset();
         self.file = None;
         let _ = fs::remove_file(&self.path);
     }
@@ -144,46 +151,50 @@ impl PackUpload {
         self.part.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn refused(&self, why: String, source: Option<PackError>) -> StoreError {
-        StoreError::BadPack { pack: self.pack, why, source }
+    fn rejection(&self, reason: String, source: Option<PackError>) -> StoreError {
+        StoreError::BadPack { pack: self.pack, why: reason, source }
     }
 
     /// Returns how much of the pack has been received.
     pub fn status(&self) -> Result<PackStatus, StoreError> {
         let mut part = self.lock();
         if self.project.chunks_in(self.pack)?.is_some() {
-            return Ok(PackStatus { complete: true, received_bytes: part.check.size() });
+            return Ok(PackStatus { complete: true, received_bytes: part.verifier.size() });
         }
         Ok(PackStatus { complete: false, received_bytes: part.received()? })
     }
 
     /// Writes `data` at `offset`, skipping bytes that were already received.
     pub fn append(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
-        self.take(offset, data).map_err(|error| self.writer.claim.explain(error))
+        self.append_new_bytes(offset, data).map_err(|error| self.writer.claim.explain(error))
     }
 
-    fn take(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
+    fn append_new_bytes(&self, offset: u64, data: &[u8]) -> Result<(), StoreError> {
         let mut part = self.lock();
         if self.project.has_pack(self.pack) {
             return Ok(());
         }
+
         let received = part.received()?;
         if offset > received {
             return Err(StoreError::Gap { pack: self.pack, received, offset });
         }
-        let known = usize::try_from(received - offset).unwrap_or(usize::MAX).min(data.len());
-        let fresh = &data[known..];
-        let size = part.check.size();
-        if received + fresh.len() as u64 > size {
-            let why = format!("it exceeds its declared size of {size} bytes");
-            return Err(self.refused(why, None));
+
+        let duplicate_len =
+            usize::try_from(received - offset).unwrap_or(usize::MAX).min(data.len());
+        let new_data = &data[duplicate_len..];
+        let size = part.verifier.size();
+        if received + new_data.len() as u64 > size {
+            let reason = format!("it exceeds its declared size of {size} bytes");
+            return Err(self.rejection(reason, None));
         }
-        if fresh.is_empty() {
+        if new_data.is_empty() {
             return Ok(());
         }
-        part.append(fresh, !self.project.files.is_bucket())?.map_err(|damage| {
+
+        part.append(new_data, !self.project.files.is_bucket())?.map_err(|damage| {
             part.discard();
-            self.refused(format!("{damage}; the upload was discarded"), None)
+            self.rejection(format!("{damage}; the upload was discarded"), None)
         })
     }
 
@@ -194,25 +205,27 @@ impl PackUpload {
             self.writer.claim.confirm()?;
             return Ok(chunks);
         }
+
         let explain = |error| self.writer.claim.explain(error);
         let received = part.received().map_err(explain)?;
-        let Some(entries) = part.check.finish().map(<[PackEntry]>::to_vec) else {
-            let offset = part.check.size();
+        let Some(entries) = part.verifier.finish().map(<[PackEntry]>::to_vec) else {
+            let offset = part.verifier.size();
             return Err(explain(StoreError::Gap { pack: self.pack, received, offset }));
         };
+
         let _naming = self.writer.claim.hold_naming();
         let name = self.writer.claim.name_pack(self.pack);
-        self.writer.claim.judge(self.keep(&mut part, name))?;
+        self.writer.claim.unless_fenced(self.persist(&mut part, name))?;
         self.project.cache_pack_index(name, &entries);
         self.project.index_written_pack(name, &entries);
         Ok(entries.len() as u64)
     }
 
     /// Moves the received data durably into the pack file `name`.
-    fn keep(&self, part: &mut PartialPack, name: PackName) -> Result<(), StoreError> {
+    fn persist(&self, part: &mut PartialPack, name: PackName) -> Result<(), StoreError> {
         let backend = &self.project.files.backend;
         if !self.project.files.is_bucket()
-            && let Err(error) = part.ready()?.sync_data()
+            && let Err(error) = part.open_file()?.sync_data()
         {
             let error = StoreError::io("sync", &part.path)(error);
             // After a failed fsync, the page cache may still serve data that never reached the
@@ -220,16 +233,17 @@ impl PackUpload {
             part.discard();
             return Err(error);
         }
-        let kept = backend.adopt_upload(&self.project.pack_file(name), self.pack, &part.path);
+
+        let adopted = backend.adopt_upload(&self.project.pack_file(name), self.pack, &part.path);
         // The file is gone, or else it is verified again and the client resumes at its end.
         part.file = None;
-        part.check.reset();
-        kept
+        part.verifier.reset();
+        adopted
     }
 }
 
 impl Drop for PackUpload {
     fn drop(&mut self) {
-        self.writer.leave(self.pack);
+        self.writer.leave_upload(self.pack);
     }
 }

@@ -55,28 +55,36 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
         if let Some(entries) = self.dirs.get(&node) {
             return Ok(Arc::clone(entries));
         }
+
         let bytes = self.source.chunk(&node)?;
-        self.count(bytes.len() as u64)?;
+        self.count_bytes(bytes.len() as u64)?;
         let entries: Arc<[DirEntry]> = match decode_node(bytes).map_err(malformed(node))? {
             TreeNode::Entries(entries) => entries.into(),
             TreeNode::Indirect(content) => {
-                self.count(content.size)?;
+                self.count_bytes(content.size)?;
                 let bytes = ContentReader::new(content).read(self.source, 0, content.size)?;
                 decode_plain(bytes.into()).map_err(malformed(content.id))?.into()
             }
         };
+
         self.dirs.insert(node, Arc::clone(&entries));
         Ok(entries)
     }
 
-    fn descend(&mut self, path: &RelPath, follow: bool) -> Result<Option<TreeItem>, S::Error> {
+    fn descend(
+        &mut self,
+        path: &RelPath,
+        follow_links: bool,
+    ) -> Result<Option<TreeItem>, S::Error> {
         let mut item = Some(TreeItem::Dir(self.root));
         for name in path.names() {
             let Some(TreeItem::Dir(node)) = item else { return Ok(None) };
             let entries = self.entries(node)?;
             item = match entries.binary_search_by(|entry| entry.name.as_str().cmp(name)) {
-                Ok(at) if follow || !matches!(entries[at].kind, DirEntryKind::Link(_)) => {
-                    self.resolve(&entries[at])?
+                Ok(index)
+                    if follow_links || !matches!(entries[index].kind, DirEntryKind::Link(_)) =>
+                {
+                    self.resolve(&entries[index])?
                 }
                 _ => None,
             };
@@ -84,11 +92,13 @@ impl<'a, S: ChunkSource> TreeBrowser<'a, S> {
         Ok(item)
     }
 
-    fn count(&mut self, bytes: u64) -> Result<(), TreeError> {
+    fn count_bytes(&mut self, bytes: u64) -> Result<(), TreeError> {
         self.bytes_read = self.bytes_read.saturating_add(bytes);
         if self.bytes_read > LISTING_BYTES_MAX {
-            let (what, limit) = ("bytes of directory entries per lookup", LISTING_BYTES_MAX);
-            return Err(TreeError::TooLarge { what, limit });
+            return Err(TreeError::TooLarge {
+                what: "bytes of directory entries per lookup",
+                limit: LISTING_BYTES_MAX,
+            });
         }
         Ok(())
     }
@@ -122,16 +132,18 @@ impl ContentReader {
         mut offset: u64,
         length: u64,
     ) -> Result<Vec<u8>, S::Error> {
-        let (mut out, end) = (Vec::new(), offset.saturating_add(length).min(self.content.size));
+        let end = offset.saturating_add(length).min(self.content.size);
+        let mut out = Vec::new();
         while offset < end {
             let (start, chunk) = &self.current;
             if !(*start..start + chunk.len() as u64).contains(&offset) {
                 self.current = self.chunk_at(source, offset)?;
             }
+
             let (start, chunk) = &self.current;
-            let stop = end.min(start + chunk.len() as u64);
-            out.extend_from_slice(&chunk[(offset - start) as usize..(stop - start) as usize]);
-            offset = stop;
+            let part_end = end.min(start + chunk.len() as u64);
+            out.extend_from_slice(&chunk[(offset - start) as usize..(part_end - start) as usize]);
+            offset = part_end;
         }
         Ok(out)
     }
@@ -153,9 +165,11 @@ impl ContentReader {
         while self.chunks.last().is_none_or(|(end, _)| *end <= offset) {
             self.load_list(source)?;
         }
-        let at = self.chunks.partition_point(|(end, _)| *end <= offset);
-        let start = at.checked_sub(1).map_or(0, |before| self.chunks[before].0);
-        let (end, id) = self.chunks[at];
+
+        let index = self.chunks.partition_point(|(end, _)| *end <= offset);
+        let start = index.checked_sub(1).map_or(0, |previous| self.chunks[previous].0);
+        let (end, id) = self.chunks[index];
+
         let chunk = source.chunk(&id)?;
         if chunk.len() as u64 != end - start {
             return Err(malformed(id)("length does not match the chunk list").into());
@@ -169,12 +183,14 @@ impl ContentReader {
                 malformed(self.content.id)("chunk lengths do not add up to the size").into()
             );
         };
+
         let parts = decode_list(&source.chunk(&id)?).map_err(malformed(id))?;
         self.lists.pop_front();
         if depth > 1 {
             parts.iter().rev().for_each(|part| self.lists.push_front((part.id, depth - 1)));
             return Ok(());
         }
+
         let mut end = self.chunks.last().map_or(0, |(end, _)| *end);
         for part in parts {
             end += u64::from(part.len);

@@ -47,8 +47,9 @@ impl TreeBuilder {
     ) -> Result<(), TreeError> {
         let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
         let content = ContentRef::of(parts, &mut self.lists)?;
-        let slots = &mut self.root.at(&dir)?.0;
-        match slots.insert(name.to_owned(), PendingDirEntry::File { executable, content }) {
+        let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
+        match entries_by_name.insert(name.to_owned(), PendingDirEntry::File { executable, content })
+        {
             None => Ok(()),
             Some(_) => Err(TreeError::Duplicate(path.to_string())),
         }
@@ -56,16 +57,16 @@ impl TreeBuilder {
 
     /// Adds a directory, which may remain empty.
     pub fn dir(&mut self, path: &RelPath) -> Result<(), TreeError> {
-        self.root.at(path).map(|_| ())
+        self.root.ensure_dir(path).map(|_| ())
     }
 
     /// Adds a link to `target`, a path from the root, creating the link's parent directories. The
     /// same link may be added twice.
     pub fn link(&mut self, path: &RelPath, target: &RelPath) -> Result<(), TreeError> {
         let (dir, name) = path.split().ok_or_else(|| TreeError::Duplicate(path.to_string()))?;
-        let slots = &mut self.root.at(&dir)?.0;
+        let entries_by_name = &mut self.root.ensure_dir(&dir)?.0;
         self.link_targets.push(target.clone());
-        match slots.insert(name.to_owned(), PendingDirEntry::Link(target.clone())) {
+        match entries_by_name.insert(name.to_owned(), PendingDirEntry::Link(target.clone())) {
             None => Ok(()),
             Some(PendingDirEntry::Link(earlier)) if earlier == *target => Ok(()),
             Some(_) => Err(TreeError::Duplicate(path.to_string())),
@@ -74,9 +75,10 @@ impl TreeBuilder {
 
     /// Encodes the tree's nodes. Fails if a link's target is not one of its files or directories.
     pub fn finish(mut self) -> Result<BuiltTree, TreeError> {
-        if let Some(target) = self.link_targets.iter().find(|target| !self.root.has(target)) {
+        if let Some(target) = self.link_targets.iter().find(|target| !self.root.contains(target)) {
             return Err(TreeError::DanglingLink(target.to_string()));
         }
+
         let mut chunks = std::mem::take(&mut self.lists);
         let root = self.root.encode(&mut chunks)?;
         Ok(BuiltTree { root, chunks })
@@ -84,14 +86,14 @@ impl TreeBuilder {
 }
 
 impl PendingDir {
-    fn at(&mut self, path: &RelPath) -> Result<&mut Self, TreeError> {
+    fn ensure_dir(&mut self, path: &RelPath) -> Result<&mut Self, TreeError> {
         path.names().try_fold(self, |dir, name| {
             let slot = dir
                 .0
                 .entry(name.to_owned())
                 .or_insert_with(|| PendingDirEntry::Dir(Self::default()));
             match slot {
-                PendingDirEntry::Dir(inner) => Ok(inner),
+                PendingDirEntry::Dir(subdir) => Ok(subdir),
                 PendingDirEntry::File { .. } | PendingDirEntry::Link(_) => {
                     Err(TreeError::Duplicate(path.to_string()))
                 }
@@ -100,11 +102,12 @@ impl PendingDir {
     }
 
     /// Returns whether `path` names a file or directory, without passing through a link.
-    fn has(&self, path: &RelPath) -> bool {
-        let (mut dir, mut names) = (self, path.names());
+    fn contains(&self, path: &RelPath) -> bool {
+        let mut dir = self;
+        let mut names = path.names();
         while let Some(name) = names.next() {
             match dir.0.get(name) {
-                Some(PendingDirEntry::Dir(inner)) => dir = inner,
+                Some(PendingDirEntry::Dir(subdir)) => dir = subdir,
                 Some(PendingDirEntry::File { .. }) => return names.next().is_none(),
                 Some(PendingDirEntry::Link(_)) | None => return false,
             }
@@ -120,7 +123,7 @@ impl PendingDir {
                 PendingDirEntry::File { executable, content } => {
                     DirEntryKind::File { executable, content }
                 }
-                PendingDirEntry::Dir(inner) => DirEntryKind::Dir(inner.encode(chunks)?),
+                PendingDirEntry::Dir(subdir) => DirEntryKind::Dir(subdir.encode(chunks)?),
                 PendingDirEntry::Link(target) => DirEntryKind::Link(target),
             };
             entries.push(DirEntry { name, kind });

@@ -19,17 +19,25 @@ use super::{ChunkSource, ContentRef, DirEntry, DirEntryKind, RelPath, TreeError,
 use crate::chunk::ChunkRef;
 
 /// Returns whether all data of the tree at `root` is present. Reads nodes and lists from `source`,
-/// and looks up file chunks with `has`.
+/// and looks up file chunks with `has_chunk`.
 ///
 /// Like [`super::read_tree`], fails if the expanded tree exceeds `limits` or a link dangles.
 pub fn is_tree_complete<S: ChunkSource>(
     source: &S,
     root: Digest,
     limits: TreeLimits,
-    has: impl Fn(&Digest) -> bool,
+    has_chunk: impl Fn(&Digest) -> bool,
 ) -> Result<bool, S::Error> {
-    let (lists, link_targets, missing) = (HashMap::new(), BTreeSet::new(), false);
-    CompletenessCheck { source, limits, has, lists, link_targets, read: 0, missing }.run(root)
+    let check = CompletenessCheck {
+        source,
+        limits,
+        has_chunk,
+        lists: HashMap::new(),
+        link_targets: BTreeSet::new(),
+        entries_read: 0,
+        has_missing_chunk: false,
+    };
+    check.run(root)
 }
 
 /// The totals of a fully expanded directory. Sums saturate at a value beyond any practical limit.
@@ -50,25 +58,26 @@ struct SubtreeTotals {
 }
 
 impl SubtreeTotals {
-    /// Adds a subdirectory. `step` is the length of its name plus one for the `/`.
-    fn add_dir(&mut self, step: u64, below: &Self) {
-        self.add_path(step.saturating_add(below.path_bytes_max), step);
-        let steps = step.saturating_mul(below.paths);
-        self.paths = self.paths.saturating_add(below.paths);
-        self.parts = self.parts.saturating_add(below.parts);
-        self.bytes = self.bytes.saturating_add(below.bytes);
-        self.path_bytes = self.path_bytes.saturating_add(below.path_bytes).saturating_add(steps);
-        self.height = self.height.max(below.height + 1);
+    /// Adds a subdirectory. `component_len` is the length of its name plus one for the `/`.
+    fn add_dir(&mut self, component_len: u64, subdir: &Self) {
+        self.add_path(component_len.saturating_add(subdir.path_bytes_max), component_len);
+        let prefix_bytes = component_len.saturating_mul(subdir.paths);
+        self.paths = self.paths.saturating_add(subdir.paths);
+        self.parts = self.parts.saturating_add(subdir.parts);
+        self.bytes = self.bytes.saturating_add(subdir.bytes);
+        self.path_bytes =
+            self.path_bytes.saturating_add(subdir.path_bytes).saturating_add(prefix_bytes);
+        self.height = self.height.max(subdir.height + 1);
     }
 
-    fn add_path(&mut self, longest: u64, step: u64) {
+    fn add_path(&mut self, longest: u64, component_len: u64) {
         self.paths = self.paths.saturating_add(1);
-        self.path_bytes = self.path_bytes.saturating_add(step);
+        self.path_bytes = self.path_bytes.saturating_add(component_len);
         self.path_bytes_max = self.path_bytes_max.max(longest);
     }
 
     fn check(&self, limits: &TreeLimits) -> Result<(), TreeError> {
-        let too_large = |what, limit| Err(TreeError::TooLarge { what, limit });
+        let too_large = |unit, limit| Err(TreeError::TooLarge { what: unit, limit });
         if self.paths.saturating_add(self.parts) > limits.entries {
             return too_large("files, directories and chunks", limits.entries);
         }
@@ -98,77 +107,83 @@ struct ListTotals {
 struct DirFrame {
     node: Digest,
     /// Length of the directory's name plus one for the `/`.
-    step: u64,
-    sums: SubtreeTotals,
+    component_len: u64,
+    totals: SubtreeTotals,
     /// Subdirectories not yet summed, with the lengths of their names.
-    todo: Vec<(Digest, u8)>,
+    pending_subdirs: Vec<(Digest, u8)>,
 }
 
 struct CompletenessCheck<'a, S, H> {
     source: &'a S,
     limits: TreeLimits,
-    has: H,
+    has_chunk: H,
     lists: HashMap<(Digest, u8), ListTotals>,
     link_targets: BTreeSet<RelPath>,
     /// Number of directory and list entries read so far.
-    read: u64,
+    entries_read: u64,
     /// Whether a file chunk was found to be missing.
-    missing: bool,
+    has_missing_chunk: bool,
 }
 
 impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     fn run(mut self, root: Digest) -> Result<bool, S::Error> {
-        let mut known: HashMap<Digest, SubtreeTotals> = HashMap::new();
-        let mut frames = vec![self.open(root, 0)?];
+        let mut totals_by_node: HashMap<Digest, SubtreeTotals> = HashMap::new();
+        let mut frames = vec![self.open_frame(root, 0)?];
         while let Some(frame) = frames.last_mut() {
-            if self.missing {
+            if self.has_missing_chunk {
                 return Ok(false);
             }
+
             // Content addressing rules out cycles: a node on the stack cannot reappear below
             // itself.
-            if let Some((node, name_len)) = frame.todo.pop() {
-                let step = u64::from(name_len) + 1;
-                match known.get(&node) {
-                    Some(below) => frame.sums.add_dir(step, below),
+            if let Some((node, name_len)) = frame.pending_subdirs.pop() {
+                let component_len = u64::from(name_len) + 1;
+                match totals_by_node.get(&node) {
+                    Some(subdir) => frame.totals.add_dir(component_len, subdir),
                     None => {
                         self.check_depth(frames.len())?;
-                        frames.push(self.open(node, step)?);
+                        frames.push(self.open_frame(node, component_len)?);
                         continue;
                     }
                 }
             }
-            let (depth, frame) = (frames.len() - 1, frames.last().expect("the stack is not empty"));
-            frame.sums.check(&self.limits)?;
-            self.check_depth(depth + frame.sums.height)?;
-            if frame.todo.is_empty() {
-                let Some(done) = frames.pop() else { break };
-                if let Some(above) = frames.last_mut() {
-                    above.sums.add_dir(done.step, &done.sums);
+
+            let depth = frames.len() - 1;
+            let frame = frames.last().expect("the stack is not empty");
+            frame.totals.check(&self.limits)?;
+            self.check_depth(depth + frame.totals.height)?;
+
+            if frame.pending_subdirs.is_empty() {
+                let Some(finished) = frames.pop() else { break };
+                if let Some(parent) = frames.last_mut() {
+                    parent.totals.add_dir(finished.component_len, &finished.totals);
                 }
-                known.insert(done.node, done.sums);
+                totals_by_node.insert(finished.node, finished.totals);
             }
         }
+
         self.check_links(root)?;
-        Ok(!self.missing)
+        Ok(!self.has_missing_chunk)
     }
 
     /// Checks that every link's target is a file or directory. Reads the nodes on the way to the
     /// targets once more.
     fn check_links(&mut self, root: Digest) -> Result<(), S::Error> {
         let mut dirs: HashMap<Digest, Vec<DirEntry>> = HashMap::new();
-        self.read = 0;
+        self.entries_read = 0;
+
         for target in std::mem::take(&mut self.link_targets) {
             let dangling = || TreeError::DanglingLink(target.to_string());
             let mut dir = Some(root);
             for name in target.names() {
                 let node = dir.ok_or_else(dangling)?;
                 let entries = match dirs.entry(node) {
-                    Entry::Occupied(known) => known.into_mut(),
-                    Entry::Vacant(slot) => slot.insert(self.entries(node)?.0),
+                    Entry::Occupied(cached) => cached.into_mut(),
+                    Entry::Vacant(slot) => slot.insert(self.read_entries(node)?.0),
                 };
-                let found = entries.binary_search_by(|entry| entry.name.as_str().cmp(name));
-                dir = match found.map(|at| &entries[at].kind) {
-                    Ok(DirEntryKind::Dir(below)) => Some(*below),
+                let position = entries.binary_search_by(|entry| entry.name.as_str().cmp(name));
+                dir = match position.map(|index| &entries[index].kind) {
+                    Ok(DirEntryKind::Dir(subdir)) => Some(*subdir),
                     Ok(DirEntryKind::File { .. }) => None,
                     Ok(DirEntryKind::Link(_)) | Err(_) => return Err(dangling().into()),
                 };
@@ -178,38 +193,46 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     }
 
     /// Reads a directory's entries. Also returns the number of entries in its chunk lists.
-    fn entries(&mut self, node: Digest) -> Result<(Vec<DirEntry>, u64), S::Error> {
+    fn read_entries(&mut self, node: Digest) -> Result<(Vec<DirEntry>, u64), S::Error> {
         match decode_node(self.source.chunk(&node)?).map_err(malformed(node))? {
             TreeNode::Entries(entries) => Ok((entries, 0)),
-            TreeNode::Indirect(content) => self.indirect(&content),
+            TreeNode::Indirect(content) => self.read_indirect_dir(&content),
         }
     }
 
     /// Reads a directory node and sums its files.
-    fn open(&mut self, node: Digest, step: u64) -> Result<DirFrame, S::Error> {
-        let mut frame = DirFrame { node, step, sums: SubtreeTotals::default(), todo: Vec::new() };
-        let (entries, parts) = self.entries(node)?;
-        frame.sums.parts = parts;
-        self.count(entries.len() as u64)?;
+    fn open_frame(&mut self, node: Digest, component_len: u64) -> Result<DirFrame, S::Error> {
+        let mut frame = DirFrame {
+            node,
+            component_len,
+            totals: SubtreeTotals::default(),
+            pending_subdirs: Vec::new(),
+        };
+        let (entries, parts) = self.read_entries(node)?;
+        frame.totals.parts = parts;
+        self.count_entries(entries.len() as u64)?;
+
         for DirEntry { name, kind } in entries {
             match kind {
-                DirEntryKind::Dir(below) => {
+                DirEntryKind::Dir(subdir) => {
                     let len = u8::try_from(name.len());
                     frame
-                        .todo
-                        .push((below, len.expect("checked names are at most 255 bytes long")));
+                        .pending_subdirs
+                        .push((subdir, len.expect("checked names are at most 255 bytes long")));
                 }
                 DirEntryKind::Link(target) => {
-                    let step = name.len() as u64 + 1;
-                    frame.sums.add_path(step, step + target.as_str().len() as u64);
+                    let component_len = name.len() as u64 + 1;
+                    frame
+                        .totals
+                        .add_path(component_len, component_len + target.as_str().len() as u64);
                     self.link_targets.insert(target);
                 }
                 DirEntryKind::File { content, .. } => {
-                    let step = name.len() as u64 + 1;
-                    frame.sums.add_path(step, step);
-                    let parts = self.file(&content)?;
-                    frame.sums.parts = frame.sums.parts.saturating_add(parts);
-                    frame.sums.bytes = frame.sums.bytes.saturating_add(content.size);
+                    let component_len = name.len() as u64 + 1;
+                    frame.totals.add_path(component_len, component_len);
+                    let parts = self.check_file(&content)?;
+                    frame.totals.parts = frame.totals.parts.saturating_add(parts);
+                    frame.totals.bytes = frame.totals.bytes.saturating_add(content.size);
                 }
             }
         }
@@ -217,66 +240,77 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
     }
 
     /// Looks up a file's chunks. Returns the number of entries in its chunk lists.
-    fn file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
+    fn check_file(&mut self, content: &ContentRef) -> Result<u64, S::Error> {
         if content.depth == 0 {
             if u32::try_from(content.size).is_err() {
                 return Err(malformed(content.id)("size is too large for a single chunk").into());
             }
-            self.missing |= content.size > 0 && !(self.has)(&content.id);
+            self.has_missing_chunk |= content.size > 0 && !(self.has_chunk)(&content.id);
             return Ok(0);
         }
-        let listed = self.list(content.id, content.depth)?;
-        if listed.bytes != content.size {
+
+        let totals = self.check_list(content.id, content.depth)?;
+        if totals.bytes != content.size {
             return Err(malformed(content.id)("chunk lengths do not add up to the size").into());
         }
-        Ok(listed.parts)
+        Ok(totals.parts)
     }
 
-    fn list(&mut self, id: Digest, depth: u8) -> Result<ListTotals, S::Error> {
-        if let Some(listed) = self.lists.get(&(id, depth)) {
-            return Ok(*listed);
+    fn check_list(&mut self, id: Digest, depth: u8) -> Result<ListTotals, S::Error> {
+        if let Some(totals) = self.lists.get(&(id, depth)) {
+            return Ok(*totals);
         }
-        let refs = self.refs(id)?;
-        let mut listed = ListTotals { bytes: 0, parts: refs.len() as u64 };
+
+        let refs = self.read_list(id)?;
+        let mut totals = ListTotals { bytes: 0, parts: refs.len() as u64 };
         for part in refs {
             if depth > 1 {
                 // The recursion is bounded: a file's lists are at most two levels deep.
-                let inner = self.list(part.id, depth - 1)?;
-                listed.bytes = listed.bytes.saturating_add(inner.bytes);
-                listed.parts = listed.parts.saturating_add(inner.parts);
+                let inner = self.check_list(part.id, depth - 1)?;
+                totals.bytes = totals.bytes.saturating_add(inner.bytes);
+                totals.parts = totals.parts.saturating_add(inner.parts);
             } else {
-                listed.bytes = listed.bytes.saturating_add(u64::from(part.len));
-                self.missing |= !(self.has)(&part.id);
+                totals.bytes = totals.bytes.saturating_add(u64::from(part.len));
+                self.has_missing_chunk |= !(self.has_chunk)(&part.id);
             }
         }
-        self.lists.insert((id, depth), listed);
-        Ok(listed)
+
+        self.lists.insert((id, depth), totals);
+        Ok(totals)
     }
 
     /// Reads a directory that spans several chunks. Also returns the number of entries in its chunk
     /// lists.
-    fn indirect(&mut self, content: &ContentRef) -> Result<(Vec<DirEntry>, u64), S::Error> {
-        let bad = malformed(content.id);
+    fn read_indirect_dir(
+        &mut self,
+        content: &ContentRef,
+    ) -> Result<(Vec<DirEntry>, u64), S::Error> {
+        let invalid = malformed(content.id);
         if content.size > DIR_BYTES_MAX {
-            let what = "bytes per directory node";
-            return Err(TreeError::TooLarge { what, limit: DIR_BYTES_MAX }.into());
+            return Err(TreeError::TooLarge {
+                what: "bytes per directory node",
+                limit: DIR_BYTES_MAX,
+            }
+            .into());
         }
+
         let mut parts = match u32::try_from(content.size) {
             Ok(len) => vec![ChunkRef { id: content.id, len }],
-            Err(_) => return Err(bad("size is too large for a single chunk").into()),
+            Err(_) => return Err(invalid("size is too large for a single chunk").into()),
         };
-        let mut listed = 0;
+        let mut list_entries = 0;
         for _ in 0..content.depth {
             let mut inner = Vec::new();
             for part in parts {
-                inner.extend(self.refs(part.id)?);
+                inner.extend(self.read_list(part.id)?);
             }
-            listed += inner.len() as u64;
+            list_entries += inner.len() as u64;
             parts = inner;
         }
         if parts.iter().map(|part| u64::from(part.len)).sum::<u64>() != content.size {
-            return Err(bad("chunk lengths do not add up to the size").into());
+            return Err(invalid("chunk lengths do not add up to the size").into());
         }
+
         let mut bytes = Vec::new();
         for part in &parts {
             let chunk = self.source.chunk(&part.id)?;
@@ -286,22 +320,22 @@ impl<S: ChunkSource, H: Fn(&Digest) -> bool> CompletenessCheck<'_, S, H> {
             bytes.extend_from_slice(&chunk);
         }
         let entries = decode_plain(Bytes::from(bytes)).map_err(malformed(content.id))?;
-        Ok((entries, listed))
+        Ok((entries, list_entries))
     }
 
-    fn refs(&mut self, list: Digest) -> Result<Vec<ChunkRef>, S::Error> {
+    fn read_list(&mut self, list: Digest) -> Result<Vec<ChunkRef>, S::Error> {
         let refs = decode_list(&self.source.chunk(&list)?).map_err(malformed(list))?;
-        self.count(refs.len() as u64)?;
+        self.count_entries(refs.len() as u64)?;
         Ok(refs)
     }
 
     /// Counts entries against the limit, which bounds memory use before the whole tree's totals are
     /// known.
-    fn count(&mut self, more: u64) -> Result<(), TreeError> {
-        self.read = self.read.saturating_add(more);
-        if self.read > self.limits.entries {
-            let (what, limit) = ("files, directories and chunks", self.limits.entries);
-            return Err(TreeError::TooLarge { what, limit });
+    fn count_entries(&mut self, count: u64) -> Result<(), TreeError> {
+        self.entries_read = self.entries_read.saturating_add(count);
+        if self.entries_read > self.limits.entries {
+            let limit = self.limits.entries;
+            return Err(TreeError::TooLarge { what: "files, directories and chunks", limit });
         }
         Ok(())
     }

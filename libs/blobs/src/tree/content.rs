@@ -32,7 +32,7 @@ impl ContentRef {
         let size = parts.iter().map(|part| u64::from(part.len)).sum();
         match parts {
             [] => Ok(Self { size: 0, depth: 0, id: Digest::of(&[]) }),
-            [one] => Ok(Self { size, depth: 0, id: one.id }),
+            [chunk] => Ok(Self { size, depth: 0, id: chunk.id }),
             _ if parts.len() <= FAN_OUT => {
                 let list = encode_list(parts);
                 let id = list.id;

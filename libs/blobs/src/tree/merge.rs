@@ -10,22 +10,23 @@ use super::{BuiltTree, RelPath, Tree, TreeBuilder, TreeError};
 pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
     let mut builder = TreeBuilder::new();
     for (second, tree) in trees.iter().enumerate() {
-        let told = |error, path: &RelPath| match error {
+        let to_clash = |error, path: &RelPath| match error {
             TreeError::Duplicate(_) => {
                 let first = trees[..second].iter().position(|earlier| is_taken(earlier, path));
                 TreeError::Clash { path: path.to_string(), first: first.unwrap_or(second), second }
             }
-            other => other,
+            error => error,
         };
+
         for dir in &tree.dirs {
-            builder.dir(dir).map_err(|error| told(error, dir))?;
+            builder.dir(dir).map_err(|error| to_clash(error, dir))?;
         }
         for file in &tree.files {
             let added = builder.file(&file.path, file.executable, &file.chunks);
-            added.map_err(|error| told(error, &file.path))?;
+            added.map_err(|error| to_clash(error, &file.path))?;
         }
         for link in &tree.links {
-            builder.link(&link.path, &link.target).map_err(|error| told(error, &link.path))?;
+            builder.link(&link.path, &link.target).map_err(|error| to_clash(error, &link.path))?;
         }
     }
     builder.finish()
@@ -33,10 +34,10 @@ pub fn merge(trees: &[Tree]) -> Result<BuiltTree, TreeError> {
 
 /// Returns whether `tree` has an entry at `path`, or a file or link at one of its ancestors.
 fn is_taken(tree: &Tree, path: &RelPath) -> bool {
-    let is_above = |file: &RelPath| {
+    let is_ancestor = |file: &RelPath| {
         path.as_str().strip_prefix(file.as_str()).is_some_and(|rest| rest.starts_with('/'))
     };
     tree.dirs.contains(path)
-        || tree.files.iter().any(|file| file.path == *path || is_above(&file.path))
-        || tree.links.iter().any(|link| link.path == *path || is_above(&link.path))
+        || tree.files.iter().any(|file| file.path == *path || is_ancestor(&file.path))
+        || tree.links.iter().any(|link| link.path == *path || is_ancestor(&link.path))
 }

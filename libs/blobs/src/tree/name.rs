@@ -24,7 +24,7 @@ pub enum NameError {
     TooLong(String),
 }
 
-pub(crate) fn shown(text: &str) -> String {
+pub(crate) fn escaped(text: &str) -> String {
     text.chars().take(120).flat_map(char::escape_default).collect()
 }
 
@@ -32,16 +32,16 @@ pub(crate) fn shown(text: &str) -> String {
 /// `/` or NUL.
 pub fn check_name(name: &str) -> Result<(), NameError> {
     if name.contains('\0') {
-        return Err(NameError::Nul(shown(name)));
+        return Err(NameError::Nul(escaped(name)));
     }
     if name == ".." {
-        return Err(NameError::Climbs(shown(name)));
+        return Err(NameError::Climbs(escaped(name)));
     }
     if name.is_empty() || name == "." || name.contains('/') {
-        return Err(NameError::NotAName(shown(name)));
+        return Err(NameError::NotAName(escaped(name)));
     }
     if name.len() > NAME_BYTES_MAX {
-        return Err(NameError::TooLong(shown(name)));
+        return Err(NameError::TooLong(escaped(name)));
     }
     Ok(())
 }
@@ -58,15 +58,16 @@ impl RelPath {
     /// NUL. Does not percent-decode.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         if text.starts_with('/') {
-            return Err(NameError::Absolute(shown(text)));
+            return Err(NameError::Absolute(escaped(text)));
         }
+
         let mut path = Self::default();
         for part in text.split('/').filter(|part| !part.is_empty() && *part != ".") {
             match check_name(part) {
                 Ok(()) => path = path.join(part)?,
-                Err(NameError::Climbs(_)) => return Err(NameError::Climbs(shown(text))),
-                Err(NameError::Nul(_)) => return Err(NameError::Nul(shown(text))),
-                Err(other) => return Err(other),
+                Err(NameError::Climbs(_)) => return Err(NameError::Climbs(escaped(text))),
+                Err(NameError::Nul(_)) => return Err(NameError::Nul(escaped(text))),
+                Err(error) => return Err(error),
             }
         }
         Ok(path)
@@ -76,7 +77,7 @@ impl RelPath {
     pub fn join(&self, name: &str) -> Result<Self, NameError> {
         check_name(name)?;
         if self.0.len() + 1 + name.len() > PATH_BYTES_MAX {
-            return Err(NameError::TooLong(shown(&self.0)));
+            return Err(NameError::TooLong(escaped(&self.0)));
         }
         Ok(Self(if self.0.is_empty() { name.to_owned() } else { format!("{}/{name}", self.0) }))
     }
@@ -85,14 +86,17 @@ impl RelPath {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
     /// Returns whether this is the empty path, meaning the base directory itself.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
+
     /// Iterates over the path's components, from first to last.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.0.split('/').filter(|name| !name.is_empty())
     }
+
     /// Returns the parent path and the last component, or `None` for the empty path.
     pub fn split(&self) -> Option<(RelPath, &str)> {
         match self.0.rsplit_once('/') {

@@ -58,6 +58,7 @@ pub fn encode_dir(
     for entry in entries {
         write_entry(entry, &mut out);
     }
+
     if out.len() > WHOLE_BYTES_MAX {
         let parts = cut_bytes(out.into());
         let refs: Vec<_> = parts.iter().map(Chunk::reference).collect();
@@ -65,6 +66,7 @@ pub fn encode_dir(
         out = vec![INDIRECT];
         write_content(&ContentRef::of(&refs, chunks)?, &mut out);
     }
+
     let node = Chunk::new(out.into());
     let id = node.id;
     chunks.push(node);
@@ -77,9 +79,11 @@ fn write_entry(entry: &DirEntry, out: &mut Vec<u8>) {
         DirEntryKind::Dir(_) => 2,
         DirEntryKind::Link(_) => 3,
     });
+
     let len = u16::try_from(entry.name.len()).expect("checked names are at most 255 bytes long");
     out.extend_from_slice(&len.to_le_bytes());
     out.extend_from_slice(entry.name.as_bytes());
+
     match &entry.kind {
         DirEntryKind::File { content, .. } => write_content(content, out),
         DirEntryKind::Dir(id) => out.extend_from_slice(id.as_bytes()),
@@ -134,16 +138,18 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     let mut entries: Vec<DirEntry> = Vec::new();
     while !bytes.is_empty() {
         let kind = bytes.get_u8();
-        let len = bytes.try_get_u16_le().map_err(|_| SHORT)?;
+        let len = bytes.try_get_u16_le().map_err(|_| TRUNCATED)?;
         if bytes.len() < usize::from(len) {
-            return Err(SHORT);
+            return Err(TRUNCATED);
         }
+
         let name = bytes.split_to(usize::from(len));
         let name = std::str::from_utf8(&name).map_err(|_| "a name is not UTF-8")?.to_owned();
         check_name(&name).map_err(|_| "a name could escape its directory (`/`, `..`, NUL)")?;
         if entries.last().is_some_and(|last| last.name >= name) {
             return Err("names are unsorted or duplicated");
         }
+
         let kind = match kind {
             0 | 1 => {
                 DirEntryKind::File { executable: kind == 1, content: read_content(&mut bytes)? }
@@ -157,13 +163,14 @@ fn decode_entries(mut bytes: Bytes) -> Result<Vec<DirEntry>, &'static str> {
     Ok(entries)
 }
 
-const SHORT: &str = "node is truncated";
+const TRUNCATED: &str = "node is truncated";
 
 fn read_link_target(bytes: &mut Bytes) -> Result<RelPath, &'static str> {
-    let len = usize::from(bytes.try_get_u16_le().map_err(|_| SHORT)?);
+    let len = usize::from(bytes.try_get_u16_le().map_err(|_| TRUNCATED)?);
     if bytes.len() < len {
-        return Err(SHORT);
+        return Err(TRUNCATED);
     }
+
     let text = bytes.split_to(len);
     let text = std::str::from_utf8(&text).map_err(|_| "a link's target is not UTF-8")?;
     let target = RelPath::parse(text).ok().filter(|target| target.as_str() == text);
@@ -172,15 +179,16 @@ fn read_link_target(bytes: &mut Bytes) -> Result<RelPath, &'static str> {
 
 fn read_digest(bytes: &mut Bytes) -> Result<Digest, &'static str> {
     if bytes.len() < 32 {
-        return Err(SHORT);
+        return Err(TRUNCATED);
     }
     Ok(Digest::from_slice(&bytes.split_to(32)).expect("32 bytes were split off"))
 }
 
 fn read_content(bytes: &mut Bytes) -> Result<ContentRef, &'static str> {
     let id = read_digest(bytes)?;
-    let size = bytes.try_get_u64_le().map_err(|_| SHORT)?;
-    let depth = bytes.try_get_u8().map_err(|_| SHORT)?;
+    let size = bytes.try_get_u64_le().map_err(|_| TRUNCATED)?;
+    let depth = bytes.try_get_u8().map_err(|_| TRUNCATED)?;
+
     if depth > DEPTH_MAX {
         return Err("a chunk list is too deep");
     }

@@ -23,12 +23,13 @@ pub fn read_tree<S: ChunkSource>(
 ) -> Result<Tree, S::Error> {
     let mut walk = TreeWalk::new(root, limits);
     loop {
-        let needs = walk.needs();
-        if needs.is_empty() {
+        let needed_ids = walk.needs();
+        if needed_ids.is_empty() {
             return Ok(walk.finish());
         }
-        let mut chunks = HashMap::with_capacity(needs.len());
-        for id in needs {
+
+        let mut chunks = HashMap::with_capacity(needed_ids.len());
+        for id in needed_ids {
             chunks.insert(id, source.chunk(&id)?);
         }
         walk.supply_chunks(&chunks)?;
@@ -42,15 +43,19 @@ pub fn read_file<S: ChunkSource>(
     bytes_max: u64,
 ) -> Result<Vec<u8>, S::Error> {
     if file.size > bytes_max {
-        let what = "bytes per file read into memory";
-        return Err(TreeError::TooLarge { what, limit: bytes_max }.into());
+        return Err(TreeError::TooLarge {
+            what: "bytes per file read into memory",
+            limit: bytes_max,
+        }
+        .into());
     }
+
     let mut out = Vec::new();
     for part in &file.chunks {
         let chunk = source.chunk(&part.id)?;
         if chunk.len() != part.len as usize {
-            let why = "length does not match the chunk list";
-            return Err(TreeError::Malformed { node: part.id, why }.into());
+            let reason = "length does not match the chunk list";
+            return Err(TreeError::Malformed { node: part.id, why: reason }.into());
         }
         out.extend_from_slice(&chunk);
     }

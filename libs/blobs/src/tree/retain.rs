@@ -20,11 +20,12 @@ impl Tree {
         self.files.extend(copies);
         self.files.sort_by(|a, b| a.path.cmp(&b.path));
 
-        let mut used: HashSet<&str> =
-            self.files.iter().flat_map(|it| parents(it.path.as_str())).collect();
-        self.links.retain(|link| link.target.is_empty() || used.contains(link.target.as_str()));
-        used.extend(self.links.iter().flat_map(|link| parents(link.path.as_str())));
-        self.dirs.retain(|dir| used.contains(dir.as_str()));
+        let mut needed_dirs: HashSet<&str> =
+            self.files.iter().flat_map(|file| parents(file.path.as_str())).collect();
+        self.links
+            .retain(|link| link.target.is_empty() || needed_dirs.contains(link.target.as_str()));
+        needed_dirs.extend(self.links.iter().flat_map(|link| parents(link.path.as_str())));
+        self.dirs.retain(|dir| needed_dirs.contains(dir.as_str()));
     }
 }
 

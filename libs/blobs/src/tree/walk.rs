@@ -64,10 +64,12 @@ impl Tree {
     pub fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.size).sum()
     }
+
     /// Returns the file at `path`, if any.
     pub fn file(&self, path: &RelPath) -> Option<&TreeFile> {
-        self.files.binary_search_by(|file| file.path.cmp(path)).ok().map(|at| &self.files[at])
+        self.files.binary_search_by(|file| file.path.cmp(path)).ok().map(|index| &self.files[index])
     }
+
     /// Iterates over the files at or below `path`. The empty path matches all files.
     pub fn list<'a>(&'a self, path: &'a RelPath) -> impl Iterator<Item = &'a TreeFile> {
         self.files.iter().filter(move |file| {
@@ -77,9 +79,10 @@ impl Tree {
                     .path
                     .as_str()
                     .strip_prefix(path.as_str())
-                    .is_some_and(|r| r.starts_with('/'))
+                    .is_some_and(|rest| rest.starts_with('/'))
         })
     }
+
     /// Returns the set of all the tree's chunks: nodes, lists and file data.
     pub fn all_chunks(&self) -> BTreeSet<Digest> {
         let files = self.files.iter().flat_map(|file| file.chunks.iter().map(|chunk| chunk.id));
@@ -116,7 +119,7 @@ enum PendingFetch {
         depth: u8,
     },
     /// The chunks of an indirect directory.
-    Bytes {
+    IndirectDir {
         path: RelPath,
         depth: usize,
         content: ContentRef,
@@ -129,7 +132,7 @@ enum PendingFetch {
 pub struct TreeWalk {
     limits: TreeLimits,
     tree: Tree,
-    wanted: Vec<PendingFetch>,
+    pending: Vec<PendingFetch>,
     entries: u64,
     bytes: u64,
     path_bytes: u64,
@@ -138,21 +141,26 @@ pub struct TreeWalk {
 impl TreeWalk {
     /// Starts a walk at `root`.
     pub fn new(root: Digest, limits: TreeLimits) -> Self {
-        let (dirs, files, links) = (Vec::new(), Vec::new(), Vec::new());
-        let tree = Tree { root, dirs, files, links, nodes: BTreeSet::new() };
-        let wanted = vec![PendingFetch::Dir { path: RelPath::default(), depth: 0, node: root }];
-        Self { limits, tree, wanted, entries: 0, bytes: 0, path_bytes: 0 }
+        let tree = Tree {
+            root,
+            dirs: Vec::new(),
+            files: Vec::new(),
+            links: Vec::new(),
+            nodes: BTreeSet::new(),
+        };
+        let pending = vec![PendingFetch::Dir { path: RelPath::default(), depth: 0, node: root }];
+        Self { limits, tree, pending, entries: 0, bytes: 0, path_bytes: 0 }
     }
 
     /// Returns the distinct chunks needed for the next round. Empty when the walk is complete.
     pub fn needs(&self) -> Vec<Digest> {
         let mut ids = BTreeSet::new();
-        for wanted in &self.wanted {
-            match wanted {
+        for fetch in &self.pending {
+            match fetch {
                 PendingFetch::Dir { node, .. } => {
                     ids.insert(*node);
                 }
-                PendingFetch::Lists { parts, .. } | PendingFetch::Bytes { parts, .. } => {
+                PendingFetch::Lists { parts, .. } | PendingFetch::IndirectDir { parts, .. } => {
                     ids.extend(parts.iter().map(|part| part.id));
                 }
             }
@@ -163,14 +171,14 @@ impl TreeWalk {
     /// Supplies the chunks that [`Self::needs`] returned. The caller must have verified them.
     pub fn supply_chunks(&mut self, chunks: &HashMap<Digest, Bytes>) -> Result<(), TreeError> {
         self.tree.nodes.extend(chunks.keys());
-        for wanted in std::mem::take(&mut self.wanted) {
-            match wanted {
+        for fetch in std::mem::take(&mut self.pending) {
+            match fetch {
                 PendingFetch::Dir { path, depth, node } => {
-                    let bytes = take(chunks, node)?;
+                    let bytes = supplied_chunk(chunks, node)?;
                     match decode_node(bytes).map_err(malformed(node))? {
-                        TreeNode::Entries(entries) => self.enter(&path, depth, entries)?,
+                        TreeNode::Entries(entries) => self.add_entries(&path, depth, entries)?,
                         TreeNode::Indirect(content) => {
-                            self.want(ContentOwner::Dir { path, depth }, content)?;
+                            self.request_content(ContentOwner::Dir { path, depth }, content)?;
                         }
                     }
                 }
@@ -178,21 +186,22 @@ impl TreeWalk {
                     let parts = self.expand_chunk_lists(chunks, &parts)?;
                     self.resolve(owner, content, parts, depth - 1)?;
                 }
-                PendingFetch::Bytes { path, depth, content, parts } => {
+                PendingFetch::IndirectDir { path, depth, content, parts } => {
                     let mut bytes = Vec::new();
                     for part in &parts {
-                        let chunk = take(chunks, part.id)?;
+                        let chunk = supplied_chunk(chunks, part.id)?;
                         if chunk.len() != part.len as usize {
                             return Err(malformed(part.id)("length does not match the chunk list"));
                         }
                         bytes.extend_from_slice(&chunk);
                     }
                     let entries = decode_plain(bytes.into()).map_err(malformed(content.id))?;
-                    self.enter(&path, depth, entries)?;
+                    self.add_entries(&path, depth, entries)?;
                 }
             }
         }
-        if self.wanted.is_empty() {
+
+        if self.pending.is_empty() {
             self.tree.files.sort_by(|a, b| a.path.cmp(&b.path));
             self.tree.links.sort_by(|a, b| a.path.cmp(&b.path));
             self.tree.dirs.sort();
@@ -203,11 +212,11 @@ impl TreeWalk {
 
     /// Returns the tree. Call only once no more chunks are needed.
     pub fn finish(self) -> Tree {
-        debug_assert!(self.wanted.is_empty(), "the walk is not finished");
+        debug_assert!(self.pending.is_empty(), "the walk is not finished");
         self.tree
     }
 
-    fn enter(
+    fn add_entries(
         &mut self,
         path: &RelPath,
         depth: usize,
@@ -217,7 +226,8 @@ impl TreeWalk {
             let limit = self.limits.depth as u64;
             return Err(TreeError::TooLarge { what: "nested directories", limit });
         }
-        self.count(entries.len() as u64)?;
+        self.count_entries(entries.len() as u64)?;
+
         for entry in entries {
             let path = path.join(&entry.name)?;
             self.path_bytes = self.path_bytes.saturating_add(path.as_str().len() as u64);
@@ -228,10 +238,11 @@ impl TreeWalk {
                 let limit = self.limits.path_bytes;
                 return Err(TreeError::TooLarge { what: "bytes of total path length", limit });
             }
+
             match entry.kind {
                 DirEntryKind::Dir(node) => {
                     self.tree.dirs.push(path.clone());
-                    self.wanted.push(PendingFetch::Dir { path, depth: depth + 1, node });
+                    self.pending.push(PendingFetch::Dir { path, depth: depth + 1, node });
                 }
                 DirEntryKind::Link(target) => self.tree.links.push(TreeLink { path, target }),
                 DirEntryKind::File { executable, content } => {
@@ -240,29 +251,36 @@ impl TreeWalk {
                         let limit = self.limits.bytes;
                         return Err(TreeError::TooLarge { what: "bytes", limit });
                     }
-                    self.want(ContentOwner::File { path, executable }, content)?;
+                    self.request_content(ContentOwner::File { path, executable }, content)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn want(&mut self, owner: ContentOwner, content: ContentRef) -> Result<(), TreeError> {
-        let bad = malformed(content.id);
+    fn request_content(
+        &mut self,
+        owner: ContentOwner,
+        content: ContentRef,
+    ) -> Result<(), TreeError> {
+        let invalid = malformed(content.id);
         if let ContentOwner::Dir { .. } = owner
             && content.size > DIR_BYTES_MAX
         {
-            let (what, limit) = ("bytes per directory node", DIR_BYTES_MAX);
-            return Err(TreeError::TooLarge { what, limit });
+            return Err(TreeError::TooLarge {
+                what: "bytes per directory node",
+                limit: DIR_BYTES_MAX,
+            });
         }
-        let root = match (content.depth, u32::try_from(content.size)) {
+
+        let top_parts = match (content.depth, u32::try_from(content.size)) {
             (0, Ok(0)) => Vec::new(),
             (0, Ok(len)) => vec![ChunkRef { id: content.id, len }],
-            (0, Err(_)) => return Err(bad("size is too large for a single chunk")),
+            (0, Err(_)) => return Err(invalid("size is too large for a single chunk")),
             // A list chunk's length is neither known here nor needed.
             (_, _) => vec![ChunkRef { id: content.id, len: 0 }],
         };
-        self.resolve(owner, content, root, content.depth)
+        self.resolve(owner, content, top_parts, content.depth)
     }
 
     fn resolve(
@@ -273,19 +291,21 @@ impl TreeWalk {
         depth: u8,
     ) -> Result<(), TreeError> {
         if depth > 0 {
-            self.wanted.push(PendingFetch::Lists { owner, content, parts, depth });
+            self.pending.push(PendingFetch::Lists { owner, content, parts, depth });
             return Ok(());
         }
+
         let size: u64 = parts.iter().map(|part| u64::from(part.len)).sum();
         if size != content.size {
             return Err(malformed(content.id)("chunk lengths do not add up to the size"));
         }
+
         match owner {
             ContentOwner::File { path, executable } => {
                 self.tree.files.push(TreeFile { path, executable, size, chunks: parts });
             }
             ContentOwner::Dir { path, depth } => {
-                self.wanted.push(PendingFetch::Bytes { path, depth, content, parts });
+                self.pending.push(PendingFetch::IndirectDir { path, depth, content, parts });
             }
         }
         Ok(())
@@ -298,15 +318,16 @@ impl TreeWalk {
     ) -> Result<Vec<ChunkRef>, TreeError> {
         let mut parts = Vec::new();
         for list in lists {
-            let inner = decode_list(&take(chunks, list.id)?).map_err(malformed(list.id))?;
-            self.count(inner.len() as u64)?;
+            let inner =
+                decode_list(&supplied_chunk(chunks, list.id)?).map_err(malformed(list.id))?;
+            self.count_entries(inner.len() as u64)?;
             parts.extend(inner);
         }
         Ok(parts)
     }
 
-    fn count(&mut self, more: u64) -> Result<(), TreeError> {
-        self.entries = self.entries.saturating_add(more);
+    fn count_entries(&mut self, count: u64) -> Result<(), TreeError> {
+        self.entries = self.entries.saturating_add(count);
         if self.entries > self.limits.entries {
             let limit = self.limits.entries;
             return Err(TreeError::TooLarge { what: "files, directories and chunks", limit });
@@ -316,9 +337,9 @@ impl TreeWalk {
 }
 
 pub(super) fn malformed(node: Digest) -> impl Fn(&'static str) -> TreeError {
-    move |why| TreeError::Malformed { node, why }
+    move |reason| TreeError::Malformed { node, why: reason }
 }
 
-fn take(chunks: &HashMap<Digest, Bytes>, id: Digest) -> Result<Bytes, TreeError> {
+fn supplied_chunk(chunks: &HashMap<Digest, Bytes>, id: Digest) -> Result<Bytes, TreeError> {
     chunks.get(&id).cloned().ok_or_else(|| malformed(id)("chunk was not supplied"))
 }

@@ -11,6 +11,7 @@ use runyard_blobs::client::TransferRetryPolicy;
 use runyard_blobs::{BlobService, BlobStore, RelPath, RemoteStore};
 use runyard_proto::v1::blobs_server::{Blobs, BlobsServer};
 use runyard_proto::v1::*;
+use runyard_transport::retry::Backoff;
 use runyard_types::ProjectName;
 use tokio_stream::{Stream, StreamExt as _};
 use tonic::{Request, Response, Status, Streaming};
@@ -200,8 +201,8 @@ pub(crate) async fn serve_with_faults(inner: BlobService) -> (Arc<Faults>, Remot
 
 /// Returns a retry policy with very short backoff.
 pub(crate) fn quick() -> TransferRetryPolicy {
-    let (pause, pause_max) = (Duration::from_millis(1), Duration::from_millis(2));
-    TransferRetryPolicy { tries: 4, pause, pause_max }
+    let backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(2));
+    TransferRetryPolicy { tries: 4, backoff }
 }
 
 /// Serves `service` on loopback and returns a channel to it.

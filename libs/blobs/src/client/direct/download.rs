@@ -5,13 +5,14 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::Method;
 use reqwest::header::{CONTENT_RANGE, RANGE};
 use runyard_proto::v1::{PresignChunksRequest, PresignedRange, PresignedWindow};
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
 use super::{DirectFailure, DirectRoute, check_status};
 use crate::blocks::BlockPool;
 use crate::client::remote::wire_ids;
-use crate::client::{RemoteStore, blocking};
+use crate::client::{RemoteStore, TransferError};
 use crate::pack::{PACK_BYTES_MAX, PackEntry, decode_index, unpack};
 use crate::store::WINDOW_BYTES;
 
@@ -30,22 +31,23 @@ struct FetchedWindow {
 }
 
 impl DirectRoute {
-    /// Sends the unverified data of a prefix of `ids` to `answers`, and returns its length.
+    /// Sends the unverified data of a prefix of `ids` to `chunks_tx`, and returns its length.
     pub(in crate::client) async fn read(
         &self,
         remote: &RemoteStore,
         ids: &[Digest],
-        answers: &mpsc::Sender<Bytes>,
+        chunks_tx: &mpsc::Sender<Bytes>,
     ) -> usize {
         let buffers = BlockPool::new(WINDOW_BYTES, WINDOWS_AHEAD);
-        let (mut done, mut failed_attempts) = (0, 0);
-        while done < ids.len() && !self.is_paused() {
-            let batch = &ids[done..ids.len().min(done + BATCH_CHUNKS)];
-            let (sent, result) = self.read_batch(remote, batch, answers, &buffers).await;
-            done += sent;
+        let (mut total_sent, mut failed_attempts) = (0, 0);
+        while total_sent < ids.len() && !self.is_paused() {
+            let batch = &ids[total_sent..ids.len().min(total_sent + BATCH_CHUNKS)];
+            let (sent, result) = self.read_batch(remote, batch, chunks_tx, &buffers).await;
+            total_sent += sent;
             if sent > 0 {
                 failed_attempts = 0;
             }
+
             if let Err(failure) = result {
                 failed_attempts += 1;
                 if !self.should_retry(failure, failed_attempts).await {
@@ -53,7 +55,7 @@ impl DirectRoute {
                 }
             }
         }
-        done
+        total_sent
     }
 
     /// Locates the chunks, reads them, and returns how many were sent before any failure.
@@ -61,31 +63,34 @@ impl DirectRoute {
         &self,
         remote: &RemoteStore,
         ids: &[Digest],
-        answers: &mpsc::Sender<Bytes>,
+        chunks_tx: &mpsc::Sender<Bytes>,
         buffers: &BlockPool,
     ) -> (usize, Result<(), DirectFailure>) {
         let Some(windows) = presign(remote, ids).await else {
             return (0, Err(DirectFailure::Declined));
         };
-        let (fetched, mut to_deliver) = mpsc::channel(1);
+
+        let (windows_tx, mut windows_rx) = mpsc::channel(1);
         let fetching = async move {
             let fetch = |(window, entries)| self.fetch_window(window, entries, buffers);
             let mut windows = stream::iter(windows).map(fetch).buffered(WINDOWS_AHEAD);
             while let Some(window) = windows.next().await {
-                fetched.send(window?).await.map_err(|_| DirectFailure::Declined)?;
+                windows_tx.send(window?).await.map_err(|_| DirectFailure::Declined)?;
             }
             Ok::<(), DirectFailure>(())
         };
+
         let delivering = async move {
             let mut sent = 0;
-            while let Some(window) = to_deliver.recv().await {
+            while let Some(window) = windows_rx.recv().await {
                 let end = sent + window.entries.len();
                 if window.stored.is_empty() {
                     // After a failure, the caller relays the rest and reports the cause.
-                    let _ = remote.read_batch(&ids[sent..end], answers, &mut sent).await;
+                    let _ = remote.read_batch(&ids[sent..end], chunks_tx, &mut sent).await;
                 } else {
-                    let answers = answers.clone();
-                    sent += blocking(move || Ok(deliver(window, &answers))).await.unwrap_or(0);
+                    let chunks_tx = chunks_tx.clone();
+                    let delivered = blocking(move || deliver(window, &chunks_tx)).await;
+                    sent += delivered.map_err(TransferError::from).unwrap_or(0);
                 }
                 if sent < end {
                     return (sent, Err(DirectFailure::Declined));
@@ -93,6 +98,7 @@ impl DirectRoute {
             }
             (sent, Ok(()))
         };
+
         // Not `try_join`: a delivery that was cancelled would go on, uncounted, on its thread.
         let (fetched, (sent, delivered)) = futures::join!(fetching, delivering);
         (sent, delivered.and(fetched))
@@ -108,9 +114,10 @@ impl DirectRoute {
         let data =
             stream::iter(0..ranges.len()).map(|index| self.fetch_range(&ranges[index], buffers));
         let data: Vec<Bytes> = data.buffered(RANGES_AT_ONCE).try_collect().await?;
+
         let stored = window.range_of.iter().zip(&entries).map(|(&index, entry)| {
             let begin = (u64::from(entry.offset) - ranges[index as usize].start) as usize;
-            data[index as usize].slice(begin..begin + entry.stored as usize)
+            data[index as usize].slice(begin..begin + entry.stored_len as usize)
         });
         Ok(FetchedWindow { stored: stored.collect(), entries })
     }
@@ -120,26 +127,31 @@ impl DirectRoute {
         range: &PresignedRange,
         buffers: &BlockPool,
     ) -> Result<Bytes, DirectFailure> {
-        let wrong =
-            |what: &str| Err(DirectFailure::Retryable(format!("the answer has the wrong {what}")));
+        let mismatch = |property: &str| {
+            Err(DirectFailure::Retryable(format!("the answer has the wrong {property}")))
+        };
         let span = format!("{}-{}", range.start, range.end - 1);
         let request = self.request(Method::GET, &range.url, 0)?;
         let mut response = request.header(RANGE, format!("bytes={span}")).send().await?;
         check_status(&response)?;
+
         // The header decides, because some servers send a range with status 200.
-        let answered = response.headers().get(CONTENT_RANGE).map(|value| value.as_bytes());
-        if !answered.is_some_and(|value| value.starts_with(format!("bytes {span}/").as_bytes())) {
-            return wrong("range");
+        let content_range = response.headers().get(CONTENT_RANGE).map(|value| value.as_bytes());
+        if !content_range
+            .is_some_and(|value| value.starts_with(format!("bytes {span}/").as_bytes()))
+        {
+            return mismatch("range");
         }
+
         let length = (range.end - range.start) as usize;
         let mut data = buffers.take(length);
         while let Some(part) = response.chunk().await? {
             if data.len() + part.len() > length {
-                return wrong("length");
+                return mismatch("length");
             }
             data.extend_from_slice(&part);
         }
-        if data.len() == length { Ok(buffers.share(data)) } else { wrong("length") }
+        if data.len() == length { Ok(buffers.share(data)) } else { mismatch("length") }
     }
 }
 
@@ -150,9 +162,11 @@ async fn presign(
     ids: &[Digest],
 ) -> Option<Vec<(PresignedWindow, Vec<PackEntry>)>> {
     let message = PresignChunksRequest { project: remote.project(), chunks: wire_ids(ids) };
-    let answer = remote.client().presign_chunks(remote.request(message)).await.ok()?.into_inner();
-    let (mut windows, mut ids) = (Vec::new(), ids.iter());
-    for window in answer.windows {
+    let response = remote.client().presign_chunks(remote.request(message)).await.ok()?.into_inner();
+
+    let mut windows = Vec::new();
+    let mut ids = ids.iter();
+    for window in response.windows {
         let entries = decode_index(&window.entries).ok()?;
         if !is_consistent(&window, &entries)
             || entries.iter().any(|entry| ids.next() != Some(&entry.id))
@@ -167,10 +181,11 @@ async fn presign(
 /// Returns whether a window has chunks, and either no ranges or a range around each chunk.
 fn is_consistent(window: &PresignedWindow, entries: &[PackEntry]) -> bool {
     let is_inside = |(&index, entry): (&u32, &PackEntry)| {
-        let (start, stored) = (u64::from(entry.offset), u64::from(entry.stored));
+        let (start, stored) = (u64::from(entry.offset), u64::from(entry.stored_len));
         let range = window.ranges.get(index as usize);
         range.is_some_and(|range| range.start <= start && start + stored <= range.end)
     };
+
     !entries.is_empty()
         && window.range_of.len() == if window.ranges.is_empty() { 0 } else { entries.len() }
         && window.range_of.iter().zip(entries).all(is_inside)
@@ -181,8 +196,8 @@ fn is_consistent(window: &PresignedWindow, entries: &[PackEntry]) -> bool {
 }
 
 /// Decompresses and sends a window's chunks, and returns how many were sent.
-fn deliver(window: FetchedWindow, answers: &mpsc::Sender<Bytes>) -> usize {
+fn deliver(window: FetchedWindow, chunks_tx: &mpsc::Sender<Bytes>) -> usize {
     let chunks = window.entries.iter().zip(window.stored);
     let chunks = chunks.map_while(|(entry, stored)| unpack(entry, stored).ok());
-    chunks.map_while(|chunk| answers.blocking_send(chunk).ok()).count()
+    chunks.map_while(|chunk| chunks_tx.blocking_send(chunk).ok()).count()
 }

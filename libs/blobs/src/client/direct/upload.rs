@@ -33,24 +33,28 @@ impl DirectRoute {
     }
 
     async fn try_upload(&self, remote: &RemoteStore, pack: &Pack) -> Result<(), DirectFailure> {
-        let (project, id) = (remote.project(), Bytes::copy_from_slice(pack.id.as_bytes()));
+        let project = remote.project();
+        let pack_id = Bytes::copy_from_slice(pack.id.as_bytes());
         let mut client = remote.client();
         let begin = BeginDirectUploadRequest {
             project: project.clone(),
-            pack: id.clone(),
+            pack: pack_id.clone(),
             size_bytes: pack.size,
         };
-        let begun = client.begin_direct_upload(remote.request(begin)).await;
-        let begun = begun.map_err(|_| DirectFailure::Declined)?.into_inner();
-        if begun.url.is_empty() {
+        let upload = client.begin_direct_upload(remote.request(begin)).await;
+        let upload = upload.map_err(|_| DirectFailure::Declined)?.into_inner();
+        if upload.url.is_empty() {
             return Err(DirectFailure::Declined);
         }
-        let sent = self.put(&begun.url, pack).await;
+
+        let put_result = self.put(&upload.url, pack).await;
         // Without an ETag, this request abandons the upload.
-        let etag = sent.as_ref().cloned().unwrap_or_default();
-        let finish = FinishDirectUploadRequest { project, pack: id, ticket: begun.ticket, etag };
+        let etag = put_result.as_ref().cloned().unwrap_or_default();
+        let finish =
+            FinishDirectUploadRequest { project, pack: pack_id, ticket: upload.ticket, etag };
         let finished = client.finish_direct_upload(remote.request(finish)).await;
-        sent?;
+
+        put_result?;
         match finished {
             Ok(_) => Ok(()),
             // The data was damaged on its way, or another coordinator is the leader now.
@@ -63,8 +67,8 @@ impl DirectRoute {
 
     /// Sends the pack, and returns the ETag that the store gave it.
     async fn put(&self, url: &str, pack: &Pack) -> Result<String, DirectFailure> {
-        let advanced = Arc::new(Notify::new());
-        let notify = advanced.clone();
+        let progress = Arc::new(Notify::new());
+        let notify = progress.clone();
         let parts = pack.parts.clone().into_iter().map(move |part| {
             notify.notify_one();
             Ok::<Bytes, Infallible>(part)
@@ -72,14 +76,16 @@ impl DirectRoute {
         let body = Body::wrap_stream(futures::stream::iter(parts));
         let request = self.request(Method::PUT, url, pack.size)?;
         let sending = request.header(CONTENT_LENGTH, pack.size).body(body).send();
+
         let stalled = async {
-            while tokio::time::timeout(STALL_TIMEOUT, advanced.notified()).await.is_ok() {}
+            while tokio::time::timeout(STALL_TIMEOUT, progress.notified()).await.is_ok() {}
         };
         // Either future may be dropped: a part of a pack is never visible.
         let response = tokio::select! {
             response = sending => response?,
             () = stalled => return Err(DirectFailure::Unreachable("the upload stalled".to_owned())),
         };
+
         check_status(&response)?;
         let etag = response.headers().get(ETAG).and_then(|etag| etag.to_str().ok());
         let etag = etag.filter(|etag| !etag.is_empty()).map(str::to_owned);

@@ -4,13 +4,14 @@
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio::sync::mpsc;
 
 use super::super::packer::{UploadUnit, pack};
 use super::super::reader::ChunkedFile;
-use super::super::{ProgressMeter, TransferError, blocking};
-use super::{Uploader, bytes_of, in_tree};
+use super::super::{ProgressMeter, TransferError};
+use super::{Uploader, files_in_tree, total_bytes};
 use crate::chunk::Chunk;
 use crate::files::{FileListing, SkippedEntry, scan_code, scan_user_path};
 use crate::tree::RelPath;
@@ -45,56 +46,67 @@ impl Uploader {
     /// Measures what [`Uploader::snapshot_code`] would publish.
     pub async fn measure_code(&self, dir: &Path) -> Result<MeasuredTree, TransferError> {
         let (dir, limits) = (dir.to_owned(), self.limits);
-        let scan = move || Ok(scan_code(&dir, limits)?);
-        self.measure(blocking(scan).await?).await
+        self.measure(blocking(move || scan_code(&dir, limits)).await??).await
     }
 
     /// Measures what [`Uploader::publish_user_path`] would publish.
     pub async fn measure_user_path(&self, path: &Path) -> Result<MeasuredTree, TransferError> {
         let (path, limits) = (path.to_owned(), self.limits);
-        let scan = move || Ok(scan_user_path(&path, limits)?);
-        self.measure(blocking(scan).await?).await
+        self.measure(blocking(move || scan_user_path(&path, limits)).await??).await
     }
 
     async fn measure(&self, listing: FileListing) -> Result<MeasuredTree, TransferError> {
-        let meter =
-            ProgressMeter::new(listing.files.len() as u64, listing.bytes(), self.told.clone());
-        let (listing, nodes) = (Arc::new(listing), OnceLock::new());
-        let (known, unread) = self.split(&listing, &meter).await?;
-        let (chunks, to_filter) = mpsc::channel(8);
-        let (missing, mut lacking) = mpsc::channel::<Vec<Chunk>>(4);
-        let (counted, to_pack) = mpsc::channel(4);
-        let (parcels, mut packed) = mpsc::channel(2);
-        let counting = async move {
+        let meter = ProgressMeter::new(
+            listing.files.len() as u64,
+            listing.bytes(),
+            self.on_progress.clone(),
+        );
+        let listing = Arc::new(listing);
+        let node_ids = OnceLock::new();
+        let (unchanged, to_read) = self.split_unchanged(&listing, &meter).await?;
+
+        let (chunks_tx, chunks_rx) = mpsc::channel(8);
+        let (missing_tx, mut missing_rx) = mpsc::channel::<Vec<Chunk>>(4);
+        let (counted_tx, counted_rx) = mpsc::channel(4);
+        let (units_tx, mut units_rx) = mpsc::channel(2);
+
+        let counting_missing = async move {
             let mut bytes = 0;
-            while let Some(batch) = lacking.recv().await {
-                bytes += bytes_of(&batch) as u64;
-                counted.send(batch).await.map_err(|_| TransferError::Stopped)?;
+            while let Some(batch) = missing_rx.recv().await {
+                bytes += total_bytes(&batch) as u64;
+                counted_tx.send(batch).await.map_err(|_| TransferError::Stopped)?;
             }
             Ok(bytes)
         };
-        let packing = blocking(move || pack(to_pack, &parcels));
-        let weighing = async {
+
+        let packing = async { blocking(move || pack(counted_rx, &units_tx)).await? };
+        let counting_packed = async {
             let mut bytes = 0;
-            while let Some(parcel) = packed.recv().await {
-                bytes += match parcel {
+            while let Some(unit) = units_rx.recv().await {
+                bytes += match unit {
                     UploadUnit::Pack(pack) => pack.size,
-                    UploadUnit::Loose(chunks) => bytes_of(&chunks) as u64,
+                    UploadUnit::Loose(chunks) => total_bytes(&chunks) as u64,
                 };
             }
             Ok(bytes)
         };
-        let reading = self.read(&listing, known, unread, &meter, chunks, &nodes);
-        let filtering = self.filter(to_filter, missing, &nodes);
-        let ((read, root), _, missing_bytes, (), packed_bytes) =
-            futures::try_join!(reading, filtering, counting, packing, weighing)?;
-        let bytes = read.iter().flat_map(|file| &file.chunks).map(|c| u64::from(c.len)).sum();
-        let measured = |(path, file): (RelPath, &ChunkedFile)| MeasuredFile {
+
+        let reading = self.read_files(&listing, unchanged, to_read, &meter, chunks_tx, &node_ids);
+        let filtering = self.filter_missing(chunks_rx, missing_tx, &node_ids);
+        let ((chunked_files, root), _, missing_bytes, (), packed_bytes) =
+            futures::try_join!(reading, filtering, counting_missing, packing, counting_packed)?;
+
+        let bytes = chunked_files
+            .iter()
+            .flat_map(|file| &file.chunks)
+            .map(|chunk| u64::from(chunk.len))
+            .sum();
+        let to_measured = |(path, file): (RelPath, &ChunkedFile)| MeasuredFile {
             path,
             executable: listing.files[file.index].executable,
             chunks: file.chunks.iter().map(|chunk| chunk.id).collect(),
         };
-        let files = in_tree(&listing, &read).map(|placed| placed.map(measured));
+        let files = files_in_tree(&listing, &chunked_files).map(|entry| entry.map(to_measured));
         let mut files = files.collect::<Result<Vec<_>, _>>()?;
         files.sort_by(|a, b| a.path.as_str().cmp(b.path.as_str()));
         let skipped = listing.skipped.clone();

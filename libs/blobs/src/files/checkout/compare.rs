@@ -8,7 +8,7 @@ use std::time::SystemTime;
 
 use runyard_types::Digest;
 
-use super::{CheckoutOptions, STAGING_DIR, failed};
+use super::{CheckoutOptions, STAGING_DIR, io_error};
 use crate::chunk::CHUNK_BYTES_MAX;
 use crate::files::{FileError, FileStat, RootDir, StatCache};
 use crate::tree::{RelPath, Tree, TreeFile};
@@ -20,7 +20,7 @@ const TOOL_ENTRIES: [&str; 3] = [".git", ".dvc", ".runyard"];
 #[derive(Debug, Default)]
 pub(super) struct DirectoryDifference {
     /// Whether the directory has no entry, not even a staging directory.
-    pub(super) is_untouched: bool,
+    pub(super) is_empty: bool,
     /// The positions of the tree's files that must be written.
     pub(super) needed: Vec<usize>,
     /// Files and links in the place of a file with other content.
@@ -29,7 +29,7 @@ pub(super) struct DirectoryDifference {
     pub(super) obstacles: Vec<RelPath>,
     /// Directories in the place of a file or link.
     pub(super) replaced_dirs: Vec<RelPath>,
-    pub(super) kept_links: BTreeSet<RelPath>,
+    pub(super) unchanged_links: BTreeSet<RelPath>,
     /// The selected files and links that the tree lacks.
     pub(super) extra: Vec<PathBuf>,
     /// The selected directories that the tree lacks, parents first.
@@ -38,72 +38,88 @@ pub(super) struct DirectoryDifference {
 
 impl DirectoryDifference {
     /// Walks `dest` without following links.
-    pub(super) fn of(
+    pub(super) fn compute(
         tree: &Tree,
         dest: &RootDir,
         is_selected: &dyn Fn(&str) -> bool,
         options: &CheckoutOptions,
     ) -> Result<Self, FileError> {
-        let mut found = Self { is_untouched: true, ..Self::default() };
+        let mut difference = Self { is_empty: true, ..Self::default() };
         let cache = options.stat_cache.as_deref().map(StatCache::load).unwrap_or_default();
         let mut comparer = FileComparer { dest, cache, has_recorded: false };
         let mut is_equal = vec![false; tree.files.len()];
-        let mut todo = vec![(PathBuf::new(), true)];
-        while let Some((dir, is_in_tree)) = todo.pop() {
-            let at = dest.path().join(&dir);
-            let entries = match fs_err::read_dir(&at) {
+
+        let mut pending_dirs = vec![(PathBuf::new(), true)];
+        while let Some((dir, is_in_tree)) = pending_dirs.pop() {
+            let full_path = dest.path().join(&dir);
+            let entries = match fs_err::read_dir(&full_path) {
                 // Such as `lost+found`.
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && !is_in_tree => {
                     continue;
                 }
-                entries => entries.map_err(failed("list", &at))?,
+                entries => entries.map_err(io_error("list", &full_path))?,
             };
+
             for entry in entries {
-                let entry = entry.map_err(failed("list", &at))?;
-                let is_dir = entry.file_type().map_err(failed("list", &at))?.is_dir();
-                let (name, local) = (entry.file_name(), dir.join(entry.file_name()));
-                found.is_untouched = false;
+                let entry = entry.map_err(io_error("list", &full_path))?;
+                let is_dir = entry.file_type().map_err(io_error("list", &full_path))?.is_dir();
+                let name = entry.file_name();
+                let local_path = dir.join(&name);
+                difference.is_empty = false;
+
                 // A name that no tree can have gives the empty path, which matches no entry.
-                let path =
-                    local.to_str().and_then(|it| RelPath::parse(it).ok()).unwrap_or_default();
+                let path = local_path
+                    .to_str()
+                    .and_then(|text| RelPath::parse(text).ok())
+                    .unwrap_or_default();
                 let file = tree.files.binary_search_by(|file| file.path.cmp(&path)).ok();
                 let link = tree.links.binary_search_by(|link| link.path.cmp(&path)).ok();
                 match (file, link, tree.dirs.binary_search(&path).is_ok()) {
-                    (Some(_), ..) | (_, Some(_), _) if is_dir => found.replaced_dirs.push(path),
+                    (Some(_), ..) | (_, Some(_), _) if is_dir => {
+                        difference.replaced_dirs.push(path)
+                    }
                     (Some(index), ..) => {
                         is_equal[index] = comparer.is_equal(&tree.files[index]);
-                        found.replaced.extend((!is_equal[index]).then_some(path));
+                        difference.replaced.extend((!is_equal[index]).then_some(path));
                     }
                     (_, Some(index), _) => {
                         let parent = path.split().map(|(parent, _)| parent).unwrap_or_default();
                         let text = tree.links[index].target.relative_to(&parent);
-                        match dest.read_link(&path).is_ok_and(|it| it == Path::new(&text)) {
-                            true => drop(found.kept_links.insert(path)),
-                            false => found.obstacles.push(path),
+                        if dest.read_link(&path).is_ok_and(|target| target == Path::new(&text)) {
+                            difference.unchanged_links.insert(path);
+                        } else {
+                            difference.obstacles.push(path);
                         }
                     }
-                    (.., true) if is_dir => todo.push((local, true)),
-                    (.., true) => found.obstacles.push(path),
-                    _ if name == STAGING_DIR || TOOL_ENTRIES.iter().any(|it| name == *it) => {}
+                    (.., true) if is_dir => pending_dirs.push((local_path, true)),
+                    (.., true) => difference.obstacles.push(path),
+                    _ if name == STAGING_DIR
+                        || TOOL_ENTRIES.iter().any(|tool_entry| name == *tool_entry) => {}
                     _ => {
-                        if is_selected(&local.to_string_lossy()) {
-                            let list =
-                                if is_dir { &mut found.extra_dirs } else { &mut found.extra };
-                            list.push(local.clone());
+                        if is_selected(&local_path.to_string_lossy()) {
+                            let list = if is_dir {
+                                &mut difference.extra_dirs
+                            } else {
+                                &mut difference.extra
+                            };
+                            list.push(local_path.clone());
                         }
-                        todo.extend(is_dir.then_some((local, false)));
+                        pending_dirs.extend(is_dir.then_some((local_path, false)));
                     }
                 }
             }
         }
-        found.needed = (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
-        found.extra.sort();
-        if let Some(file) = options.stat_cache.as_ref().filter(|_| comparer.has_recorded)
+
+        difference.needed = (0..is_equal.len()).filter(|index| !is_equal[*index]).collect();
+        difference.extra.sort();
+
+        if comparer.has_recorded
+            && let Some(file) = &options.stat_cache
             && let Err(error) = comparer.cache.save(file)
         {
             tracing::warn!(path = %file.display(), %error, "failed to write stat cache");
         }
-        Ok(found)
+        Ok(difference)
     }
 }
 
@@ -117,17 +133,18 @@ struct FileComparer<'d> {
 impl FileComparer<'_> {
     /// An unreadable file counts as different.
     fn is_equal(&mut self, file: &TreeFile) -> bool {
-        let seen = SystemTime::now();
-        let Ok(raw) = self.dest.stat(&file.path) else { return false };
-        let stat = FileStat::of(&raw);
-        if stat.size != file.size || (raw.st_mode & 0o100 != 0) != file.executable {
+        let read_at = SystemTime::now();
+        let Ok(raw_stat) = self.dest.stat(&file.path) else { return false };
+        let stat = FileStat::from_raw(&raw_stat);
+        if stat.size != file.size || (raw_stat.st_mode & 0o100 != 0) != file.executable {
             return false;
         }
         if self.cache.get(&file.path, &stat).is_some_and(|chunks| chunks == file.chunks) {
             return true;
         }
+
         let is_equal = verified_prefix(self.dest, file) == Some((file.chunks.len(), file.size));
-        if is_equal && stat.settled(seen) {
+        if is_equal && stat.is_settled(read_at) {
             self.cache.record(&file.path, stat, &file.chunks);
             self.has_recorded = true;
         }
@@ -138,18 +155,21 @@ impl FileComparer<'_> {
 /// Returns how many chunks and bytes of `file` its copy in `dir` starts with. `None` if that is not
 /// a readable regular file with the same executable bit.
 pub(super) fn verified_prefix(dir: &RootDir, file: &TreeFile) -> Option<(usize, u64)> {
-    let mut local = dir.read(&file.path).ok()?;
-    let metadata = local.metadata().ok()?;
+    let mut local_file = dir.read(&file.path).ok()?;
+    let metadata = local_file.metadata().ok()?;
     if !metadata.is_file() || (metadata.permissions().mode() & 0o100 != 0) != file.executable {
         return None;
     }
-    let (mut buffer, mut chunks, mut bytes) = (Vec::new(), 0, 0);
+
+    let mut buffer = Vec::new();
+    let (mut chunks, mut bytes) = (0, 0);
     for chunk in file.chunks.iter().take_while(|chunk| chunk.len as usize <= CHUNK_BYTES_MAX) {
         buffer.resize(chunk.len as usize, 0);
-        if local.read_exact(&mut buffer).is_err() || Digest::of(&buffer) != chunk.id {
+        if local_file.read_exact(&mut buffer).is_err() || Digest::of(&buffer) != chunk.id {
             break;
         }
-        (chunks, bytes) = (chunks + 1, bytes + u64::from(chunk.len));
+        chunks += 1;
+        bytes += u64::from(chunk.len);
     }
     Some((chunks, bytes))
 }

@@ -19,36 +19,43 @@ type BlockKey = (String, u32);
 pub(super) struct BlockCache {
     bytes_max: usize,
     bytes: usize,
-    uses: u64,
+    use_counter: u64,
     /// Each block's last use and data.
     blocks: HashMap<BlockKey, (u64, Bytes)>,
-    by_use: BTreeMap<u64, BlockKey>,
+    by_last_use: BTreeMap<u64, BlockKey>,
 }
 
 impl BlockCache {
     pub(super) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, bytes: 0, uses: 0, blocks: HashMap::new(), by_use: BTreeMap::new() }
+        Self {
+            bytes_max,
+            bytes: 0,
+            use_counter: 0,
+            blocks: HashMap::new(),
+            by_last_use: BTreeMap::new(),
+        }
     }
 
     pub(super) fn get(&mut self, name: &str, number: u32) -> Option<Bytes> {
         let key = (name.to_owned(), number);
-        let (used, data) = self.blocks.get_mut(&key)?;
-        self.uses += 1;
-        self.by_use.remove(used);
-        *used = self.uses;
-        self.by_use.insert(self.uses, key);
+        let (last_use, data) = self.blocks.get_mut(&key)?;
+        self.use_counter += 1;
+        self.by_last_use.remove(last_use);
+        *last_use = self.use_counter;
+        self.by_last_use.insert(self.use_counter, key);
         Some(data.clone())
     }
 
     pub(super) fn insert(&mut self, name: &str, number: u32, data: Bytes) {
         let key = (name.to_owned(), number);
         self.remove(&key);
-        self.uses += 1;
+        self.use_counter += 1;
         self.bytes += data.len() + OVERHEAD_BYTES;
-        self.by_use.insert(self.uses, key.clone());
-        self.blocks.insert(key, (self.uses, data));
+        self.by_last_use.insert(self.use_counter, key.clone());
+        self.blocks.insert(key, (self.use_counter, data));
+
         while self.bytes > self.bytes_max
-            && let Some((_, oldest)) = self.by_use.pop_first()
+            && let Some((_, oldest)) = self.by_last_use.pop_first()
         {
             self.remove(&oldest);
         }
@@ -63,8 +70,8 @@ impl BlockCache {
     }
 
     fn remove(&mut self, key: &BlockKey) {
-        if let Some((used, data)) = self.blocks.remove(key) {
-            self.by_use.remove(&used);
+        if let Some((last_use, data)) = self.blocks.remove(key) {
+            self.by_last_use.remove(&last_use);
             self.bytes -= data.len() + OVERHEAD_BYTES;
         }
     }
@@ -90,6 +97,6 @@ mod tests {
         let kept: Vec<u32> = (0..5).filter(|number| cache.get("a", *number).is_some()).collect();
         assert_eq!(kept, [0, 3, 4]);
         cache.remove_file("a");
-        assert_eq!((cache.bytes, cache.by_use.len()), (0, 0));
+        assert_eq!((cache.bytes, cache.by_last_use.len()), (0, 0));
     }
 }

@@ -29,9 +29,9 @@ const CACHE_BYTES: usize = 48 << 20;
 const TRANSFER_BYTES: u64 = 256 << 20;
 /// How much of a pack's end is requested for its index. It is enough for 1,400 chunks.
 const TAIL_BYTES: u64 = 64 << 10;
-const CUT_RESPONSE_RETRIES: usize = 3;
+const TRUNCATED_RESPONSE_RETRIES: usize = 3;
 /// Shorter than the timeout of a stalled response, which is not worth another wait.
-const CUT_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
+const TRUNCATED_RESPONSE_WINDOW: Duration = Duration::from_secs(10);
 /// A request costs as much time as hundreds of KiB of transfer.
 const RUN_LIMITS: RunLimits = RunLimits { bytes: 4 << 20, gap_bytes: 256 << 10 };
 
@@ -50,8 +50,8 @@ pub(in crate::store) struct BucketBackend {
     pub(super) client: S3Client,
     server: Arc<dyn BucketServer>,
     blocks: Mutex<BlockCache>,
-    pub(super) transfers: MemoryBudget,
-    waiting: WaitingThreads,
+    pub(super) transfer_memory: MemoryBudget,
+    waiting_threads: WaitingThreads,
 }
 
 /// Part of an object, and the size of the whole.
@@ -67,13 +67,13 @@ impl BucketBackend {
             client,
             server,
             blocks: Mutex::new(BlockCache::new(CACHE_BYTES)),
-            transfers: MemoryBudget::new(TRANSFER_BYTES),
-            waiting: WaitingThreads::default(),
+            transfer_memory: MemoryBudget::new(TRANSFER_BYTES),
+            waiting_threads: WaitingThreads::default(),
         }
     }
 
     pub(in crate::store) fn admit_waiting(&self) -> Result<WaitPermit<'_>, StoreError> {
-        self.waiting.admit()
+        self.waiting_threads.admit()
     }
 
     /// Returns `range` of a pack, if all of it is in the cache.
@@ -93,10 +93,10 @@ impl BucketBackend {
         }
     }
 
-    /// Sends a request about the file `name`. `what` is the verb for its error message.
+    /// Sends a request about the file `name`. `verb` goes into its error message.
     pub(super) fn request<T: Send + 'static, F>(
         &self,
-        what: &str,
+        verb: &str,
         name: &str,
         send: impl FnOnce(Arc<dyn BucketServer>, ObjectPath) -> F + Clone,
     ) -> Result<T, StoreError>
@@ -106,15 +106,18 @@ impl BucketBackend {
         let _permit = self.admit_waiting()?;
         let path = self.client.path(name);
         let attempt = || run_request(send.clone()(self.server.clone(), path.clone()));
-        let (started, mut answer) = (Instant::now(), attempt()?);
+
+        let started = Instant::now();
+        let mut result = attempt()?;
         // `object_store` retries a request, but not always one whose response body breaks off.
-        for _ in 0..CUT_RESPONSE_RETRIES {
-            let is_cut = answer.as_ref().is_err_and(|it| it.to_string().contains("response body"));
-            if is_cut && started.elapsed() < CUT_RESPONSE_WINDOW {
-                answer = attempt()?;
+        for _ in 0..TRUNCATED_RESPONSE_RETRIES {
+            let is_truncated =
+                result.as_ref().is_err_and(|error| error.to_string().contains("response body"));
+            if is_truncated && started.elapsed() < TRUNCATED_RESPONSE_WINDOW {
+                result = attempt()?;
             }
         }
-        answer.map_err(|error| self.client.error(what, &path, &error).into())
+        result.map_err(|error| self.client.error(verb, &path, &error).into())
     }
 
     /// Reads `range` of a file, or what exists of it.
@@ -125,11 +128,12 @@ impl BucketBackend {
     ) -> Result<ObjectPart, PackReadError> {
         let start = if let GetRange::Bounded(range) = &range { range.start } else { 0 };
         let options = GetOptions { range: Some(range), ..GetOptions::default() };
-        let read = self.request("read", name, |server, path| async move {
-            let answer = server.get_opts(&path, options).await?;
-            Ok(ObjectPart { object_size: answer.meta.size, data: answer.bytes().await? })
+        let result = self.request("read", name, |server, path| async move {
+            let response = server.get_opts(&path, options).await?;
+            Ok(ObjectPart { object_size: response.meta.size, data: response.bytes().await? })
         });
-        match if_present(read) {
+
+        match if_present(result) {
             Ok(part) => part.ok_or_else(PackReadError::missing),
             // Servers differ in how they refuse a range that starts after the end.
             Err(StoreError::Bucket(error)) if !error.is_transient() => match self.size(name) {
@@ -179,6 +183,7 @@ impl BucketBackend {
                 Some(from) => Ok(tail.slice(from..range.end - tail_start)),
                 None => self.read_range(name, range.start as u32..range.end as u32),
             })?;
+
         if PackId::for_pack_index(&encode_index(&entries)) != id {
             return Err(PackError::Malformed("index does not match the pack's name").into());
         }
@@ -189,15 +194,16 @@ impl BucketBackend {
 /// Returns the part of `range` that is in block `number`, or `None` if the block is too short.
 fn part_in_block(block: &Bytes, number: u32, range: &Range<u32>) -> Option<Bytes> {
     let start = number * BLOCK_BYTES;
-    let (from, to) = (range.start.saturating_sub(start), (range.end - start).min(BLOCK_BYTES));
+    let from = range.start.saturating_sub(start);
+    let to = (range.end - start).min(BLOCK_BYTES);
     (block.len() >= to as usize).then(|| block.slice(from as usize..to as usize))
 }
 
 /// Turns the answer that an object does not exist into `None`.
-pub(super) fn if_present<T>(answer: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
-    match answer {
+pub(super) fn if_present<T>(result: Result<T, StoreError>) -> Result<Option<T>, StoreError> {
+    match result {
         Err(StoreError::Bucket(error)) if error.is_not_found() => Ok(None),
-        answer => answer.map(Some),
+        result => result.map(Some),
     }
 }
 
@@ -207,17 +213,19 @@ impl StoreBackend for BucketBackend {
     }
 
     fn list(&self, dir: &str) -> Result<DirContents, StoreError> {
-        let listed = self.request("list", dir, |server, path| async move {
+        let listing = self.request("list", dir, |server, path| async move {
             server.list_with_delimiter(Some(&path)).await
         })?;
+
         // Some tools create an empty object for a directory, which is listed in that directory.
-        let own = self.client.path(dir);
-        let files =
-            listed.objects.iter().filter(|object| object.location != own).filter_map(|object| {
+        let dir_path = self.client.path(dir);
+        let files = listing.objects.iter().filter(|object| object.location != dir_path).filter_map(
+            |object| {
                 let name = object.location.filename()?.to_owned();
                 Some(StoredFile { name, size: object.size, modified: object.last_modified.into() })
-            });
-        let dirs = listed.common_prefixes.iter().filter(|prefix| **prefix != own);
+            },
+        );
+        let dirs = listing.common_prefixes.iter().filter(|prefix| **prefix != dir_path);
         let dirs = dirs.filter_map(|prefix| prefix.filename().map(str::to_owned));
         Ok(DirContents { files: files.collect(), dirs: dirs.collect() })
     }
@@ -229,8 +237,8 @@ impl StoreBackend for BucketBackend {
 
     fn reach(&self, _: &str) -> Result<(), StoreError> {
         // A gateway in front of a stopped server may answer 404 to everything.
-        let found = self.get(FORMAT_FILE)?;
-        found.map(drop).ok_or_else(|| StoreError::vanished(&self.location))
+        let format_file = self.get(FORMAT_FILE)?;
+        format_file.map(drop).ok_or_else(|| StoreError::vanished(&self.location))
     }
 
     fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
@@ -252,7 +260,7 @@ impl StoreBackend for BucketBackend {
             name,
             |server, path| async move { server.put(&path, payload).await },
         )?;
-        if name.rsplit('/').next().and_then(PackName::of_file).is_some() {
+        if name.rsplit('/').next().and_then(PackName::from_file_name).is_some() {
             self.cache_small_pack(name, parts);
         }
         Ok(())
@@ -266,7 +274,8 @@ impl StoreBackend for BucketBackend {
     fn adopt_upload(&self, name: &str, id: PackId, part: &Path) -> Result<(), StoreError> {
         let size = fs::metadata(part).map_err(StoreError::io("read", part))?.len();
         let _permit = self.admit_waiting()?;
-        let _share = self.transfers.reserve(size);
+        let _share = self.transfer_memory.reserve(size);
+
         let data = fs::read(part).map_err(StoreError::io("read", part))?;
         // The file was never synced, so a failing disk may have changed it unnoticed.
         verify_pack(&data, id).map_err(|damage| StoreError::BadPack {
@@ -274,6 +283,7 @@ impl StoreBackend for BucketBackend {
             why: format!("{damage}; the upload was discarded"),
             source: None,
         })?;
+
         self.put(name, &[data.into()], WriteOptions::default())?;
         // A leftover is swept like an abandoned upload.
         let _ = fs::remove_file(part);
@@ -298,7 +308,7 @@ impl StoreBackend for BucketBackend {
                 self.close(name);
                 self.read_index_once(name, id)
             }
-            read => read,
+            result => result,
         }
     }
 
@@ -314,12 +324,13 @@ impl StoreBackend for BucketBackend {
                 Err(PackReadError::truncated())
             };
         }
-        let (first, last) = (range.start / BLOCK_BYTES, (range.end - 1) / BLOCK_BYTES);
-        let head = self.read_in_block(name, first, &range)?;
-        if first == last {
+
+        let (first_block, last_block) = (range.start / BLOCK_BYTES, (range.end - 1) / BLOCK_BYTES);
+        let head = self.read_in_block(name, first_block, &range)?;
+        if first_block == last_block {
             return Ok(head);
         }
-        Ok([head, self.read_in_block(name, last, &range)?].concat().into())
+        Ok([head, self.read_in_block(name, last_block, &range)?].concat().into())
     }
 
     fn close(&self, name: &str) {

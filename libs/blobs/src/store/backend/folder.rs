@@ -23,7 +23,7 @@ use crate::store::{BlobLocation, StoreError};
 const OPEN_FILES_MAX: usize = 64;
 /// Maximum free read buffers retained for reuse. Kept low so that an idle coordinator uses little
 /// memory.
-const FREE_RUNS: usize = 3;
+const FREE_BUFFERS_MAX: usize = 3;
 
 type OpenFiles = VecDeque<(String, Arc<File>)>;
 
@@ -34,14 +34,14 @@ pub(in crate::store) struct FolderBackend {
     /// The most recently used file is last.
     open_files: Mutex<OpenFiles>,
     /// Buffers for reading runs of adjacent chunks.
-    runs: BlockPool,
+    read_buffers: BlockPool,
 }
 
 impl FolderBackend {
     pub(in crate::store) fn new(dir: PathBuf) -> Self {
-        let (location, runs) =
-            (BlobLocation::Folder(dir.clone()), BlockPool::new(RUN_BYTES as usize, FREE_RUNS));
-        Self { dir, location, open_files: Mutex::default(), runs }
+        let location = BlobLocation::Folder(dir.clone());
+        let read_buffers = BlockPool::new(RUN_BYTES as usize, FREE_BUFFERS_MAX);
+        Self { dir, location, open_files: Mutex::default(), read_buffers }
     }
 
     fn open_files(&self) -> MutexGuard<'_, OpenFiles> {
@@ -50,14 +50,16 @@ impl FolderBackend {
 
     fn open(&self, name: &str) -> io::Result<Arc<File>> {
         let mut files = self.open_files();
-        let known = files.iter().rposition(|(known, _)| known == name);
-        if let Some((name, file)) = known.and_then(|at| files.remove(at)) {
+        let position = files.iter().rposition(|(open_name, _)| open_name == name);
+        if let Some((name, file)) = position.and_then(|position| files.remove(position)) {
             files.push_back((name, file.clone()));
             return Ok(file);
         }
-        // A file server may hang.
+
+        // Open the file without the lock, because a file server may hang.
         drop(files);
         let file = Arc::new(File::open(self.dir.join(name))?);
+
         let mut files = self.open_files();
         if files.len() >= OPEN_FILES_MAX {
             files.pop_front();
@@ -81,28 +83,28 @@ impl FolderBackend {
     fn write(
         &self,
         name: &str,
-        making: Option<&Path>,
+        work_dir: Option<&Path>,
         fill: impl FnOnce(&mut File) -> io::Result<()>,
     ) -> Result<(), StoreError> {
         let path = self.dir.join(name);
         let parent = path.parent().unwrap_or(&self.dir);
-        if making.is_none() {
+        if work_dir.is_none() {
             create_dir_durably(parent)?;
         }
-        fill_atomic(&path, making.unwrap_or(parent), true, fill)
+        fill_atomic(&path, work_dir.unwrap_or(parent), true, fill)
     }
 
     /// Runs `operation` on a file, and returns `None` if the file does not exist.
     fn if_present<T>(
         &self,
-        what: &'static str,
+        verb: &'static str,
         name: &str,
         operation: impl FnOnce(&Path) -> io::Result<T>,
     ) -> Result<Option<T>, StoreError> {
         let path = self.dir.join(name);
         match operation(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            done => done.map(Some).map_err(StoreError::io(what, path)),
+            result => result.map(Some).map_err(StoreError::io(verb, path)),
         }
     }
 }
@@ -115,16 +117,16 @@ impl StoreBackend for FolderBackend {
     fn list(&self, dir: &str) -> Result<DirContents, StoreError> {
         let mut contents = DirContents::default();
         for (name, path) in list(&self.dir.join(dir))? {
-            let found = match fs::metadata(&path) {
+            let metadata = match fs::metadata(&path) {
                 _ if name.starts_with(TEMP_PREFIX) => continue,
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                found => found.map_err(StoreError::io("stat", &path))?,
+                metadata => metadata.map_err(StoreError::io("stat", &path))?,
             };
-            if found.is_dir() {
+            if metadata.is_dir() {
                 contents.dirs.push(name);
             } else {
-                let modified = found.modified().map_err(StoreError::io("stat", &path))?;
-                contents.files.push(StoredFile { name, size: found.len(), modified });
+                let modified = metadata.modified().map_err(StoreError::io("stat", &path))?;
+                contents.files.push(StoredFile { name, size: metadata.len(), modified });
             }
         }
         Ok(contents)
@@ -144,7 +146,7 @@ impl StoreBackend for FolderBackend {
     }
 
     fn size(&self, name: &str) -> Result<Option<u64>, StoreError> {
-        self.if_present("read", name, |path| fs::metadata(path).map(|found| found.len()))
+        self.if_present("read", name, |path| fs::metadata(path).map(|metadata| metadata.len()))
     }
 
     fn put(
@@ -153,7 +155,7 @@ impl StoreBackend for FolderBackend {
         parts: &[Bytes],
         options: WriteOptions<'_>,
     ) -> Result<(), StoreError> {
-        self.write(name, options.making, |file| {
+        self.write(name, options.work_dir, |file| {
             if options.is_private {
                 file.set_permissions(std::fs::Permissions::from_mode(0o600))?;
             }
@@ -201,16 +203,16 @@ impl StoreBackend for FolderBackend {
     }
 
     fn read_range(&self, name: &str, range: Range<u32>) -> Result<Bytes, PackReadError> {
-        let mut bytes = self.runs.take(range.len());
+        let mut bytes = self.read_buffers.take(range.len());
         bytes.resize(range.len(), 0);
         self.open(name)
             .and_then(|file| file.file().read_exact_at(&mut bytes, u64::from(range.start)))
             .map_err(|error| self.read_error(name, error.into()))?;
-        Ok(self.runs.share(bytes))
+        Ok(self.read_buffers.share(bytes))
     }
 
     fn close(&self, name: &str) {
-        self.open_files().retain(|(known, _)| known != name);
+        self.open_files().retain(|(open_name, _)| open_name != name);
     }
 
     fn run_limits(&self) -> RunLimits {

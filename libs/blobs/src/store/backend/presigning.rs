@@ -34,7 +34,8 @@ impl BucketBackend {
         upload: &MultipartId,
         etag: &str,
     ) -> Result<(), StoreError> {
-        let (upload, parts) = (upload.clone(), vec![PartId { content_id: etag.to_owned() }]);
+        let upload = upload.clone();
+        let parts = vec![PartId { content_id: etag.to_owned() }];
         self.request("write", name, |server, path| async move {
             server.complete_multipart(&path, &upload, parts).await.map(drop)
         })
@@ -59,13 +60,14 @@ impl BucketBackend {
         size: u64,
     ) -> Result<Vec<PackEntry>, PackReadError> {
         let _permit = self.admit_waiting()?;
-        let _share = self.transfers.reserve(size);
-        let read = self.request("read", name, |server, path| async move {
-            let answer = server.get(&path).await?;
+        let _share = self.transfer_memory.reserve(size);
+        let result = self.request("read", name, |server, path| async move {
+            let response = server.get(&path).await?;
             // Not every server enforces the signed length.
-            if answer.meta.size == size { answer.bytes().await.map(Some) } else { Ok(None) }
+            if response.meta.size == size { response.bytes().await.map(Some) } else { Ok(None) }
         });
-        let data = if_present(read)?.ok_or_else(PackReadError::missing)?;
+
+        let data = if_present(result)?.ok_or_else(PackReadError::missing)?;
         let data = data.ok_or(PackError::Malformed("size differs from the declared one"))?;
         let entries = verify_pack(&data, id)?;
         self.cache_small_pack(name, &[data]);

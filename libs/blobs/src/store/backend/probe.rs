@@ -8,26 +8,28 @@ use super::{BucketBackend, PackReadError, StoreBackend as _, WriteOptions};
 use crate::store::StoreError;
 use crate::store::pack_name::random_number;
 
-const DIR: &str = "probe";
+const PROBE_DIR: &str = "probe";
 
 impl BucketBackend {
     /// Writes, reads, lists and deletes a small object.
     pub(in crate::store) fn probe(&self) -> Result<(), StoreError> {
-        let own = format!("{:016x}", random_number());
-        let name = format!("{DIR}/{own}");
+        let file_name = format!("{:016x}", random_number());
+        let name = format!("{PROBE_DIR}/{file_name}");
         let data: Bytes = (0..128).flat_map(|_| random_number().to_le_bytes()).collect();
         self.put(&name, std::slice::from_ref(&data), WriteOptions::default())?;
-        let read = self.probe_reads(&name, &own, &data);
-        let deleted = self.delete(&name);
-        read.and(deleted)?;
+
+        let read_result = self.probe_reads(&name, &file_name, &data);
+        let delete_result = self.delete(&name);
+        read_result.and(delete_result)?;
         self.require(self.get(&name)?.is_none(), "it still serves an object that was deleted")
     }
 
-    fn probe_reads(&self, name: &str, own: &str, data: &Bytes) -> Result<(), StoreError> {
-        let is_listed = self.names(DIR)?.iter().any(|listed| listed == own);
+    fn probe_reads(&self, name: &str, file_name: &str, data: &Bytes) -> Result<(), StoreError> {
+        let is_listed = self.names(PROBE_DIR)?.iter().any(|listed| listed == file_name);
         self.require(is_listed, "a listing does not show an object that was just written")?;
         let is_same = self.get(name)?.as_ref() == Some(data);
         self.require(is_same, "it does not return an object that was just written")?;
+
         // A pack's last block and its index are requested without knowing the pack's size.
         let ranges = [
             (GetRange::Bounded(100..200), data.slice(100..200)),
@@ -35,7 +37,7 @@ impl BucketBackend {
             (GetRange::Suffix(9_000), data.clone()),
         ];
         for (range, expected) in ranges {
-            let is_right = match self.get_part(name, range) {
+            let is_correct = match self.get_part(name, range) {
                 Ok(part) => part.data == expected,
                 Err(PackReadError::Damaged(_)) => false,
                 Err(PackReadError::Unavailable(StoreError::Bucket(error)))
@@ -46,15 +48,15 @@ impl BucketBackend {
                 Err(PackReadError::Unavailable(error)) => return Err(error),
             };
             self.require(
-                is_right,
+                is_correct,
                 "it does not answer a range request with status 206 and that range",
             )?;
         }
         Ok(())
     }
 
-    fn require(&self, holds: bool, why: &'static str) -> Result<(), StoreError> {
+    fn require(&self, condition: bool, reason: &'static str) -> Result<(), StoreError> {
         let location = self.location().to_string();
-        if holds { Ok(()) } else { Err(StoreError::Unsuitable { location, why }) }
+        if condition { Ok(()) } else { Err(StoreError::Unsuitable { location, why: reason }) }
     }
 }

@@ -19,20 +19,24 @@ pub(super) fn run_request<T: Send + 'static>(
     request: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, StoreError> {
     static RUNTIME: OnceLock<io::Result<Runtime>> = OnceLock::new();
-    let failed =
-        |why: String| StoreError::io("send a request to", "the bucket")(io::Error::other(why));
+    let request_error = |reason: String| {
+        StoreError::io("send a request to", "the bucket")(io::Error::other(reason))
+    };
+
     let runtime = RUNTIME.get_or_init(|| {
-        let threads = std::thread::available_parallelism().map_or(1, |n| n.get().min(THREADS_MAX));
+        let threads =
+            std::thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
         Builder::new_multi_thread()
             .worker_threads(threads)
             .thread_name("bucket")
             .enable_all()
             .build()
     });
-    let runtime = runtime.as_ref().map_err(|error| failed(error.to_string()))?;
-    let (send, receive) = sync_channel(1);
-    runtime.spawn(async move { drop(send.send(request.await)) });
-    run_blocking(|| receive.recv()).map_err(|_| failed("the request panicked".to_owned()))
+    let runtime = runtime.as_ref().map_err(|error| request_error(error.to_string()))?;
+
+    let (result_tx, result_rx) = sync_channel(1);
+    runtime.spawn(async move { drop(result_tx.send(request.await)) });
+    run_blocking(|| result_rx.recv()).map_err(|_| request_error("the request panicked".to_owned()))
 }
 
 /// Limits the memory that whole packs take on their way to or from a bucket.

@@ -29,12 +29,11 @@ impl WaitingThreads {
         if IS_COUNTED.get() || Handle::try_current().is_err() {
             return Ok(WaitPermit(None));
         }
+
         let permit = WaitPermit(Some(self));
         IS_COUNTED.set(true);
-        match self.0.fetch_add(1, Ordering::Relaxed) < WAITING_THREADS_MAX {
-            true => Ok(permit),
-            false => Err(StoreError::Overloaded),
-        }
+        let waiting = self.0.fetch_add(1, Ordering::Relaxed);
+        if waiting < WAITING_THREADS_MAX { Ok(permit) } else { Err(StoreError::Overloaded) }
     }
 }
 

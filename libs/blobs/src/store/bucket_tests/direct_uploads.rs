@@ -28,7 +28,7 @@ fn damaged_direct_upload_is_never_visible_even_if_the_leader_dies() {
         let next = leader(&bucket, 2);
         assert_eq!(next.find_missing(&project(), &[id]), [id]);
         upload_directly(&bucket, &next, &pack).expect("stored");
-        let known = next.existing(&project()).expect("the project");
+        let known = next.existing_project(&project()).expect("the project");
         for (hours, files) in [(23, 3), (25, 2)] {
             known
                 .sweep_unpaired(SystemTime::now() + Duration::from_secs(hours * 3600))
@@ -57,7 +57,7 @@ fn adoption_can_be_repeated_and_ends_the_url() {
     assert_eq!([adopt(&project()), adopt(&project())].map(|n| n.expect("adopted")), [2, 2]);
     bucket.put_presigned(&begun.url, vec![0; 100]).expect_err("the upload is over");
 
-    let known = store.existing(&project()).expect("the project");
+    let known = store.existing_project(&project()).expect("the project");
     known.delete_pack(known.list_pack_files().expect("listed")[0].name).expect("deleted");
     assert_eq!(bucket.files().list(PACKS).expect("listed"), []);
 }

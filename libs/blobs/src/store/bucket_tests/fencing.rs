@@ -100,7 +100,7 @@ fn pack_stored_again_never_gets_the_name_of_a_deleted_one() {
     upload(&leader(&bucket, 1), &pack).expect("stored");
     let opens: [&dyn Fn(u64) -> BlobStore; 2] = [&folder, &|term| leader(&bucket, term)];
     for open in opens {
-        let old = open(2).existing(&project()).expect("the project");
+        let old = open(2).existing_project(&project()).expect("the project");
         let name = old.list_pack_files().expect("listed")[0].name;
         old.delete_pack(name).expect("deleted");
         upload(&open(3), &pack).expect("stored again");

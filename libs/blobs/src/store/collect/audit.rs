@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use bytes::Bytes;
 use runyard_types::{Digest, ProjectName};
 
-use super::compaction::chunk_of;
+use super::compaction::verified_chunk;
 use super::{read_index, write_index};
 use crate::pack::verify_pack;
 use crate::store::index::ChunkFile;
@@ -39,16 +39,18 @@ impl BlobStore {
     /// Fails if a pack is temporarily unreadable.
     pub fn verify_packs(&self, project: &ProjectName) -> Result<PackAudit, StoreError> {
         let mut audit = PackAudit::default();
-        let Some(project) = self.existing(project) else { return Ok(audit) };
+        let Some(project) = self.existing_project(project) else { return Ok(audit) };
         self.reach()?;
+
         let mut packs: BTreeSet<PackName> = read_index(&project).packs().collect();
         let listed: BTreeSet<_> = project.list_pack_files()?.iter().map(|file| file.name).collect();
         // A pack that was corrupt at the takeover is stored but not indexed.
         packs.extend(&listed);
+
         // For each faulty pack, its position in the problems and the chunks that are still intact.
         let mut faulty = HashMap::new();
         for pack in packs {
-            let (why, intact) = match project.read_pack(pack)? {
+            let (reason, intact) = match project.read_pack(pack)? {
                 // Collection has removed it in the meantime.
                 None if !read_index(&project).knows_pack(pack) => continue,
                 None => (Some("it is missing".to_owned()), HashSet::new()),
@@ -56,22 +58,27 @@ impl BlobStore {
                     audit.bytes += bytes.len() as u64;
                     match verify_pack(&bytes, pack.id) {
                         Ok(_) => (None, HashSet::new()),
-                        Err(why) => (Some(why.to_string()), intact_chunks(&project, pack, &bytes)?),
+                        Err(reason) => {
+                            (Some(reason.to_string()), intact_chunks(&project, pack, &bytes)?)
+                        }
                     }
                 }
             };
+
             audit.packs += 1;
-            if let Some(why) = why {
+            if let Some(reason) = reason {
                 let chunks = forgotten_chunks(&project, pack, &intact)?;
                 faulty.insert(ChunkFile::Pack(pack), (audit.problems.len(), intact));
-                audit.problems.push(PackProblem { pack: pack.to_string(), why, chunks });
+                audit.problems.push(PackProblem { pack: pack.to_string(), why: reason, chunks });
             }
         }
+
         if !faulty.is_empty() {
             for (id, file, ..) in read_index(&project).chunks() {
-                if let Some((at, _)) = faulty.get(&file).filter(|(_, intact)| !intact.contains(id))
+                if let Some((problem_index, _)) =
+                    faulty.get(&file).filter(|(_, intact)| !intact.contains(id))
                 {
-                    audit.problems[*at].chunks.push(*id);
+                    audit.problems[*problem_index].chunks.push(*id);
                 }
             }
         }
@@ -84,33 +91,41 @@ impl BlobStore {
     /// # Errors
     /// Fails, and changes nothing, if a pack is temporarily unreadable.
     pub fn forget_lost(&self, project: &ProjectName, audit: &PackAudit) -> Result<(), StoreError> {
-        let Some(project) = self.existing(project) else { return Ok(()) };
-        let (mut lost, mut missing) = (HashMap::new(), BTreeSet::new());
+        let Some(project) = self.existing_project(project) else { return Ok(()) };
+
+        let mut lost_chunks = HashMap::new();
+        let mut missing_packs = BTreeSet::new();
         for problem in &audit.problems {
             let Some(pack) = PackName::parse(&problem.pack) else { continue };
             // The damage may have happened in transit, or been repaired since.
             let bytes = project.read_pack(pack)?;
-            missing.extend(bytes.is_none().then_some(pack));
+            missing_packs.extend(bytes.is_none().then_some(pack));
             let bytes = bytes.unwrap_or_default();
             for id in &problem.chunks {
-                let place = project.locate(id).filter(|(home, _)| *home == ChunkFile::Pack(pack));
-                if place.is_some_and(|(_, entry)| chunk_of(&bytes, &entry).is_none()) {
-                    lost.insert(*id, pack);
+                let location =
+                    project.locate(id).filter(|(file, _)| *file == ChunkFile::Pack(pack));
+                if location.is_some_and(|(_, entry)| verified_chunk(&bytes, &entry).is_none()) {
+                    lost_chunks.insert(*id, pack);
                 }
             }
         }
-        if lost.is_empty() && missing.is_empty() {
+        if lost_chunks.is_empty() && missing_packs.is_empty() {
             return Ok(());
         }
-        let (others, mut copies) = (read_index(&project).packs_with_duplicates(), Vec::new());
-        for pack in others.into_iter().filter(|pack| !missing.contains(pack)) {
+
+        let packs_with_duplicates = read_index(&project).packs_with_duplicates();
+        let mut copies = Vec::new();
+        for pack in packs_with_duplicates.into_iter().filter(|pack| !missing_packs.contains(pack)) {
             let entries = project.read_pack_index(pack)?.unwrap_or_default().into_iter();
-            let entries = entries.filter(|it| lost.get(&it.id).is_some_and(|bad| *bad != pack));
+            let entries = entries.filter(|entry| {
+                lost_chunks.get(&entry.id).is_some_and(|faulty_pack| *faulty_pack != pack)
+            });
             copies.extend(entries.map(|entry| (pack, entry)));
         }
+
         let mut index = write_index(&project);
-        lost.iter().for_each(|(id, pack)| index.forget(id, ChunkFile::Pack(*pack)));
-        index.drop_packs(&missing);
+        lost_chunks.iter().for_each(|(id, pack)| index.forget(id, ChunkFile::Pack(*pack)));
+        index.drop_packs(&missing_packs);
         copies.into_iter().for_each(|(pack, entry)| index.add_copy(pack, entry));
         Ok(())
     }
@@ -123,7 +138,8 @@ fn forgotten_chunks(
     intact: &HashSet<Digest>,
 ) -> Result<Vec<Digest>, StoreError> {
     let entries = project.read_pack_index(pack)?.unwrap_or_default();
-    let (index, ids) = (read_index(project), entries.iter().map(|entry| entry.id));
+    let index = read_index(project);
+    let ids = entries.iter().map(|entry| entry.id);
     Ok(ids.filter(|id| !intact.contains(id) && index.peek(id).is_none()).collect())
 }
 
@@ -135,5 +151,5 @@ fn intact_chunks(
     bytes: &Bytes,
 ) -> Result<HashSet<Digest>, StoreError> {
     let entries = project.read_pack_index(pack)?.unwrap_or_default();
-    Ok(entries.iter().filter_map(|entry| Some(chunk_of(bytes, entry)?.id)).collect())
+    Ok(entries.iter().filter_map(|entry| Some(verified_chunk(bytes, entry)?.id)).collect())
 }

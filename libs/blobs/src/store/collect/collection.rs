@@ -61,8 +61,8 @@ pub(super) struct NeededChunks {
 }
 
 impl NeededChunks {
-    pub(super) fn contains(&self, id: &Digest, used: UseTime) -> bool {
-        used >= self.used_since || self.marked.contains(id)
+    pub(super) fn contains(&self, id: &Digest, last_use: UseTime) -> bool {
+        last_use >= self.used_since || self.marked.contains(id)
     }
 
     /// Returns whether a root reaches the chunk, which need not be in the index.
@@ -80,7 +80,9 @@ pub struct Collection {
     mode: CollectionMode,
     stop: CancellationToken,
     /// The grace period ends here, so that a slow mark does not shorten it.
-    begun: (UseTime, SystemTime),
+    started_at: UseTime,
+    /// The same instant by the wall clock, for comparison with the files' modification times.
+    started_at_wall: SystemTime,
     /// The index's number of takeovers at the beginning.
     pub(super) takeovers: u64,
     walk: ChunkWalk,
@@ -115,17 +117,19 @@ impl BlobStore {
         let (project, writer) = self.writer(project)?;
         let takeovers = read_index(&project).takeovers();
         writer.claim.confirm()?;
+
         if mode != CollectionMode::DryRun {
             if Safeguard::UniqueNames.is_active() {
                 self.use_unique_pack_names()?;
             }
             // On a full disk these may fail, and deleting packs is then all the more useful.
-            let tidied = [project.sweep_leftovers(&writer), project.settle(&writer)];
-            for error in tidied.iter().filter_map(|result| result.as_ref().err()) {
+            let cleanups = [project.sweep_leftovers(&writer), project.settle(&writer)];
+            for error in cleanups.iter().filter_map(|result| result.as_ref().err()) {
                 let error = error as &dyn std::error::Error;
                 tracing::warn!(error, "failed to clean up uploads and journals before collection");
             }
         }
+
         let used_since = self.guards.protected_since();
         Ok(Collection {
             store: Arc::clone(self),
@@ -134,7 +138,8 @@ impl BlobStore {
             writer,
             mode,
             stop,
-            begun: (UseTime::now(), SystemTime::now()),
+            started_at: UseTime::now(),
+            started_at_wall: SystemTime::now(),
             takeovers,
             needed: NeededChunks { marked: ChunkSet::default(), used_since },
             has_failed: false,
@@ -160,10 +165,12 @@ impl Collection {
         is_required: bool,
     ) -> Result<(), CollectError> {
         self.check_may_continue()?;
+
         self.has_failed = true;
-        let (known, marked) = (self.walk.unreadable().len(), &mut self.needed.marked);
+        let unreadable_before = self.walk.unreadable().len();
+        let marked = &mut self.needed.marked;
         self.walk.visit(root, shape, |id, _| _ = marked.insert(&id))?;
-        if let Some(node) = self.walk.unreadable().get(known).filter(|_| is_required) {
+        if is_required && let Some(node) = self.walk.unreadable().get(unreadable_before) {
             return Err(CollectError::Incomplete(*node));
         }
         self.has_failed = false;
@@ -178,41 +185,50 @@ impl Collection {
         self.check_may_continue()?;
         let mut files = self.project.list_pack_files()?;
         files.sort_by_key(|file| file.name);
+
         let writer_since = self.store.guards.writer_since();
-        let graced_since = match self.begun.0.minus(grace.duration) {
+        let grace_start = match self.started_at.minus(grace.duration) {
             since if since > writer_since => since,
             _ if grace.assumes_use_at_takeover => UseTime::default(),
             // Indexing a pack before or during the takeover was not a use.
             _ => writer_since,
         };
-        self.needed.used_since = self.needed.used_since.min(graced_since);
+        self.needed.used_since = self.needed.used_since.min(grace_start);
 
         let index = read_index(&self.project);
-        let (mut needed_in, mut journal_garbage) = (HashMap::<ChunkFile, u64>::new(), 0);
-        for (id, file, stored, used) in index.chunks() {
-            if self.needed.contains(id, used) {
-                *needed_in.entry(file).or_default() += u64::from(stored);
+        let mut needed_bytes_by_file = HashMap::<ChunkFile, u64>::new();
+        let mut journal_garbage = 0;
+        for (id, file, stored_len, last_use) in index.chunks() {
+            if self.needed.contains(id, last_use) {
+                *needed_bytes_by_file.entry(file).or_default() += u64::from(stored_len);
             } else if matches!(file, ChunkFile::Journal { .. }) {
-                journal_garbage += u64::from(stored);
+                journal_garbage += u64::from(stored_len);
             }
         }
+
         let usage = |file: &PackFile| {
-            let (added, entry_bytes) = index.pack_summary(file.name)?;
-            let age = self.begun.1.duration_since(file.modified).unwrap_or_default();
-            if added < writer_since && age < grace.duration {
+            let (indexed_at, entry_bytes) = index.pack_summary(file.name)?;
+            let age = self.started_at_wall.duration_since(file.modified).unwrap_or_default();
+            if indexed_at < writer_since && age < grace.duration {
                 return None;
             }
-            let needed_bytes = needed_in.get(&ChunkFile::Pack(file.name)).copied().unwrap_or(0);
+            let needed_bytes =
+                needed_bytes_by_file.get(&ChunkFile::Pack(file.name)).copied().unwrap_or(0);
             let garbage_bytes = entry_bytes.saturating_sub(needed_bytes);
             Some(PackUsage { name: file.name, size: file.size, needed_bytes, garbage_bytes })
         };
         let planned = packs_to_remove(files.iter().filter_map(usage).collect(), self.mode);
+
         let size_of = |pack| {
-            files.binary_search_by_key(&pack, |file| file.name).map_or(0, |at| files[at].size)
+            files
+                .binary_search_by_key(&pack, |file| file.name)
+                .map_or(0, |position| files[position].size)
         };
         let leftovers = index.evicted().into_iter().map(|pack| (pack, size_of(pack))).collect();
         drop(index);
-        (self.planned, self.leftovers) = (planned.into(), leftovers);
+
+        self.planned = planned.into();
+        self.leftovers = leftovers;
         if self.mode == CollectionMode::DryRun {
             self.estimate(journal_garbage);
         }
@@ -221,31 +237,33 @@ impl Collection {
 
     /// Turns the plan into the report of a dry run, and leaves nothing to carry out.
     fn estimate(&mut self, journal_garbage: u64) {
-        let (planned, leftovers) = (self.planned.iter(), self.leftovers.iter());
-        let sizes = planned.map(|pack| pack.size).chain(leftovers.map(|(_, size)| *size));
+        let leftover_sizes = self.leftovers.iter().map(|(_, size)| *size);
+        let sizes = self.planned.iter().map(|pack| pack.size).chain(leftover_sizes);
         let copied_bytes: u64 = self.planned.iter().map(|pack| pack.needed_bytes).sum();
-        let leaving: HashSet<_> =
+        let removed_packs: HashSet<_> =
             self.planned.iter().map(|pack| ChunkFile::Pack(pack.name)).collect();
+
         self.report = CollectReport {
             freed_bytes: sizes.sum::<u64>() + journal_garbage,
             packs_deleted: (self.planned.len() + self.leftovers.len()) as u64,
             packs_written: copied_bytes.div_ceil(crate::pack::PACK_BYTES_TARGET as u64),
             copied_bytes,
-            ..self
-                .totals(|file| leaving.contains(&file) || matches!(file, ChunkFile::Journal { .. }))
+            ..self.totals(|file| {
+                removed_packs.contains(&file) || matches!(file, ChunkFile::Journal { .. })
+            })
         };
         self.planned.clear();
         self.leftovers.clear();
     }
 
-    /// Sums the live and the spared chunks, without the garbage in files that would be `removed`.
-    fn totals(&self, removed: impl Fn(ChunkFile) -> bool) -> CollectReport {
+    /// Sums the live and the spared chunks, without the garbage in files that would be removed.
+    fn totals(&self, is_removed: impl Fn(ChunkFile) -> bool) -> CollectReport {
         let mut totals = CollectReport::default();
-        for (id, file, stored, used) in read_index(&self.project).chunks() {
+        for (id, file, stored_len, last_use) in read_index(&self.project).chunks() {
             if self.needed.marked.contains(id) {
-                totals.live_bytes += u64::from(stored);
-            } else if self.needed.contains(id, used) || !removed(file) {
-                totals.spared_bytes += u64::from(stored);
+                totals.live_bytes += u64::from(stored_len);
+            } else if self.needed.contains(id, last_use) || !is_removed(file) {
+                totals.spared_bytes += u64::from(stored_len);
             }
         }
         totals

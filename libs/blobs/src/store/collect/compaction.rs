@@ -30,23 +30,25 @@ impl Collection {
         if !self.leftovers.is_empty() {
             return Ok(true);
         }
+
         self.read_next_batch()?;
-        let leaving: BTreeSet<PackName> = self.batch.iter().map(|(pack, _)| pack.name).collect();
+        let old_packs: BTreeSet<PackName> = self.batch.iter().map(|(pack, _)| pack.name).collect();
         for (pack, entries) in &self.batch {
             self.verify_first_copies(pack.name, entries)?;
         }
+
         let mut builder =
             PackBuilder::new().map_err(StoreError::io("build a pack for", self.store.dir()))?;
-        for at in 0..self.batch.len() {
-            for chunk in self.needed_chunks(self.batch[at].0.name, &self.batch[at].1)? {
+        for i in 0..self.batch.len() {
+            for chunk in self.needed_chunks(self.batch[i].0.name, &self.batch[i].1)? {
                 if builder.stored_bytes() >= PACK_BYTES_TARGET || !builder.push(&chunk) {
-                    self.write_copies(&mut builder, &leaving)?;
+                    self.write_copies(&mut builder, &old_packs)?;
                     // If it did not fit, the chunk would stay in its pack, and that pack remain.
                     builder.push(&chunk);
                 }
             }
         }
-        self.write_copies(&mut builder, &leaving)?;
+        self.write_copies(&mut builder, &old_packs)?;
         Ok(!self.batch.is_empty())
     }
 
@@ -57,18 +59,20 @@ impl Collection {
     /// Fails if the collection was interrupted.
     pub fn evict(&mut self) -> Result<Vec<PackName>, CollectError> {
         self.check_may_continue()?;
+
         let count = self.leftovers.len().min(BATCH_PACKS_MAX);
         let mut evicted: Vec<(PackName, u64)> = self.leftovers.drain(..count).collect();
         for (pack, entries) in std::mem::take(&mut self.batch) {
-            let is_needed = |id: &_, used| match used {
+            let is_needed = |id: &_, last_use| match last_use {
                 _ if !Safeguard::CheckAtEviction.is_active() => false,
-                Some(used) => self.needed.contains(id, used),
+                Some(last_use) => self.needed.contains(id, last_use),
                 None => self.needed.is_marked(id),
             };
             if self.index_of_this_term()?.evict(pack.name, &entries, is_needed) {
                 evicted.push((pack.name, pack.size));
             }
         }
+
         self.report.packs_deleted += evicted.len() as u64;
         self.report.freed_bytes += evicted.iter().map(|(_, size)| size).sum::<u64>();
         Ok(evicted.into_iter().map(|(pack, _)| pack).collect())
@@ -103,8 +107,9 @@ impl Collection {
     /// Reads the needed chunks of which `pack` holds a second copy. If a first copy is corrupt, the
     /// read switches to an intact one, which is then kept.
     fn verify_first_copies(&self, pack: PackName, entries: &[PackEntry]) -> Result<(), StoreError> {
-        let own = ChunkFile::Pack(pack);
-        for entry in self.needed_entries(entries, |file| file.is_some_and(|file| file != own)) {
+        let this_pack = ChunkFile::Pack(pack);
+        for entry in self.needed_entries(entries, |file| file.is_some_and(|file| file != this_pack))
+        {
             match self.project.read(&entry.id) {
                 Ok(_) | Err(StoreError::NotFound(_) | StoreError::Corrupt(_)) => {}
                 Err(error) => return Err(error),
@@ -120,11 +125,12 @@ impl Collection {
         entries: &[PackEntry],
         matches: impl Fn(Option<ChunkFile>) -> bool,
     ) -> Vec<PackEntry> {
-        let (index, mut seen) = (read_index(&self.project), BTreeSet::new());
+        let index = read_index(&self.project);
+        let mut seen = BTreeSet::new();
         let is_needed = |entry: &&PackEntry| {
             let is_wanted = match index.peek(&entry.id) {
-                Some((file, _, used)) => {
-                    matches(Some(file)) && self.needed.contains(&entry.id, used)
+                Some((file, _, last_use)) => {
+                    matches(Some(file)) && self.needed.contains(&entry.id, last_use)
                 }
                 None => matches(None) && self.needed.is_marked(&entry.id),
             };
@@ -141,12 +147,13 @@ impl Collection {
         entries: &[PackEntry],
     ) -> Result<impl Iterator<Item = Chunk> + use<>, CollectError> {
         self.check_may_continue()?;
-        let own = ChunkFile::Pack(pack);
-        let needed = self.needed_entries(entries, |file| file.is_none_or(|file| file == own));
+        let this_pack = ChunkFile::Pack(pack);
+        let needed = self.needed_entries(entries, |file| file.is_none_or(|file| file == this_pack));
         let bytes = if needed.is_empty() { None } else { self.project.read_pack(pack)? };
         let bytes = bytes.unwrap_or_default();
+
         Ok(needed.into_iter().filter_map(move |entry| {
-            let chunk = chunk_of(&bytes, &entry);
+            let chunk = verified_chunk(&bytes, &entry);
             if chunk.is_none() {
                 tracing::warn!(%pack, chunk = %entry.id, "collection kept a pack with a corrupt chunk");
             }
@@ -157,14 +164,15 @@ impl Collection {
     fn write_copies(
         &mut self,
         builder: &mut PackBuilder,
-        leaving: &BTreeSet<PackName>,
+        old_packs: &BTreeSet<PackName>,
     ) -> Result<(), CollectError> {
         if builder.is_empty() {
             return Ok(());
         }
+
         let pack = builder.finish();
         let name = self.project.write_pack(&self.writer, &pack)?;
-        self.index_of_this_term()?.relocate(name, &pack.entries, leaving);
+        self.index_of_this_term()?.relocate(name, &pack.entries, old_packs);
         self.report.packs_written += 1;
         self.report.copied_bytes += pack.size;
         Ok(())
@@ -178,8 +186,8 @@ impl Collection {
 }
 
 /// Returns a verified chunk of the pack `bytes`. It is a copy, so it does not keep them in memory.
-pub(super) fn chunk_of(bytes: &Bytes, entry: &PackEntry) -> Option<Chunk> {
-    let stored = bytes.get(entry.offset as usize..)?.get(..entry.stored as usize)?;
+pub(super) fn verified_chunk(bytes: &Bytes, entry: &PackEntry) -> Option<Chunk> {
+    let stored = bytes.get(entry.offset as usize..)?.get(..entry.stored_len as usize)?;
     let data = decode_stored_chunk(entry, Bytes::copy_from_slice(stored)).ok()?;
     Some(Chunk { id: entry.id, data })
 }

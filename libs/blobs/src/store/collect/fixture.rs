@@ -78,10 +78,10 @@ impl TestTree {
         let missing = store.find_missing(&project(), &ids);
         let chunks = self.chunks.iter().filter(|chunk| missing.contains(&chunk.id));
         let chunks: Vec<Chunk> = chunks.cloned().collect();
-        match as_pack {
-            _ if chunks.is_empty() => {}
-            true => upload_pack(store, &chunks),
-            false => store.put_chunks(&project(), chunks).expect("stored"),
+        if as_pack && !chunks.is_empty() {
+            upload_pack(store, &chunks);
+        } else if !chunks.is_empty() {
+            store.put_chunks(&project(), chunks).expect("stored");
         }
         assert_eq!(store.find_missing(&project(), &ids), [], "the upload was acknowledged");
     }
@@ -134,7 +134,7 @@ pub(super) fn complete(
 
 /// Returns the number of chunks in all pack files, counting every copy.
 pub(super) fn stored_copies(store: &BlobStore) -> usize {
-    let project = store.existing(&project()).expect("the project");
+    let project = store.existing_project(&project()).expect("the project");
     let files = project.list_pack_files().expect("listed").into_iter();
     files.map(|file| project.read_pack_index(file.name).expect("read").expect("intact").len()).sum()
 }

@@ -21,8 +21,8 @@ pub(in crate::store) struct GuardSet {
 
 #[derive(Debug, Default)]
 struct OpenGuards {
-    all: BTreeSet<GuardKey>,
-    issued: u64,
+    keys: BTreeSet<GuardKey>,
+    issued_count: u64,
     /// When this process last became the writer. It knows of no earlier uses.
     writer_since: UseTime,
 }
@@ -60,31 +60,33 @@ fn lock(open: &Mutex<OpenGuards>) -> MutexGuard<'_, OpenGuards> {
 
 impl Drop for CollectionGuard {
     fn drop(&mut self) {
-        lock(&self.open).all.remove(&self.key);
+        lock(&self.open).keys.remove(&self.key);
     }
 }
 
 impl GuardSet {
-    fn take(&self, kind: GuardKind) -> CollectionGuard {
+    fn acquire(&self, kind: GuardKind) -> CollectionGuard {
         let mut open = lock(&self.open);
-        open.issued += 1;
-        let key = (kind, UseTime::now(), open.issued);
-        open.all.insert(key);
+        open.issued_count += 1;
+        let key = (kind, UseTime::now(), open.issued_count);
+        open.keys.insert(key);
         CollectionGuard { open: Arc::clone(&self.open), key }
     }
 
     fn oldest(&self, kind: GuardKind) -> Option<UseTime> {
         let open = lock(&self.open);
-        let first = open.all.range((kind, UseTime::default(), 0)..).next();
-        first.filter(|key| key.0 == kind).map(|key| key.1)
+        let first = open.keys.range((kind, UseTime::default(), 0)..).next();
+        first.filter(|(first_kind, ..)| *first_kind == kind).map(|(_, taken_at, _)| *taken_at)
     }
 
     /// Returns the time from which uses protect chunks from a collection that begins now.
     pub(super) fn protected_since(&self) -> UseTime {
         // Read the clock first: a guard that is not open yet is then taken at a later time.
         let now = UseTime::now();
-        let oldest = self.oldest(GuardKind::Use).filter(|_| Safeguard::Guards.is_active());
-        oldest.map_or(now, |oldest| oldest.min(now))
+        match self.oldest(GuardKind::Use) {
+            Some(oldest) if Safeguard::Guards.is_active() => oldest.min(now),
+            _ => now,
+        }
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -107,13 +109,13 @@ impl BlobStore {
     /// the command, and drop the guard once the proposal has returned. A collection then either
     /// finds the root in the state or spares its chunks. Guards are cheap and never wait.
     pub fn guard(&self) -> CollectionGuard {
-        self.guards.take(GuardKind::Use)
+        self.guards.acquire(GuardKind::Use)
     }
 
     /// Keeps collections from listing their roots. A backup takes a hold before it reads the state,
     /// and drops it once the backup is listed as a root. Does not wait for a running collection.
     pub async fn hold_collection(&self) -> CollectionGuard {
-        self.guards.take(GuardKind::Hold)
+        self.guards.acquire(GuardKind::Hold)
     }
 
     /// Waits until the [holds](Self::hold_collection) that are open now have been dropped.
@@ -127,7 +129,7 @@ impl BlobStore {
     /// Stops a running collection, waits for it to end, and refuses new ones until the result is
     /// dropped.
     pub async fn pause_collection(&self) -> CollectionPause {
-        let pause = self.guards.take(GuardKind::Pause);
+        let pause = self.guards.acquire(GuardKind::Pause);
         drop(self.guards.turn.lock().await);
         pause
     }

@@ -61,7 +61,7 @@ struct Model {
 
 type Verdict<T = ()> = Result<T, String>;
 
-fn text(error: impl std::fmt::Debug) -> String {
+fn debug_text(error: impl std::fmt::Debug) -> String {
     format!("{error:?}")
 }
 
@@ -80,16 +80,17 @@ impl Model {
             collections: Vec::new(),
             sent_deletions: Vec::new(),
         };
+
         model.elect(0)?;
         model.trees[0].upload(&model.stores[0], true);
         for step in 0..STEPS {
             let stepped = model.step().and_then(|()| model.check_roots());
-            stepped.map_err(|why| format!("seed {seed}, step {step}: {why}"))?;
+            stepped.map_err(|reason| format!("seed {seed}, step {step}: {reason}"))?;
         }
-        model.check_convergence().map_err(|why| format!("seed {seed}, at the end: {why}"))
+        model.check_convergence().map_err(|reason| format!("seed {seed}, at the end: {reason}"))
     }
 
-    fn below(&mut self, bound: usize) -> usize {
+    fn random_below(&mut self, bound: usize) -> usize {
         self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695);
         (self.random >> 33) as usize % bound
     }
@@ -104,22 +105,26 @@ impl Model {
     }
 
     fn step(&mut self) -> Verdict {
-        let (tree, peer) = (self.below(TREES.len()), self.below(PEERS));
-        match self.below(100) {
+        let (tree, peer) = (self.random_below(TREES.len()), self.random_below(PEERS));
+        match self.random_below(100) {
             0..14 => {
-                let as_pack = self.below(3) > 0;
+                let as_pack = self.random_below(3) > 0;
                 self.trees[tree].upload(&self.store(), as_pack);
             }
             // A submission after its upload, or a cache hit without one.
             14..30 => {
                 let _guard = self.store().guard();
-                if self.store().has_tree(&self.project, self.trees[tree].root).map_err(text)? {
+                if self
+                    .store()
+                    .has_tree(&self.project, self.trees[tree].root)
+                    .map_err(debug_text)?
+                {
                     self.requests.push(CheckedRequest { origin: self.leader, tree, _guard });
                 }
             }
             30..48 if !self.requests.is_empty() => {
-                let at = self.below(self.requests.len());
-                let request = self.requests.swap_remove(at);
+                let position = self.random_below(self.requests.len());
+                let request = self.requests.swap_remove(position);
                 if self.may_commit(request.origin) {
                     self.roots.insert(request.tree);
                 }
@@ -129,16 +134,17 @@ impl Model {
             68..70 => self.crash(peer)?,
             70..74 if peer != self.leader.peer => {
                 self.stores[peer].resign(self.leader.term);
-                self.stores[peer].look().map_err(text)?;
+                self.stores[peer].look().map_err(debug_text)?;
             }
-            74..77 => {
-                self.store().delete_condemned(&self.project, &self.sent_deletions).map_err(text)?
-            }
+            74..77 => self
+                .store()
+                .delete_condemned(&self.project, &self.sent_deletions)
+                .map_err(debug_text)?,
             77..79 => {
                 let packs = Vec::from_iter(std::mem::take(&mut self.condemned));
-                self.store().delete_condemned(&self.project, &packs).map_err(text)?;
+                self.store().delete_condemned(&self.project, &packs).map_err(debug_text)?;
             }
-            _ => (0..=self.below(4)).try_for_each(|_| self.collect_on(peer))?,
+            _ => (0..=self.random_below(4)).try_for_each(|_| self.collect_on(peer))?,
         }
         Ok(())
     }
@@ -147,9 +153,13 @@ impl Model {
     fn elect(&mut self, peer: usize) -> Verdict {
         self.stores[peer].resign(self.leader.term);
         self.leader = Origin { peer, term: self.leader.term + 1 };
-        self.store().take_over(self.leader.term).map_err(text)?;
-        let packs = self.condemned.iter().copied().filter(|_| Safeguard::DropCondemned.is_active());
-        self.store().drop_condemned(&[(self.project.clone(), packs.collect())]).map_err(text)
+        self.store().take_over(self.leader.term).map_err(debug_text)?;
+
+        let mut packs = Vec::new();
+        if Safeguard::DropCondemned.is_active() {
+            packs.extend(&self.condemned);
+        }
+        self.store().drop_condemned(&[(self.project.clone(), packs)]).map_err(debug_text)
     }
 
     fn crash(&mut self, peer: usize) -> Verdict {
@@ -159,23 +169,25 @@ impl Model {
         if peer != self.leader.peer {
             return Ok(());
         }
-        let successor = self.below(PEERS);
+        let successor = self.random_below(PEERS);
         self.elect(successor)
     }
 
     /// Advances the collection of `peer` by a step, or begins one if it is the leader.
     fn collect_on(&mut self, peer: usize) -> Verdict {
-        let Some(at) = self.collections.iter().position(|(origin, ..)| origin.peer == peer) else {
+        let Some(position) = self.collections.iter().position(|(origin, ..)| origin.peer == peer)
+        else {
             if peer == self.leader.peer {
                 let collection = begin(&self.store(), CollectionMode::Thorough);
                 self.collections.push((self.leader, collection, NextStep::ReadState));
             }
             return Ok(());
         };
-        let (origin, mut collection, next) = self.collections.swap_remove(at);
+
+        let (origin, mut collection, next) = self.collections.swap_remove(position);
         match self.advance(origin, &mut collection, next) {
             Ok(Some(next)) => self.collections.push((origin, collection, next)),
-            Err(why) if origin.term == self.leader.term => return Err(why),
+            Err(reason) if origin.term == self.leader.term => return Err(reason),
             Ok(None) | Err(_) => {}
         }
         Ok(())
@@ -192,19 +204,23 @@ impl Model {
             NextStep::ReadState => Some(NextStep::Mark(self.roots.iter().copied().collect())),
             NextStep::Mark(roots) => {
                 for tree in roots {
-                    collection.mark(self.trees[tree].root, RootShape::Tree, true).map_err(text)?;
+                    collection
+                        .mark(self.trees[tree].root, RootShape::Tree, true)
+                        .map_err(debug_text)?;
                 }
                 // A cache entry, whose blobs may be gone.
-                if self.below(4) == 0 {
-                    collection.mark(self.trees[0].root, RootShape::Tree, false).map_err(text)?;
+                if self.random_below(4) == 0 {
+                    collection
+                        .mark(self.trees[0].root, RootShape::Tree, false)
+                        .map_err(debug_text)?;
                 }
-                collection.plan(GracePeriod::default()).map_err(text)?;
+                collection.plan(GracePeriod::default()).map_err(debug_text)?;
                 Some(NextStep::Copy)
             }
             NextStep::Copy => {
-                collection.copy_next_batch().map_err(text)?.then_some(NextStep::Evict)
+                collection.copy_next_batch().map_err(debug_text)?.then_some(NextStep::Evict)
             }
-            NextStep::Evict => Some(NextStep::Commit(collection.evict().map_err(text)?)),
+            NextStep::Evict => Some(NextStep::Commit(collection.evict().map_err(debug_text)?)),
             NextStep::Commit(packs) if !Safeguard::CommitBeforeDelete.is_active() => {
                 Some(NextStep::Delete(packs))
             }
@@ -213,7 +229,7 @@ impl Model {
                 NextStep::Delete(packs)
             }),
             NextStep::Delete(packs) => {
-                store.delete_condemned(&self.project, &packs).map_err(text)?;
+                store.delete_condemned(&self.project, &packs).map_err(debug_text)?;
                 self.sent_deletions.extend(&packs);
                 Some(NextStep::Forget(packs))
             }
@@ -231,8 +247,10 @@ impl Model {
             // A bucket does not list a project without packs.
             return Ok(());
         }
-        let project = self.store().existing(&self.project).ok_or("the whole project is lost")?;
-        let files = project.list_pack_files().map_err(text)?;
+
+        let project =
+            self.store().existing_project(&self.project).ok_or("the whole project is lost")?;
+        let files = project.list_pack_files().map_err(debug_text)?;
         for chunk in self.roots.iter().flat_map(|tree| &self.trees[*tree].chunks) {
             let is_safe = match read_index(&project).peek(&chunk.id) {
                 Some((ChunkFile::Pack(pack), ..)) => {
@@ -255,14 +273,16 @@ impl Model {
         self.elect(0)?;
         let store = self.store();
         let condemned = Vec::from_iter(self.condemned.iter().copied());
-        store.delete_condemned(&self.project, &condemned).map_err(text)?;
+        store.delete_condemned(&self.project, &condemned).map_err(debug_text)?;
+
         let live: Vec<_> = self.roots.iter().map(|tree| &self.trees[*tree]).collect();
         super::fixture::collect(&store, &live, GracePeriod::default());
         let chunks: BTreeSet<_> =
-            live.iter().flat_map(|tree| &tree.chunks).map(|it| it.id).collect();
+            live.iter().flat_map(|tree| &tree.chunks).map(|chunk| chunk.id).collect();
         for id in &chunks {
-            store.read_chunk(&self.project, id).map_err(text)?;
+            store.read_chunk(&self.project, id).map_err(debug_text)?;
         }
+
         let (stored, live) = (super::fixture::stored_copies(&store), chunks.len());
         if stored == live {
             Ok(())
@@ -302,7 +322,7 @@ fn model_loses_a_live_chunk_without_any_one_safeguard() {
         REMOVED.set(Some(safeguard));
         let mut failures =
             (0..2_000).filter_map(|seed| Model::run(SharedBackend::folder(), seed).err());
-        let loss = failures.find(|why| why.ends_with("is lost"));
+        let loss = failures.find(|reason| reason.ends_with("is lost"));
         REMOVED.set(None);
         assert!(loss.is_some(), "nothing is lost without {safeguard:?}");
     }

@@ -33,13 +33,15 @@ pub(super) fn packs_to_remove(packs: Vec<PackUsage>, mode: CollectionMode) -> Ve
             || pack.garbage_bytes * GARBAGE_PARTS >= pack.needed_bytes + pack.garbage_bytes;
         pack.needed_bytes == 0 || pack.garbage_bytes > 0 && is_worth_copying
     };
-    let (mut chosen, mut rest): (Vec<_>, Vec<_>) = packs.into_iter().partition(is_sparse);
+
+    let (mut chosen, mut dense): (Vec<_>, Vec<_>) = packs.into_iter().partition(is_sparse);
     chosen.sort_by_key(|pack| {
         (pack.needed_bytes > 0, pack.needed_bytes * 1_000 / pack.size.max(1), pack.name)
     });
-    rest.retain(is_small);
-    if rest.len() >= SMALL_PACKS_MIN {
-        chosen.extend(rest);
+
+    dense.retain(is_small);
+    if dense.len() >= SMALL_PACKS_MIN {
+        chosen.extend(dense);
     }
     chosen
 }

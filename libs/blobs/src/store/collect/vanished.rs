@@ -22,26 +22,29 @@ impl ProjectStore {
         if !Safeguard::DropVanished.is_active() {
             return Ok(());
         }
+
         let mut vanished: BTreeSet<PackName> = read_index(self).packs().collect();
         listed.iter().for_each(|pack| _ = vanished.remove(pack));
         self.drop_packs(&vanished)
     }
 
     /// Removes packs from the index. Their chunks that have copies in other packs stay readable.
-    fn drop_packs(&self, leaving: &BTreeSet<PackName>) -> Result<(), StoreError> {
-        if leaving.is_empty() {
+    fn drop_packs(&self, dropped: &BTreeSet<PackName>) -> Result<(), StoreError> {
+        if dropped.is_empty() {
             return Ok(());
         }
-        let others = read_index(self).packs_with_duplicates();
-        for pack in others.into_iter().filter(|pack| !leaving.contains(pack)) {
+
+        let packs_with_duplicates = read_index(self).packs_with_duplicates();
+        for pack in packs_with_duplicates.into_iter().filter(|pack| !dropped.contains(pack)) {
             match self.read_pack_index(pack)? {
-                Ok(entries) => write_index(self).relocate(pack, &entries, leaving),
+                Ok(entries) => write_index(self).relocate(pack, &entries, dropped),
                 // The next takeover reads it again.
                 Err(_) => write_index(self).add_damaged(pack),
             }
         }
-        write_index(self).drop_packs(leaving);
-        leaving.iter().for_each(|pack| self.close(ChunkFile::Pack(*pack)));
+
+        write_index(self).drop_packs(dropped);
+        dropped.iter().for_each(|pack| self.close(ChunkFile::Pack(*pack)));
         Ok(())
     }
 }
@@ -57,7 +60,7 @@ impl BlobStore {
         condemned: &[(ProjectName, Vec<PackName>)],
     ) -> Result<(), StoreError> {
         for (project, packs) in condemned {
-            if let Some(project) = self.existing(project) {
+            if let Some(project) = self.existing_project(project) {
                 project.drop_packs(&packs.iter().copied().collect())?;
             }
         }
@@ -75,9 +78,10 @@ impl BlobStore {
         project: &ProjectName,
         packs: &[PackName],
     ) -> Result<(), StoreError> {
-        let Some(project) = self.existing(project) else { return Ok(()) };
+        let Some(project) = self.existing_project(project) else { return Ok(()) };
         // A file that is absent from an unmounted directory has not been deleted.
         self.reach()?;
+
         let delete = |packs: &[PackName]| {
             packs.iter().try_for_each(|pack| {
                 project.delete_pack(*pack)?;
@@ -86,8 +90,8 @@ impl BlobStore {
             })
         };
         std::thread::scope(|scope| {
-            let shares = packs.chunks(packs.len().div_ceil(DELETIONS_AT_ONCE).max(1));
-            let threads: Vec<_> = shares.map(|share| scope.spawn(move || delete(share))).collect();
+            let batches = packs.chunks(packs.len().div_ceil(DELETIONS_AT_ONCE).max(1));
+            let threads: Vec<_> = batches.map(|batch| scope.spawn(move || delete(batch))).collect();
             threads.into_iter().try_for_each(|thread| {
                 thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             })

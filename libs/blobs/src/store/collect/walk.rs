@@ -45,7 +45,7 @@ enum ChunkRole {
 }
 
 impl ChunkRole {
-    fn of_content(depth: u8) -> Self {
+    fn for_content(depth: u8) -> Self {
         if depth == 0 { Self::Data } else { Self::List(depth) }
     }
 }
@@ -65,10 +65,14 @@ pub struct ChunkWalk {
 
 impl ChunkWalk {
     pub fn new(store: &BlobStore, project: &ProjectName) -> Self {
-        Self { project: store.existing(project), visited: HashSet::new(), unreadable: Vec::new() }
+        Self {
+            project: store.existing_project(project),
+            visited: HashSet::new(),
+            unreadable: Vec::new(),
+        }
     }
 
-    /// Calls `found` with each chunk below `root`, itself included, and with the chunk's stored
+    /// Calls `on_chunk` with each chunk below `root`, itself included, and with the chunk's stored
     /// size, or `None` if it is missing. A chunk may be reported more than once. Blocks.
     ///
     /// A missing or corrupt node is added to [`Self::unreadable`], and the walk continues.
@@ -79,20 +83,22 @@ impl ChunkWalk {
         &mut self,
         root: Digest,
         shape: RootShape,
-        mut found: impl FnMut(Digest, Option<u32>),
+        mut on_chunk: impl FnMut(Digest, Option<u32>),
     ) -> Result<(), WalkError> {
         let role = match shape {
             RootShape::Tree => ChunkRole::Directory,
             RootShape::Blob => ChunkRole::Data,
             RootShape::Manifest => ChunkRole::Manifest,
         };
-        let (mut entered, unreadable) = (Vec::new(), self.unreadable.len());
-        let walked = self.descend((root, role), &mut entered, &mut found);
-        if walked.is_err() || self.unreadable.len() > unreadable {
+
+        let mut entered = Vec::new();
+        let unreadable_before = self.unreadable.len();
+        let result = self.descend((root, role), &mut entered, &mut on_chunk);
+        if result.is_err() || self.unreadable.len() > unreadable_before {
             // Another root that shares these nodes must be found incomplete too.
             entered.iter().for_each(|node| _ = self.visited.remove(node));
         }
-        walked
+        result
     }
 
     /// Returns the missing or corrupt nodes that all visits so far have met.
@@ -104,16 +110,16 @@ impl ChunkWalk {
         &mut self,
         root: ChunkReference,
         entered: &mut Vec<ChunkReference>,
-        found: ChunkVisitor<'_>,
+        on_chunk: ChunkVisitor<'_>,
     ) -> Result<(), WalkError> {
         let mut pending = vec![root];
         while let Some((id, role)) = pending.pop() {
             if role == ChunkRole::Data {
-                found(id, self.stored_size(&id));
+                on_chunk(id, self.stored_size(&id));
             } else if self.visited.insert((id, role)) {
                 entered.push((id, role));
-                if let Some(bytes) = self.read(id, found)? {
-                    pending.extend(self.references((id, role), bytes, found)?);
+                if let Some(bytes) = self.read(id, on_chunk)? {
+                    pending.extend(self.references(id, role, bytes, on_chunk)?);
                 }
             }
         }
@@ -122,41 +128,44 @@ impl ChunkWalk {
 
     fn references(
         &mut self,
-        (id, role): ChunkReference,
+        id: Digest,
+        role: ChunkRole,
         bytes: Bytes,
-        found: ChunkVisitor<'_>,
+        on_chunk: ChunkVisitor<'_>,
     ) -> Result<Vec<ChunkReference>, WalkError> {
         Ok(match role {
             ChunkRole::Data => Vec::new(),
             ChunkRole::Directory => {
                 let entries = match decode_node(bytes).map_err(undecodable(id))? {
                     TreeNode::Entries(entries) => entries,
-                    TreeNode::Indirect(content) => self.large_directory(&content, found)?,
+                    TreeNode::Indirect(content) => self.read_large_directory(&content, on_chunk)?,
                 };
                 entries.iter().filter_map(reference_of).collect()
             }
             ChunkRole::List(depth) => {
                 let parts = decode_list(&bytes).map_err(undecodable(id))?;
-                parts.iter().map(|part| (part.id, ChunkRole::of_content(depth - 1))).collect()
+                parts.iter().map(|part| (part.id, ChunkRole::for_content(depth - 1))).collect()
             }
             ChunkRole::Manifest => {
                 let manifest = SegmentManifest::decode(&bytes).map_err(undecodable(id))?;
                 let older = manifest.before.map(|before| (before, ChunkRole::Manifest));
-                let segments = manifest.segments.iter().map(|one| (one.digest, ChunkRole::Data));
+                let segments =
+                    manifest.segments.iter().map(|segment| (segment.digest, ChunkRole::Data));
                 older.into_iter().chain(segments).collect()
             }
         })
     }
 
     /// Reads a directory that spans several chunks. Returns no entries if a part is unreadable.
-    fn large_directory(
+    fn read_large_directory(
         &mut self,
         content: &ContentRef,
-        found: ChunkVisitor<'_>,
+        on_chunk: ChunkVisitor<'_>,
     ) -> Result<Vec<DirEntry>, WalkError> {
-        let (mut pending, mut node) = (vec![(content.id, content.depth)], Vec::new());
+        let mut pending = vec![(content.id, content.depth)];
+        let mut node = Vec::new();
         while let Some((id, depth)) = pending.pop() {
-            let Some(bytes) = self.read(id, found)? else { return Ok(Vec::new()) };
+            let Some(bytes) = self.read(id, on_chunk)? else { return Ok(Vec::new()) };
             if depth > 0 {
                 let parts = decode_list(&bytes).map_err(undecodable(id))?;
                 pending.extend(parts.iter().rev().map(|part| (part.id, depth - 1)));
@@ -170,16 +179,17 @@ impl ChunkWalk {
     }
 
     /// Reads and reports a chunk that refers to others. Returns `None` if it is missing or corrupt.
-    fn read(&mut self, id: Digest, found: ChunkVisitor<'_>) -> Result<Option<Bytes>, WalkError> {
+    fn read(&mut self, id: Digest, on_chunk: ChunkVisitor<'_>) -> Result<Option<Bytes>, WalkError> {
         let bytes = match self.project.as_ref().map(|project| project.read(&id)) {
             Some(Ok(bytes)) => Some(bytes),
             None | Some(Err(StoreError::NotFound(_) | StoreError::Corrupt(_))) => None,
             Some(Err(error)) => return Err(error.into()),
         };
+
         if bytes.is_none() {
             self.unreadable.push(id);
         }
-        found(id, bytes.as_ref().and_then(|_| self.stored_size(&id)));
+        on_chunk(id, bytes.as_ref().and_then(|_| self.stored_size(&id)));
         Ok(bytes)
     }
 
@@ -193,11 +203,11 @@ fn reference_of(entry: &DirEntry) -> Option<ChunkReference> {
         DirEntryKind::Dir(node) => Some((*node, ChunkRole::Directory)),
         // No chunk is stored for an empty file.
         DirEntryKind::File { content, .. } => (content.size > 0 || content.depth > 0)
-            .then(|| (content.id, ChunkRole::of_content(content.depth))),
+            .then(|| (content.id, ChunkRole::for_content(content.depth))),
         DirEntryKind::Link(_) => None,
     }
 }
 
 fn undecodable<E: ToString>(chunk: Digest) -> impl FnOnce(E) -> WalkError {
-    move |why| WalkError::Format { chunk, why: why.to_string() }
+    move |reason| WalkError::Format { chunk, why: reason.to_string() }
 }

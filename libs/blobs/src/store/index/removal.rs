@@ -23,8 +23,12 @@ impl ChunkIndex {
 
     /// Returns the file that serves a chunk, the chunk's stored size, and its last use.
     pub(in crate::store) fn peek(&self, id: &Digest) -> Option<(ChunkFile, u32, UseTime)> {
-        let place = self.chunks.get(id)?;
-        Some((self.homes[place.home as usize].file, place.stored, place.used()))
+        let location = self.chunks.get(id)?;
+        Some((
+            self.files[location.file_number as usize].file,
+            location.stored_len,
+            location.last_use(),
+        ))
     }
 
     /// Iterates over all chunks, with what [`Self::peek`] returns for each.
@@ -32,47 +36,56 @@ impl ChunkIndex {
         &self,
     ) -> impl Iterator<Item = (&Digest, ChunkFile, u32, UseTime)> {
         let chunks = self.chunks.iter();
-        chunks.map(|(id, at)| (id, self.homes[at.home as usize].file, at.stored, at.used()))
+        chunks.map(|(id, location)| {
+            (
+                id,
+                self.files[location.file_number as usize].file,
+                location.stored_len,
+                location.last_use(),
+            )
+        })
     }
 
     /// Returns when a pack was indexed and the stored size of its entries, or `None` unless its
     /// index has been read.
     pub(in crate::store) fn pack_summary(&self, pack: PackName) -> Option<(UseTime, u64)> {
-        let file = &self.homes[*self.packs.get(&pack)? as usize];
-        Some((file.added, file.entry_bytes?))
+        let file = &self.files[*self.packs.get(&pack)? as usize];
+        Some((file.indexed_at, file.entry_bytes?))
     }
 
     /// Returns the packs that hold second copies of chunks.
     pub(in crate::store) fn packs_with_duplicates(&self) -> Vec<PackName> {
         let packs = self.packs.iter();
-        let packs = packs.filter(|(_, number)| self.homes[**number as usize].has_duplicates);
+        let packs = packs.filter(|(_, number)| self.files[**number as usize].has_duplicates);
         packs.map(|(name, _)| *name).collect()
     }
 
     /// Indexes `pack`, and serves from it those of its chunks that are missing or in one of the
-    /// packs `leaving`. Chunks keep their last use.
+    /// `old_packs`. Chunks keep their last use.
     pub(in crate::store) fn relocate(
         &mut self,
         pack: PackName,
         entries: &[PackEntry],
-        leaving: &BTreeSet<PackName>,
+        old_packs: &BTreeSet<PackName>,
     ) {
-        let number = self.number(ChunkFile::Pack(pack));
+        let number = self.register_file(ChunkFile::Pack(pack));
         let mut has_duplicates = false;
         for entry in entries {
-            let Some(known) = self.chunks.get_mut(&entry.id) else {
+            let Some(location) = self.chunks.get_mut(&entry.id) else {
                 self.add(ChunkFile::Pack(pack), &[*entry]);
                 continue;
             };
-            let old = &mut self.homes[known.home as usize];
-            if matches!(old.file, ChunkFile::Pack(name) if leaving.contains(&name)) {
-                old.has_duplicates = true;
-                known.move_to(number, entry, &mut self.bytes);
+            let old_file = &mut self.files[location.file_number as usize];
+            if matches!(old_file.file, ChunkFile::Pack(name) if old_packs.contains(&name)) {
+                old_file.has_duplicates = true;
+                location.move_to(number, entry, &mut self.bytes);
             }
-            has_duplicates |= known.home != number;
+            has_duplicates |= location.file_number != number;
         }
-        let file = &mut self.homes[number as usize];
-        (file.has_duplicates, file.entry_bytes) = (has_duplicates, Some(stored_bytes(entries)));
+
+        let file = &mut self.files[number as usize];
+        file.has_duplicates = has_duplicates;
+        file.entry_bytes = Some(stored_bytes(entries));
     }
 
     /// Removes `pack` and the chunks that it serves, unless one of them `is_needed`. `entries` is
@@ -88,26 +101,30 @@ impl ChunkIndex {
     ) -> bool {
         let Some(&number) = self.packs.get(&pack) else { return false };
         let is_still_needed = |entry: &PackEntry| match self.chunks.get(&entry.id) {
-            Some(place) => place.home == number && is_needed(&entry.id, Some(place.used())),
+            Some(location) => {
+                location.file_number == number && is_needed(&entry.id, Some(location.last_use()))
+            }
             None => is_needed(&entry.id, None),
         };
         if entries.iter().any(is_still_needed) {
             return false;
         }
-        let before = self.chunks.len();
+
+        let count_before = self.chunks.len();
         for entry in entries {
             if let Slot::Occupied(slot) = self.chunks.entry(entry.id)
-                && slot.get().home == number
+                && slot.get().file_number == number
             {
-                self.bytes -= u64::from(slot.remove().stored);
+                self.bytes -= u64::from(slot.remove().stored_len);
             }
         }
-        if self.chunks.len() < before {
+        if self.chunks.len() < count_before {
             // Another pack may hold a copy of a removed chunk. It must not count as uploaded.
-            self.homes.iter_mut().for_each(|file| file.is_partial |= file.has_duplicates);
+            self.files.iter_mut().for_each(|file| file.is_partial |= file.has_duplicates);
         }
+
         self.packs.remove(&pack);
-        self.free.push(number);
+        self.free_numbers.push(number);
         self.evicted.insert(pack);
         true
     }

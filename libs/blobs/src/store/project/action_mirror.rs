@@ -43,14 +43,14 @@ impl ProjectStore {
     }
 
     fn local_action_files(&self) -> Result<FileSizes, StoreError> {
-        self.action_file_sizes(&StoreFiles::folder(&self.store))
+        self.action_file_sizes(&StoreFiles::folder(&self.store_dir))
     }
 
     /// Calls [`Self::fetch_actions`], unless that was done recently.
     pub(super) fn follow_actions(&self) -> Result<(), StoreError> {
         let Some(mirror) = &self.action_mirror else { return Ok(()) };
         let fetched_at = *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if fetched_at.is_some_and(|at| at.elapsed() < FOLLOW_INTERVAL) {
+        if fetched_at.is_some_and(|time| time.elapsed() < FOLLOW_INTERVAL) {
             return Ok(());
         }
         self.fetch_actions()
@@ -60,8 +60,10 @@ impl ProjectStore {
     pub(super) fn fetch_actions(&self) -> Result<(), StoreError> {
         let Some(mirror) = &self.action_mirror else { return Ok(()) };
         let mut uploaded = mirror.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
-        let (remote, local) = (self.action_file_sizes(&self.files)?, self.local_action_files()?);
-        let dir = self.store.join(&self.actions_dir);
+        let remote = self.action_file_sizes(&self.files)?;
+        let local = self.local_action_files()?;
+
+        let dir = self.store_dir.join(&self.actions_dir);
         create_dir_unsynced(&dir)?;
         let is_newer = |(name, size): &(&String, &u64)| local.get(*name) < Some(*size);
         let newer: Vec<&String> = remote.iter().filter(is_newer).map(|(name, _)| name).collect();
@@ -69,11 +71,13 @@ impl ProjectStore {
             let data = self.files.backend.get(&format!("{}/{name}", self.actions_dir))?;
             data.map_or(Ok(()), |data| write_atomic(&dir.join(name), &dir, &[data], false))
         })?;
+
         // The writer has evicted everything before its oldest file.
         let oldest = remote.keys().next();
         for name in local.keys().filter(|name| Some(*name) < oldest) {
             let _ = fs::remove_file(dir.join(name));
         }
+
         *uploaded = remote;
         self.actions.lock().unwrap_or_else(PoisonError::into_inner).forget();
         *mirror.fetched_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
@@ -85,25 +89,28 @@ impl ProjectStore {
         let (Some(mirror), Some(writer)) = (&self.action_mirror, self.writer()) else {
             return Ok(());
         };
+
         let mut uploaded = mirror.uploaded.lock().unwrap_or_else(PoisonError::into_inner);
         let local = self.local_action_files()?;
         if local == *uploaded {
             return Ok(());
         }
+
         writer.claim.confirm()?;
         for (name, size) in &local {
             if uploaded.get(name) >= Some(size) {
                 continue;
             }
             let file = format!("{}/{name}", self.actions_dir);
-            let data = match fs::read(self.store.join(&file)) {
+            let data = match fs::read(self.store_dir.join(&file)) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                read => read.map_err(StoreError::io("read", self.store.join(&file)))?,
+                read => read.map_err(StoreError::io("read", self.store_dir.join(&file)))?,
             };
             let size = data.len() as u64;
             self.files.put(&file, data)?;
             uploaded.insert(name.clone(), size);
         }
+
         let evicted = uploaded.keys().filter(|name| Some(*name) < local.keys().next());
         for name in evicted.cloned().collect::<Vec<String>>() {
             self.files.backend.delete(&format!("{}/{name}", self.actions_dir))?;
@@ -118,6 +125,7 @@ impl ProjectStore {
         if mirror.is_upload_scheduled.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let project = Arc::downgrade(self);
         let upload = move || {
             std::thread::sleep(UPLOAD_DELAY);
@@ -126,6 +134,7 @@ impl ProjectStore {
             // Wait for an upload in progress first, so that a slow store cannot pile up threads.
             drop(mirror.uploaded.lock());
             mirror.is_upload_scheduled.store(false, Ordering::Release);
+
             match project.upload_actions() {
                 Ok(()) | Err(StoreError::Fenced { .. }) => {}
                 Err(error) => {
@@ -134,6 +143,7 @@ impl ProjectStore {
                 }
             }
         };
+
         if std::thread::Builder::new().name("stage-cache".into()).spawn(upload).is_err() {
             mirror.is_upload_scheduled.store(false, Ordering::Release);
         }

@@ -30,9 +30,9 @@ impl PackIndexCache {
 
     /// Removes the indexes of all packs except `listed`.
     pub(super) fn retain(&self, listed: &[PackName]) {
-        let kept: HashSet<PackId> = listed.iter().map(|pack| pack.id).collect();
+        let listed_ids: HashSet<PackId> = listed.iter().map(|pack| pack.id).collect();
         for (name, path) in list(&self.dir).unwrap_or_default() {
-            if !PackId::parse(&name).is_some_and(|id| kept.contains(&id)) {
+            if !PackId::parse(&name).is_some_and(|id| listed_ids.contains(&id)) {
                 let _ = fs::remove_file(path);
             }
         }

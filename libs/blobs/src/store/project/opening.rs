@@ -24,7 +24,7 @@ struct LeftoverJournal {
     number: u64,
     path: PathBuf,
     /// The path to which the journal is moved if it is corrupt.
-    aside: PathBuf,
+    quarantine_path: PathBuf,
 }
 
 impl ProjectStore {
@@ -44,66 +44,77 @@ impl ProjectStore {
         if self.files.is_bucket() {
             return self.look(threads);
         }
-        let folder = writer.map(|writer| fence::folder(&self.store).join(writer.to_string()));
+
+        let writer_dir =
+            writer.map(|writer| fence::writers_dir(&self.store_dir).join(writer.to_string()));
         // Scan journals before packs, because data only moves from journals to packs.
-        for journal in self.leftover_journals(&list(&self.packs)?, folder.as_slice())? {
-            let is_alone = journal.path.parent() == Some(&self.packs);
-            let term = writer.filter(|_| !is_alone).map_or(0, |writer| writer.term);
+        for journal in self.leftover_journals(&list(&self.packs_path)?, writer_dir.as_slice())? {
+            let is_standalone = journal.path.parent() == Some(&self.packs_path);
+            let term = if is_standalone { 0 } else { writer.map_or(0, |writer| writer.term) };
             match recover(&journal.path) {
                 Err(StoreError::Io { source, .. }) if is_gone(&source) => {}
                 recovered => {
-                    let home = ChunkFile::Journal { term, number: journal.number };
-                    self.add(home, &recovered?.entries);
+                    let file = ChunkFile::Journal { term, number: journal.number };
+                    self.add(file, &recovered?.entries);
                 }
             }
         }
+
         self.look(threads)
     }
 
     /// Starts writing under `claim`: recovers all acknowledged writes and cleans up after the
-    /// earlier writers in `before`.
+    /// earlier writers in `earlier_dirs`.
     ///
     /// Fails before moving anything if a file is temporarily unreadable or has a newer format.
     pub(in crate::store) fn begin(
         &self,
         claim: &Arc<WriteClaim>,
-        before: &[PathBuf],
+        earlier_dirs: &[PathBuf],
         threads: usize,
     ) -> Result<Arc<ProjectWriter>, StoreError> {
         // Concurrent callers wait here and then reuse the writer that this call creates.
-        let _beginning = self.beginning.lock().unwrap_or_else(PoisonError::into_inner);
+        let _creation_lock =
+            self.writer_creation_lock.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(writer) = self.writer().filter(|writer| writer.can_serve_claim(claim)) {
             return Ok(writer);
         }
-        let making = self.store.join(self.making_dir(claim.term()));
-        let uploads = if claim.is_shared() { making.clone() } else { self.uploads.clone() };
-        for dir in [&self.packs, &making, &uploads] {
+
+        let work_dir = self.store_dir.join(self.work_dir_name(claim.term()));
+        let uploads_dir =
+            if claim.is_shared() { work_dir.clone() } else { self.uploads_dir.clone() };
+        for dir in [&self.packs_path, &work_dir, &uploads_dir] {
             create_dir_durably(dir)?;
         }
+
         // Scan journals before packs, because data only moves from journals to packs.
-        let among_packs = list(&self.packs)?;
-        let journals = self.leftover_journals(&among_packs, before)?;
+        let packs_listing = list(&self.packs_path)?;
+        let journals = self.leftover_journals(&packs_listing, earlier_dirs)?;
         for journal in &journals {
             reject_newer_journal_format(&journal.path)?;
         }
+
         let role = if claim.is_shared() { ScanRole::Leader } else { ScanRole::Standalone };
         self.index.write().unwrap_or_else(PoisonError::into_inner).begin_term();
         self.scan(role, threads)?;
-        let mut is_gone = false;
+
+        let mut has_vanished_journal = false;
         for journal in &journals {
-            is_gone |= !self.take_up(claim, journal, &making)?;
+            has_vanished_journal |= !self.recover_journal(claim, journal, &work_dir)?;
         }
-        if is_gone {
+        if has_vanished_journal {
             // The journal's writer, or another coordinator taking over, has just converted it to
             // packs.
             self.scan(role, threads)?;
         }
-        if self.is_loose.load(Ordering::Acquire) {
-            sync_dir(&self.packs)?;
-            self.is_loose.store(false, Ordering::Release);
+
+        if self.has_unsynced_packs.load(Ordering::Acquire) {
+            sync_dir(&self.packs_path)?;
+            self.has_unsynced_packs.store(false, Ordering::Release);
         }
         self.index.write().unwrap_or_else(PoisonError::into_inner).drop_journal_only_chunks();
-        self.sweep_unfinished(&among_packs, claim)?;
+        self.sweep_unfinished(&packs_listing, claim)?;
+
         self.fetch_actions()?;
         let mut actions = self.actions.lock().unwrap_or_else(PoisonError::into_inner);
         actions.forget();
@@ -111,9 +122,12 @@ impl ProjectStore {
             actions.mirror_in_term(claim.term());
         }
         drop(actions);
-        let next = journals.iter().filter(|left| left.path.parent() == Some(&making));
-        let next = next.map(|left| left.number + 1).max().unwrap_or(0);
-        let writer = ProjectWriter::new(claim.clone(), making, uploads, self.options, next);
+
+        let in_work_dir =
+            journals.iter().filter(|journal| journal.path.parent() == Some(&work_dir));
+        let next_journal = in_work_dir.map(|journal| journal.number + 1).max().unwrap_or(0);
+        let writer =
+            ProjectWriter::new(claim.clone(), work_dir, uploads_dir, self.options, next_journal);
         let mut current = self.writer.write().unwrap_or_else(PoisonError::into_inner);
         Ok(current.insert(Arc::new(writer)).clone())
     }
@@ -122,45 +136,47 @@ impl ProjectStore {
     /// those of each earlier writer.
     fn leftover_journals(
         &self,
-        among_packs: &DirListing,
-        before: &[PathBuf],
+        packs_listing: &DirListing,
+        earlier_dirs: &[PathBuf],
     ) -> Result<Vec<LeftoverJournal>, StoreError> {
-        let mut left = Vec::new();
+        let mut journals = Vec::new();
         let mut add = |names: &DirListing, owner: &str| {
             for (name, path) in names {
                 let number =
                     name.strip_suffix(JOURNAL_SUFFIX).and_then(|number| number.parse().ok());
-                left.extend(number.map(|number| LeftoverJournal {
+                journals.extend(number.map(|number| LeftoverJournal {
                     number,
                     path: path.clone(),
-                    aside: self.packs.join(format!("{owner}{number}.damaged")),
+                    quarantine_path: self.packs_path.join(format!("{owner}{number}.damaged")),
                 }));
             }
         };
-        add(among_packs, "");
-        for folder in before {
-            let owner = folder.file_name().unwrap_or_default().to_string_lossy();
-            add(&list(&folder.join(self.name.as_str()))?, &format!("{owner}-"));
+
+        add(packs_listing, "");
+        for dir in earlier_dirs {
+            let owner = dir.file_name().unwrap_or_default().to_string_lossy();
+            add(&list(&dir.join(self.name.as_str()))?, &format!("{owner}-"));
         }
-        left.sort();
-        Ok(left)
+        journals.sort();
+        Ok(journals)
     }
 
     /// Converts an earlier writer's journal to packs. Returns `false` if the journal no longer
     /// exists.
-    fn take_up(
+    fn recover_journal(
         &self,
         claim: &WriteClaim,
         journal: &LeftoverJournal,
-        making: &Path,
+        work_dir: &Path,
     ) -> Result<bool, StoreError> {
         let path = &journal.path;
         let recovered = match recover(path) {
             Err(StoreError::Io { source, .. }) if is_gone(&source) => return Ok(false),
             recovered => recovered?,
         };
-        self.write_packs(claim, making, &recovered.chunks)?;
-        let cleared = if recovered.is_torn_or_corrupt() {
+        self.write_packs(claim, work_dir, &recovered.chunks)?;
+
+        let cleanup = if recovered.is_torn_or_corrupt() {
             let RecoveredJournal { torn_bytes, damaged_bytes, .. } = recovered;
             let shown = path.display();
             if damaged_bytes > 0 {
@@ -172,14 +188,15 @@ impl ProjectStore {
             } else {
                 tracing::warn!(path = %shown, torn_bytes, "quarantining journal with a torn tail");
             }
-            rename(path, &journal.aside)
+            rename(path, &journal.quarantine_path)
         } else {
             remove(path)
         };
-        match cleared {
+
+        match cleanup {
             // Two coordinators may be taking over at the same time.
             Err(error) if is_gone(&error) => Ok(true),
-            cleared => cleared.map(|()| true).map_err(StoreError::io("clean up", path)),
+            cleanup => cleanup.map(|()| true).map_err(StoreError::io("clean up", path)),
         }
     }
 
@@ -187,16 +204,17 @@ impl ProjectStore {
     /// resumption only while the store remains standalone.
     fn sweep_unfinished(
         &self,
-        among_packs: &DirListing,
+        packs_listing: &DirListing,
         claim: &WriteClaim,
     ) -> Result<(), StoreError> {
-        for (_, path) in among_packs.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
+        for (_, path) in packs_listing.iter().filter(|(name, _)| name.starts_with(TEMP_PREFIX)) {
             // A file that cannot be removed is retried next time.
             let _ = remove(path);
         }
+
         let bytes_max = if claim.is_shared() { 0 } else { self.options.part_bytes_max };
-        if self.uploads.exists() {
-            sweep(&self.uploads, bytes_max, SystemTime::now(), |_| false)?;
+        if self.uploads_dir.exists() {
+            sweep(&self.uploads_dir, bytes_max, SystemTime::now(), |_| false)?;
         }
         Ok(())
     }

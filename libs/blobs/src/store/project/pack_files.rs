@@ -17,8 +17,9 @@ const UNVERIFIED_TTL: Duration = Duration::from_secs(24 * 3600);
 
 /// Returns the packs among a directory's file names, without unverified direct uploads.
 fn packs_among<'a>(names: impl Iterator<Item = &'a str> + Clone) -> HashSet<PackName> {
-    let verified: HashSet<PackName> = names.clone().filter_map(PackName::of_marker).collect();
-    let packs = names.filter_map(PackName::of_file);
+    let verified: HashSet<PackName> =
+        names.clone().filter_map(PackName::from_marker_name).collect();
+    let packs = names.filter_map(PackName::from_file_name);
     packs.filter(|pack| !pack.is_direct() || verified.contains(pack)).collect()
 }
 
@@ -44,9 +45,9 @@ impl ProjectStore {
     /// Returns the stored packs, sorted by name.
     pub(in crate::store) fn list_pack_files(&self) -> Result<Vec<PackFile>, StoreError> {
         let files = self.files.backend.list(&self.packs_dir)?.files;
-        let mut valid = packs_among(files.iter().map(|file| file.name.as_str()));
+        let mut valid_packs = packs_among(files.iter().map(|file| file.name.as_str()));
         let packs = files.iter().filter_map(|file| {
-            let name = valid.take(&PackName::of_file(&file.name)?)?;
+            let name = valid_packs.take(&PackName::from_file_name(&file.name)?)?;
             Some(PackFile { name, size: file.size, modified: file.modified })
         });
         let mut packs: Vec<PackFile> = packs.collect();
@@ -65,6 +66,7 @@ impl ProjectStore {
         if let Some(entries) = self.index_cache.as_ref().and_then(|cache| cache.get(pack.id)) {
             return Ok(Ok(entries));
         }
+
         let file = self.pack_file(pack);
         match self.files.backend.read_pack_index(&file, pack.id) {
             Ok(entries) => {
@@ -100,18 +102,18 @@ impl ProjectStore {
         writer: &ProjectWriter,
         pack: &Pack,
     ) -> Result<PackName, StoreError> {
-        writer.claim.judge(self.put_pack(&writer.claim, &writer.making, pack))
+        writer.claim.unless_fenced(self.put_pack(&writer.claim, &writer.work_dir, pack))
     }
 
-    /// Stores a pack durably, through a temporary file in `making`.
+    /// Stores a pack durably, through a temporary file in `work_dir`.
     pub(super) fn put_pack(
         &self,
         claim: &WriteClaim,
-        making: &Path,
+        work_dir: &Path,
         pack: &Pack,
     ) -> Result<PackName, StoreError> {
         let name = claim.name_pack(pack.id);
-        let options = WriteOptions { making: Some(making), ..WriteOptions::default() };
+        let options = WriteOptions { work_dir: Some(work_dir), ..WriteOptions::default() };
         self.files.backend.put(&self.pack_file(name), &pack.parts, options)?;
         self.cache_pack_index(name, &pack.entries);
         Ok(name)
@@ -139,12 +141,15 @@ impl ProjectStore {
     /// Deletes the old direct uploads that have no marker, and the old markers that have no pack.
     pub(in crate::store) fn sweep_unpaired(&self, now: SystemTime) -> Result<(), StoreError> {
         let files = self.files.backend.list(&self.packs_dir)?.files;
-        let valid = packs_among(files.iter().map(|file| file.name.as_str()));
+        let valid_packs = packs_among(files.iter().map(|file| file.name.as_str()));
         for file in &files {
-            let pack = PackName::of_file(&file.name).or_else(|| PackName::of_marker(&file.name));
-            let Some(pack) = pack.filter(|pack| pack.is_direct() && !valid.contains(pack)) else {
+            let pack = PackName::from_file_name(&file.name)
+                .or_else(|| PackName::from_marker_name(&file.name));
+            let Some(pack) = pack.filter(|pack| pack.is_direct() && !valid_packs.contains(pack))
+            else {
                 continue;
             };
+
             // One incomplete listing must not cost a pack, so ask for both files again.
             let exists = |name: String| self.files.backend.size(&name).map(|size| size.is_some());
             if now.duration_since(file.modified).is_ok_and(|age| age > UNVERIFIED_TTL)
@@ -154,8 +159,9 @@ impl ProjectStore {
                 self.files.backend.delete(&format!("{}/{}", self.packs_dir, file.name))?;
             }
         }
+
         if let Some(cache) = &self.index_cache {
-            cache.retain(&Vec::from_iter(valid));
+            cache.retain(&Vec::from_iter(valid_packs));
         }
         Ok(())
     }

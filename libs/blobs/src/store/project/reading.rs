@@ -34,40 +34,44 @@ impl ProjectStore {
         id: &Digest,
         refresh: &dyn Fn() -> Result<(), StoreError>,
     ) -> Result<Bytes, StoreError> {
-        let mut failed_in = None;
-        let home = loop {
-            let (home, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
-            let failure = match self.read_at(home, &entry) {
+        let mut last_failed_file = None;
+        let file = loop {
+            let (file, entry) = self.locate(id).ok_or(StoreError::NotFound(*id))?;
+            let failure = match self.read_at(file, &entry) {
                 Ok(data) => return Ok(data),
                 Err(failure) => failure,
             };
-            self.close(home);
-            let is_repeated = failed_in.replace(home) == Some(home);
+
+            self.close(file);
+            let is_repeated = last_failed_file.replace(file) == Some(file);
             match failure {
                 // The client of a bucket has already retried.
                 PackReadError::Unavailable(error) if is_repeated || self.files.is_bucket() => {
                     return Err(error);
                 }
                 PackReadError::Damaged(error)
-                    if is_repeated && self.locate(id).is_some_and(|(now, _)| now == home) =>
+                    if is_repeated
+                        && self.locate(id).is_some_and(|(current, _)| current == file) =>
                 {
-                    let path = self.files.location().describe(&self.file_name(home));
+                    let path = self.files.location().describe(&self.file_name(file));
                     tracing::error!(chunk = %id, path = %path.display(), %error, "stored chunk is corrupt");
-                    break home;
+                    break file;
                 }
                 // Since the lookup, the journal may have been converted to a pack, or the pack
                 // compacted or replaced.
                 _ => self.reach().and_then(|()| refresh())?,
             }
         };
+
         // Search before updating the index: the chunk is not known to be lost while another pack is
         // temporarily unreadable.
-        let another = self.find_intact_copy(id, home)?;
+        let intact_copy = self.find_intact_copy(id, file)?;
         // The store may have become unreachable in the meantime.
         self.reach()?;
+
         let mut index = self.index.write().unwrap_or_else(PoisonError::into_inner);
-        index.forget(id, home);
-        let (pack, entry, data) = another.ok_or(StoreError::Corrupt(*id))?;
+        index.forget(id, file);
+        let (pack, entry, data) = intact_copy.ok_or(StoreError::Corrupt(*id))?;
         index.add_copy(pack, entry);
         Ok(data)
     }
@@ -87,44 +91,48 @@ impl ProjectStore {
         ids: &[Digest],
         read_one: impl Fn(&Digest) -> Result<Bytes, StoreError>,
     ) -> Vec<Result<Bytes, StoreError>> {
-        let first_alone = || ids.first().map(&read_one).into_iter().collect();
-        let run = self.run(ids);
-        let [(home, first), .., (_, last)] = run.as_slice() else { return first_alone() };
-        let range = first.offset..last.offset + last.stored;
-        let stored = match self.files.backend.read_range(&self.file_name(*home), range) {
+        let read_only_first = || ids.first().map(&read_one).into_iter().collect();
+        let run = self.locate_run(ids);
+        let [(file, first), .., (_, last)] = run.as_slice() else { return read_only_first() };
+
+        let range = first.offset..last.offset + last.stored_len;
+        let stored = match self.files.backend.read_range(&self.file_name(*file), range) {
             Ok(stored) => stored,
             Err(PackReadError::Unavailable(error @ StoreError::Bucket(_))) => {
                 return vec![Err(error)];
             }
-            Err(_) => return first_alone(),
+            Err(_) => return read_only_first(),
         };
-        let open = |(_, entry): &(ChunkFile, PackEntry)| {
-            let at = (entry.offset - first.offset) as usize;
-            let data = stored.slice(at..at + entry.stored as usize);
+
+        let decode = |(_, entry): &(ChunkFile, PackEntry)| {
+            let start = (entry.offset - first.offset) as usize;
+            let data = stored.slice(start..start + entry.stored_len as usize);
             decode_stored_chunk(entry, data).or_else(|_| read_one(&entry.id))
         };
-        run.iter().map(open).collect()
+        run.iter().map(decode).collect()
     }
 
     /// Returns the locations of the first of `ids` and of the following ones that can be read with
     /// it.
-    fn run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
+    fn locate_run(&self, ids: &[Digest]) -> Vec<(ChunkFile, PackEntry)> {
         let limits = self.files.backend.run_limits();
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
-        let (mut run, mut raw_bytes): (Vec<(ChunkFile, PackEntry)>, u64) = (Vec::new(), 0);
-        for (home, entry) in ids.iter().map_while(|id| index.find(id)) {
-            raw_bytes += u64::from(entry.raw);
-            if let (Some((run_home, first)), Some((_, last))) = (run.first(), run.last()) {
-                let gap = entry.offset.checked_sub(last.offset + last.stored);
-                let joins = home == *run_home
+
+        let mut run: Vec<(ChunkFile, PackEntry)> = Vec::new();
+        let mut raw_bytes = 0_u64;
+        for (file, entry) in ids.iter().map_while(|id| index.find(id)) {
+            raw_bytes += u64::from(entry.raw_len);
+            if let (Some((run_file, first)), Some((_, last))) = (run.first(), run.last()) {
+                let gap = entry.offset.checked_sub(last.offset + last.stored_len);
+                let extends_run = file == *run_file
                     && gap.is_some_and(|gap| gap <= limits.gap_bytes)
-                    && entry.offset + entry.stored - first.offset <= limits.bytes
+                    && entry.offset + entry.stored_len - first.offset <= limits.bytes
                     && raw_bytes <= RUN_RAW_BYTES_MAX;
-                if !joins {
+                if !extends_run {
                     break;
                 }
             }
-            run.push((home, entry));
+            run.push((file, entry));
         }
         run
     }
@@ -132,17 +140,17 @@ impl ProjectStore {
     /// Reads and verifies a chunk if it is in a bucket's cache.
     pub(in crate::store) fn read_cached(
         &self,
-        home: ChunkFile,
+        file: ChunkFile,
         entry: &PackEntry,
     ) -> Option<Bytes> {
-        let range = entry.offset..entry.offset + entry.stored;
-        let stored = self.files.backend.as_bucket()?.read_cached(&self.file_name(home), range)?;
+        let range = entry.offset..entry.offset + entry.stored_len;
+        let stored = self.files.backend.as_bucket()?.read_cached(&self.file_name(file), range)?;
         decode_stored_chunk(entry, stored).ok()
     }
 
-    fn read_at(&self, home: ChunkFile, entry: &PackEntry) -> Result<Bytes, PackReadError> {
-        let range = entry.offset..entry.offset + entry.stored;
-        let stored = self.files.backend.read_range(&self.file_name(home), range)?;
+    fn read_at(&self, file: ChunkFile, entry: &PackEntry) -> Result<Bytes, PackReadError> {
+        let range = entry.offset..entry.offset + entry.stored_len;
+        let stored = self.files.backend.read_range(&self.file_name(file), range)?;
         Ok(decode_stored_chunk(entry, stored)?)
     }
 
@@ -151,12 +159,13 @@ impl ProjectStore {
     fn find_intact_copy(
         &self,
         id: &Digest,
-        bad: ChunkFile,
+        corrupt_file: ChunkFile,
     ) -> Result<Option<(PackName, PackEntry, Bytes)>, StoreError> {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let packs: Vec<PackName> =
-            index.packs().filter(|pack| ChunkFile::Pack(*pack) != bad).collect();
+            index.packs().filter(|pack| ChunkFile::Pack(*pack) != corrupt_file).collect();
         drop(index);
+
         let copy_in = |pack: PackName| {
             let entries = self.read_pack_index(pack)?.unwrap_or_default();
             let Some(entry) = entries.into_iter().find(|entry| entry.id == *id) else {
@@ -168,33 +177,35 @@ impl ProjectStore {
                 Err(PackReadError::Unavailable(error)) => Err(error),
             }
         };
+
         // One unreadable file says nothing about the others, but an unreachable bucket does.
-        let searched = try_map(&packs, self.options.open_threads, |pack| match copy_in(*pack) {
+        let results = try_map(&packs, self.options.open_threads, |pack| match copy_in(*pack) {
             Err(error @ StoreError::Bucket(_)) => Err(error),
             copy => Ok(copy),
         })?;
-        let mut unread = None;
-        for copy in searched {
+
+        let mut read_error = None;
+        for copy in results {
             match copy {
                 Ok(None) => {}
                 Ok(copy) => return Ok(copy),
-                Err(error) => unread = Some(error),
+                Err(error) => read_error = Some(error),
             }
         }
-        unread.map_or(Ok(None), Err)
+        read_error.map_or(Ok(None), Err)
     }
 
     /// Drops the cached file handle or blocks, so that the next read goes to the file itself.
-    pub(in crate::store) fn close(&self, home: ChunkFile) {
-        self.files.backend.close(&self.file_name(home));
+    pub(in crate::store) fn close(&self, file: ChunkFile) {
+        self.files.backend.close(&self.file_name(file));
     }
 
     /// Returns the name of a pack or journal, relative to the store.
-    pub(in crate::store) fn file_name(&self, home: ChunkFile) -> String {
-        match home {
+    pub(in crate::store) fn file_name(&self, file: ChunkFile) -> String {
+        match file {
             ChunkFile::Pack(pack) => self.pack_file(pack),
             ChunkFile::Journal { term, number } => {
-                format!("{}/{}", self.making_dir(term), journal_name(number))
+                format!("{}/{}", self.work_dir_name(term), journal_name(number))
             }
         }
     }

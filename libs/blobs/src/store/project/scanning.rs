@@ -40,6 +40,7 @@ impl ProjectStore {
                 break;
             }
         }
+
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         let has_vanished = index.packs().any(|pack| listed.binary_search(&pack).is_err());
         drop(index);
@@ -47,6 +48,7 @@ impl ProjectStore {
             self.reach()?;
             self.drop_vanished_packs(&listed)?;
         }
+
         if let Some(cache) = &self.index_cache
             && (has_vanished || role != ScanRole::Reader)
         {
@@ -67,21 +69,24 @@ impl ProjectStore {
             ScanRole::Reader => index.knows_pack(*pack),
             ScanRole::Leader | ScanRole::Standalone => index.is_intact(*pack),
         };
-        let new: Vec<PackName> = listed.iter().copied().filter(|pack| !is_known(pack)).collect();
+        let new_packs: Vec<PackName> =
+            listed.iter().copied().filter(|pack| !is_known(pack)).collect();
         drop(index);
-        let read = try_map(&new, threads, |pack| self.read_pack_index(*pack));
-        let read = read.map_err(|error| match error {
+
+        let indexes = try_map(&new_packs, threads, |pack| self.read_pack_index(*pack));
+        let indexes = indexes.map_err(|error| match error {
             StoreError::Io { path, source, .. } => StoreError::Unreadable { path, source },
             error => error,
         })?;
-        if read.iter().any(Result::is_err) {
+        if indexes.iter().any(Result::is_err) {
             self.reach()?;
         }
+
         let mut all_exist = true;
-        for (pack, entries) in new.into_iter().zip(read) {
+        for (pack, entries) in new_packs.into_iter().zip(indexes) {
             match entries {
                 Ok(entries) => {
-                    self.is_loose.store(true, Ordering::Release);
+                    self.has_unsynced_packs.store(true, Ordering::Release);
                     self.index_written_pack(pack, &entries);
                 }
                 Err(error) if is_missing(&error) => all_exist = false,
@@ -94,7 +99,7 @@ impl ProjectStore {
     fn record_corrupt_pack(&self, pack: PackName, role: ScanRole, error: &PackError) {
         let path = self.files.location().describe(&self.pack_file(pack));
         if role == ScanRole::Standalone {
-            return set_aside(&path, error);
+            return quarantine(&path, error);
         }
         tracing::error!(path = %path.display(), %error, "pack is corrupt");
         if role == ScanRole::Reader {
@@ -104,7 +109,7 @@ impl ProjectStore {
 }
 
 /// Quarantines a corrupt pack by renaming it, so that its chunks count as missing.
-fn set_aside(path: &Path, error: &PackError) {
+fn quarantine(path: &Path, error: &PackError) {
     tracing::error!(path = %path.display(), %error, "quarantining corrupt pack");
     if let Err(error) = rename(path, &path.with_extension("damaged")) {
         tracing::error!(%error, "failed to quarantine corrupt pack");

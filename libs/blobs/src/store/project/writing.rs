@@ -30,12 +30,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 pub(in crate::store) struct ProjectWriter {
     pub(in crate::store) claim: Arc<WriteClaim>,
     /// Directory for journals and temporary files.
-    pub(in crate::store) making: PathBuf,
+    pub(in crate::store) work_dir: PathBuf,
     /// Directory for partial uploads.
-    pub(in crate::store) uploads: PathBuf,
+    pub(in crate::store) uploads_dir: PathBuf,
     options: StoreOptions,
-    arriving: Mutex<ActiveUploads>,
-    group: GroupCommit,
+    active_uploads: Mutex<ActiveUploads>,
+    group_commit: GroupCommit,
     journal: Mutex<JournalSlot>,
     pub(in crate::store) direct_uploads: Mutex<OpenDirectUploads>,
 }
@@ -43,7 +43,7 @@ pub(in crate::store) struct ProjectWriter {
 #[derive(Debug)]
 struct ActiveUploads {
     packs: HashMap<PackId, ActiveUpload>,
-    swept: Instant,
+    swept_at: Instant,
 }
 
 /// A pack being uploaded, and the number of clients sending it.
@@ -56,30 +56,33 @@ struct ActiveUpload {
 #[derive(Debug)]
 struct JournalSlot {
     current: Option<Journal>,
-    next: u64,
+    next_number: u64,
     /// Journals that are no longer appended to but could not be converted to packs yet.
     unconverted: Vec<u64>,
 }
 
 impl ProjectWriter {
-    /// Creates a writer whose first journal has the number `journal`.
+    /// Creates a writer whose first journal has the number `first_journal`.
     pub(super) fn new(
         claim: Arc<WriteClaim>,
-        making: PathBuf,
-        uploads: PathBuf,
+        work_dir: PathBuf,
+        uploads_dir: PathBuf,
         options: StoreOptions,
-        journal: u64,
+        first_journal: u64,
     ) -> Self {
         Self {
             claim,
-            making,
-            uploads,
+            work_dir,
+            uploads_dir,
             options,
-            arriving: Mutex::new(ActiveUploads { packs: HashMap::new(), swept: Instant::now() }),
-            group: GroupCommit::default(),
+            active_uploads: Mutex::new(ActiveUploads {
+                packs: HashMap::new(),
+                swept_at: Instant::now(),
+            }),
+            group_commit: GroupCommit::default(),
             journal: Mutex::new(JournalSlot {
                 current: None,
-                next: journal,
+                next_number: first_journal,
                 unconverted: Vec::new(),
             }),
             direct_uploads: Mutex::default(),
@@ -96,30 +99,30 @@ impl ProjectWriter {
     }
 
     /// Removes abandoned partial uploads that are too old or exceed the limits.
-    fn sweep(&self, arriving: &mut ActiveUploads) {
-        arriving.swept = Instant::now();
-        let busy = |pack| arriving.packs.contains_key(&pack);
+    fn sweep(&self, active_uploads: &mut ActiveUploads) {
+        active_uploads.swept_at = Instant::now();
+        let is_active = |pack| active_uploads.packs.contains_key(&pack);
         if let Err(error) =
-            sweep(&self.uploads, self.options.part_bytes_max, SystemTime::now(), busy)
+            sweep(&self.uploads_dir, self.options.part_bytes_max, SystemTime::now(), is_active)
         {
             tracing::warn!(%error, "failed to scan partial uploads");
         }
     }
 
     pub(super) fn sweep_partial_uploads(&self) {
-        self.sweep(&mut self.arriving.lock().unwrap_or_else(PoisonError::into_inner));
+        self.sweep(&mut self.active_uploads.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// Unregisters a client from an upload. The last client drops the in-memory state; the file is
     /// retained for resumption, within limits.
-    pub(in crate::store) fn leave(&self, pack: PackId) {
-        let mut arriving = self.arriving.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(entry) = arriving.packs.get_mut(&pack) else { return };
+    pub(in crate::store) fn leave_upload(&self, pack: PackId) {
+        let mut active_uploads = self.active_uploads.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(entry) = active_uploads.packs.get_mut(&pack) else { return };
         entry.senders -= 1;
         if entry.senders == 0 {
-            arriving.packs.remove(&pack);
-            if partial_upload_path(&self.uploads, pack).exists() {
-                self.sweep(&mut arriving);
+            active_uploads.packs.remove(&pack);
+            if partial_upload_path(&self.uploads_dir, pack).exists() {
+                self.sweep(&mut active_uploads);
             }
         }
     }
@@ -127,10 +130,10 @@ impl ProjectWriter {
     /// Returns the file for a pack's partial upload, creating it if necessary. Also cleans up
     /// abandoned uploads.
     pub(in crate::store) fn part_file(&self, pack: PackId) -> Result<PathBuf, StoreError> {
-        let path = partial_upload_path(&self.uploads, pack);
+        let path = partial_upload_path(&self.uploads_dir, pack);
         self.sweep_partial_uploads();
-        let made = File::options().create(true).append(true).open(&path);
-        self.claim.judge(made.map(drop).map_err(StoreError::io("create", &path)))?;
+        let created = File::options().create(true).append(true).open(&path);
+        self.claim.unless_fenced(created.map(drop).map_err(StoreError::io("create", &path)))?;
         Ok(path)
     }
 }
@@ -141,26 +144,29 @@ impl ProjectStore {
         self: &Arc<Self>,
         writer: &Arc<ProjectWriter>,
         pack: PackId,
-        check: PackVerifier,
+        verifier: PackVerifier,
     ) -> Result<PackUpload, StoreError> {
-        let mut arriving = writer.arriving.lock().unwrap_or_else(PoisonError::into_inner);
-        if arriving.swept.elapsed() > SWEEP_INTERVAL {
-            writer.sweep(&mut arriving);
+        let mut active_uploads =
+            writer.active_uploads.lock().unwrap_or_else(PoisonError::into_inner);
+        if active_uploads.swept_at.elapsed() > SWEEP_INTERVAL {
+            writer.sweep(&mut active_uploads);
         }
-        let others = arriving.packs.len();
-        if !arriving.packs.contains_key(&pack) && others >= self.options.uploads_max {
-            return Err(StoreError::Busy(others));
+
+        let active_count = active_uploads.packs.len();
+        if !active_uploads.packs.contains_key(&pack) && active_count >= self.options.uploads_max {
+            return Err(StoreError::Busy(active_count));
         }
-        let entry = arriving.packs.entry(pack).or_insert_with(|| {
+
+        let entry = active_uploads.packs.entry(pack).or_insert_with(|| {
             let part = Arc::new(Mutex::new(PartialPack::new(
-                partial_upload_path(&writer.uploads, pack),
-                check,
+                partial_upload_path(&writer.uploads_dir, pack),
+                verifier,
             )));
             ActiveUpload { part, senders: 0 }
         });
         entry.senders += 1;
         let part = entry.part.clone();
-        drop(arriving);
+        drop(active_uploads);
         Ok(PackUpload::new(self.clone(), writer.clone(), pack, part))
     }
 
@@ -175,14 +181,19 @@ impl ProjectStore {
                 return Err(Arc::new(StoreError::ChunkSize(chunk.data.len())));
             }
         }
-        let fresh: Vec<Chunk> =
+
+        let new_chunks: Vec<Chunk> =
             chunks.into_iter().filter(|chunk| !self.contains(&chunk.id)).collect();
-        if fresh.is_empty() {
+        if new_chunks.is_empty() {
             return writer.claim.confirm().map_err(Arc::new);
         }
-        writer.group.commit(fresh, |group| match self.files.is_bucket() {
-            true => self.write_group_as_packs(writer, group),
-            false => self.write_group(writer, group),
+
+        writer.group_commit.commit(new_chunks, |group| {
+            if self.files.is_bucket() {
+                self.write_group_as_packs(writer, group)
+            } else {
+                self.write_group_to_journal(writer, group)
+            }
         })
     }
 
@@ -198,30 +209,36 @@ impl ProjectStore {
         })
     }
 
-    fn write_group(&self, writer: &ProjectWriter, group: &[Chunk]) -> Result<(), StoreError> {
+    fn write_group_to_journal(
+        &self,
+        writer: &ProjectWriter,
+        group: &[Chunk],
+    ) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
         // On error the journal is not put back: its synced part remains readable, but nothing more
         // is appended.
-        let (journal, entries) = writer.claim.judge((|| {
+        let (journal, entries) = writer.claim.unless_fenced((|| {
             let mut journal = match slot.current.take() {
                 Some(journal) => journal,
                 None => {
-                    slot.next += 1;
-                    Journal::create(&writer.making, slot.next - 1)?
+                    slot.next_number += 1;
+                    Journal::create(&writer.work_dir, slot.next_number - 1)?
                 }
             };
             let number = journal.number;
             let entries = journal.append(group).inspect_err(|_| slot.unconverted.push(number))?;
             Ok((journal, entries))
         })())?;
-        let home = ChunkFile::Journal { term: writer.claim.term(), number: journal.number };
-        self.add(home, &entries);
+
+        let file = ChunkFile::Journal { term: writer.claim.term(), number: journal.number };
+        self.add(file, &entries);
         if journal.len < JOURNAL_BYTES {
             slot.current = Some(journal);
             return Ok(());
         }
+
         // The chunks are already durable, so the put succeeds even if packing fails.
-        if let Err(error) = self.close_journal(writer, journal.number) {
+        if let Err(error) = self.convert_journal(writer, journal.number) {
             tracing::warn!(%error, "failed to convert full journal to packs; keeping it");
             slot.unconverted.push(journal.number);
         }
@@ -231,28 +248,30 @@ impl ProjectStore {
     /// Converts the writer's journals to packs.
     pub(in crate::store) fn settle(&self, writer: &ProjectWriter) -> Result<(), StoreError> {
         let mut slot = writer.journal.lock().unwrap_or_else(PoisonError::into_inner);
-        slot.unconverted.retain(|number| self.close_journal(writer, *number).is_err());
+        slot.unconverted.retain(|number| self.convert_journal(writer, *number).is_err());
+
         let Some(journal) = slot.current.take() else { return Ok(()) };
-        let closed = self.close_journal(writer, journal.number);
+        let converted = self.convert_journal(writer, journal.number);
         // Keep the journal, so that the conversion is retried along with later puts.
-        if closed.is_err() && journal.path.exists() {
+        if converted.is_err() && journal.path.exists() {
             slot.current = Some(journal);
         }
-        writer.claim.judge(closed)
+        writer.claim.unless_fenced(converted)
     }
 
     /// Converts a journal to packs and removes it. The readable part of a torn or corrupt journal
     /// is converted too, but the file stays for the next writer to quarantine.
-    fn close_journal(&self, writer: &ProjectWriter, number: u64) -> Result<(), StoreError> {
-        let home = ChunkFile::Journal { term: writer.claim.term(), number };
-        let path = self.store.join(self.file_name(home));
+    fn convert_journal(&self, writer: &ProjectWriter, number: u64) -> Result<(), StoreError> {
+        let file = ChunkFile::Journal { term: writer.claim.term(), number };
+        let path = self.store_dir.join(self.file_name(file));
         let recovered = recover(&path)?;
-        self.write_packs(&writer.claim, &writer.making, &recovered.chunks)?;
+        self.write_packs(&writer.claim, &writer.work_dir, &recovered.chunks)?;
         if recovered.is_torn_or_corrupt() {
             tracing::error!(path = %path.display(), "journal is torn or corrupt; leaving it in place");
             return Ok(());
         }
-        self.close(home);
+
+        self.close(file);
         remove(&path).map_err(StoreError::io("remove", &path))
     }
 
@@ -260,11 +279,11 @@ impl ProjectStore {
     pub(super) fn write_packs(
         &self,
         claim: &WriteClaim,
-        making: &Path,
+        work_dir: &Path,
         chunks: &[Chunk],
     ) -> Result<(), StoreError> {
         build_packs(chunks, |pack| {
-            self.index_written_pack(self.put_pack(claim, making, pack)?, &pack.entries);
+            self.index_written_pack(self.put_pack(claim, work_dir, pack)?, &pack.entries);
             Ok(())
         })
     }
