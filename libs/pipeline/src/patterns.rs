@@ -1,117 +1,108 @@
-//! Matches branches, tags and changed paths against the patterns of a trigger.
+//! Compiles the glob patterns of a pipeline. This is the only module that uses the glob library.
 //!
-//! `*` stops at `/` and `**` does not. A pattern that starts with `!` excludes what it matches,
-//! and the last matching pattern decides.
+//! `docs/reference/patterns.md` compares the dialects. The meaning of a released dialect must not
+//! change, because cache keys depend on the files that it selects.
 
-use globset::{Glob, GlobBuilder, GlobSet, GlobSetBuilder};
+mod dialect;
 
-use crate::model::{PullRequestTrigger, PushTrigger};
+use std::path::Path;
 
-/// Maximum length of a pattern, in bytes.
-const PATTERN_BYTES_MAX: usize = 256;
+use globset::{Glob, GlobSet, GlobSetBuilder};
 
-impl PushTrigger {
-    /// Returns whether a push to `full_ref` (`refs/heads/…` or `refs/tags/…`) starts a run.
-    pub fn matches_ref(&self, full_ref: &str) -> bool {
-        if let Some(branch) = full_ref.strip_prefix("refs/heads/") {
-            let unfiltered = self.branches.is_empty() && self.tags.is_empty();
-            return unfiltered || matches_patterns(&self.branches, branch);
-        }
-        full_ref.strip_prefix("refs/tags/").is_some_and(|tag| matches_patterns(&self.tags, tag))
+pub use self::dialect::PatternDialect;
+use crate::diagnostic::excerpt;
+
+/// The reason a list of patterns cannot be compiled.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// A pattern breaks the rules of its dialect. `reason` does not repeat the pattern.
+    #[error("invalid pattern `{}`: {reason}", excerpt(pattern))]
+    Invalid { pattern: String, reason: String },
+    /// The patterns exceed the matcher's limits on size or nesting.
+    #[error("the patterns are too complex")]
+    TooComplex,
+}
+
+/// A compiled list of patterns in one [`PatternDialect`].
+#[derive(Debug, Clone)]
+pub struct PathPatterns {
+    globs: GlobSet,
+    /// For each of `globs`, whether it excludes what it matches.
+    is_negated: Vec<bool>,
+    /// Whether a path that no glob matches is selected.
+    selects_unmatched: bool,
+}
+
+impl PathPatterns {
+    /// Compiles `patterns`.
+    ///
+    /// # Errors
+    /// Fails on the first invalid pattern, or if the list is too complex.
+    pub fn new(
+        dialect: PatternDialect,
+        patterns: &[impl AsRef<str>],
+    ) -> Result<Self, PatternError> {
+        Self::compile(dialect, patterns.iter().map(AsRef::as_ref).collect(), OnInvalid::Fail)
     }
-}
 
-impl PullRequestTrigger {
-    /// Returns whether a pull request into `branch` starts a run.
-    pub fn matches_base(&self, branch: &str) -> bool {
-        self.branches.is_empty() || matches_patterns(&self.branches, branch)
+    /// Compiles `patterns`, skipping invalid ones. A list that is too complex selects nothing.
+    pub fn lenient(dialect: PatternDialect, patterns: &[impl AsRef<str>]) -> Self {
+        let patterns = patterns.iter().map(AsRef::as_ref).collect();
+        Self::compile(dialect, patterns, OnInvalid::Skip).unwrap_or_else(|_| Self {
+            globs: GlobSet::empty(),
+            is_negated: Vec::new(),
+            selects_unmatched: false,
+        })
     }
-}
 
-/// Returns whether `patterns` select `name`. An empty list selects nothing.
-pub fn matches_patterns(patterns: &[String], name: &str) -> bool {
-    PatternList::new(patterns).selects(name)
-}
-
-/// Returns whether `patterns` select at least one of `paths`. An empty list accepts any change.
-pub fn any_path_matches(patterns: &[String], paths: &[String]) -> bool {
-    let list = PatternList::new(patterns);
-    patterns.is_empty() || paths.iter().any(|path| list.selects(path))
-}
-
-/// Checks the syntax of a pattern.
-///
-/// # Errors
-/// Returns the reason why the pattern is invalid, without the pattern itself.
-pub fn check_pattern(pattern: &str) -> Result<(), String> {
-    let (glob, _) = compile(pattern)?;
-    let set = GlobSetBuilder::new().add(glob).build();
-    set.map(drop).map_err(|_| "the pattern is too complex".to_owned())
-}
-
-/// Returns whether a commit message contains `[skip ci]`, `[ci skip]` or `[no ci]`, in any case.
-pub fn skips_ci(commit_message: &str) -> bool {
-    let message = commit_message.to_ascii_lowercase();
-    ["[skip ci]", "[ci skip]", "[no ci]"].iter().any(|marker| message.contains(marker))
-}
-
-/// A compiled list of patterns. Invalid patterns match nothing.
-struct PatternList {
-    set: GlobSet,
-    /// Whether each pattern of `set` includes or excludes what it matches.
-    includes: Vec<bool>,
-}
-
-impl PatternList {
-    fn new(patterns: &[String]) -> Self {
+    fn compile(
+        dialect: PatternDialect,
+        patterns: Vec<&str>,
+        on_invalid: OnInvalid,
+    ) -> Result<Self, PatternError> {
         let mut builder = GlobSetBuilder::new();
-        let mut includes = Vec::new();
-        for (glob, include) in patterns.iter().filter_map(|pattern| compile(pattern).ok()) {
-            builder.add(glob);
-            includes.push(include);
+        let mut is_negated = Vec::new();
+        for pattern in patterns {
+            for glob in dialect.globs(pattern) {
+                match (glob, on_invalid) {
+                    (Ok(glob), _) => {
+                        builder.add(glob);
+                        is_negated.push(dialect.is_negated(pattern));
+                    }
+                    (Err(_), OnInvalid::Skip) => {}
+                    (Err(reason), OnInvalid::Fail) => {
+                        return Err(PatternError::Invalid { pattern: pattern.to_owned(), reason });
+                    }
+                }
+            }
         }
-        Self { set: builder.build().unwrap_or_else(|_| GlobSet::empty()), includes }
+
+        let globs = builder.build().map_err(|_| PatternError::TooComplex)?;
+        let selects_unmatched = dialect == PatternDialect::Include && !is_negated.contains(&false);
+        Ok(Self { globs, is_negated, selects_unmatched })
     }
 
-    fn selects(&self, name: &str) -> bool {
-        self.set.matches(name).into_iter().max().is_some_and(|last| self.includes[last])
+    /// Returns whether the list selects `path`, a relative path or the name of a branch or tag. The
+    /// last matching pattern decides.
+    pub fn matches(&self, path: impl AsRef<Path>) -> bool {
+        // Without negations any match decides, which is cheaper to find than the last one.
+        if !self.is_negated.contains(&true) {
+            return self.selects_unmatched || self.globs.is_match(path);
+        }
+
+        let last_match = self.globs.matches(path).into_iter().max();
+        last_match.map_or(self.selects_unmatched, |index| !self.is_negated[index])
     }
 }
 
-/// Returns the pattern's glob, and whether the pattern includes what it matches.
-fn compile(pattern: &str) -> Result<(Glob, bool), String> {
-    let (body, include) = pattern.strip_prefix('!').map_or((pattern, true), |rest| (rest, false));
-    if body.is_empty() {
-        return Err("the pattern is empty".to_owned());
-    }
-    if pattern.len() > PATTERN_BYTES_MAX {
-        return Err(format!("the pattern is longer than {PATTERN_BYTES_MAX} bytes"));
-    }
-    if body.contains(char::is_control) {
-        return Err("the pattern contains a control character".to_owned());
-    }
-    let widened = widen_double_stars(body);
-    let glob = GlobBuilder::new(&widened).literal_separator(true).backslash_escape(true).build();
-    glob.map(|glob| (glob, include)).map_err(|error| error.kind().to_string())
+#[derive(Clone, Copy)]
+enum OnInvalid {
+    Fail,
+    Skip,
 }
 
-/// Makes `**` cross `/` when it is only part of a component, as in `**.py`. `globset` would read
-/// it as `*`.
-fn widen_double_stars(pattern: &str) -> String {
-    let mut out = String::new();
-    let mut chars = pattern.chars().peekable();
-    while let Some(c) = chars.next() {
-        if c == '\\' {
-            out.push(c);
-            out.extend(chars.next());
-        } else if c == '*' && chars.peek() == Some(&'*') {
-            while chars.next_if_eq(&'*').is_some() {}
-            let starts = out.is_empty() || out.ends_with('/');
-            let ends = matches!(chars.peek(), None | Some('/'));
-            out.push_str(if starts && ends { "**" } else { "{*,*/**/*}" });
-        } else {
-            out.push(c);
-        }
-    }
-    out
+/// Checks the syntax that all dialects share, without building a matcher. The error does not repeat
+/// the pattern.
+pub(crate) fn check_glob_syntax(pattern: &str) -> Result<(), String> {
+    Glob::new(pattern).map(drop).map_err(|error| error.kind().to_string())
 }

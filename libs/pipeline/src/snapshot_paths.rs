@@ -1,20 +1,14 @@
 //! Relates a stage's paths and patterns to the files of the code snapshot.
 
-use globset::Glob;
-
 use crate::model::Stage;
+use crate::patterns::{PathPatterns, PatternDialect};
 
 /// Returns the `code:` patterns of `stage` that match none of `paths`, the files of the snapshot.
 /// As in the cache key, a pattern that names a directory matches the files below it.
 pub fn unmatched_code_patterns<'a>(stage: &'a Stage, paths: &[&str]) -> Vec<&'a str> {
-    let matches_any = |pattern: &str| {
-        Glob::new(pattern).is_ok_and(|glob| {
-            let matcher = glob.compile_matcher();
-            paths.iter().any(|path| matcher.is_match(path))
-        })
-    };
     let is_unmatched = |pattern: &&str| {
-        !matches_any(pattern) && !matches_any(&format!("{}/**", pattern.trim_end_matches('/')))
+        let matcher = PathPatterns::lenient(PatternDialect::Code, &[pattern]);
+        !paths.iter().any(|path| matcher.matches(path))
     };
     stage.code.iter().map(String::as_str).filter(is_unmatched).collect()
 }

@@ -2,26 +2,27 @@
 
 use std::path::Path;
 
-use globset::GlobBuilder;
-
 use crate::model::{Pipeline, Stage};
+use crate::patterns::{PathPatterns, PatternDialect};
 use crate::snapshot_paths::{fresh_paths, unmatched_code_patterns};
 
 /// Files that only keep an empty directory in git.
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
 
-/// Returns warnings for the stages in `only`, or for all if it is empty. `paths` are the snapshot's
-/// files, and `upgrade` is the command or flag that selects version 2.
+/// Returns warnings for the stages in `selected_stages`, or for all if it is empty. `paths` are the snapshot's
+/// files, and `upgrade_hint` is the command or flag that selects version 2.
 pub fn snapshot_warnings(
     pipeline: &Pipeline,
-    only: &[String],
+    selected_stages: &[String],
     paths: &[&str],
-    upgrade: &str,
+    upgrade_hint: &str,
 ) -> Vec<String> {
-    let is_chosen =
-        |stage: &&Stage| only.is_empty() || only.iter().any(|name| name == stage.name.as_str());
+    let is_selected = |stage: &&Stage| {
+        selected_stages.is_empty() || selected_stages.iter().any(|name| name == stage.name.as_str())
+    };
+
     let mut warnings = Vec::new();
-    for stage in pipeline.stages.iter().filter(is_chosen) {
+    for stage in pipeline.stages.iter().filter(is_selected) {
         let name = &stage.name;
         warnings.extend(unmatched_code_patterns(stage, paths).into_iter().map(|pattern| {
             format!(
@@ -30,18 +31,19 @@ pub fn snapshot_warnings(
                  ignore rules"
             )
         }));
+
         if pipeline.version >= 2 {
             continue;
         }
-        if let [first, others @ ..] = stale_files(stage, paths).as_slice() {
-            let more = match others.len() {
+        if let [first_file, other_files @ ..] = stale_files(stage, paths).as_slice() {
+            let suffix = match other_files.len() {
                 0 => String::new(),
                 count => format!(" and {count} more"),
             };
             warnings.push(format!(
-                "stage {name}: the code snapshot has `{first}`{more} where the stage writes its \
+                "stage {name}: the code snapshot has `{first_file}`{suffix} where the stage writes its \
                  outputs, results or checkpoints, so old files can pass for new ones; switch to \
-                 version 2 with `{upgrade}`, which starts the stage without them"
+                 version 2 with `{upgrade_hint}`, which starts the stage without them"
             ));
         }
     }
@@ -50,23 +52,27 @@ pub fn snapshot_warnings(
 
 /// Returns the files at or below the paths that the stage writes.
 fn stale_files<'p>(stage: &Stage, paths: &[&'p str]) -> Vec<&'p str> {
-    let mut stale = Vec::new();
-    for fresh in fresh_paths(stage) {
-        let fresh = fresh.trim_start_matches("./").trim_end_matches('/');
+    let mut stale_paths = Vec::new();
+    for written_path in fresh_paths(stage) {
+        let written_path = written_path.trim_start_matches("./").trim_end_matches('/');
         // The whole working directory is the code itself.
-        if matches!(fresh, "" | ".") {
+        if matches!(written_path, "" | ".") {
             continue;
         }
-        let glob = GlobBuilder::new(fresh).literal_separator(true).build();
-        let glob = glob.ok().map(|glob| glob.compile_matcher());
-        stale.extend(paths.iter().copied().filter(|path| {
-            Path::new(path).starts_with(fresh) || glob.as_ref().is_some_and(|g| g.is_match(path))
-        }));
+
+        let pattern = PathPatterns::lenient(PatternDialect::Plain, &[written_path]);
+        stale_paths.extend(
+            paths
+                .iter()
+                .copied()
+                .filter(|path| Path::new(path).starts_with(written_path) || pattern.matches(path)),
+        );
     }
-    stale.retain(|path| !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name)));
-    stale.sort_unstable();
-    stale.dedup();
-    stale
+
+    stale_paths.retain(|path| !PLACEHOLDERS.iter().any(|name| Path::new(path).ends_with(name)));
+    stale_paths.sort_unstable();
+    stale_paths.dedup();
+    stale_paths
 }
 
 #[cfg(test)]

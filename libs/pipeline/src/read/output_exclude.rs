@@ -1,9 +1,8 @@
 //! Parses an output's `exclude:` patterns, rejecting those that cannot match.
 
-use globset::GlobBuilder;
-
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
+use crate::patterns::check_glob_syntax;
 use crate::read::context::ReadContext;
 use crate::yaml::YamlNode;
 
@@ -40,8 +39,8 @@ fn read_pattern(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<String> {
         "it is a comment; write `\\#` for a name that starts with `#`".to_owned()
     } else if body.split('/').any(|part| matches!(part, "" | "." | "..")) {
         "it has an empty, `.` or `..` component".to_owned()
-    } else if let Err(error) = GlobBuilder::new(body).backslash_escape(true).build() {
-        error.kind().to_string()
+    } else if let Err(reason) = check_glob_syntax(body) {
+        reason
     } else {
         return Some(text.to_owned());
     };

@@ -2,8 +2,8 @@
 
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
-use crate::patterns::check_pattern;
 use crate::read::context::{MapFields, ReadContext};
+use crate::trigger_filters::check_pattern;
 use crate::yaml::YamlNode;
 
 /// Maximum number of patterns in one list.

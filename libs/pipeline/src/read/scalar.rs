@@ -8,6 +8,7 @@ use runyard_types::{ByteSize, DurationMs, IdError};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::number::parse_float;
+use crate::patterns::check_glob_syntax;
 use crate::read::context::{ReadContext, format_alternatives};
 use crate::yaml::{YamlNode, YamlValue};
 
@@ -304,10 +305,10 @@ impl ReadContext<'_> {
         let mut globs = Vec::new();
         for item in self.items(node, subject) {
             let Some(pattern) = self.path(item, subject) else { continue };
-            match globset::Glob::new(&pattern) {
-                Ok(_) => globs.push(pattern),
-                Err(error) => {
-                    let message = format!("{subject} `{}`: {}", excerpt(&pattern), error.kind());
+            match check_glob_syntax(&pattern) {
+                Ok(()) => globs.push(pattern),
+                Err(reason) => {
+                    let message = format!("{subject} `{}`: {reason}", excerpt(&pattern));
                     self.error(Code::BadGlob, &item.span, message);
                 }
             }

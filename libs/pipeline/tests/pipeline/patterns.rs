@@ -1,11 +1,64 @@
 //! Tests of the patterns that select branches, tags and paths.
 
+use runyard_pipeline::PatternDialect::{Code, Include, Plain, Trigger};
 use runyard_pipeline::{
-    PullRequestTrigger, PushTrigger, any_path_matches, check_pattern, matches_patterns, skips_ci,
+    PathPatterns, PatternDialect, PatternError, PullRequestTrigger, PushTrigger, any_path_matches,
+    check_pattern, matches_patterns, skips_ci,
 };
+
+const DIALECTS: [PatternDialect; 4] = [Code, Plain, Include, Trigger];
 
 fn list(words: &str) -> Vec<String> {
     words.split_whitespace().map(str::to_owned).collect()
+}
+
+#[test]
+fn each_dialect_keeps_its_released_meaning() {
+    // The patterns, a path, and the dialects that select it.
+    let table: &[(&str, &str, &[PatternDialect])] = &[
+        ("*.py", "a.py", &DIALECTS),
+        ("*.py", ".a.py", &DIALECTS),
+        ("*.py", "a.PY", &[]),
+        ("{a,b}[0-9]", "b1", &DIALECTS),
+        (r"a\*", "a*", &DIALECTS),
+        (r"a\*", "ab", &[]),
+        ("src/**/*.py", "src/a.py", &DIALECTS),
+        ("src/**/*.py", "src/x/y/a.py", &DIALECTS),
+        ("*.py", "src/a.py", &[Code, Include]),
+        ("src/*.py", "src/x/a.py", &[Code]),
+        ("a?b", "a/b", &[Code]),
+        ("src/**.py", "src/x/a.py", &[Code, Trigger]),
+        ("a.py", "src/a.py", &[Include]),
+        ("src", "src/a.py", &[Code, Include]),
+        ("src/", "src/a.py", &[Code, Include]),
+        ("src/", "src", &[]),
+        ("./a", "a", &[Plain, Include]),
+        ("/a", "a", &[Include]),
+        ("/a", "src/a", &[]),
+        ("* !a", "a", &[Code, Plain]),
+        ("* !a a", "a", &DIALECTS),
+        ("b !a", "!a", &[Code, Plain]),
+        ("!a", "b", &[Include]),
+        ("", "a", &[Include]),
+    ];
+    for (patterns, path, selecting_dialects) in table {
+        for dialect in DIALECTS {
+            let matcher = PathPatterns::new(dialect, &list(patterns)).expect("valid patterns");
+            let expected = selecting_dialects.contains(&dialect);
+            assert_eq!(matcher.matches(path), expected, "{dialect:?}: `{patterns}` on `{path}`");
+        }
+    }
+}
+
+#[test]
+fn invalid_pattern_is_named_or_skipped_in_every_dialect() {
+    for dialect in DIALECTS {
+        let error = PathPatterns::new(dialect, &["b", "a["]).expect_err("an unclosed class");
+        assert!(matches!(error, PatternError::Invalid { pattern, .. } if pattern == "a["));
+
+        let matcher = PathPatterns::lenient(dialect, &["b", "a["]);
+        assert!(matcher.matches("b") && !matcher.matches("a["), "{dialect:?}");
+    }
 }
 
 #[test]
