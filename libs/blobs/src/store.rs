@@ -27,8 +27,6 @@ mod actions;
 mod availability;
 mod backend;
 mod blocking;
-#[cfg(test)]
-mod bucket_tests;
 mod collect;
 mod direct;
 mod durable;

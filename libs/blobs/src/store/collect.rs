@@ -20,8 +20,6 @@ mod collection;
 mod compaction;
 mod error;
 #[cfg(test)]
-mod fault_tests;
-#[cfg(test)]
 mod fixture;
 mod guards;
 #[cfg(test)]

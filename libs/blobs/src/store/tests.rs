@@ -1,5 +1,7 @@
 //! Tests that inject crashes and races between the steps of a takeover.
 
+mod bucket;
+
 use std::path::Path;
 
 use fs_err as fs;

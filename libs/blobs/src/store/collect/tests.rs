@@ -1,5 +1,7 @@
 //! Tests of single collections, of the walk and of the pack audit.
 
+mod faults;
+
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 

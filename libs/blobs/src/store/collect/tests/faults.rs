@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use futures::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
-use super::fixture::{SharedBackend, TestTree, collect, project, stored_copies};
-use super::{CollectError, CollectionMode, GracePeriod, RootShape};
 use crate::store::BlobStore;
+use crate::store::collect::fixture::{SharedBackend, TestTree, collect, project, stored_copies};
+use crate::store::collect::{CollectError, CollectionMode, GracePeriod, RootShape};
 use crate::store::test_bucket::BucketFault;
 
 fn try_collect(store: &Arc<BlobStore>, live: &TestTree) -> Result<(), CollectError> {

@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use runyard_types::{Digest, ProjectName};
 
-use super::test_bucket::{BucketFault, TestBucket};
-use super::{BlobStore, StoreError};
 use crate::chunk::Chunk;
 use crate::pack::{Pack, PackBuilder};
+use crate::store::test_bucket::{BucketFault, TestBucket};
+use crate::store::{BlobStore, StoreError};
 use crate::testing::noise;
 
 const PACKS: &str = "projects/default/packs";
@@ -111,7 +111,7 @@ fn probe_leaves_nothing_behind_and_fails_at_every_request() {
 #[test]
 fn side_files_behave_alike_in_a_folder_and_a_bucket() {
     let (bucket, dir) = (TestBucket::new(), tempfile::tempdir().expect("a folder"));
-    for files in [bucket.files(), super::StoreFiles::folder(dir.path().join("new"))] {
+    for files in [bucket.files(), crate::store::StoreFiles::folder(dir.path().join("new"))] {
         assert!(files.list("backups").expect("listed").is_empty());
         assert_eq!(files.get("group").expect("asked"), None);
         for name in ["group", "backups/b", "backups/a", "backups/old/c"] {
