@@ -19,10 +19,11 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
         args.remove(1);
         args.push("--help".into());
     }
+
     let matches = command().try_get_matches_from(&args);
     matches.and_then(|mut matches| App::from_arg_matches_mut(&mut matches)).map_err(|mut error| {
         use clap::error::ErrorKind;
-        hint(&mut error, &args);
+        add_hint(&mut error, &args);
         let _ = error.print();
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => ExitOutcome::OK,
@@ -35,9 +36,10 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<App, Exi
 /// clap itself supports only one heading for subcommands.
 fn command() -> clap::Command {
     let command = App::command();
-    let (header, literal) =
-        (*command.get_styles().get_header(), *command.get_styles().get_literal());
+    let header = *command.get_styles().get_header();
+    let literal = *command.get_styles().get_literal();
     let width = command.get_subcommands().map(|verb| verb.get_name().len()).max().unwrap_or(0);
+
     let mut template = String::from("{about-with-newline}\n{usage-heading} {usage}\n");
     for &(heading, variants) in HELP_GROUPS {
         template += &format!("\n{header}{heading}:{header:#}\n");
@@ -47,6 +49,7 @@ fn command() -> clap::Command {
         }
     }
     template += &format!("\n{header}Options:{header:#}\n{{options}}{{after-help}}");
+
     command.help_template(template)
 }
 
@@ -72,7 +75,7 @@ fn summary(verb: &clap::Command) -> String {
 
 /// Commands from other tools, and Runyard subcommands typed at the top level, each with a hint at
 /// the right command.
-const ELSEWHERE: [(&[&str], &str); 8] = [
+const COMMAND_HINTS: [(&[&str], &str); 8] = [
     (
         &["status", "squeue", "jobs", "runs", "list", "sacct", "history"],
         "`runyard ps` lists runs (-a includes finished runs), `runyard queue` lists waiting tasks, \
@@ -99,29 +102,32 @@ const ELSEWHERE: [(&[&str], &str); 8] = [
     (&["restore", "recover"], "use `runyard backup restore FILE` or `runyard cluster recover`"),
 ];
 
-/// Adds a hint to a usage error. A match in `ELSEWHERE` replaces clap's suggestion of a similarly
-/// spelled command.
-fn hint(error: &mut clap::Error, args: &[OsString]) {
+/// Adds a hint to a usage error. A match in `COMMAND_HINTS` replaces clap's suggestion of a
+/// similarly spelled command.
+fn add_hint(error: &mut clap::Error, args: &[OsString]) {
     use clap::error::{ContextKind, ContextValue};
-    if let Some(remedy) = misplaced_argument_hint(error, args) {
-        let remedy = clap::builder::StyledStr::from(remedy);
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![remedy]));
+    if let Some(hint) = misplaced_argument_hint(error, args) {
+        let hint = clap::builder::StyledStr::from(hint);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint]));
         return;
     }
+
     let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidSubcommand) else {
         return;
     };
     // Below the top level, clap's own suggestion is better: `nodes list` means `nodes ls`.
-    let verbs = App::command();
-    let mut before = args.iter().take_while(|arg| *arg != word.as_str());
-    if before.any(|arg| verbs.find_subcommand(arg).is_some()) {
+    let app = App::command();
+    let mut preceding_args = args.iter().take_while(|arg| *arg != word.as_str());
+    if preceding_args.any(|arg| app.find_subcommand(arg).is_some()) {
         return;
     }
-    let found = ELSEWHERE.iter().find(|(words, _)| words.contains(&word.as_str()));
-    let Some((_, remedy)) = found else { return };
+
+    let entry = COMMAND_HINTS.iter().find(|(words, _)| words.contains(&word.as_str()));
+    let Some((_, hint)) = entry else { return };
+
     error.remove(ContextKind::SuggestedSubcommand);
-    let remedy = clap::builder::StyledStr::from(*remedy);
-    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![remedy]));
+    let hint = clap::builder::StyledStr::from(*hint);
+    error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![hint]));
 }
 
 /// Suggests the right syntax for a file, parameter or command that was given as a positional
@@ -132,8 +138,9 @@ fn misplaced_argument_hint(error: &clap::Error, args: &[OsString]) -> Option<Str
     if error.kind() != ErrorKind::UnknownArgument || word.starts_with('-') {
         return None;
     }
-    let verbs = App::command();
-    let verb = args.iter().skip(1).find_map(|arg| verbs.find_subcommand(arg))?.get_name();
+
+    let app = App::command();
+    let verb = args.iter().skip(1).find_map(|arg| app.find_subcommand(arg))?.get_name();
     let is_file = word.ends_with(".yaml") || word.ends_with(".yml");
     match verb {
         "run" | "plan" | "validate" if is_file => {
@@ -152,6 +159,7 @@ pub(crate) async fn run(app: App) -> ExitOutcome {
     if !matches!(app.command, Command::Server(_) | Command::Agent(_)) {
         start_logging(global.verbose, global.color);
     }
+
     let outcome = match CommandContext::new(&global) {
         Ok(env) => {
             let outcome = app.command.run(&env).await;
@@ -165,11 +173,5 @@ pub(crate) async fn run(app: App) -> ExitOutcome {
     outcome.unwrap_or_else(|error| report(&error, global.wants_json()))
 }
 
-#[cfg(test)]
-#[path = "app_examples_tests.rs"]
-mod examples_tests;
-#[cfg(test)]
-#[path = "app_reference_tests.rs"]
-mod reference_tests;
 #[cfg(test)]
 mod tests;

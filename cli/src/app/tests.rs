@@ -1,5 +1,8 @@
 //! Tests of the command-line interface: help, usage errors, hints and documented variables.
 
+mod examples;
+mod reference;
+
 use clap::{CommandFactory, Parser};
 
 use super::*;
@@ -75,18 +78,18 @@ fn wrong_usage_is_exit_code_3_and_help_is_0() {
 #[test]
 fn subcommands_of_other_tools_get_a_hint() {
     let verbs = App::command();
-    for (words, remedy) in ELSEWHERE {
+    for (words, remedy) in COMMAND_HINTS {
         for word in words {
             assert!(verbs.find_subcommand(word).is_none(), "{word} is a verb of ours");
             let mut error = App::try_parse_from(["runyard", word]).expect_err("it is no verb");
-            hint(&mut error, &[]);
+            add_hint(&mut error, &[]);
             let said = error.to_string();
             assert!(said.contains(remedy) && !said.contains("similar"), "{said}");
         }
     }
     let args: Vec<OsString> = ["runyard", "nodes", "list"].map(OsString::from).into();
     let mut error = App::try_parse_from(&args).expect_err("it is `ls`");
-    hint(&mut error, &args);
+    add_hint(&mut error, &args);
     let said = error.to_string();
     assert!(said.contains("'ls'") && !said.contains("runyard ps"), "{said}");
 }
@@ -105,7 +108,7 @@ fn misplaced_argument_gets_hint_with_correct_syntax() {
         let args: Vec<OsString> = words.map(OsString::from).collect();
         let mut error = App::try_parse_from(&args).expect_err("it has no place there");
         let before = error.to_string();
-        hint(&mut error, &args);
+        add_hint(&mut error, &args);
         let said = error.to_string();
         match remedy {
             Some(remedy) => assert!(said.contains(remedy), "{said}"),
@@ -139,9 +142,13 @@ fn variables(folder: &str) -> std::collections::BTreeSet<String> {
     for entry in fs_err::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
         let name = path.to_string_lossy().into_owned();
+        if name.ends_with("tests.rs") || path.ends_with("tests") {
+            continue;
+        }
+
         if path.is_dir() {
             found.extend(variables(&name));
-        } else if !name.ends_with("tests.rs") {
+        } else {
             let text = fs_err::read_to_string(&path).expect("UTF-8");
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             found.extend(code.split('"').filter(|word| is_variable(word)).map(str::to_owned));

@@ -3,7 +3,7 @@
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
 
-use super::{command, summary, verbs_of};
+use crate::app::{command, summary, verbs_of};
 use crate::commands::HELP_GROUPS;
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/cli.md");
@@ -122,7 +122,9 @@ fn description(arg: &Arg) -> String {
     if !defaults.is_empty() && arg.get_action().takes_values() && !arg.is_hide_default_value_set() {
         lines.push(format!("Default: `{}`", defaults.join(" ")));
     }
-    if let Some(variable) = arg.get_env().filter(|_| !arg.is_hide_env_set()) {
+    if let Some(variable) = arg.get_env()
+        && !arg.is_hide_env_set()
+    {
         lines.push(format!("Environment: `{}`", variable.to_string_lossy()));
     }
     for alias in arg.get_visible_aliases().unwrap_or_default() {
