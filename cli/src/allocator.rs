@@ -56,8 +56,8 @@ pub(crate) fn limit_malloc_arenas() {
 /// Agents and coordinators need this because they run for months next to other workloads. A shim
 /// must not call it, because it must not have extra threads.
 pub(crate) fn start_jemalloc_background_thread() {
-    let begun = max_background_threads::write(1).and_then(|()| background_thread::write(true));
-    if let Err(error) = begun {
+    let result = max_background_threads::write(1).and_then(|()| background_thread::write(true));
+    if let Err(error) = result {
         tracing::warn!(%error, "failed to start jemalloc's background thread; free memory is not released while idle");
     }
 }

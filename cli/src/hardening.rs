@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, getrlimit, setrlimit};
 pub(crate) fn keep_memory_private() {
     let no_dump = getrlimit(Resource::RLIMIT_CORE)
         // Keep the hard limit: stages inherit it and may want core dumps of their own.
-        .and_then(|(_, most)| setrlimit(Resource::RLIMIT_CORE, 0, most));
+        .and_then(|(_, hard_limit)| setrlimit(Resource::RLIMIT_CORE, 0, hard_limit));
     if let Err(error) = no_dump.and_then(|()| prctl::set_dumpable(false)) {
         tracing::warn!(%error, "failed to protect process memory; other processes of this user can read it, including secrets");
     }

@@ -36,16 +36,20 @@ fn start(verbose: u8, color: Option<ColorChoice>, buffer: Option<AgentLogBuffer>
         _ => "debug,h2=info,hyper=info,rustls=info",
     };
     let filter = EnvFilter::try_from_env("RUNYARD_LOG").unwrap_or_else(|_| EnvFilter::new(default));
+
     let var = |name: &str| std::env::var(name).ok();
     let from_environment = || ColorChoice::from_str(&var("RUNYARD_COLOR")?, true).ok();
     let choice = color.or_else(from_environment).unwrap_or_default();
     let ansi = color_enabled(choice, std::io::stderr().is_terminal(), var);
-    let shown = fmt::layer().with_ansi(ansi).with_writer(std::io::stderr).with_filter(filter);
+
+    let stderr_layer =
+        fmt::layer().with_ansi(ansi).with_writer(std::io::stderr).with_filter(filter);
     let buffer = buffer.map(|log| {
         let layer =
             fmt::layer().with_ansi(false).with_target(false).with_writer(move || log.clone());
         layer.with_filter(EnvFilter::new(BUFFER_FILTER))
     });
+
     // A second call, in tests, fails because a subscriber is already installed.
-    let _ = tracing_subscriber::registry().with(shown).with(buffer).try_init();
+    let _ = tracing_subscriber::registry().with(stderr_layer).with(buffer).try_init();
 }

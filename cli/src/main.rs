@@ -25,6 +25,7 @@ fn main() -> ExitCode {
         let code = runyard_server::preview_child_main();
         return ExitCode::from(u8::try_from(code).unwrap_or(1));
     }
+
     // Use `ring` for every TLS connection in this process.
     runyard_transport::install_crypto();
     if std::env::args_os().nth(1).as_deref()
@@ -35,10 +36,12 @@ fn main() -> ExitCode {
         let definition = std::env::args_os().nth(2).unwrap_or_default();
         return ExitCode::from(runyard_daemon::built_in_stage_main(definition.as_ref()));
     }
+
     let app = match app::parse(std::env::args_os()) {
         Ok(app) => app,
         Err(exit) => return ExitCode::from(exit.0),
     };
+
     allocator::limit_malloc_arenas();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -48,6 +51,7 @@ fn main() -> ExitCode {
             return ExitCode::from(runyard_output::report(&error, app.global.wants_json()).0);
         }
     };
+
     let exit = runtime.block_on(app::run(app));
     // A detached task, such as a stream reader, must not delay the exit.
     runtime.shutdown_background();

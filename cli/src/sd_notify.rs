@@ -15,7 +15,7 @@ use runyard_transport::task;
 pub(crate) struct ServiceNotifier {
     socket: Option<UnixDatagram>,
     /// The watchdog timeout: without a ping for this long, the manager considers the process hung.
-    patience: Option<Duration>,
+    watchdog_timeout: Option<Duration>,
 }
 
 impl ServiceNotifier {
@@ -33,27 +33,31 @@ impl ServiceNotifier {
                 return Self::default();
             }
         };
-        let number = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
+
+        let numeric_var = |name: &str| std::env::var(name).ok()?.parse::<u64>().ok();
         // The variables may be inherited, and meant for another process.
-        let is_ours = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
-        let patience = number("WATCHDOG_USEC").filter(|micros| *micros > 0 && is_ours);
-        Self { socket: Some(socket), patience: patience.map(Duration::from_micros) }
+        let is_for_this_process =
+            numeric_var("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
+        let watchdog_timeout =
+            numeric_var("WATCHDOG_USEC").filter(|micros| *micros > 0 && is_for_this_process);
+        Self { socket: Some(socket), watchdog_timeout: watchdog_timeout.map(Duration::from_micros) }
     }
 
     /// Reports that the daemon is ready. `status` is one line of text for operators.
     pub(crate) fn ready(&self, status: &str) {
-        tell(self.socket.as_ref(), &format!("READY=1\nSTATUS={status}"));
+        notify(self.socket.as_ref(), &format!("READY=1\nSTATUS={status}"));
     }
 
     /// Starts sending watchdog pings from an async task, if the manager has enabled its watchdog.
     pub(crate) fn start_watchdog_pings(&self) {
         let socket = self.socket.as_ref().and_then(|socket| socket.try_clone().ok());
-        let Some((socket, patience)) = socket.zip(self.patience) else { return };
+        let Some((socket, watchdog_timeout)) = socket.zip(self.watchdog_timeout) else { return };
+
         drop(task::spawn("watchdog", async move {
-            let mut tick = tokio::time::interval(patience / 3);
+            let mut tick = tokio::time::interval(watchdog_timeout / 3);
             loop {
                 tick.tick().await;
-                tell(Some(&socket), "WATCHDOG=1");
+                notify(Some(&socket), "WATCHDOG=1");
             }
         }));
     }
@@ -61,7 +65,7 @@ impl ServiceNotifier {
 
 /// Sends a notification. Failures are only logged: each message is either repeated or
 /// informational.
-fn tell(socket: Option<&UnixDatagram>, text: &str) {
+fn notify(socket: Option<&UnixDatagram>, text: &str) {
     if let Some(Err(error)) = socket.map(|socket| socket.send(text.as_bytes())) {
         tracing::debug!(%error, "failed to notify the service manager");
     }
@@ -72,6 +76,7 @@ fn connect(address: &OsStr) -> io::Result<UnixDatagram> {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
         _ => SocketAddr::from_pathname(address)?,
     };
+
     let socket = UnixDatagram::unbound()?;
     socket.connect_addr(&address)?;
     socket.set_nonblocking(true)?;
@@ -93,8 +98,10 @@ mod tests {
             (format!("@{name}").into(), UnixDatagram::bind_addr(&abstract_name).expect("bound")),
         ];
         for (address, listener) in listeners {
-            let manager =
-                ServiceNotifier { socket: Some(connect(&address).expect("there")), patience: None };
+            let manager = ServiceNotifier {
+                socket: Some(connect(&address).expect("there")),
+                watchdog_timeout: None,
+            };
             manager.ready("serving");
             let mut text = [0; 64];
             let length = listener.recv(&mut text).expect("told");

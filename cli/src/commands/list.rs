@@ -24,7 +24,7 @@ pub(crate) trait ListItem: Message + Sized {
     fn name(&self) -> String;
 
     /// Builds the human-readable table of `items`.
-    fn table(items: &[Self], look: &RenderOptions) -> Table;
+    fn table(items: &[Self], options: &RenderOptions) -> Table;
 }
 
 impl<T: ListItem> Printable for IndexedList<T> {
@@ -36,8 +36,8 @@ impl<T: ListItem> Printable for IndexedList<T> {
         self.items.iter().map(T::name).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        T::table(&self.items, look)
+    fn table(&self, options: &RenderOptions) -> Table {
+        T::table(&self.items, options)
     }
 }
 

@@ -11,9 +11,9 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 const BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the given names, replacing `-` with the whitespace-separated names on stdin.
-pub(crate) fn names(given: &[String]) -> Result<Vec<String>> {
+pub(crate) fn names(args: &[String]) -> Result<Vec<String>> {
     let mut names = Vec::new();
-    for name in given {
+    for name in args {
         if name == "-" {
             names.extend(text()?.split_whitespace().map(str::to_owned));
         } else {
@@ -24,8 +24,8 @@ pub(crate) fn names(given: &[String]) -> Result<Vec<String>> {
 }
 
 /// Returns a single name, reading it from stdin if it is `-`.
-pub(crate) fn name(given: &str) -> Result<String> {
-    let mut names = names(std::slice::from_ref(&given.to_owned()))?;
+pub(crate) fn name(arg: &str) -> Result<String> {
+    let mut names = names(std::slice::from_ref(&arg.to_owned()))?;
     match (names.pop(), names.is_empty()) {
         (Some(name), true) => Ok(name),
         (None, _) => Err(CliError::usage("expected a name on stdin")),
@@ -41,49 +41,57 @@ pub(crate) fn text() -> Result<String> {
 }
 
 fn read_text(input: impl Read) -> Result<String> {
-    let failed = || "failed to read stdin".to_owned();
+    let error_message = || "failed to read stdin".to_owned();
     // Check the length before decoding, because the limit may fall inside a character.
     let mut bytes = Vec::new();
-    input.take(BYTES_MAX + 1).read_to_end(&mut bytes).context(CliErrorKind::Failed, failed)?;
+    input
+        .take(BYTES_MAX + 1)
+        .read_to_end(&mut bytes)
+        .context(CliErrorKind::Failed, error_message)?;
     if bytes.len() as u64 > BYTES_MAX {
         return Err(CliError::usage(format!("stdin exceeds the limit of {} MiB", BYTES_MAX >> 20)));
     }
-    String::from_utf8(bytes).context(CliErrorKind::Failed, failed)
+    String::from_utf8(bytes).context(CliErrorKind::Failed, error_message)
 }
 
 /// The byte that Ctrl-C sends.
-const INTERRUPT: u8 = 3;
+const CTRL_C: u8 = 3;
 /// Maximum line length that a terminal accepts. It discards the rest of a longer line.
 const LINE_BYTES_MAX: usize = 4_095;
 
-/// Prompts for `what` on the terminal and reads one line without echo.
-pub(crate) fn hidden(env: &CommandContext, what: &str) -> Result<String> {
-    env.check_prompt_allowed(what)?;
+/// Prompts for `subject` on the terminal and reads one line without echo.
+pub(crate) fn hidden(env: &CommandContext, subject: &str) -> Result<String> {
+    env.check_prompt_allowed(subject)?;
+
     let input = std::io::stdin();
-    let failed = || format!("failed to set terminal echo for reading {what}");
-    let before = tcgetattr(&input).context(CliErrorKind::Failed, failed)?;
-    let mut hidden = before.clone();
+    let error_message = || format!("failed to set terminal echo for reading {subject}");
+    let original = tcgetattr(&input).context(CliErrorKind::Failed, error_message)?;
+    let mut no_echo = original.clone();
     // Make Ctrl-C end the line rather than kill the process, so that the terminal settings are
     // restored.
-    hidden.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
-    hidden.control_chars[SpecialCharacterIndices::VEOL as usize] = INTERRUPT;
-    tcsetattr(&input, SetArg::TCSADRAIN, &hidden).context(CliErrorKind::Failed, failed)?;
-    env.printer.warn(&format!("Paste {what} (input is hidden), then press Enter:"));
+    no_echo.local_flags.remove(LocalFlags::ECHO | LocalFlags::ISIG);
+    no_echo.control_chars[SpecialCharacterIndices::VEOL as usize] = CTRL_C;
+    tcsetattr(&input, SetArg::TCSADRAIN, &no_echo).context(CliErrorKind::Failed, error_message)?;
+
+    env.printer.warn(&format!("Paste {subject} (input is hidden), then press Enter:"));
     let mut line = vec![0; 2 * LINE_BYTES_MAX];
     let read = input.lock().read(&mut line);
     // Pasted text arrives all at once, so further pending input means that it had several lines.
-    let mut more = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
-    let is_cut = poll(&mut more, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
-    tcsetattr(&input, SetArg::TCSAFLUSH, &before).context(CliErrorKind::Failed, failed)?;
-    line.truncate(read.context(CliErrorKind::Failed, || format!("failed to read {what}"))?);
-    if line.ends_with(&[INTERRUPT]) {
+    let mut poll_fds = [PollFd::new(std::os::fd::AsFd::as_fd(&input), PollFlags::POLLIN)];
+    let has_more_lines = poll(&mut poll_fds, PollTimeout::from(50_u8)).is_ok_and(|ready| ready > 0);
+    tcsetattr(&input, SetArg::TCSAFLUSH, &original).context(CliErrorKind::Failed, error_message)?;
+
+    line.truncate(read.context(CliErrorKind::Failed, || format!("failed to read {subject}"))?);
+    if line.ends_with(&[CTRL_C]) {
         return Err(CliError::new(CliErrorKind::Cancelled, "declined"));
     }
-    if is_cut || line.len() > LINE_BYTES_MAX {
-        return Err(CliError::usage(format!("{what} does not fit on one line of terminal input"))
-            .help("save it to a file and pass it with `< FILE`"));
+    if has_more_lines || line.len() > LINE_BYTES_MAX {
+        return Err(CliError::usage(format!(
+            "{subject} does not fit on one line of terminal input"
+        ))
+        .help("save it to a file and pass it with `< FILE`"));
     }
-    String::from_utf8(line).map_err(|_| CliError::usage(format!("{what} is not valid UTF-8")))
+    String::from_utf8(line).map_err(|_| CliError::usage(format!("{subject} is not valid UTF-8")))
 }
 
 #[cfg(test)]

@@ -6,7 +6,9 @@ use runyard_types::{ByteSize, DurationMs};
 
 /// Parses a duration such as `1h30m`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
-    DurationMs::parse(text).map(|d| Duration::from_millis(d.get())).map_err(|e| e.to_string())
+    DurationMs::parse(text)
+        .map(|duration| Duration::from_millis(duration.get()))
+        .map_err(|error| error.to_string())
 }
 
 /// Parses a size such as `20GiB`.

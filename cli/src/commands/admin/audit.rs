@@ -54,17 +54,17 @@ enum OutcomeFilter {
 }
 
 /// Default number of entries in a table: a few screens.
-const SHOWN: u32 = 200;
+const DEFAULT_TABLE_LIMIT: u32 = 200;
 
 /// Returns the number of entries to request, 0 for all. Structured output is unlimited by default,
 /// because a script would mistake a truncated list for the complete one.
-fn limit(asked: Option<u32>, is_structured: bool) -> u32 {
-    asked.unwrap_or(if is_structured { 0 } else { SHOWN })
+fn limit(requested: Option<u32>, is_structured: bool) -> u32 {
+    requested.unwrap_or(if is_structured { 0 } else { DEFAULT_TABLE_LIMIT })
 }
 
 /// Formats an IP address in the canonical form used in the audit log, because coordinators compare
 /// addresses as text.
-fn noted(address: IpAddr) -> String {
+fn canonical_address(address: IpAddr) -> String {
     address.to_canonical().to_string()
 }
 
@@ -72,7 +72,8 @@ fn noted(address: IpAddr) -> String {
 /// the request also collects the others' entries.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let now_ms = env.printer.look().now_ms;
-    let at = |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
+    let parse_time =
+        |flag, text: Option<String>| text.map_or(Ok(0), |text| past(flag, &text, now_ms));
     let result = args.result.map_or("", |result| match result {
         OutcomeFilter::Ok => "ok",
         OutcomeFilter::Refused => "refused",
@@ -80,10 +81,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         OutcomeFilter::Left => "left",
     });
     let request = v1::AuditRequest {
-        since_ms: at("--since", args.since)?,
-        until_ms: at("--until", args.until)?,
+        since_ms: parse_time("--since", args.since)?,
+        until_ms: parse_time("--until", args.until)?,
         user: args.user,
-        address: args.from.map(noted).unwrap_or_default(),
+        address: args.from.map(canonical_address).unwrap_or_default(),
         call: args.call,
         // Filter by the `--project` flag only: a configured default project would hide cluster-wide
         // entries.
@@ -93,15 +94,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         limit: limit(args.limit, env.printer.is_structured_format()),
         group: true,
     };
+
     let client = env.reader().await?;
     let read = client.read(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.audit(request).await }
     });
     let mut stream = read.await?;
+
     // Stream structured output entry by entry, since there may be gigabytes. A table needs all its
     // rows before it can be rendered.
-    let (mut items, mut rows) = (env.printer.items(), Vec::new());
+    let mut items = env.printer.items();
+    let mut rows = Vec::new();
     while let Some(entry) = stream.message().await? {
         if entry.missing {
             env.printer.warn(&format!(
@@ -115,9 +119,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             rows.push(entry);
         }
     }
-    match items.wanted() {
-        true => env.printer.data(items.end().as_bytes())?,
-        false => env.printer.show(&IndexedList { index: 0, items: rows })?,
+
+    if items.wanted() {
+        env.printer.data(items.end().as_bytes())?;
+    } else {
+        env.printer.show(&IndexedList { index: 0, items: rows })?;
     }
     Ok(ExitOutcome::OK)
 }
@@ -129,7 +135,7 @@ impl ListItem for v1::AuditEntry {
         self.request.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("TIME"),
             Column::new("USER"),
@@ -150,7 +156,7 @@ impl ListItem for v1::AuditEntry {
         let mut table = Table::new(columns, "No audit log entries.");
         for entry in items {
             table.row([
-                Cell::time(look, entry.at_ms),
+                Cell::time(options, entry.at_ms),
                 Cell::new(&entry.user),
                 Cell::new(&entry.address),
                 Cell::new(&entry.call),
@@ -174,7 +180,7 @@ mod tests {
 
     #[test]
     fn audit_limit_defaults_to_all_for_machine_readable_output() {
-        assert_eq!((limit(None, false), limit(None, true)), (SHOWN, 0));
+        assert_eq!((limit(None, false), limit(None, true)), (DEFAULT_TABLE_LIMIT, 0));
         assert_eq!((limit(Some(7), true), limit(Some(0), false)), (7, 0));
     }
 
@@ -183,7 +189,7 @@ mod tests {
         for (written, wanted) in
             [("10.0.0.7", "10.0.0.7"), ("::ffff:10.0.0.7", "10.0.0.7"), ("FD00:0:0::7", "fd00::7")]
         {
-            assert_eq!(noted(written.parse().expect("an address")), wanted);
+            assert_eq!(canonical_address(written.parse().expect("an address")), wanted);
         }
     }
 }

@@ -39,7 +39,7 @@ enum BackupCommand {
     /// Show or change the interval and retention of automatic backups
     Schedule {
         /// Interval between backups, such as 6h; at least 1s
-        #[arg(long, value_name = "DURATION", value_parser = duration)]
+        #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
         every: Option<DurationMs>,
         /// Keep the newest N backups
         #[arg(long, value_name = "N")]
@@ -81,15 +81,15 @@ enum BackupCommand {
         #[arg(long)]
         new_authority: bool,
         #[command(flatten)]
-        given: ExternalCaArgs,
+        external_ca: ExternalCaArgs,
     },
 }
 
 /// What happens to the blobs of a backup that the cluster does not keep.
-const COLLECTED: &str =
+const COLLECTION_NOTICE: &str =
     "data that was removed or is past its retention (`runyard storage retention`) is collected";
 
-fn duration(text: &str) -> std::result::Result<DurationMs, String> {
+fn parse_interval(text: &str) -> std::result::Result<DurationMs, String> {
     DurationMs::parse(text).map_err(|error| error.to_string())
 }
 
@@ -97,24 +97,26 @@ fn duration(text: &str) -> std::result::Result<DurationMs, String> {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         BackupCommand::Save { file } => {
-            let (saved, kept) = save::save(&file, env).await?;
+            let (summary, blobs_kept_until) = save::save(&file, env).await?;
             let size = fs_err::metadata(&file).map_or(0, |meta| meta.len());
-            let age = match saved.age_ms {
+            let age = match summary.age_ms {
                 0 => String::new(),
                 ms => format!("; its contents may be {} s out of date", ms.div_ceil(1_000)),
             };
+
             env.printer.note(&format!("saved {} to {}{age}", bytes(size), file.display()));
-            match &kept {
+            match &blobs_kept_until {
                 Ok(until) => env.printer.note(&format!(
-                    "the blobs that it names are kept until {}; after that, {COLLECTED}",
+                    "the blobs that it names are kept until {}; after that, {COLLECTION_NOTICE}",
                     time(*until)
                 )),
-                Err(why) => env.printer.warn(&format!(
-                    "the blobs that it names are not kept for it ({why}): {COLLECTED}"
+                Err(reason) => env.printer.warn(&format!(
+                    "the blobs that it names are not kept for it ({reason}): {COLLECTION_NOTICE}"
                 )),
             }
-            let more = json!({ "file": file, "bytes": size, "blobs_kept_until_ms": kept.ok() });
-            show(&saved, more, env)?;
+
+            let extra_fields = json!({ "file": file, "bytes": size, "blobs_kept_until_ms": blobs_kept_until.ok() });
+            show(&summary, extra_fields, env)?;
         }
         BackupCommand::Ls { dir } => ls::list(dir.as_deref(), env).await?,
         BackupCommand::Schedule { every, keep, off } => {
@@ -128,57 +130,61 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         BackupCommand::Verify { file, key, blobs } => {
             let verified = runyard_server::verify(&file, key.as_deref(), blobs.as_deref());
-            return verdict(&verified.map_err(explain)?, env);
+            return show_verification(&verified.map_err(explain)?, env);
         }
-        BackupCommand::Restore { file, dir, key, given, new_authority } => {
+        BackupCommand::Restore { file, dir, key, external_ca, new_authority } => {
             let dir = dir.resolve()?;
-            let given = given.authority();
+            let external_ca = external_ca.authority();
             let authority = match key.as_deref() {
-                Some(key) if !new_authority && given.is_none() => RestoreCa::Sealed(key),
-                key => RestoreCa::New { key, given: given.as_ref() },
+                Some(key) if !new_authority && external_ca.is_none() => RestoreCa::Sealed(key),
+                key => RestoreCa::New { key, given: external_ca.as_ref() },
             };
-            let (is_sealed, is_open) = (matches!(authority, RestoreCa::Sealed(_)), key.is_some());
+            let keeps_ca = matches!(authority, RestoreCa::Sealed(_));
+            let has_key = key.is_some();
             let restored = runyard_server::restore(&file, &dir, authority).map_err(explain)?;
-            let (made, summary) = (&restored.made, &restored.summary);
-            let shown = dir.display();
+            let (cluster, summary) = (&restored.made, &restored.summary);
+            let dir_display = dir.display();
+
             let value = json!({
-                "group": made.group,
+                "group": cluster.group,
                 "generation": restored.generation,
-                "pin": made.pin,
-                "admin_token_file": made.admin_file,
+                "pin": cluster.pin,
+                "admin_token_file": cluster.admin_file,
                 "dir": dir,
-                "ca_pem": made.ca_pem,
+                "ca_pem": cluster.ca_pem,
                 "from": summary,
             });
             env.printer.answer(&value)?;
             let as_of = time(summary.saved_ms.saturating_sub(summary.age_ms));
             if !env.printer.is_structured_format() {
                 let text = format!(
-                    "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {shown}\npin          \
+                    "cluster      {}\ngeneration   {}\nas of        {}\ndirectory    {dir_display}\npin          \
                      {}\nadmin token  {} (mode 0600; keep it safe)\n",
-                    made.group,
+                    cluster.group,
                     restored.generation,
                     as_of,
-                    made.pin,
-                    made.admin_file.display()
+                    cluster.pin,
+                    cluster.admin_file.display()
                 );
                 env.printer.data(text.as_bytes())?;
             }
-            env.printer.warn(&forgotten(&as_of));
-            if !is_sealed {
-                env.printer.warn(&unknown(&made.pin, is_open));
+
+            env.printer.warn(&reverted_changes_warning(&as_of));
+            if !keeps_ca {
+                env.printer.warn(&new_ca_warning(&cluster.pin, has_key));
             }
+
             let store = &summary.store;
             match &restored.blobs {
                 Some(blobs) => {
-                    env.printer.next(&format!("runyard server --dir {shown} --blobs {blobs}"))
+                    env.printer.next(&format!("runyard server --dir {dir_display} --blobs {blobs}"))
                 }
                 None => {
                     env.printer.note(&format!(
-                        "backups do not include blobs: restore {} to {shown}/blobs first",
+                        "backups do not include blobs: restore {} to {dir_display}/blobs first",
                         store.dir
                     ));
-                    env.printer.next(&format!("runyard server --dir {shown}"));
+                    env.printer.next(&format!("runyard server --dir {dir_display}"));
                 }
             }
         }
@@ -187,7 +193,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// The kinds of change that a restore undoes, each with the commands that reapply it.
-const TAKEN_BACK: [(&str, &str); 7] = [
+const REVERTED_CHANGES: [(&str, &str); 7] = [
     ("revoked tokens are valid again", "runyard token revoke ID"),
     (
         "removed or disabled users are back, with their old roles",
@@ -206,8 +212,8 @@ const TAKEN_BACK: [(&str, &str); 7] = [
     ("aliases and deployments are reverted", "runyard models ls, runyard deploy ls"),
 ];
 
-fn forgotten(as_of: &str) -> String {
-    let lines = TAKEN_BACK.iter().map(|(what, command)| format!("  {what}: {command}\n"));
+fn reverted_changes_warning(as_of: &str) -> String {
+    let lines = REVERTED_CHANGES.iter().map(|(effect, command)| format!("  {effect}: {command}\n"));
     format!(
         "The cluster was restored to its state at {as_of}. Once it is running, reapply any later \
          changes:\n{}See docs/guide/recover.md for details.",
@@ -216,9 +222,9 @@ fn forgotten(as_of: &str) -> String {
 }
 
 /// Returns the steps that users and nodes must take after a restore with a new CA. If the
-/// encryption key was not given (`is_open` is false), projects must also set their secrets again.
-fn unknown(pin: &str, is_open: bool) -> String {
-    let secrets = if is_open {
+/// encryption key was not given (`has_key` is false), projects must also set their secrets again.
+fn new_ca_warning(pin: &str, has_key: bool) -> String {
+    let secrets = if has_key {
         ""
     } else {
         "\n  projects must set their secrets again: runyard secrets set NAME"
@@ -231,21 +237,21 @@ fn unknown(pin: &str, is_open: bool) -> String {
     )
 }
 
-/// Prints a backup's summary. The fields of `more` are added to structured output.
-fn show(summary: &BackupSummary, more: Value, env: &CommandContext) -> Result<()> {
+/// Prints a backup's summary. The fields of `extra_fields` are added to structured output.
+fn show(summary: &BackupSummary, extra_fields: Value, env: &CommandContext) -> Result<()> {
     if env.printer.is_structured_format() {
         let mut value = json!(summary);
-        if let (Some(fields), Value::Object(more)) = (value.as_object_mut(), more) {
-            fields.extend(more);
+        if let (Some(fields), Value::Object(extra_fields)) = (value.as_object_mut(), extra_fields) {
+            fields.extend(extra_fields);
         }
         return env.printer.answer(&value);
     }
-    env.printer.data(text(summary).as_bytes())
+    env.printer.data(summary_text(summary).as_bytes())
 }
 
-fn text(summary: &BackupSummary) -> String {
+fn summary_text(summary: &BackupSummary) -> String {
     let BackupSummary { store, .. } = summary;
-    let place = if store.shared { "shared by the cluster" } else { "local to the coordinator" };
+    let sharing = if store.shared { "shared by the cluster" } else { "local to the coordinator" };
     let lines = [
         ("cluster", format!("{}, generation {}", summary.group, summary.generation)),
         ("saved", format!("{} by coordinator {}", time(summary.saved_ms), summary.peer)),
@@ -263,7 +269,11 @@ fn text(summary: &BackupSummary) -> String {
         ),
         (
             "needs",
-            format!("{} to blobs in {} ({place})", count(store.references, "reference"), store.dir),
+            format!(
+                "{} to blobs in {} ({sharing})",
+                count(store.references, "reference"),
+                store.dir
+            ),
         ),
         ("version", format!("{}, state version {}", summary.version, summary.state_version)),
         ("sealing key", summary.key.clone()),
@@ -272,33 +282,37 @@ fn text(summary: &BackupSummary) -> String {
 }
 
 /// Prints the result of `backup verify`. The exit code is 1 if blobs are missing.
-fn verdict(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
+fn show_verification(verified: &VerifiedBackup, env: &CommandContext) -> Result<ExitOutcome> {
     let missing = verified.blobs.as_ref().map_or(0, |blobs| blobs.missing);
     if env.printer.is_structured_format() {
         env.printer.answer(&json!(verified))?;
     } else {
-        env.printer.data(text(&verified.summary).as_bytes())?;
-        let key = match verified.opened {
-            true => "it has not been tampered with, and the sealing key decrypts it",
-            false => "use --key FILE to check for tampering",
+        env.printer.data(summary_text(&verified.summary).as_bytes())?;
+
+        let key_note = if verified.opened {
+            "it has not been tampered with, and the sealing key decrypts it"
+        } else {
+            "use --key FILE to check for tampering"
         };
         env.printer.note(&format!(
-            "the backup is intact and its state ({}) loads; {key}",
+            "the backup is intact and its state ({}) loads; {key_note}",
             bytes(verified.state_bytes)
         ));
+
         if let Some(blobs) = &verified.blobs {
             let verb = if missing == 1 { "is" } else { "are" };
             env.printer
                 .note(&format!("{missing} of {} {verb} missing", count(blobs.needed, "blob")));
-            blobs.examples.iter().for_each(|one| env.printer.note(&format!("  {one}")));
+            blobs.examples.iter().for_each(|example| env.printer.note(&format!("  {example}")));
             if missing > 0 {
                 env.printer.note(&format!(
                     "a backup's blobs are kept while it is in `runyard backup ls`, or for 7 days after \
-                     `backup save`; after that, {COLLECTED}"
+                     `backup save`; after that, {COLLECTION_NOTICE}"
                 ));
             }
         }
     }
+
     Ok(if missing == 0 { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
@@ -321,8 +335,8 @@ pub(super) fn explain(error: BackupError) -> CliError {
                 .into(),
         ),
         BackupError::OtherUser { owner, .. } => {
-            let call: Vec<String> = std::env::args().skip(1).collect();
-            (CliErrorKind::Conflict, format!("sudo -u '{owner}' runyard {}", call.join(" ")))
+            let args: Vec<String> = std::env::args().skip(1).collect();
+            (CliErrorKind::Conflict, format!("sudo -u '{owner}' runyard {}", args.join(" ")))
         }
         BackupError::Alone { dir } => {
             (CliErrorKind::Conflict, format!("runyard server --dir {}", dir.display()))
@@ -335,7 +349,8 @@ pub(super) fn explain(error: BackupError) -> CliError {
         }
         _ => (CliErrorKind::Failed, String::new()),
     };
+
     let message = error.to_string();
-    let shown = CliError::new(kind, message).because(error);
-    if help.is_empty() { shown } else { shown.help(help) }
+    let cli_error = CliError::new(kind, message).because(error);
+    if help.is_empty() { cli_error } else { cli_error.help(help) }
 }

@@ -53,49 +53,52 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let (nodes, prune) = match args.verb {
         CacheCommand::Ls(nodes) => (nodes, None),
         CacheCommand::Prune { nodes, older_than, keep, dry_run } => {
-            let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-            let (unused_ms, keep_bytes) = (older_than.map(ms), keep.map(ByteSize::get));
+            let to_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+            let (unused_ms, keep_bytes) = (older_than.map(to_ms), keep.map(ByteSize::get));
             if unused_ms.is_none() && keep_bytes.is_none() && !dry_run {
                 env.confirm("remove all cache entries that are not in use? they will be fetched again when needed")?;
             }
             (nodes, Some(v1::CachePrune { unused_ms, keep_bytes, dry_run }))
         }
     };
-    let names = match nodes.nodes.is_empty() {
-        true => ready(&client).await?,
-        false => nodes.nodes,
-    };
-    let asked = join_all(names.iter().map(|name| ask(&client, name, prune))).await;
-    let (mut found, mut silent) = (Vec::new(), Vec::new());
-    for (name, answer) in names.into_iter().zip(asked) {
-        match answer {
-            Ok(answer) => found.push((name, answer)),
-            Err(error) => silent.push(error),
+
+    let names = if nodes.nodes.is_empty() { ready_node_names(&client).await? } else { nodes.nodes };
+    let results = join_all(names.iter().map(|name| request_node_cache(&client, name, prune))).await;
+
+    let (mut caches, mut errors) = (Vec::new(), Vec::new());
+    for (name, result) in names.into_iter().zip(results) {
+        match result {
+            Ok(cache) => caches.push((name, cache)),
+            Err(error) => errors.push(error),
         }
     }
-    if found.is_empty()
-        && let Some(error) = silent.pop()
+    if caches.is_empty()
+        && let Some(error) = errors.pop()
     {
         return Err(error);
     }
-    let troubles = found.iter().flat_map(|(node, found)| stays(node, &found.items));
-    let troubles: Vec<String> = troubles.chain(silent.iter().map(ToString::to_string)).collect();
+
+    let warnings = caches.iter().flat_map(|(node, cache)| removal_failures(node, &cache.items));
+    let warnings: Vec<String> = warnings.chain(errors.iter().map(ToString::to_string)).collect();
     let is_pruned = prune.is_some();
-    env.printer.show(&NodeCacheList { found, is_pruned })?;
-    troubles.iter().for_each(|trouble| env.printer.warn(trouble));
-    Ok(if troubles.is_empty() { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
+    env.printer.show(&NodeCacheList { caches, is_pruned })?;
+    warnings.iter().for_each(|warning| env.printer.warn(warning));
+    Ok(if warnings.is_empty() { ExitOutcome::OK } else { ExitOutcome::of(CliErrorKind::Failed) })
 }
 
 /// Returns a message, with the reason, for each entry that could not be removed from a node.
-fn stays<'a>(node: &'a str, items: &'a [v1::CacheItem]) -> impl Iterator<Item = String> + 'a {
-    let troubled = items.iter().filter(|item| !item.trouble.is_empty());
-    troubled.map(move |item| {
-        let (kind, name, trouble) = (&item.kind, plain(&item.name), plain(&item.trouble));
-        format!("failed to remove {kind} {name} from {node}: {trouble}")
+fn removal_failures<'a>(
+    node: &'a str,
+    items: &'a [v1::CacheItem],
+) -> impl Iterator<Item = String> + 'a {
+    let failed_items = items.iter().filter(|item| !item.trouble.is_empty());
+    failed_items.map(move |item| {
+        let (kind, name, reason) = (&item.kind, plain(&item.name), plain(&item.trouble));
+        format!("failed to remove {kind} {name} from {node}: {reason}")
     })
 }
 
-async fn ready(client: &Client) -> Result<Vec<String>> {
+async fn ready_node_names(client: &Client) -> Result<Vec<String>> {
     let nodes = retry(|| {
         let mut fleet = client.fleet();
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
@@ -103,15 +106,15 @@ async fn ready(client: &Client) -> Result<Vec<String>> {
     let nodes = nodes.await?.items.into_iter();
     let ready: Vec<String> =
         nodes.filter(|node| node.liveness == "ready").map(|node| node.name).collect();
-    match ready.is_empty() {
-        true => {
-            Err(CliError::not_found("no node is ready").help("run `runyard nodes ls` to see why"))
-        }
-        false => Ok(ready),
+
+    if ready.is_empty() {
+        Err(CliError::not_found("no node is ready").help("run `runyard nodes ls` to see why"))
+    } else {
+        Ok(ready)
     }
 }
 
-async fn ask(
+async fn request_node_cache(
     client: &Client,
     name: &str,
     prune: Option<v1::CachePrune>,
@@ -126,27 +129,27 @@ async fn ask(
 }
 
 struct NodeCacheList {
-    found: Vec<(String, v1::NodeCacheResponse)>,
+    caches: Vec<(String, v1::NodeCacheResponse)>,
     is_pruned: bool,
 }
 
 impl Printable for NodeCacheList {
     fn json(&self) -> Result<Value> {
-        let one = |(name, found): &(String, v1::NodeCacheResponse)| {
-            let mut value = json_of("NodeCacheResponse", found)?;
+        let node_json = |(name, cache): &(String, v1::NodeCacheResponse)| {
+            let mut value = json_of("NodeCacheResponse", cache)?;
             value["node"] = name.as_str().into();
             Ok(value)
         };
-        let items = self.found.iter().map(one).collect::<Result<Vec<_>>>()?;
+        let items = self.caches.iter().map(node_json).collect::<Result<Vec<_>>>()?;
         Ok(json!({ "api_version": "runyard.v1", "items": items }))
     }
 
     fn names(&self) -> Vec<String> {
-        let items = self.found.iter().flat_map(|(_, found)| &found.items);
+        let items = self.caches.iter().flat_map(|(_, cache)| &cache.items);
         items.filter(|item| !item.name.is_empty()).map(|item| item.name.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("NODE"),
             Column::new("KIND"),
@@ -156,9 +159,13 @@ impl Printable for NodeCacheList {
             Column::wide_if("PRUNED", !self.is_pruned),
             Column::new("NEEDED BY"),
         ];
+
         let mut table = Table::new(columns, "Nothing is cached yet.");
-        for (node, item) in self.found.iter().flat_map(|(n, f)| f.items.iter().map(move |i| (n, i)))
-        {
+        let node_items = self
+            .caches
+            .iter()
+            .flat_map(|(node, cache)| cache.items.iter().map(move |item| (node, item)));
+        for (node, item) in node_items {
             let name = match item.kind.as_str() {
                 "files" => format!("{} of code, inputs and models", item.count),
                 _ => plain(&item.name),
@@ -168,7 +175,7 @@ impl Printable for NodeCacheList {
                 Cell::new(&item.kind),
                 Cell::new(name),
                 Cell::with_raw(bytes(item.bytes), item.bytes.to_string()),
-                Cell::age(look, item.used_ms),
+                Cell::age(options, item.used_ms),
                 Cell::with_raw(
                     if item.pruned_bytes == 0 { String::new() } else { bytes(item.pruned_bytes) },
                     item.pruned_bytes.to_string(),

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of fingerprint digits shown to distinguish CAs.
-const SHORT: usize = 12;
+const SHORT_FINGERPRINT_LEN: usize = 12;
 
 /// Arguments of `runyard cert`.
 #[derive(Debug, clap::Args)]
@@ -55,20 +55,22 @@ struct RotateArgs {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     match args.verb {
         CertCommand::Ls => {
-            let listed = list(env, &env.reader().await?).await?;
-            env.printer.show(&listed)?;
+            let certificates = list(env, &env.reader().await?).await?;
+            env.printer.show(&certificates)?;
         }
         CertCommand::Ca => {
-            let (known, client) = (env.connection()?.ca, env.reader().await?);
+            let configured_ca = env.connection()?.ca;
+            let client = env.reader().await?;
             let status = client.read(|client| {
                 let mut fleet = client.fleet();
                 async move { fleet.status(v1::StatusRequest {}).await }
             });
-            let trusted = authorities(&known, &status.await?.authorities_der);
+
+            let trusted = authorities(&configured_ca, &status.await?.authorities_der);
             let pem: String = trusted.iter().map(runyard_transport::certificate_to_pem).collect();
             env.printer.data(pem.as_bytes())?;
         }
-        CertCommand::Rotate(RotateArgs { authority, .. }) if authority.is_meant() => {
+        CertCommand::Rotate(RotateArgs { authority, .. }) if authority.is_requested() => {
             rotate_ca::rotate(env, authority).await?;
         }
         CertCommand::Rotate(rotate) => renew(env, rotate).await?,
@@ -78,92 +80,98 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Fetches all certificates. Warns on stderr about coordinators that could not report theirs.
 async fn list(env: &CommandContext, client: &Client) -> Result<CertificateList> {
-    let answer = client.read(|client| {
+    let response = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_certificates(v1::ListCertificatesRequest {}).await }
     });
-    let v1::ListCertificatesResponse { index, items } = answer.await?;
-    let (silent, all): (Vec<_>, Vec<_>) =
-        items.into_iter().partition(|one| !one.trouble.is_empty());
-    for one in silent {
-        env.printer.warn(&format!("coordinator {} at {}: {}", one.peer, one.name, one.trouble));
+    let v1::ListCertificatesResponse { index, items } = response.await?;
+
+    let (unreported, items): (Vec<_>, Vec<_>) =
+        items.into_iter().partition(|cert| !cert.trouble.is_empty());
+    for cert in unreported {
+        env.printer.warn(&format!("coordinator {} at {}: {}", cert.peer, cert.name, cert.trouble));
     }
-    Ok(CertificateList { index, all })
+    Ok(CertificateList { index, items })
 }
 
 async fn renew(env: &CommandContext, rotate: RotateArgs) -> Result<()> {
     let client = env.client().await?;
     let RotateArgs { mut nodes, mut coordinators, all, .. } = rotate;
     if all {
-        coordinators = heard(env, &client).await?;
+        coordinators = reachable_coordinators(env, &client).await?;
     }
+
     // Renew one coordinator at a time, so that after a failure the rest keep their current
     // certificates.
     for peer in &coordinators {
-        ask(&client, String::new(), peer.clone()).await?;
+        request_renewal(&client, String::new(), peer.clone()).await?;
     }
+
     if all {
-        let known = retry(|| {
+        let node_list = retry(|| {
             let mut fleet = client.fleet();
             async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
         })
         .await?;
-        let (there, away): (Vec<_>, Vec<_>) =
-            known.items.into_iter().partition(|node| node.liveness == "ready");
-        for node in away {
+        let (available, unavailable): (Vec<_>, Vec<_>) =
+            node_list.items.into_iter().partition(|node| node.liveness == "ready");
+        for node in unavailable {
             env.printer.warn(&format!("skipped {}: the node is {}", node.name, node.liveness));
         }
-        nodes = there.into_iter().map(|node| node.name).collect();
+        nodes = available.into_iter().map(|node| node.name).collect();
     }
+
     // Send the request to every node before waiting for any of them.
-    let mut asked = Vec::new();
+    let mut pending = Vec::new();
     for name in &nodes {
-        asked.push((name, ask(&client, name.clone(), String::new()).await?));
+        pending.push((name, request_renewal(&client, name.clone(), String::new()).await?));
     }
-    let give_up = Instant::now() + RENEWAL_TIMEOUT;
-    for (name, before_ms) in asked {
-        wait_for_cert_renewal(&client, name, before_ms, give_up).await?;
+    let deadline = Instant::now() + RENEWAL_TIMEOUT;
+    for (name, old_expiry_ms) in pending {
+        wait_for_cert_renewal(&client, name, old_expiry_ms, deadline).await?;
     }
+
     let mut renewed = list(env, &client).await?;
-    renewed.all.retain(|one| {
-        coordinators.contains(&one.peer) || (one.kind == "node" && nodes.contains(&one.name))
+    renewed.items.retain(|cert| {
+        coordinators.contains(&cert.peer) || (cert.kind == "node" && nodes.contains(&cert.name))
     });
     env.printer.show(&renewed)
 }
 
 /// Returns the IDs of the reachable coordinators. Warns on stderr about unreachable or halted ones.
-async fn heard(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
+async fn reachable_coordinators(env: &CommandContext, client: &Client) -> Result<Vec<String>> {
     let status = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.status(v1::StatusRequest {}).await }
     });
     let mut peers = status.await?.peers;
     peers.retain(|peer| peer.role != "removed");
-    let (away, there): (Vec<_>, Vec<_>) =
+
+    let (unavailable, available): (Vec<_>, Vec<_>) =
         peers.into_iter().partition(|peer| peer.silent_ms.is_some() || peer.role == "halted");
-    for peer in away {
+    for peer in unavailable {
         env.printer.warn(&format!("skipped {}: the coordinator is unavailable", peer.id));
     }
-    Ok(there.into_iter().map(|peer| peer.id).collect())
+    Ok(available.into_iter().map(|peer| peer.id).collect())
 }
 
 /// Asks a node or a coordinator to renew its certificate. For a node, returns the expiry time (ms)
 /// of the certificate it had before.
-async fn ask(client: &Client, name: String, peer: String) -> Result<u64> {
-    let answer = retry(|| {
+async fn request_renewal(client: &Client, name: String, peer: String) -> Result<u64> {
+    let response = retry(|| {
         let request = v1::RotateCertificateRequest { name: name.clone(), peer: peer.clone() };
         let mut fleet = client.fleet();
         async move { fleet.rotate_certificate(request).await }
     });
-    Ok(answer.await?.until_ms)
+    Ok(response.await?.until_ms)
 }
 
-/// Waits until the node has opened a session with a certificate that expires after `before_ms`.
+/// Waits until the node has opened a session with a certificate that expires after `old_expiry_ms`.
 async fn wait_for_cert_renewal(
     client: &Client,
     name: &str,
-    before_ms: u64,
-    give_up: Instant,
+    old_expiry_ms: u64,
+    deadline: Instant,
 ) -> Result<()> {
     loop {
         let node = retry(|| {
@@ -171,10 +179,11 @@ async fn wait_for_cert_renewal(
             async move { fleet.get_node(v1::GetNodeRequest { name }).await }
         })
         .await?;
-        if node.certificate_until_ms > before_ms {
+
+        if node.certificate_until_ms > old_expiry_ms {
             return Ok(());
         }
-        if Instant::now() >= give_up {
+        if Instant::now() >= deadline {
             return Err(CliError::failed(format!(
                 "timed out waiting for {name} to renew its certificate"
             ))
@@ -186,19 +195,19 @@ async fn wait_for_cert_renewal(
 
 struct CertificateList {
     index: u64,
-    all: Vec<v1::Certificate>,
+    items: Vec<v1::Certificate>,
 }
 
 impl Printable for CertificateList {
     fn json(&self) -> Result<Value> {
-        let items = self.all.iter().map(|one| {
+        let items = self.items.iter().map(|cert| {
             json!({
-                "kind": one.kind,
-                "name": one.name,
-                "fingerprint": one.fingerprint,
-                "until_ms": one.until_ms,
-                "authority": one.authority,
-                "peer": one.peer,
+                "kind": cert.kind,
+                "name": cert.name,
+                "fingerprint": cert.fingerprint,
+                "until_ms": cert.until_ms,
+                "authority": cert.authority,
+                "peer": cert.peer,
             })
         });
         let items: Vec<Value> = items.collect();
@@ -206,28 +215,29 @@ impl Printable for CertificateList {
     }
 
     fn names(&self) -> Vec<String> {
-        self.all.iter().map(|one| one.name.clone()).filter(|name| !name.is_empty()).collect()
+        self.items.iter().map(|cert| cert.name.clone()).filter(|name| !name.is_empty()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let are_alike = self.all.iter().filter(|one| one.kind == "authority").count() < 2;
+    fn table(&self, options: &RenderOptions) -> Table {
+        let has_single_ca = self.items.iter().filter(|cert| cert.kind == "authority").count() < 2;
         let columns = [
             Column::new("KIND"),
             Column::new("NAME"),
             Column::whole("UNTIL"),
-            Column::wide_if("AUTHORITY", are_alike),
+            Column::wide_if("AUTHORITY", has_single_ca),
             Column::new("FINGERPRINT"),
         ];
+
         let mut table = Table::new(columns, "");
-        let short = |pin: &str| pin.get(..SHORT).unwrap_or(pin).to_owned();
-        for one in &self.all {
+        let shorten = |pin: &str| pin.get(..SHORT_FINGERPRINT_LEN).unwrap_or(pin).to_owned();
+        for cert in &self.items {
             table.row([
-                Cell::new(&one.kind),
-                Cell::new(&one.name),
-                Cell::time(look, one.until_ms),
-                Cell::with_raw(short(&one.authority), &one.authority),
+                Cell::new(&cert.kind),
+                Cell::new(&cert.name),
+                Cell::time(options, cert.until_ms),
+                Cell::with_raw(shorten(&cert.authority), &cert.authority),
                 // Never drop the full fingerprint: `login --pin` needs all of it.
-                Cell::new(&one.fingerprint).with_short_form(Cell::new(short(&one.fingerprint))),
+                Cell::new(&cert.fingerprint).with_short_form(Cell::new(shorten(&cert.fingerprint))),
             ]);
         }
         table
@@ -247,8 +257,9 @@ mod tests {
             fingerprint: pin.clone(),
             ..Default::default()
         };
-        let look = RenderOptions { now_ms: 0, wide: false, width: Some(80), color: false };
-        let shown = CertificateList { index: 0, all: vec![authority] }.table(&look).render(&look);
+        let options = RenderOptions { now_ms: 0, wide: false, width: Some(80), color: false };
+        let shown =
+            CertificateList { index: 0, items: vec![authority] }.table(&options).render(&options);
         assert!(shown.contains(&pin), "{shown}");
     }
 }

@@ -129,17 +129,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // Recovery works offline: without a majority the cluster cannot respond.
         ClusterCommand::Recover { dir } => return recover(&dir.resolve()?, env),
         ClusterCommand::Status => {
-            let status = status(&env.reader().await?).await?;
-            let (version, known) = (status.state_version, status.known_state_version);
+            let status = fetch_status(&env.reader().await?).await?;
+            let (version, supported) = (status.state_version, status.known_state_version);
             let backups = status.backups.clone().unwrap_or_default();
             peers::show(env, status)?;
+
             // Skip the warning while an upgrade awaits finalization; that is reported below.
-            if !backups.trouble.is_empty() && known <= version {
+            if !backups.trouble.is_empty() && supported <= version {
                 env.printer.warn(&format!("the next backup is blocked: {}", backups.trouble));
             }
-            if known > version {
+            if supported > version {
                 env.printer.note(&format!(
-                    "the state version is {version}, and all coordinators support {known}; you can still \
+                    "the state version is {version}, and all coordinators support {supported}; you can still \
                      downgrade until you finalize the upgrade"
                 ));
                 env.printer.next("runyard cluster finalize");
@@ -153,6 +154,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.finalize(v1::FinalizeRequest { oldest_agent }).await }
             })
             .await?;
+
             let (version, oldest) = (status.state_version, status.oldest_agent.clone());
             peers::show(env, status)?;
             env.printer.note(&format!("the state version is {version}"));
@@ -163,32 +165,36 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ClusterCommand::MoveBlobs { dir } => return move_blobs::move_to(env, dir).await,
         ClusterCommand::Add { host, two } => {
             let client = env.client().await?;
-            let made = client
+            let invitation = client
                 .write(|client| {
                     let (mut fleet, host) = (client.fleet(), host.clone());
                     async move { fleet.add_peer(v1::AddPeerRequest { host, two }).await }
                 })
                 .await?;
-            if !made.peer.is_empty() {
-                env.printer
-                    .note(&format!("{} is already in the cluster as {}", made.host, made.peer));
+
+            if !invitation.peer.is_empty() {
+                env.printer.note(&format!(
+                    "{} is already in the cluster as {}",
+                    invitation.host, invitation.peer
+                ));
                 env.printer.next("runyard cluster status");
             }
-            invite::show(env, &made)?;
+            invite::show(env, &invitation)?;
         }
         ClusterCommand::Replace { id, host } => {
             env.confirm(&format!("replace coordinator {id}? it will then be removed permanently"))?;
             let client = env.client().await?;
-            let made = client
+            let invitation = client
                 .write(|client| {
                     let (mut fleet, id, host) = (client.fleet(), id.clone(), host.clone());
                     async move { fleet.replace_peer(v1::ReplacePeerRequest { id, host }).await }
                 })
                 .await?;
-            if !made.peer.is_empty() {
-                env.printer.note(&format!("{} has joined to replace {id}", made.peer));
+
+            if !invitation.peer.is_empty() {
+                env.printer.note(&format!("{} has joined to replace {id}", invitation.peer));
             }
-            invite::show(env, &made)?;
+            invite::show(env, &invitation)?;
         }
         ClusterCommand::Remove { id, two } => {
             env.confirm(&format!("permanently remove coordinator {id} from the cluster?"))?;
@@ -210,27 +216,30 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
     // Normalize the ID to the format that `cluster status` prints.
     let to = u64::from_str_radix(&to, 16).map_or(to, |id| format!("{id:016x}"));
     let client = env.client().await?;
+
     // The transfer may interrupt its own request, which is then retried, so name the leader that is
     // to step down.
-    let from = leader(&client).await?;
+    let from = leader_id(&client).await?;
     retry(|| {
         let (mut fleet, from, to) = (client.fleet(), from.clone(), to.clone());
         async move { fleet.transfer_leader(v1::TransferLeaderRequest { from, to }).await }
     })
     .await?;
+
     if to.is_empty() {
         env.printer.note("transferring leadership to another coordinator");
         env.printer.next("runyard cluster status");
         return Ok(());
     }
-    let give_up = Instant::now() + LEADER_TRANSFER_TIMEOUT;
+
+    let deadline = Instant::now() + LEADER_TRANSFER_TIMEOUT;
     loop {
-        let leader = leader(&client).await?;
+        let leader = leader_id(&client).await?;
         if leader == to {
             env.printer.note(&format!("{to} is now the leader"));
             return Ok(());
         }
-        if Instant::now() >= give_up {
+        if Instant::now() >= deadline {
             let leader = if leader.is_empty() { "nobody" } else { &leader };
             return Err(CliError::failed(format!("timed out transferring leadership to {to}; {leader} is the leader"))
                 .help("`runyard cluster status` shows each coordinator's state; check the target's log to see \
@@ -241,14 +250,15 @@ async fn transfer_leader(env: &CommandContext, to: String) -> Result<()> {
 }
 
 /// Returns the leader's ID, or an empty string if there is no leader.
-async fn leader(client: &Client) -> Result<String> {
-    let leader = status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
+async fn leader_id(client: &Client) -> Result<String> {
+    let leader = fetch_status(client).await?.peers.into_iter().find(|peer| peer.role == "leader");
     Ok(leader.map(|leader| leader.id).unwrap_or_default())
 }
 
 fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
     let recovery = runyard_server::recover(dir).map_err(super::backup::explain)?;
-    env.printer.warn(&losses(&recovery.found, env.printer.look().now_ms));
+    env.printer.warn(&data_loss_warning(&recovery.found, env.printer.look().now_ms));
+
     let (global, _) = env.settings();
     let can_ask = std::io::stdin().is_terminal() && env.printer.stderr_tty;
     if !global.yes && !can_ask {
@@ -260,6 +270,7 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
     env.confirm(
         "permanently remove the other coordinators and recover from this coordinator's data?",
     )?;
+
     let recovered = recovery.carry_out().map_err(super::backup::explain)?;
     env.printer.answer(&json!({
         "group": recovered.group,
@@ -271,31 +282,32 @@ fn recover(dir: &Path, env: &CommandContext) -> Result<ExitOutcome> {
         "given_up": recovered.others.iter().map(|(id, _)| id).collect::<Vec<_>>(),
         "dir": dir,
     }))?;
-    let (group, peer) = (&recovered.group, &recovered.peer);
-    env.printer.note(&format!("coordinator {peer} is now the only member of cluster {group}"));
+
+    let (cluster, peer) = (&recovered.group, &recovered.peer);
+    env.printer.note(&format!("coordinator {peer} is now the only member of cluster {cluster}"));
     env.printer.next(&format!("runyard server --dir {}", dir.display()));
     Ok(ExitOutcome::OK)
 }
 
 /// Describes how far this coordinator's log goes, and therefore what recovery may lose.
-fn losses(found: &RecoveryReport, now_ms: u64) -> String {
-    let RecoveryReport { committed, last_index, newest_ms, .. } = found;
-    let others: String =
-        found.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
+fn data_loss_warning(report: &RecoveryReport, now_ms: u64) -> String {
+    let RecoveryReport { committed, last_index, newest_ms, .. } = report;
+    let other_peers: String =
+        report.others.iter().map(|(id, address)| format!("  {id}  {address}\n")).collect();
     format!(
         "Coordinator {} of cluster {} has log entries up to {last_index}; entries up to {committed} are \
          known to be committed.\nThe latest entry is from {}, {} ago. Any writes that the other \
          coordinators acknowledged after that will be lost.\nThese coordinators will be removed permanently \
          and must never run again:\n{}",
-        found.peer,
-        found.group,
+        report.peer,
+        report.group,
         time(*newest_ms),
         age(now_ms, *newest_ms),
-        others.trim_end()
+        other_peers.trim_end()
     )
 }
 
-async fn status(client: &Client) -> Result<v1::StatusResponse> {
+async fn fetch_status(client: &Client) -> Result<v1::StatusResponse> {
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.status(v1::StatusRequest {}).await }

@@ -13,6 +13,7 @@ use runyard_proto::v1;
 use runyard_types::Taint;
 use serde_json::Value;
 
+use crate::commands::inspect::describe::NodeView;
 use crate::commands::list::IndexedList;
 use crate::commands::value_parsers::parse_duration;
 
@@ -122,32 +123,36 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         NodesCommand::Upgrade(args) if args.only_reads() => env.reader().await?,
         _ => env.client().await?,
     };
+
     match args.verb {
         NodesCommand::Ls => env.printer.show(&NodeList(list(&client).await?))?,
         NodesCommand::Get { name } => {
             let node = get(&client, &name).await?;
-            env.printer.show(&crate::commands::inspect::describe::NodeView(node))?;
+            env.printer.show(&NodeView(node))?;
         }
         NodesCommand::Cordon { name, reason } => {
-            let node = set(&client, request(&name, "cordoned", &reason, None)).await?;
+            let node =
+                set_eligibility(&client, eligibility_request(&name, "cordoned", &reason, None))
+                    .await?;
             if env.printer.is_structured_format() {
-                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+                env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer
                 .note(&format!("cordoned {}: no new work will be scheduled on it", node.name));
             env.printer.next(&format!("runyard nodes uncordon {}", node.name));
         }
         NodesCommand::Drain { name, deadline, wait, reason } => {
-            let whole =
+            let to_ms =
                 |deadline: Duration| u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX);
-            let request = request(&name, "draining", &reason, deadline.map(whole));
+            let request = eligibility_request(&name, "draining", &reason, deadline.map(to_ms));
             return drain(&client, env, request, wait).await;
         }
         NodesCommand::Upgrade(args) => return upgrade::run(*args, &client, env).await,
         NodesCommand::Uncordon { name } => {
-            let node = set(&client, request(&name, "open", "", None)).await?;
+            let node =
+                set_eligibility(&client, eligibility_request(&name, "open", "", None)).await?;
             if env.printer.is_structured_format() {
-                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+                env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer.note(&format!("uncordoned {}", node.name));
             env.printer.next("runyard nodes ls");
@@ -158,15 +163,17 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let request = build_taint_request(name, &taints)?;
             let taints = |node: &v1::Node| node.taints.clone();
             check_node_has_keys(&client, &request.name, "taint", taints, &request.remove).await?;
+
             let node = client
                 .write(|client| {
                     let (mut fleet, request) = (client.fleet(), request.clone());
                     async move { fleet.taint_node(request).await }
                 })
                 .await
-                .map_err(unknown)?;
+                .map_err(with_node_list_hint)?;
+
             if env.printer.is_structured_format() {
-                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+                env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer.note(&match node.taints.as_slice() {
                 [] => format!("{} has no taints", node.name),
@@ -177,15 +184,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.next(&format!("runyard nodes get {}", node.name));
         }
         NodesCommand::Rm { name, force } => {
-            let lost = if force { ", along with all work running on it" } else { "" };
-            env.confirm(&format!("remove {name} from the cluster{lost}?"))?;
+            let consequence = if force { ", along with all work running on it" } else { "" };
+            env.confirm(&format!("remove {name} from the cluster{consequence}?"))?;
             client
                 .write(|client| {
                     let (mut fleet, name) = (client.fleet(), name.clone());
                     async move { fleet.remove_node(v1::RemoveNodeRequest { name, force }).await }
                 })
                 .await
-                .map_err(unknown)?;
+                .map_err(with_node_list_hint)?;
+
             env.printer.answer(&serde_json::json!({ "node": name, "removed": true }))?;
             env.printer.note(&format!("removed {name}; it needs a new join token to rejoin"));
             env.printer.next("runyard nodes ls");
@@ -199,8 +207,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.stop_orphan(request).await }
                 })
                 .await?;
+
             if env.printer.is_structured_format() {
-                env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+                env.printer.show(&NodeView(node.clone()))?;
             }
             env.printer.note(&format!("stopping {}", request.worker));
             env.printer.next(&format!("runyard nodes get {}", node.name));
@@ -214,8 +223,8 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Node>> {
         let mut fleet = client.fleet();
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
     });
-    let answer = read.await?;
-    Ok(IndexedList { index: answer.index, items: answer.items })
+    let response = read.await?;
+    Ok(IndexedList { index: response.index, items: response.items })
 }
 
 /// Fetches a node by name.
@@ -227,28 +236,28 @@ pub(crate) async fn get(client: &Client, name: &str) -> Result<v1::Node> {
     read.await
 }
 
-fn request(
+fn eligibility_request(
     name: &str,
     eligibility: &str,
     reason: &str,
-    patience_ms: Option<u64>,
+    timeout_ms: Option<u64>,
 ) -> v1::SetEligibilityRequest {
     let (name, eligibility, reason) = (name.to_owned(), eligibility.to_owned(), reason.to_owned());
-    v1::SetEligibilityRequest { name, eligibility, reason, patience_ms }
+    v1::SetEligibilityRequest { name, eligibility, reason, patience_ms: timeout_ms }
 }
 
-async fn set(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::Node> {
+async fn set_eligibility(client: &Client, request: v1::SetEligibilityRequest) -> Result<v1::Node> {
     client
         .write(|client| {
             let (mut fleet, request) = (client.fleet(), request.clone());
             async move { fleet.set_eligibility(request).await }
         })
         .await
-        .map_err(unknown)
+        .map_err(with_node_list_hint)
 }
 
 /// Adds a hint about `runyard nodes ls` to a not-found error.
-fn unknown(error: CliError) -> CliError {
+fn with_node_list_hint(error: CliError) -> CliError {
     match error.kind {
         CliErrorKind::NotFound => error.help("`runyard nodes ls` lists the nodes"),
         _ => error,
@@ -256,28 +265,35 @@ fn unknown(error: CliError) -> CliError {
 }
 
 /// Checks that the node has every key that is to be removed, so that a misspelled key is not
-/// silently ignored. `what` is "taint" or "label", and `of` returns the node's taints or labels.
+/// silently ignored. `kind` is "taint" or "label", and `entries_of` returns the node's taints or
+/// labels.
 async fn check_node_has_keys(
     client: &Client,
     name: &str,
-    what: &str,
-    of: impl Fn(&v1::Node) -> Vec<String>,
+    kind: &str,
+    entries_of: impl Fn(&v1::Node) -> Vec<String>,
     keys: &[String],
 ) -> Result<()> {
     if keys.is_empty() {
         return Ok(());
     }
-    let all = of(&get(client, name).await?);
-    lacks(name, what, &all, keys).map_or(Ok(()), Err)
+    let entries = entries_of(&get(client, name).await?);
+    missing_key_error(name, kind, &entries, keys).map_or(Ok(()), Err)
 }
 
-fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<CliError> {
-    let has = |key: &String| all.iter().any(|one| one.split('=').next() == Some(key.as_str()));
-    let missing = keys.iter().find(|key| !has(key))?;
-    let error = CliError::not_found(format!("{name} has no {what} `{}`", plain(missing)));
-    Some(match all {
+fn missing_key_error(
+    name: &str,
+    kind: &str,
+    entries: &[String],
+    keys: &[String],
+) -> Option<CliError> {
+    let has_key =
+        |key: &String| entries.iter().any(|entry| entry.split('=').next() == Some(key.as_str()));
+    let missing = keys.iter().find(|key| !has_key(key))?;
+    let error = CliError::not_found(format!("{name} has no {kind} `{}`", plain(missing)));
+    Some(match entries {
         [] => error.help("it has none"),
-        all => error.help(format!("it has {}", all.join(", "))),
+        entries => error.help(format!("it has {}", entries.join(", "))),
     })
 }
 
@@ -285,13 +301,13 @@ fn lacks(name: &str, what: &str, all: &[String], keys: &[String]) -> Option<CliE
 /// one. A `:NoSchedule` suffix, the only supported effect, is accepted.
 fn build_taint_request(name: String, taints: &[String]) -> Result<v1::TaintNodeRequest> {
     let mut request = v1::TaintNodeRequest { name, ..Default::default() };
-    let plain = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
+    let strip_effect = |text: &str| text.strip_suffix(":NoSchedule").unwrap_or(text).to_owned();
     for text in taints {
         if let Some(key) = text.strip_suffix('-') {
-            request.remove.push(plain(key));
+            request.remove.push(strip_effect(key));
             continue;
         }
-        let taint: Taint = plain(text).parse().map_err(|error| {
+        let taint: Taint = strip_effect(text).parse().map_err(|error| {
             CliError::usage(format!("invalid taint `{text}`")).because(error).help(
                 "taints only keep new work off a node; use `runyard nodes drain` to move running work",
             )
@@ -307,37 +323,43 @@ async fn drain(
     request: v1::SetEligibilityRequest,
     wait: bool,
 ) -> Result<ExitOutcome> {
-    let mut node = set(client, request).await?;
+    let mut node = set_eligibility(client, request).await?;
     let name = node.name.clone();
     env.printer.note(&format!("draining {name}: no new work will be scheduled on it"));
-    let mut told = Vec::new();
+
+    let mut printed_lines = Vec::new();
     // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     let exit = loop {
-        let now = awaited(&node);
-        now.iter().filter(|line| !told.contains(*line)).for_each(|line| env.printer.note(line));
-        told = now;
+        let lines = awaited_worker_lines(&node);
+        lines
+            .iter()
+            .filter(|line| !printed_lines.contains(*line))
+            .for_each(|line| env.printer.note(line));
+        printed_lines = lines;
         // Another operator may have uncordoned the node.
-        if !wait || is_empty(&node) || node.eligibility != "draining" {
+        if !wait || is_drained(&node) || node.eligibility != "draining" {
             break ExitOutcome::OK;
         }
-        let look = async {
+
+        let poll = async {
             tokio::time::sleep(POLL_INTERVAL).await;
             get(client, &name).await
         };
         tokio::select! {
             // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
-            found = look => node = found?,
+            polled = poll => node = polled?,
             _ = &mut interrupted => {
                 env.printer.note(&format!("{name} is still draining"));
                 break ExitOutcome::of(CliErrorKind::Interrupted);
             }
         }
     };
+
     if env.printer.is_structured_format() {
-        env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
+        env.printer.show(&NodeView(node.clone()))?;
     }
-    if is_empty(&node) {
+    if is_drained(&node) {
         env.printer.note(&format!("{name} is drained"));
         env.printer.next(&format!("runyard nodes uncordon {name}"));
     } else {
@@ -348,19 +370,20 @@ async fn drain(
 
 /// Returns one line for each worker that a draining node is waiting for. Orphaned workers run until
 /// an operator stops them.
-fn awaited(node: &v1::Node) -> Vec<String> {
-    let known = node.awaited.iter();
-    let known = known.map(|one| format!("waiting for {}: {}", plain(&one.key), plain(&one.why)));
+fn awaited_worker_lines(node: &v1::Node) -> Vec<String> {
+    let workers = node.awaited.iter();
+    let workers =
+        workers.map(|worker| format!("waiting for {}: {}", plain(&worker.key), plain(&worker.why)));
     let orphans = node.orphans.iter().map(|key| {
         let (name, key) = (plain(&node.name), plain(key));
         format!(
             "waiting for orphaned worker {key}; stop it with `runyard nodes stop-orphan {name} {key}`"
         )
     });
-    known.chain(orphans).collect()
+    workers.chain(orphans).collect()
 }
 
-fn is_empty(node: &v1::Node) -> bool {
+fn is_drained(node: &v1::Node) -> bool {
     node.workers.is_empty() && node.orphans.is_empty()
 }
 
@@ -375,12 +398,13 @@ impl Printable for NodeList {
         self.0.items.iter().map(|node| node.name.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let is_narrow = look.width.is_some_and(|width| width < 100);
+    fn table(&self, options: &RenderOptions) -> Table {
+        let is_narrow = options.width.is_some_and(|width| width < 100);
         // Show the version column when versions differ, as they do during an upgrade.
         let mut versions = self.0.items.iter().map(|node| &node.version);
         let first = versions.next();
-        let is_one = versions.all(|version| Some(version) == first);
+        let has_single_version = versions.all(|version| Some(version) == first);
+
         let columns = [
             Column::new("NAME"),
             Column::new("LIVENESS"),
@@ -391,11 +415,12 @@ impl Printable for NodeList {
             Column::wide_if("MEMORY", is_narrow),
             Column::new("WORKERS"),
             Column::wide("SEEN"),
-            Column::wide_if("VERSION", is_one),
+            Column::wide_if("VERSION", has_single_version),
             Column::wide("ADDRESS"),
             Column::wide("GATEWAY"),
             Column::wide("LABELS"),
         ];
+
         let mut table = Table::new(
             columns,
             "No nodes yet; add one with `runyard agent --join TOKEN@HOST:PORT`.",
@@ -412,17 +437,18 @@ impl Printable for NodeList {
                 Cell::state_with_details(&node.eligibility, &eligibility_reason_and_taints(node))
                     .with_short_form(Cell::state(&node.eligibility)),
                 match node.health.as_str() {
-                    "" | "ok" => match warned(node) {
-                        Some(why) => Cell::new(format!("! {why}"))
+                    "" | "ok" => match node_warnings(node) {
+                        Some(warnings) => Cell::new(format!("! {warnings}"))
                             .with_tone(Tone::Waiting)
                             .with_short_form(Cell::new("! warn")),
                         None => Cell::state("ok"),
                     },
-                    ill => Cell::new(format!("✗ {ill}"))
+                    problem => Cell::new(format!("✗ {problem}"))
                         .with_tone(Tone::Bad)
                         .with_short_form(Cell::new("✗ bad")),
                 },
-                Cell::new(gpus(&node.devices)).with_short_form(Cell::new(held(&node.devices))),
+                Cell::new(allocated_gpus_by_model(&node.devices))
+                    .with_short_form(Cell::new(allocated_devices(&node.devices))),
                 Cell::with_raw(
                     format!("{}/{}", cpus(node.cpu_milli_used), cpus(node.cpu_milli)),
                     format!("{}/{}", node.cpu_milli_used, node.cpu_milli),
@@ -432,7 +458,7 @@ impl Printable for NodeList {
                     format!("{}/{}", node.memory_bytes_used, node.memory_bytes),
                 ),
                 Cell::new(format!("{}{orphans}", node.workers.len())),
-                Cell::age(look, node.last_seen_ms),
+                Cell::age(options, node.last_seen_ms),
                 Cell::new(&node.version),
                 Cell::new(&node.address),
                 Cell::new(&node.gateway),
@@ -457,18 +483,18 @@ fn eligibility_reason_and_taints(node: &v1::Node) -> String {
 
 /// Returns the warnings that need an operator's attention but do not stop scheduling. GPUs are only
 /// listed by index; `nodes get` shows the details.
-fn warned(node: &v1::Node) -> Option<String> {
-    let warned = node.devices.iter().filter(|device| !device.sign.is_empty());
-    let numbers: Vec<String> = warned.map(|device| device.index.to_string()).collect();
-    let devices = (!numbers.is_empty()).then(|| format!("see GPU {}", numbers.join(", ")));
-    let own = Some(node.warning.clone()).filter(|warning| !warning.is_empty());
-    devices.into_iter().chain(own).reduce(|all, one| format!("{all}; {one}"))
+fn node_warnings(node: &v1::Node) -> Option<String> {
+    let flagged = node.devices.iter().filter(|device| !device.sign.is_empty());
+    let indexes: Vec<String> = flagged.map(|device| device.index.to_string()).collect();
+    let devices = (!indexes.is_empty()).then(|| format!("see GPU {}", indexes.join(", ")));
+    let node_warning = Some(node.warning.clone()).filter(|warning| !warning.is_empty());
+    devices.into_iter().chain(node_warning).reduce(|joined, warning| format!("{joined}; {warning}"))
 }
 
 /// Formats allocated and total devices, as in `1/2`. Empty if the node has none.
-fn held(devices: &[v1::Device]) -> String {
-    let held = runyard_output::gpu_amount(devices.iter().map(held_thousandths).sum());
-    if devices.is_empty() { String::new() } else { format!("{held}/{}", devices.len()) }
+fn allocated_devices(devices: &[v1::Device]) -> String {
+    let allocated = runyard_output::gpu_amount(devices.iter().map(held_thousandths).sum());
+    if devices.is_empty() { String::new() } else { format!("{allocated}/{}", devices.len()) }
 }
 
 /// Returns how much of a device is allocated, in thousandths.
@@ -482,19 +508,22 @@ pub(crate) fn held_thousandths(device: &v1::Device) -> u64 {
 
 /// Formats allocated and total GPUs per model, as in `1/2 H100 80GB HBM3`. Simulated GPUs are
 /// marked.
-fn gpus(devices: &[v1::Device]) -> String {
+fn allocated_gpus_by_model(devices: &[v1::Device]) -> String {
     let mut models: std::collections::BTreeMap<String, (u64, usize)> = Default::default();
     for device in devices {
         let simulated = device.simulated && !device.model.contains("simulated");
         let name = device.model.trim_start_matches("NVIDIA ");
         let model = format!("{name}{}", if simulated { " (simulated)" } else { "" });
-        let (held, all) = models.entry(model).or_default();
-        *held += held_thousandths(device);
-        *all += 1;
+        let (allocated, total) = models.entry(model).or_default();
+        *allocated += held_thousandths(device);
+        *total += 1;
     }
+
     let parts: Vec<String> = models
         .iter()
-        .map(|(model, (held, all))| format!("{}/{all} {model}", runyard_output::gpu_amount(*held)))
+        .map(|(model, (allocated, total))| {
+            format!("{}/{total} {model}", runyard_output::gpu_amount(*allocated))
+        })
         .collect();
     parts.join(", ")
 }

@@ -56,7 +56,7 @@ impl FromStr for QuotaLimit {
             return Ok(Self(None));
         }
         text.parse()
-            .map(|most| Self(Some(most)))
+            .map(|limit| Self(Some(limit)))
             .map_err(|_| "expected a number or `none`".to_owned())
     }
 }
@@ -68,7 +68,7 @@ impl FromStr for QuotaLimit<ByteSize> {
             return Ok(Self(None));
         }
         ByteSize::parse(text)
-            .map(|most| Self(Some(most)))
+            .map(|limit| Self(Some(limit)))
             .map_err(|error| format!("{error}, or `none`"))
     }
 }
@@ -82,26 +82,28 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let mut fleet = client.fleet();
                 async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
             });
-            let answer = read.await?;
-            IndexedList { index: answer.index, items: answer.items }
+            let response = read.await?;
+            IndexedList { index: response.index, items: response.items }
         }
         QuotaCommand::Set { project, runs, tasks, gpus, stored, weight } => {
             if project.is_empty() {
                 return Err(CliError::usage("a project name is required"));
             }
-            let is_unbound = |bound: Option<QuotaLimit>| bound == Some(QuotaLimit(None));
+
+            let is_unlimited = |limit: Option<QuotaLimit>| limit == Some(QuotaLimit(None));
             let request = v1::SetQuotaRequest {
                 name: project,
-                runs: runs.and_then(|bound| bound.0),
-                tasks: tasks.and_then(|bound| bound.0),
-                unlimited_runs: is_unbound(runs),
-                unlimited_tasks: is_unbound(tasks),
-                stored_bytes: stored.and_then(|bound| bound.0).map(ByteSize::get),
+                runs: runs.and_then(|limit| limit.0),
+                tasks: tasks.and_then(|limit| limit.0),
+                unlimited_runs: is_unlimited(runs),
+                unlimited_tasks: is_unlimited(tasks),
+                stored_bytes: stored.and_then(|limit| limit.0).map(ByteSize::get),
                 unlimited_stored: stored == Some(QuotaLimit(None)),
-                gpus: gpus.and_then(|bound| bound.0),
-                unlimited_gpus: is_unbound(gpus),
+                gpus: gpus.and_then(|limit| limit.0),
+                unlimited_gpus: is_unlimited(gpus),
                 weight,
             };
+
             let client = env.client().await?;
             let quota = client
                 .write(|client| {
@@ -109,6 +111,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.set_quota(request).await }
                 })
                 .await?;
+
             // An older coordinator ignores the field.
             if weight.is_some() && quota.weight == 0 {
                 let message = "the weight was not set: the coordinator is too old for fair share";
@@ -118,17 +121,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             IndexedList { index: 0, items: vec![quota] }
         }
     };
+
     env.printer.show(&list)?;
-    list.items.iter().filter_map(slip).for_each(|slip| env.printer.warn(&slip));
+    list.items
+        .iter()
+        .filter_map(unused_project_warning)
+        .for_each(|warning| env.printer.warn(&warning));
     Ok(ExitOutcome::OK)
 }
 
 /// Returns a warning if a quota is set for a project that has never been used, since its name may
 /// be a typo. This is not an error, because scripts set quotas before a project's first use.
-fn slip(quota: &v1::Quota) -> Option<String> {
+fn unused_project_warning(quota: &v1::Quota) -> Option<String> {
     let v1::Quota { name, runs, tasks, gpus, stored_bytes, weight, is_new, .. } = quota;
-    let is_bound = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some() || *weight > 1;
-    (*is_new && is_bound).then(|| {
+    let has_quota = runs.or(*tasks).or(*gpus).is_some() || stored_bytes.is_some() || *weight > 1;
+    (*is_new && has_quota).then(|| {
         format!(
             "the quota is set, but project {name} has never had any runs, users or stored data; if the name \
              is a typo, set each limit to `none` and the weight to 1 to remove the quota"
@@ -143,7 +150,7 @@ impl ListItem for v1::Quota {
         self.name.clone()
     }
 
-    fn table(items: &[Self], _look: &RenderOptions) -> Table {
+    fn table(items: &[Self], _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("PROJECT"),
             Column::new("RUNS"),
@@ -156,12 +163,14 @@ impl ListItem for v1::Quota {
             Column::new("MOST STORED"),
             Column::new("WEIGHT"),
         ];
+
         let mut table = Table::new(columns, "No project has any usage or a quota.");
-        let most = |bound: Option<u32>| bound.map_or_else(|| "-".to_owned(), |n| n.to_string());
+        let format_limit =
+            |limit: Option<u32>| limit.map_or_else(|| "-".to_owned(), |n| n.to_string());
         for quota in items {
             let used = quota.stored_bytes_used;
             let stored = match quota.stored_bytes {
-                Some(most) if used >= most => {
+                Some(limit) if used >= limit => {
                     Cell::with_raw(format!("{} (full)", bytes(used)), used).with_tone(Tone::Bad)
                 }
                 _ => Cell::bytes(used),
@@ -169,17 +178,17 @@ impl ListItem for v1::Quota {
             table.row([
                 Cell::new(&quota.name),
                 Cell::new(quota.runs_used),
-                Cell::new(most(quota.runs)),
+                Cell::new(format_limit(quota.runs)),
                 Cell::new(quota.tasks_used),
-                Cell::new(most(quota.tasks)),
+                Cell::new(format_limit(quota.tasks)),
                 match quota.gpu_thousandths_used {
                     0 => Cell::new(quota.gpus_used),
-                    exact => Cell::new(runyard_output::gpu_amount(exact)),
+                    thousandths => Cell::new(runyard_output::gpu_amount(thousandths)),
                 },
-                Cell::new(most(quota.gpus)),
+                Cell::new(format_limit(quota.gpus)),
                 stored,
                 Cell::new(quota.stored_bytes.map_or_else(|| "-".to_owned(), bytes)),
-                Cell::new(most(Some(quota.weight).filter(|weight| *weight > 0))),
+                Cell::new(format_limit(Some(quota.weight).filter(|weight| *weight > 0))),
             ]);
         }
         table
@@ -193,7 +202,12 @@ mod tests {
     #[test]
     fn quota_for_unknown_project_warns() {
         let quota = |runs, is_new| {
-            slip(&v1::Quota { name: "visoin".into(), runs, is_new, ..Default::default() })
+            unused_project_warning(&v1::Quota {
+                name: "visoin".into(),
+                runs,
+                is_new,
+                ..Default::default()
+            })
         };
         let told = quota(Some(3), true).expect("it may be a slip");
         assert!(told.contains("project visoin has never had any runs"), "{told}");

@@ -44,9 +44,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         SecretsCommand::Set { name } => {
             // Validate the name before prompting for the value.
             SecretName::new(&name).context(CliErrorKind::Usage, || "invalid secret name".into())?;
-            let value = value(env, &name)?;
+            let value = read_value(env, &name)?;
+
             let client = env.client().await?;
-            let set = client
+            let secret = client
                 .write(|client| {
                     let (mut fleet, project) = (client.fleet(), env.project.clone());
                     let value = value.clone().into_bytes().into();
@@ -54,7 +55,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.set_secret(request).await }
                 })
                 .await?;
-            env.printer.show(&IndexedList { index: 0, items: vec![set] })?;
+
+            env.printer.show(&IndexedList { index: 0, items: vec![secret] })?;
             if runyard_remote::is_source_variable(&name) {
                 env.printer.note("remote inputs use this secret without any `secrets:` entry");
             }
@@ -68,8 +70,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let (mut fleet, project) = (client.fleet(), client.project);
                 async move { fleet.list_secrets(v1::ListSecretsRequest { project }).await }
             });
-            let answer = read.await?;
-            env.printer.show(&IndexedList { index: answer.index, items: answer.items })?;
+            let response = read.await?;
+            env.printer.show(&IndexedList { index: response.index, items: response.items })?;
         }
         SecretsCommand::Rm { name } => {
             env.confirm(&format!("remove secret {name} from project {}?", env.project))?;
@@ -85,6 +87,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     CliErrorKind::NotFound => error.help("`runyard secrets ls` lists the secrets"),
                     _ => error,
                 })?;
+
             env.printer.note(&format!("removed secret {name}"));
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
@@ -95,6 +98,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { fleet.rotate_sealing_key(v1::RotateSealingKeyRequest {}).await }
             });
             let key = rotated.await?.key;
+
             // The old key cannot decrypt backups made from now on.
             env.printer.warn(&format!(
                 "the cluster's sealing key is now {key}; copy `sealing.key` from a coordinator's directory \
@@ -108,12 +112,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Reads a secret's value from a prompt or stdin, and strips the trailing newline that an editor or
 /// `echo` adds.
-fn value(env: &CommandContext, name: &str) -> Result<String> {
+fn read_value(env: &CommandContext, name: &str) -> Result<String> {
     let mut value = if std::io::stdin().is_terminal() {
         stdin::hidden(env, &format!("the value of {name}"))?
     } else {
         stdin::text()?
     };
+
     let end = value.strip_suffix('\n').map(|text| text.strip_suffix('\r').unwrap_or(text).len());
     value.truncate(end.unwrap_or(value.len()));
     if value.is_empty() {
@@ -131,14 +136,14 @@ impl ListItem for v1::SecretInfo {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns =
             [Column::new("NAME"), Column::whole("SET"), Column::new("BY"), Column::new("REVISION")];
         let mut table = Table::new(columns, "No secrets.");
         for secret in items {
             table.row([
                 Cell::new(&secret.name),
-                Cell::time(look, secret.set_ms),
+                Cell::time(options, secret.set_ms),
                 Cell::new(&secret.set_by),
                 Cell::new(secret.revision),
             ]);

@@ -39,12 +39,12 @@ enum StorageCommand {
 /// Runs a `runyard storage` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     // A project that is only configured must not hide the rest of the store.
-    let only = env.settings().0.project.clone().unwrap_or_default();
+    let project_filter = env.settings().0.project.clone().unwrap_or_default();
     match args.verb {
-        StorageCommand::Du => usage::run(only, env).await,
+        StorageCommand::Du => usage::run(project_filter, env).await,
         StorageCommand::Why { target } => explain::run(target, env).await,
         StorageCommand::Retention(args) => retention::run(args, env).await,
-        StorageCommand::Gc(args) => collect::run(args, only, env).await,
-        StorageCommand::Check => check::run(only, env).await,
+        StorageCommand::Gc(args) => collect::run(args, project_filter, env).await,
+        StorageCommand::Check => check::run(project_filter, env).await,
     }
 }

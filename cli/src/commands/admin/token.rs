@@ -57,7 +57,7 @@ enum TokenCommand {
 #[derive(Debug, clap::Args)]
 struct NodeBindingArgs {
     /// Agent tokens: give the node this label, overriding its agent; may be repeated
-    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
+    #[arg(long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     labels: Vec<(String, String)>,
     /// Agent tokens: put the node in this network, and only in the networks given with this flag
     #[arg(long = "network", value_name = "NAME")]
@@ -70,21 +70,21 @@ struct NodeBindingArgs {
     taints: Vec<Taint>,
 }
 
-fn label(text: &str) -> Result<(String, String), String> {
-    let found = text.split_once('=').filter(|(key, _)| !key.is_empty());
-    let (key, value) = found.ok_or_else(|| "expected KEY=VALUE".to_owned())?;
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    let pair = text.split_once('=').filter(|(key, _)| !key.is_empty());
+    let (key, value) = pair.ok_or_else(|| "expected KEY=VALUE".to_owned())?;
     Price::check_label(key, value).map_err(|error| error.to_string())?;
     Ok((key.to_owned(), value.to_owned()))
 }
 
 impl NodeBindingArgs {
     /// Converts the flags to the API type. Returns `None` if no flag was given.
-    fn asked(self) -> Option<v1::NodeBinding> {
+    fn into_binding(self) -> Option<v1::NodeBinding> {
         let Self { labels, networks, gpus: devices, taints } = self;
-        let (labels, taints) =
-            (labels.into_iter().collect(), taints.into_iter().map(String::from).collect());
-        let asked = v1::NodeBinding { labels, networks, devices, taints };
-        (asked != v1::NodeBinding::default()).then_some(asked)
+        let labels = labels.into_iter().collect();
+        let taints = taints.into_iter().map(String::from).collect();
+        let binding = v1::NodeBinding { labels, networks, devices, taints };
+        (binding != v1::NodeBinding::default()).then_some(binding)
     }
 }
 
@@ -112,6 +112,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         TokenCommand::Ls => env.reader().await?,
         TokenCommand::Create { .. } | TokenCommand::Revoke { .. } => env.client().await?,
     };
+
     match args.verb {
         TokenCommand::Create { kind, name, user, role, expires, binding } => {
             if user.is_some() && kind != TokenKindArg::User {
@@ -120,6 +121,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             if matches!(role, Some(RoleArg::None)) {
                 return Err(CliError::usage("a token with role `none` would grant no access"));
             }
+
             let request = v1::CreateTokenRequest {
                 kind: kind.as_str().to_owned(),
                 name: user.unwrap_or(name),
@@ -130,19 +132,20 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     String::new()
                 },
                 role: role.map_or("", RoleArg::as_str).to_owned(),
-                binding: binding.asked(),
+                binding: binding.into_binding(),
             };
             create(&client, env, kind, request).await?;
         }
         TokenCommand::Ls => {
-            let answer = list(&client, explicit_project_flag(env)).await?;
+            let response = list(&client, explicit_project_flag(env)).await?;
             env.printer
-                .show(&TokenList(IndexedList { index: answer.index, items: answer.items }))?;
+                .show(&TokenList(IndexedList { index: response.index, items: response.items }))?;
         }
         TokenCommand::Revoke { id } => {
-            let listed = list(&client, explicit_project_flag(env)).await?.items;
-            let id = whole(id_of(&id), &listed)?;
+            let tokens = list(&client, explicit_project_flag(env)).await?.items;
+            let id = expand_id_prefix(token_id(&id), &tokens)?;
             env.confirm(&format!("revoke token {id}? anyone using it will lose access"))?;
+
             let revoked = client.write(|client| {
                 let (mut fleet, id, project) =
                     (client.fleet(), id.clone(), explicit_project_flag(env));
@@ -154,6 +157,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 }
                 _ => error,
             })?;
+
             env.printer.note(&format!("revoked token {id}"));
             env.printer.answer(&json!({ "id": id, "revoked": true }))?;
         }
@@ -174,15 +178,15 @@ const PREFIX_MIN: usize = 4;
 
 /// Expands a prefix to the full token ID, failing if it is ambiguous. Text that matches no token is
 /// returned unchanged, for the coordinator to reject.
-fn whole(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
+fn expand_id_prefix(text: String, tokens: &[v1::TokenInfo]) -> Result<String> {
     let ids = tokens.iter().map(|token| token.id.as_str());
-    let found: Vec<&str> = ids.filter(|id| id.starts_with(&text)).collect();
-    match found.as_slice() {
+    let matches: Vec<&str> = ids.filter(|id| id.starts_with(&text)).collect();
+    match matches.as_slice() {
         [] => Ok(text),
-        all if all.contains(&text.as_str()) || text.len() < PREFIX_MIN => Ok(text),
-        [one] => Ok((*one).to_owned()),
-        several => Err(CliError::usage(format!("{} token IDs start with `{text}`", several.len()))
-            .help(format!("use a longer prefix: {}", several[..several.len().min(5)].join(", ")))),
+        ids if ids.contains(&text.as_str()) || text.len() < PREFIX_MIN => Ok(text),
+        [id] => Ok((*id).to_owned()),
+        ids => Err(CliError::usage(format!("{} token IDs start with `{text}`", ids.len()))
+            .help(format!("use a longer prefix: {}", ids[..ids.len().min(5)].join(", ")))),
     }
 }
 
@@ -205,18 +209,22 @@ async fn create(
         }
         _ => error,
     })?;
+
     if has_token_restrictions(&request) {
         verify_token_restrictions(client, &request, &created.id).await?;
     }
+
     if env.printer.is_structured_format() {
         return env.printer.answer(&json_of("CreateTokenResponse", &created)?);
     }
+
     env.printer.data(format!("{}\n", created.token).as_bytes())?;
-    let until = match created.expires_ms {
+    let validity = match created.expires_ms {
         0 => String::new(),
-        at => format!(", valid until {}", time(at)),
+        expires_ms => format!(", valid until {}", time(expires_ms)),
     };
-    env.printer.note(&format!("created token {}{until}; it will not be shown again", created.id));
+    env.printer
+        .note(&format!("created token {}{validity}; it will not be shown again", created.id));
     match kind {
         TokenKindArg::Agent => env.printer.next("runyard agent --join TOKEN@HOST:PORT"),
         TokenKindArg::Peer => env.printer.next("runyard server join TOKEN@HOST:PORT"),
@@ -238,9 +246,9 @@ async fn verify_token_restrictions(
     id: &str,
 ) -> Result<()> {
     let listed = list(client, request.project.clone()).await;
-    let wrong = match listed {
+    let failure = match listed {
         Ok(listed)
-            if listed.items.iter().any(|made| made.id == id && has_requested_restrictions(request, made)) =>
+            if listed.items.iter().any(|token| token.id == id && has_requested_restrictions(request, token)) =>
         {
             return Ok(());
         }
@@ -250,25 +258,28 @@ async fn verify_token_restrictions(
         .help("upgrade all coordinators first"),
         Err(error) => error,
     };
+
     let revoked = client.write(|client| {
         let (mut fleet, id, project) = (client.fleet(), id.to_owned(), request.project.clone());
         async move { fleet.revoke_token(v1::RevokeTokenRequest { id, project }).await }
     });
     Err(match revoked.await {
-        Ok(_) => wrong,
-        Err(_) => wrong.help(format!(
+        Ok(_) => failure,
+        Err(_) => failure.help(format!(
             "failed to verify or revoke token {id}; revoke it with `runyard token revoke {id}`"
         )),
     })
 }
 
-fn has_requested_restrictions(request: &v1::CreateTokenRequest, made: &v1::TokenInfo) -> bool {
-    made.role == request.role && made.project == request.project && made.binding == request.binding
+fn has_requested_restrictions(request: &v1::CreateTokenRequest, token: &v1::TokenInfo) -> bool {
+    token.role == request.role
+        && token.project == request.project
+        && token.binding == request.binding
 }
 
 /// Returns the ID part if `text` is a complete token, so that its secret is never sent. Otherwise
 /// returns `text` unchanged.
-fn id_of(text: &str) -> String {
+fn token_id(text: &str) -> String {
     let user = text.parse().map(|token: UserToken| token.id);
     let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));
     id.map_or_else(|_| text.to_owned(), |id| id.to_string())
@@ -285,19 +296,20 @@ impl Printable for TokenList {
         self.0.items.iter().map(|token| token.id.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("ID"),
             Column::new("KIND"),
             Column::new("NAME"),
             Column::new("STATE"),
-            Column::wide_if("AGE", look.width.is_some_and(|width| width < 100)),
+            Column::wide_if("AGE", options.width.is_some_and(|width| width < 100)),
             Column::whole("EXPIRES"),
             Column::new("OPENS"),
         ];
+
         let mut table = Table::new(columns, "No tokens.");
         for token in &self.0.items {
-            let expired = token.expires_ms > 0 && token.expires_ms <= look.now_ms;
+            let expired = token.expires_ms > 0 && token.expires_ms <= options.now_ms;
             let state = match (token.revoked, token.used, expired) {
                 (true, ..) => "revoked",
                 (_, true, _) => "used",
@@ -309,9 +321,9 @@ impl Printable for TokenList {
                 Cell::new(&token.kind),
                 Cell::new(&token.name),
                 Cell::state(state),
-                Cell::age(look, token.created_ms),
-                Cell::time(look, token.expires_ms),
-                Cell::new(opens(token)),
+                Cell::age(options, token.created_ms),
+                Cell::time(options, token.expires_ms),
+                Cell::new(describe_access(token)),
             ]);
         }
         table
@@ -319,23 +331,26 @@ impl Printable for TokenList {
 }
 
 /// Describes the most that a token permits, for the `OPENS` column.
-fn opens(token: &v1::TokenInfo) -> String {
-    let place = match token.project.as_str() {
+fn describe_access(token: &v1::TokenInfo) -> String {
+    let scope = match token.project.as_str() {
         "" => String::new(),
         project => format!("in {project}"),
     };
+
     if let Some(v1::NodeBinding { labels, networks, devices, taints }) = &token.binding {
         let labels = labels.iter().map(|(key, value)| format!("{key}={value}"));
         let networks = networks.iter().map(|name| format!("in {name}"));
-        let devices = devices.map(|most| format!("at most {}", count(most.into(), "GPU")));
+        let devices = devices.map(|limit| format!("at most {}", count(limit.into(), "GPU")));
         let taints = taints.iter().map(|taint| format!("tainted {taint}"));
-        let all: Vec<String> = labels.chain(networks).chain(devices).chain(taints).collect();
-        return format!("one-time join: {}", all.join(", "));
+        let restrictions: Vec<String> =
+            labels.chain(networks).chain(devices).chain(taints).collect();
+        return format!("one-time join: {}", restrictions.join(", "));
     }
-    match (token.kind.as_str(), token.role.as_str(), place) {
-        ("user", "", place) if place.is_empty() => "same as its user".to_owned(),
-        ("user", "", place) => format!("same as its user {place}"),
-        ("user", role, place) => format!("{role} {place}").trim_end().to_owned(),
+
+    match (token.kind.as_str(), token.role.as_str(), scope) {
+        ("user", "", scope) if scope.is_empty() => "same as its user".to_owned(),
+        ("user", "", scope) => format!("same as its user {scope}"),
+        ("user", role, scope) => format!("{role} {scope}").trim_end().to_owned(),
         _ => "one-time join".to_owned(),
     }
 }
@@ -347,16 +362,16 @@ mod tests {
     #[test]
     fn token_revoke_accepts_full_token_or_id() {
         let token = UserToken::generate();
-        assert_eq!(id_of(&token.expose()), token.id.as_str());
-        assert_eq!(id_of(token.id.as_str()), token.id.as_str());
-        assert_eq!(id_of("digits"), "digits");
+        assert_eq!(token_id(&token.expose()), token.id.as_str());
+        assert_eq!(token_id(token.id.as_str()), token.id.as_str());
+        assert_eq!(token_id("digits"), "digits");
     }
 
     #[test]
     fn unique_token_id_prefix_is_accepted() {
         let token = |id: &str| v1::TokenInfo { id: id.into(), ..Default::default() };
         let tokens = [token("abcd1"), token("abcd2"), token("abcd22"), token("xyzw1")];
-        let of = |text: &str| whole(text.to_owned(), &tokens);
+        let of = |text: &str| expand_id_prefix(text.to_owned(), &tokens);
         assert_eq!(of("xyzw").expect("one"), "xyzw1");
         assert_eq!(of("abcd2").expect("its whole id"), "abcd2");
         assert_eq!(of("x").expect("too short to be meant"), "x");

@@ -79,11 +79,11 @@ pub(super) fn explicit_project_flag(env: &CommandContext) -> String {
 
 /// Formats role grants, as in `admin in all projects, viewer in vision`.
 pub(crate) fn roles(grants: &[v1::Grant]) -> String {
-    let all = grants.iter().map(|grant| match grant.project.as_str() {
+    let descriptions = grants.iter().map(|grant| match grant.project.as_str() {
         "" => format!("{} in all projects", grant.role),
         project => format!("{} in {project}", grant.role),
     });
-    all.collect::<Vec<_>>().join(", ")
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 /// Runs a `runyard user` subcommand.
@@ -96,8 +96,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 let (mut fleet, project) = (client.fleet(), project.clone());
                 async move { fleet.list_users(v1::ListUsersRequest { project }).await }
             });
-            let answer = read.await?;
-            env.printer.show(&IndexedList { index: answer.index, items: answer.items })?;
+            let response = read.await?;
+            env.printer.show(&IndexedList { index: response.index, items: response.items })?;
         }
         UserCommand::Set { name, role, all_projects, disable, enable } => {
             if role.is_some() && all_projects != project.is_empty() {
@@ -105,6 +105,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     "use --project NAME for one project, or --all-projects for all current and future projects",
                 ));
             }
+
             let request = v1::SetUserRequest {
                 project,
                 name,
@@ -118,11 +119,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.set_user(request).await }
                 })
                 .await?;
-            let next = format!("runyard token create user {}", user.name);
-            let opens_something = !user.disabled && !user.grants.is_empty();
+
+            let next_command = format!("runyard token create user {}", user.name);
+            let has_access = !user.disabled && !user.grants.is_empty();
             env.printer.show(&IndexedList { index: 0, items: vec![user] })?;
-            if opens_something {
-                env.printer.next(&next);
+            if has_access {
+                env.printer.next(&next_command);
             }
         }
         UserCommand::Rm { name } => {
@@ -134,6 +136,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { fleet.remove_user(v1::RemoveUserRequest { name }).await }
                 })
                 .await?;
+
             env.printer.note(&format!("removed user {name}; their tokens are no longer valid"));
             env.printer.answer(&json!({ "name": name, "removed": true }))?;
         }
@@ -148,7 +151,7 @@ impl ListItem for v1::User {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns =
             [Column::new("NAME"), Column::new("STATE"), Column::new("ROLES"), Column::new("AGE")];
         let mut table = Table::new(columns, "No users.");
@@ -161,7 +164,7 @@ impl ListItem for v1::User {
                 Cell::new(&user.name),
                 Cell::state(if user.disabled { "disabled" } else { "open" }),
                 Cell::new(roles),
-                Cell::age(look, user.created_ms),
+                Cell::age(options, user.created_ms),
             ]);
         }
         table

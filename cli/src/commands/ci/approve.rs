@@ -34,25 +34,28 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
              waits at a gate"
         )));
     }
-    let approved = client.write(|client| {
+
+    let response = client.write(|client| {
         let mut repositories = client.repositories();
         let request = v1::ApproveRunRequest { project: client.project, run: target.run.clone() };
         async move { repositories.approve_run(request).await }
     });
-    let approved = approved.await?;
-    env.printer.answer(&json_of("ApproveRunResponse", &approved)?)?;
-    let run = plain(&approved.run);
-    let commit = plain(&approved.commit.chars().take(8).collect::<String>());
-    if approved.approved == "gates" {
+    let response = response.await?;
+    env.printer.answer(&json_of("ApproveRunResponse", &response)?)?;
+
+    let run = plain(&response.run);
+    let commit = plain(&response.commit.chars().take(8).collect::<String>());
+    if response.approved == "gates" {
         env.printer.note(&format!("approved the changed gates of {run} (commit {commit})"));
         return Ok(ExitOutcome::OK);
     }
+
     env.printer.note(&format!("approved {run} to run commit {commit}"));
-    if !approved.pending_gates.is_empty() {
+    if !response.pending_gates.is_empty() {
         env.printer.note(&format!(
             "the pull request also changes gates ({}); its status stays pending until you review \
              them and repeat `runyard approve {run}`",
-            plain(&approved.pending_gates.join(", "))
+            plain(&response.pending_gates.join(", "))
         ));
     }
     env.printer.next(&format!("runyard watch {run}"));

@@ -91,7 +91,7 @@ enum ReposCommand {
 
 /// Runs a `runyard repos` subcommand.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let done = match args.verb {
+    let result = match args.verb {
         ReposCommand::Add { url, name, settings } => add(env, &url, name, settings).await,
         ReposCommand::Set { name, url, settings } => set(env, name, url, settings).await,
         ReposCommand::Ls => list(env).await,
@@ -104,8 +104,9 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ReposCommand::Resume { name } => pause(env, &name, false).await,
         ReposCommand::Rm { name } => remove(env, &name).await,
     };
+
     // An error may quote the git server.
-    done.map(|()| ExitOutcome::OK).map_err(|error| {
+    result.map(|()| ExitOutcome::OK).map_err(|error| {
         let message = plain(error.message());
         error.with_message(message)
     })
@@ -122,6 +123,7 @@ async fn add(
     let address = env.connection()?.addresses.into_iter().next();
     let link = address.map(|address| format!("https://{address}")).unwrap_or_default();
     let settings = flags.apply(None, v1::RepositorySettings { url, link, ..Default::default() });
+
     let client = env.client().await?;
     let added = client.write(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);
@@ -131,11 +133,13 @@ async fn add(
     });
     let repository = added.await?;
     env.printer.note(&format!("added repository {}", plain(&name)));
+
     let repository = wait_for_poll(&client, env, repository).await?;
     env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })?;
     if let Some(warning) = working_copy_warning(&repository) {
         env.printer.warn(&plain(&warning));
     }
+
     env.printer.note(&format!("\n{}", webhook_advice(&repository)));
     match repository.decisions.iter().find(|decision| !decision.run.is_empty()) {
         Some(decision) => env.printer.next(&format!("runyard watch {}", plain(&decision.run))),
@@ -160,19 +164,21 @@ fn working_copy_warning(repository: &v1::Repository) -> Option<String> {
 
 /// Explains how to make the forge report changes at once.
 fn webhook_advice(repository: &v1::Repository) -> String {
-    let has_secret = repository.settings.as_ref().is_some_and(|s| !s.webhook_secret.is_empty());
+    let has_secret =
+        repository.settings.as_ref().is_some_and(|settings| !settings.webhook_secret.is_empty());
     let url = webhook_url(repository);
     let mut advice = format!(
         "Polling needs no further setup. To start runs without its delay, add a webhook for pushes, \
          pull requests and comments:\n  URL:    {url}\n  secret: "
     );
-    advice.push_str(&match has_secret {
-        true => "the value of the secret that --webhook-secret names".to_owned(),
-        false => format!(
+    advice.push_str(&if has_secret {
+        "the value of the secret that --webhook-secret names".to_owned()
+    } else {
+        format!(
             "store one with `runyard secrets set WEBHOOK_SECRET`, then run `runyard repos set {} \
              --webhook-secret WEBHOOK_SECRET`",
             plain(&repository.name)
-        ),
+        )
     });
     advice
 }
@@ -187,6 +193,7 @@ async fn set(
         return Err(CliError::usage("no setting to change was given")
             .help("`runyard repos set --help` lists the flags"));
     }
+
     let url = url.as_deref().map(settings::resolve_url).transpose()?;
     let client = env.client().await?;
     let settings = flags.apply(url, get(&client, &name).await?.settings.unwrap_or_default());
@@ -197,6 +204,7 @@ async fn set(
         async move { repositories.update_repository(request).await }
     });
     let repository = changed.await?;
+
     env.printer.note(&format!("changed repository {}", plain(&name)));
     let repository = wait_for_poll(&client, env, repository).await?;
     env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })
@@ -204,16 +212,20 @@ async fn set(
 
 async fn list(env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
-    let listed = client.read(|client| {
+    let response = client.read(|client| {
         let (mut repositories, project) = (client.repositories(), client.project);
         async move { repositories.list_repositories(v1::ListRepositoriesRequest { project }).await }
     });
-    let listed = listed.await?;
-    let failing = listed.items.iter().find(|repository| !repository.problems.is_empty());
-    let next = failing.map(|repository| format!("runyard repos get {}", plain(&repository.name)));
-    env.printer.show(&IndexedList { index: listed.index, items: listed.items })?;
-    if let Some(next) = next.filter(|_| !env.printer.is_machine_readable()) {
-        env.printer.next(&next);
+    let response = response.await?;
+
+    let failing = response.items.iter().find(|repository| !repository.problems.is_empty());
+    let next_command =
+        failing.map(|repository| format!("runyard repos get {}", plain(&repository.name)));
+    env.printer.show(&IndexedList { index: response.index, items: response.items })?;
+    if let Some(next_command) = next_command
+        && !env.printer.is_machine_readable()
+    {
+        env.printer.next(&next_command);
     }
     Ok(())
 }
@@ -232,6 +244,7 @@ async fn poll(env: &CommandContext, name: &str) -> Result<ExitOutcome> {
         retry(|| async { client.repositories().poll_repository(request(&client, name)).await });
     let repository = wait_for_poll(&client, env, polled.await?).await?;
     env.printer.show(&RepositoryView { repository: &repository, limit: DECISIONS_SHOWN })?;
+
     Ok(if repository.polling {
         ExitOutcome::of(CliErrorKind::Pending)
     } else if repository.problems.is_empty() {
@@ -251,6 +264,7 @@ async fn wait_for_poll(
     if repository.polling {
         env.printer.note("waiting for the poll to finish");
     }
+
     while repository.polling {
         if Instant::now() >= deadline {
             let name = plain(&repository.name);
@@ -272,12 +286,12 @@ async fn pause(env: &CommandContext, name: &str, paused: bool) -> Result<()> {
         async move { repositories.pause_repository(request).await }
     });
     let repository = changed.await?;
+
     let name = plain(name);
-    env.printer.note(&match paused {
-        true => format!(
-            "paused repository {name}; it starts no runs until `runyard repos resume {name}`"
-        ),
-        false => format!("resumed repository {name}"),
+    env.printer.note(&if paused {
+        format!("paused repository {name}; it starts no runs until `runyard repos resume {name}`")
+    } else {
+        format!("resumed repository {name}")
     });
     env.printer.answer(&runyard_output::json_of("Repository", &repository)?)
 }
@@ -292,6 +306,7 @@ async fn remove(env: &CommandContext, name: &str) -> Result<()> {
         CliErrorKind::NotFound => error.help("`runyard repos ls` lists the repositories"),
         _ => error,
     })?;
+
     env.printer.note(&format!("removed repository {}", plain(name)));
     env.printer.answer(&json!({ "name": name, "removed": true }))
 }

@@ -22,7 +22,7 @@ impl StageDecision {
     ) -> Result<ExitOutcome> {
         let stage = self.select_stage(&client.run(&target.run).await?, target)?;
         let approve = self == Self::Approve;
-        let decided = client.write(|client| {
+        let approval = client.write(|client| {
             let mut runs = client.runs();
             let request = v1::DecideStageRequest {
                 project: client.project,
@@ -33,11 +33,12 @@ impl StageDecision {
             };
             async move { runs.decide_stage(request).await }
         });
-        let decided = decided.await?;
-        env.printer.answer(&json_of("StageApproval", &decided)?)?;
-        env.printer.note(&plain(&format!("{} {}/{stage}", decided.state, target.run)));
+        let approval = approval.await?;
+
+        env.printer.answer(&json_of("StageApproval", &approval)?)?;
+        env.printer.note(&plain(&format!("{} {}/{stage}", approval.state, target.run)));
         if approve {
-            for objection in &decided.objections {
+            for objection in &approval.objections {
                 env.printer.note(&format!("overruled: {}", plain(objection)));
             }
             env.printer.next(&format!("runyard watch {}", plain(&target.run)));
@@ -51,11 +52,12 @@ impl StageDecision {
             Self::Approve => "approve",
             Self::Reject => "reject",
         };
-        let waiting: Vec<_> = stages_awaiting_approval(run).map(|it| it.name.as_str()).collect();
-        let is_active_gate = |named: &str| {
-            run.stages
-                .iter()
-                .any(|it| it.name == named && it.kind == "gate" && it.state == "running")
+        let waiting: Vec<_> =
+            stages_awaiting_approval(run).map(|stage| stage.name.as_str()).collect();
+        let is_active_gate = |stage_name: &str| {
+            run.stages.iter().any(|stage| {
+                stage.name == stage_name && stage.kind == "gate" && stage.state == "running"
+            })
         };
         let gate_help = |stage: &str| {
             format!(
@@ -78,15 +80,19 @@ impl StageDecision {
                 let gate = run.stages.iter().find(|stage| is_active_gate(&stage.name));
                 let help = match (gate, &run.trigger) {
                     (Some(gate), _) => gate_help(&gate.name),
-                    (_, Some(it)) if it.awaits_approval || it.awaits_gate_approval => format!(
-                        "to approve its pull request, use `runyard approve {name}` without `--reason`"
-                    ),
+                    (_, Some(trigger))
+                        if trigger.awaits_approval || trigger.awaits_gate_approval =>
+                    {
+                        format!(
+                            "to approve its pull request, use `runyard approve {name}` without `--reason`"
+                        )
+                    }
                     _ => format!("`runyard why {name}` shows its state"),
                 };
                 Err(CliError::new(CliErrorKind::Conflict, message).help(help))
             }
-            (None, several) => {
-                Err(CliError::usage(format!("several stages are waiting: {}", several.join(", ")))
+            (None, stages) => {
+                Err(CliError::usage(format!("several stages are waiting: {}", stages.join(", ")))
                     .help(format!("name one: `runyard {verb} {name}/STAGE --reason TEXT`")))
             }
         }

@@ -30,12 +30,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     match args.verb {
         TriggersCommand::Ls => {
             let client = env.reader().await?;
-            let listed = client.read(|client| {
+            let response = client.read(|client| {
                 let mut datasets = client.datasets();
                 let request = v1::ListDataTriggersRequest { project: client.project };
                 async move { datasets.list_triggers(request).await }
             });
-            let v1::ListDataTriggersResponse { index, items } = listed.await?;
+            let v1::ListDataTriggersResponse { index, items } = response.await?;
             env.printer.show(&IndexedList { index, items })?;
         }
         TriggersCommand::Rm { pipeline } => {
@@ -62,26 +62,28 @@ impl ListItem for v1::DataTrigger {
         self.pipeline.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = ["PIPELINE", "WATCHES", "RUNS", "CHANGE", "AGE", "OUTCOME"].map(Column::new);
-        let empty =
+        let empty_message =
             "No data triggers; add `triggers: { dataset: [NAME] }` to a pipeline and run it.";
-        let mut table = Table::new(columns, empty);
+        let mut table = Table::new(columns, empty_message);
+
         for trigger in items {
-            let runs = match trigger.repository.as_str() {
+            let target = match trigger.repository.as_str() {
                 "" => format!("{} again, as {}", trigger.run, trigger.principal),
                 repository => format!("{} of {repository}", trigger.file),
             };
+
             // The trigger is named on the row of its newest change.
-            let mut heading = [trigger.pipeline.clone(), trigger.watched.join(" "), runs];
-            let none = trigger.firings.is_empty().then(v1::DataFiring::default);
-            for firing in trigger.firings.iter().rev().chain(&none) {
-                let [pipeline, watched, runs] = std::mem::take(&mut heading).map(Cell::new);
-                let age = Cell::age(look, firing.at_ms);
+            let mut heading = [trigger.pipeline.clone(), trigger.watched.join(" "), target];
+            let placeholder = trigger.firings.is_empty().then(v1::DataFiring::default);
+            for firing in trigger.firings.iter().rev().chain(&placeholder) {
+                let [pipeline, watched, target] = std::mem::take(&mut heading).map(Cell::new);
+                let age = Cell::age(options, firing.at_ms);
                 table.row([
                     pipeline,
                     watched,
-                    runs,
+                    target,
                     Cell::new(&firing.cause),
                     age,
                     Cell::new(outcome(firing)),

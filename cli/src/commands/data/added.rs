@@ -34,9 +34,11 @@ impl AddedVersion<'_> {
                 format!("✓ added {reference}: {size}, in place at {}", plain(location))
             }
         });
+
         if !env.printer.is_structured_format() {
             return env.printer.data(format!("{reference}\n").as_bytes());
         }
+
         document["name"] = json!(self.name);
         document["existed"] = json!(self.existed);
         document["new_bytes"] = json!(new_bytes);

@@ -75,14 +75,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         DatasetsCommand::Add(args) => add::run(args, env).await?,
         DatasetsCommand::Ls => {
             let client = env.reader().await?;
-            let listed =
+            let response =
                 client.read(|client| {
                     let mut datasets = client.datasets();
                     async move {
                         datasets.list(v1::ListDatasetsRequest { project: client.project }).await
                     }
                 });
-            let v1::ListDatasetsResponse { index, items } = listed.await?;
+            let v1::ListDatasetsResponse { index, items } = response.await?;
             env.printer.show(&IndexedList { index, items })?;
         }
         DatasetsCommand::Get { name } => {
@@ -97,7 +97,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             pull(&client, env, version, flags).await?;
         }
         DatasetsCommand::Diff(args) => diff::run(args, env).await?,
-        DatasetsCommand::Alias { name, version, .. } => alias(env, &name, version).await?,
+        DatasetsCommand::Alias { name, version, .. } => set_alias(env, &name, version).await?,
         DatasetsCommand::Rm { name, all } => remove(env, &name, all).await?,
     }
     Ok(ExitOutcome::OK)
@@ -107,7 +107,12 @@ fn parse(text: &str) -> Result<DatasetRef> {
     text.parse::<DatasetRef>().map_err(|error| CliError::usage(error.to_string()))
 }
 
-async fn page(client: &Client, name: &str, selector: &str, before: u64) -> Result<v1::Dataset> {
+async fn fetch_page(
+    client: &Client,
+    name: &str,
+    selector: &str,
+    before: u64,
+) -> Result<v1::Dataset> {
     client
         .read(|client| {
             let mut datasets = client.datasets();
@@ -126,9 +131,10 @@ pub(crate) async fn get(client: &Client, text: &str) -> Result<DatasetView> {
     let DatasetRef { name, at } = parse(text)?;
     let is_one_version = text.contains('@');
     let selector = if is_one_version { at.to_string() } else { String::new() };
-    let mut dataset = page(client, name.as_str(), &selector, 0).await?;
+
+    let mut dataset = fetch_page(client, name.as_str(), &selector, 0).await?;
     while dataset.next_before > 0 {
-        let mut older = page(client, name.as_str(), "", dataset.next_before).await?;
+        let mut older = fetch_page(client, name.as_str(), "", dataset.next_before).await?;
         older.versions.append(&mut dataset.versions);
         (dataset.versions, dataset.next_before) = (older.versions, older.next_before);
     }
@@ -136,22 +142,25 @@ pub(crate) async fn get(client: &Client, text: &str) -> Result<DatasetView> {
 }
 
 async fn resolve(client: &Client, reference: &DatasetRef) -> Result<v1::DatasetVersion> {
-    let mut dataset = page(client, reference.name.as_str(), &reference.at.to_string(), 0).await?;
+    let mut dataset =
+        fetch_page(client, reference.name.as_str(), &reference.at.to_string(), 0).await?;
     let missing =
         || CliError::new(CliErrorKind::Internal, format!("the response lacks {reference}"));
     dataset.versions.pop().ok_or_else(missing)
 }
 
-async fn alias(env: &CommandContext, text: &str, target: Option<String>) -> Result<()> {
+async fn set_alias(env: &CommandContext, text: &str, target: Option<String>) -> Result<()> {
     let DatasetRef { name, at: DatasetAt::Alias(alias) } = parse(text)? else {
         return Err(CliError::usage(format!("`{text}` does not specify an alias"))
             .help("use DATASET@ALIAS; an alias is neither a number nor `latest`"));
     };
+
     let client = env.client().await?;
     let version = match target {
         Some(target) => Some(resolve(&client, &parse(&format!("{name}@{target}"))?).await?.version),
         None => None,
     };
+
     let moved = client.write(|client| {
         let mut datasets = client.datasets();
         let request = v1::SetDatasetAliasRequest {
@@ -164,6 +173,7 @@ async fn alias(env: &CommandContext, text: &str, target: Option<String>) -> Resu
         async move { datasets.set_alias(request).await }
     });
     let dataset = moved.await?;
+
     env.printer.note(&match version {
         Some(version) => format!("{name}@{alias} now points to version {version}"),
         None => format!("removed {name}@{alias}"),
@@ -176,7 +186,7 @@ async fn alias(env: &CommandContext, text: &str, target: Option<String>) -> Resu
 
 async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
     let DatasetRef { name, at } = parse(text)?;
-    let (version, what) = match at {
+    let (version, description) = match at {
         DatasetAt::Version(number) if !all => (Some(number), format!("{name}@{number}")),
         _ if all && !text.contains('@') => (None, format!("all versions of {name}")),
         _ => {
@@ -186,7 +196,8 @@ async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
                 )));
         }
     };
-    env.confirm(&format!("permanently remove {what}?"))?;
+
+    env.confirm(&format!("permanently remove {description}?"))?;
     let client = env.client().await?;
     let removed = client.write(|client| {
         let mut datasets = client.datasets();
@@ -195,8 +206,9 @@ async fn remove(env: &CommandContext, text: &str, all: bool) -> Result<()> {
         async move { datasets.remove(request).await }
     });
     let removed = removed.await?.removed;
+
     env.printer.note(&match version {
-        Some(_) => format!("removed {what}"),
+        Some(_) => format!("removed {description}"),
         None => format!("removed {} of {name}", count(removed, "version")),
     });
     env.printer.answer(&json!({ "name": name.as_str(), "version": version, "removed": removed }))

@@ -65,24 +65,29 @@ pub(crate) async fn pull(
                 .help("patterns follow gitignore: `*.csv` matches at any depth, and `train/` a directory"));
         }
     }
-    let place = plain(&args.into.to_string_lossy());
-    let tried = format!("failed to pull {reference} into `{place}`");
-    let failed = |error: FileError| data_transfer_error(error.into(), &tried);
-    let stat_cache = args.into.canonicalize().ok().map(|real| env.paths.data_stat_cache(&real));
+
+    let destination = plain(&args.into.to_string_lossy());
+    let failure_message = format!("failed to pull {reference} into `{destination}`");
+    let transfer_error = |error: FileError| data_transfer_error(error.into(), &failure_message);
+    let stat_cache =
+        args.into.canonicalize().ok().map(|canonical| env.paths.data_stat_cache(&canonical));
     let options = CheckoutOptions { overwrite: args.force, delete: args.delete, stat_cache };
     let checkout =
         block_in_place(|| Checkout::plan(tree, &args.into, &|path| filter.matches(path), &options));
-    let checkout = checkout.map_err(failed)?;
+    let checkout = checkout.map_err(transfer_error)?;
+
     let extra = describe_extra(checkout.extra(), &reference);
-    if let Some(extra) = extra.as_ref().filter(|_| args.delete) {
-        env.confirm(&format!("`{place}` has {extra}; delete permanently?"))?;
+    if let Some(extra) = &extra
+        && args.delete
+    {
+        env.confirm(&format!("`{destination}` has {extra}; delete permanently?"))?;
     }
 
     let progress = Progress::new(&env.printer);
     let downloaded = match manifest {
-        None => client.stage_checkout(&checkout, &tried, &progress).await?,
+        None => client.stage_checkout(&checkout, &failure_message, &progress).await?,
         Some(mut manifest) => {
-            let pending = block_in_place(|| checkout.prepare()).map_err(failed)?;
+            let pending = block_in_place(|| checkout.prepare()).map_err(transfer_error)?;
             let needed: BTreeSet<&str> =
                 pending.whole.iter().map(|file| file.path.as_str()).collect();
             manifest.files.retain(|file| needed.contains(file.path.as_str()));
@@ -91,10 +96,10 @@ pub(crate) async fn pull(
             manifest.total_bytes()
         }
     };
-    block_in_place(|| checkout.commit()).map_err(failed)?;
+    block_in_place(|| checkout.commit()).map_err(transfer_error)?;
 
     let (files, size) = (checkout.tree().files.len() as u64, checkout.tree().bytes());
-    let (deleted, kept) =
+    let (deleted, extra_files) =
         if args.delete { (checkout.extra().len(), 0) } else { (0, checkout.extra().len()) };
     let deletions = if deleted > 0 {
         format!(", {} deleted", count(deleted as u64, "file"))
@@ -102,17 +107,21 @@ pub(crate) async fn pull(
         String::new()
     };
     env.printer.note(&format!(
-        "✓ {reference} is in {place}: {}, {}, {} downloaded{deletions}",
+        "✓ {reference} is in {destination}: {}, {}, {} downloaded{deletions}",
         count(files, "file"),
         bytes(size),
         bytes(downloaded)
     ));
-    if let Some(extra) = extra.filter(|_| !args.delete) {
-        env.printer
-            .warn(&format!("warning: `{place}` also has {extra}; --delete removes such files"));
+    if let Some(extra) = extra
+        && !args.delete
+    {
+        env.printer.warn(&format!(
+            "warning: `{destination}` also has {extra}; --delete removes such files"
+        ));
     }
+
     if !env.printer.is_structured_format() {
-        env.printer.data(format!("{place}\n").as_bytes())?;
+        env.printer.data(format!("{destination}\n").as_bytes())?;
     }
     env.printer.answer(&json!({
         "name": version.name,
@@ -124,7 +133,7 @@ pub(crate) async fn pull(
         "written_files": checkout.needed().count(),
         "downloaded_bytes": downloaded,
         "deleted_files": deleted,
-        "extra_files": kept,
+        "extra_files": extra_files,
     }))
 }
 
@@ -143,10 +152,11 @@ fn listing_of(manifest: &RemoteManifest) -> Result<Tree> {
         let path = RelPath::parse(&file.path)
             .context(CliErrorKind::Failed, || "invalid manifest".into())?;
         let parent =
-            |path: &RelPath| path.split().map(|(parent, _)| parent).filter(|it| !it.is_empty());
+            |path: &RelPath| path.split().map(|(parent, _)| parent).filter(|dir| !dir.is_empty());
         dirs.extend(std::iter::successors(parent(&path), parent));
         files.push(TreeFile { path, executable: false, size: file.size, chunks: Vec::new() });
     }
+
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let dirs = dirs.into_iter().collect();
     Ok(Tree { root: Digest::of(&[]), dirs, files, links: Vec::new(), nodes: BTreeSet::new() })

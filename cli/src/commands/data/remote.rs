@@ -37,9 +37,13 @@ pub(super) async fn fetch(
     if manifest.files.is_empty() {
         return Ok(());
     }
-    let (bar, done, total) =
-        (progress.bytes("downloading"), AtomicU64::new(0), manifest.total_bytes());
-    let advance = |more| bar.set(done.fetch_add(more, Ordering::Relaxed) + more, total);
+
+    let bar = progress.bytes("downloading");
+    let done_bytes = AtomicU64::new(0);
+    let total = manifest.total_bytes();
+    let advance = |bytes_read| {
+        bar.set(done_bytes.fetch_add(bytes_read, Ordering::Relaxed) + bytes_read, total)
+    };
     let fetched = remote_client().fetch(manifest, &[], dir, advance).await;
     bar.finish();
     fetched.map_err(|error| remote_error(&error))
@@ -54,6 +58,7 @@ pub(super) async fn read_manifest(
     let files = client.read_tree(root, "the version's manifest", MANIFEST_BYTES_MAX).await?;
     let bytes = files.first().map(|(_, bytes)| bytes.as_slice()).unwrap_or_default();
     let manifest = RemoteManifest::from_bytes(bytes).map_err(|error| remote_error(&error))?;
+
     // Another user wrote the manifest. It must not lead this host anywhere but to the shown place.
     if manifest.source != location {
         let error = format!("the manifest of {location} names another location");

@@ -18,7 +18,7 @@ use super::remote::{fetch, remote_client, remote_error, temporary_dir};
 /// The state of other tools, which is not data and may hold credentials.
 const DEFAULT_EXCLUDES: [&str; 4] = [".git", ".dvc/", ".runyard/", "/.cache/huggingface/"];
 /// How the coordinator says that a chunk was collected between the upload and the request.
-const INCOMPLETE: &str = "is incomplete in the store";
+const INCOMPLETE_UPLOAD_ERROR: &str = "is incomplete in the store";
 const UPLOADS_MAX: u32 = 3;
 
 /// The flags that select the files of a new version.
@@ -73,9 +73,10 @@ impl DataSource {
         let SelectionArgs { exclude, mut include } = selection;
         let remote = text.contains("://").then(|| text.parse::<RemoteSource>()).transpose();
         let remote = remote.map_err(|error| CliError::usage(error.to_string()))?;
-        let refused = |error: &str, help: &str| Err(CliError::usage(error).help(help));
+
+        let usage_error = |error: &str, help: &str| Err(CliError::usage(error).help(help));
         match (remote, text.strip_prefix("mount:")) {
-            _ if in_place && !(exclude.is_empty() && include.is_empty()) => refused(
+            _ if in_place && !(exclude.is_empty() && include.is_empty()) => usage_error(
                 "--in-place versions a whole location",
                 "name a narrower one, or select files with `include:` where the dataset is used",
             ),
@@ -85,11 +86,11 @@ impl DataSource {
             (None, Some(path)) if in_place && path.starts_with('/') => {
                 Ok(Self::InPlaceMount(path.into()))
             }
-            _ if in_place => refused(
+            _ if in_place => usage_error(
                 "--in-place needs a location that the agents can read",
                 "use s3://BUCKET/PREFIX, or mount:/PATH for a path that is the same on every node",
             ),
-            (None, Some(_)) => refused(
+            (None, Some(_)) => usage_error(
                 "a `mount:` path can only be a dataset with --in-place",
                 "add --in-place, or leave out `mount:` to store a copy",
             ),
@@ -97,7 +98,7 @@ impl DataSource {
                 include.extend(exclude.iter().map(|pattern| format!("!{pattern}")));
                 Ok(Self::Remote { source, include })
             }
-            (None, None) if !include.is_empty() => refused(
+            (None, None) if !include.is_empty() => usage_error(
                 "--include applies only to a bucket or a hub repository",
                 "use --exclude for a local directory",
             ),
@@ -116,45 +117,46 @@ impl DataSource {
         progress: &Progress,
     ) -> Result<PreparedData> {
         match self {
-            Self::Local { path, exclude } => local(path, exclude),
+            Self::Local { path, exclude } => prepare_local(path, exclude),
             Self::Remote { source, include } => {
                 let pinned = remote_client().pin(&source, &include).await;
                 let manifest = pinned.map_err(|error| remote_error(&error))?;
-                downloaded(manifest, &env.paths.cache.join("downloads"), progress).await
+                prepare_download(manifest, &env.paths.cache.join("downloads"), progress).await
             }
             Self::InPlaceBucket(source) => {
                 progress.line(&format!("● listing {}", plain(&source.to_string())));
                 let pinned = remote_client().pin(&source, &[]).await;
-                in_place(pinned.map_err(|error| remote_error(&error))?)
+                prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
             }
             Self::InPlaceMount(path) => {
                 progress.line(&format!("● hashing {}", plain(&path.to_string_lossy())));
                 let pinned = tokio::task::block_in_place(|| pin_directory(&path));
-                in_place(pinned.map_err(|error| remote_error(&error))?)
+                prepare_in_place(pinned.map_err(|error| remote_error(&error))?)
             }
         }
     }
 }
 
-fn local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
-    let real = path
+fn prepare_local(path: PathBuf, exclude: Vec<String>) -> Result<PreparedData> {
+    let canonical_path = path
         .canonicalize()
         .context(CliErrorKind::NotFound, || format!("cannot open `{}`", path.display()))?;
-    if real.join(STAGING_DIR).exists() {
+    if canonical_path.join(STAGING_DIR).exists() {
         let error = format!("a pull into `{}` has not finished", path.display());
         let help = format!(
             "repeat the pull, or remove `{STAGING_DIR}` there to add the files as they are"
         );
         return Err(CliError::new(CliErrorKind::Conflict, error).help(help));
     }
+
     Ok(PreparedData {
-        origin: real.display().to_string(),
+        origin: canonical_path.display().to_string(),
         path,
         files: PreparedFiles::Local { exclude },
     })
 }
 
-async fn downloaded(
+async fn prepare_download(
     mut manifest: RemoteManifest,
     downloads: &Path,
     progress: &Progress,
@@ -164,14 +166,15 @@ async fn downloaded(
     let files =
         manifest.files.iter().map(|file| RelPath::parse(&file.path)).collect::<Result<_, _>>();
     let files = files.context(CliErrorKind::Usage, || format!("cannot store {origin}"))?;
+
     // A file appears only once it is complete and verified.
-    manifest
-        .files
-        .retain(|file| !path.join(&file.path).metadata().is_ok_and(|it| it.len() == file.size));
-    let (number, size) =
+    manifest.files.retain(|file| {
+        !path.join(&file.path).metadata().is_ok_and(|metadata| metadata.len() == file.size)
+    });
+    let (file_count, size) =
         (count(manifest.files.len() as u64, "file"), bytes(manifest.total_bytes()));
     progress.line(&plain(&format!(
-        "● downloading {number}, {size}, from {origin} into {}",
+        "● downloading {file_count}, {size}, from {origin} into {}",
         path.display()
     )));
     fetch(&manifest, &path, progress).await?;
@@ -179,16 +182,16 @@ async fn downloaded(
 }
 
 fn origin_of(manifest: &RemoteManifest) -> String {
-    let before = |separator| manifest.source.split(separator).next().unwrap_or_default();
+    let source_before = |separator| manifest.source.split(separator).next().unwrap_or_default();
     match &manifest.revision {
-        Some(commit) => format!("{}@{commit}", before('@')),
+        Some(commit) => format!("{}@{commit}", source_before('@')),
         // A URL's query can hold a signature.
-        None if manifest.source.starts_with("http") => before('?').to_owned(),
+        None if manifest.source.starts_with("http") => source_before('?').to_owned(),
         None => manifest.source.clone(),
     }
 }
 
-fn in_place(manifest: RemoteManifest) -> Result<PreparedData> {
+fn prepare_in_place(manifest: RemoteManifest) -> Result<PreparedData> {
     let dir = temporary_dir()?;
     let path = dir.path().join(RemoteManifest::FILE_NAME);
     fs_err::write(&path, manifest.to_bytes())
@@ -205,26 +208,31 @@ impl PreparedData {
         progress: &Progress,
         register: impl AsyncFn(String) -> Result<T>,
     ) -> Result<(T, PublishedTree)> {
-        let (path, limits) = (&self.path, ScanLimits::default());
+        let path = &self.path;
+        let limits = ScanLimits::default();
         let scan = || match &self.files {
             PreparedFiles::Local { exclude } => scan_user_path_excluding(path, limits, exclude),
             PreparedFiles::Downloaded(files) => scan_paths(RootDir::open(path)?, files, limits),
             PreparedFiles::Manifest { .. } => scan_user_path_excluding(path, limits, &[]),
         };
-        let real =
+        let canonical_path =
             matches!(self.files, PreparedFiles::Local { .. }).then(|| Path::new(&self.origin));
+
         let (mut uploads, mut new_bytes, mut uploaded_bytes) = (0, 0, 0);
         loop {
             let (tree, excluded) =
-                client.upload_unchanging(&scan, real, &env.paths, progress).await?;
+                client.upload_unchanging(&scan, canonical_path, &env.paths, progress).await?;
             uploads += 1;
             new_bytes += tree.new_bytes;
             uploaded_bytes += tree.uploaded_bytes;
             if uploads == 1 && excluded.count > 0 {
                 env.printer.note(&plain(&describe_excluded(&excluded)));
             }
+
             match register(tree.root.to_string()).await {
-                Err(error) if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE) => {}
+                Err(error)
+                    if uploads < UPLOADS_MAX
+                        && error.message().contains(INCOMPLETE_UPLOAD_ERROR) => {}
                 Err(error) if error.kind == CliErrorKind::Unreachable => {
                     return Err(error.help(
                         "the version may have been added; repeating the command adds no second one",
@@ -248,7 +256,7 @@ fn describe_excluded(excluded: &ExcludedEntries) -> String {
     let examples: Vec<&str> = excluded.examples.iter().map(RelPath::as_str).collect();
     match excluded.count - examples.len() as u64 {
         0 => format!("left out {}", examples.join(", ")),
-        more => format!("left out {} and {more} more", examples.join(", ")),
+        omitted => format!("left out {} and {omitted} more", examples.join(", ")),
     }
 }
 

@@ -36,9 +36,9 @@ use crate::logging::start_daemon_logging;
 use crate::sd_notify::ServiceNotifier;
 
 /// The directory of the system-wide agent that the packages and the install script set up.
-const INSTALLED: &str = "/var/lib/runyard/agent";
+const SYSTEM_AGENT_DIR: &str = "/var/lib/runyard/agent";
 /// Minimum interval between GPU checks. A check takes a second or two.
-const GPU_CHECKS_MIN: Duration = Duration::from_secs(10);
+const GPU_CHECK_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 /// Flags of `agent`.
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ pub(crate) struct Args {
     #[command(subcommand)]
     verb: Option<AgentCommand>,
     #[command(flatten)]
-    offer: AgentRunArgs,
+    run_args: AgentRunArgs,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -87,7 +87,7 @@ struct AgentRunArgs {
     #[arg(long, value_name = "N")]
     simulate_gpus: Option<u32>,
     /// CPUs to offer [default: all]
-    #[arg(long, value_name = "N", value_parser = cpus)]
+    #[arg(long, value_name = "N", value_parser = parse_cpus)]
     cpus: Option<CpuMilli>,
     /// Memory to offer, e.g. 64GB [default: all]
     #[arg(long, value_name = "SIZE", value_parser = parse_size)]
@@ -117,7 +117,7 @@ struct AgentRunArgs {
     #[arg(long, value_name = "IP:PORT")]
     metrics: Option<SocketAddr>,
     /// How often to run a short health check on idle GPUs: a duration, or `never`
-    #[arg(long, value_name = "EVERY", value_parser = gpu_checks, default_value = "1h")]
+    #[arg(long, value_name = "EVERY", value_parser = parse_gpu_checks, default_value = "1h")]
     gpu_checks: OptionalDuration,
     /// A directory under which `mount:` inputs are allowed; may be repeated
     #[arg(long = "mount", value_name = "DIR")]
@@ -161,7 +161,7 @@ struct AgentRunArgs {
     grace: u64,
 }
 
-fn cpus(text: &str) -> Result<CpuMilli, String> {
+fn parse_cpus(text: &str) -> Result<CpuMilli, String> {
     CpuMilli::parse(text).map_err(|error| error.to_string())
 }
 
@@ -172,71 +172,76 @@ struct OptionalDuration(Option<Duration>);
 fn parse_duration_or_never(text: &str) -> Result<OptionalDuration, String> {
     match text {
         "never" => Ok(OptionalDuration(None)),
-        text => parse_duration(text).map(|after| OptionalDuration(Some(after))),
+        text => parse_duration(text).map(|duration| OptionalDuration(Some(duration))),
     }
 }
 
-fn gpu_checks(text: &str) -> Result<OptionalDuration, String> {
+fn parse_gpu_checks(text: &str) -> Result<OptionalDuration, String> {
     match parse_duration_or_never(text)? {
-        OptionalDuration(Some(every)) if every < GPU_CHECKS_MIN => {
-            Err(format!("must be at least {GPU_CHECKS_MIN:?}, or `never`"))
+        OptionalDuration(Some(interval)) if interval < GPU_CHECK_INTERVAL_MIN => {
+            Err(format!("must be at least {GPU_CHECK_INTERVAL_MIN:?}, or `never`"))
         }
-        every => Ok(every),
+        interval => Ok(interval),
     }
 }
 
 /// Runs `runyard agent`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let offer = match args.verb {
+    let run_args = match args.verb {
         Some(AgentCommand::Upgrade(args)) => return upgrade::run(args, env).await,
-        None => args.offer,
+        None => args.run_args,
     };
     let (global, _) = env.settings();
-    if offer.supervise {
+    if run_args.supervise {
         start_daemon_logging(global.verbose, global.color, None);
         keep_memory_private();
-        return supervise::run(offer.dir.resolve()?, Duration::from_secs(offer.grace)).await;
+        return supervise::run(run_args.dir.resolve()?, Duration::from_secs(run_args.grace)).await;
     }
+
     reexec::reap_inherited_children();
     let log = AgentLogBuffer::default();
     start_daemon_logging(global.verbose, global.color, Some(log.clone()));
     keep_memory_private();
+
     // Workers are not the agent's children, so they keep running however it exits.
     let stop = signals::stop_on_signals(true)?;
     let reexec_request = ReexecRequest::on_signal(stop.clone())?;
-    let leave = supervise::drain_on_signal()?;
-    let takes_upgrades = !offer.no_upgrades;
-    let mut config = AgentConfig { log, leave, ..config(offer)? };
-    config.upgrades = takes_upgrades.then(|| remote_upgrade::take(config.state_dir.clone()));
-    let manager = ServiceNotifier::from_environment();
-    manager.start_watchdog_pings();
-    let running = AgentProcessInfo::now(reexec_request.program());
+    let drain = supervise::drain_on_signal()?;
+    let accepts_upgrades = !run_args.no_upgrades;
+    let mut config = AgentConfig { log, leave: drain, ..build_config(run_args)? };
+    config.upgrades =
+        accepts_upgrades.then(|| remote_upgrade::spawn_upgrader(config.state_dir.clone()));
+
+    let notifier = ServiceNotifier::from_environment();
+    notifier.start_watchdog_pings();
+    let process_info = AgentProcessInfo::current(reexec_request.program());
     drop(task::spawn(
         "phase",
-        tell(manager, running, config.phase.subscribe(), config.state_dir.clone()),
+        report_phases(notifier, process_info, config.phase.subscribe(), config.state_dir.clone()),
     ));
+
     start_jemalloc_background_thread();
-    runyard_daemon::run(config, stop).await.map_err(explain)?;
+    runyard_daemon::run(config, stop).await.map_err(agent_error)?;
     reexec_request.exec_if_requested()?;
     Ok(ExitOutcome::OK)
 }
 
 /// Reports each change of the agent's phase to the service manager and the status file.
-async fn tell(
-    manager: ServiceNotifier,
-    mut running: Option<AgentProcessInfo>,
-    mut phase: watch::Receiver<AgentPhase>,
+async fn report_phases(
+    notifier: ServiceNotifier,
+    mut process_info: Option<AgentProcessInfo>,
+    mut phases: watch::Receiver<AgentPhase>,
     dir: PathBuf,
 ) {
-    while phase.changed().await.is_ok() {
-        let now = *phase.borrow_and_update();
-        manager.ready(match now {
+    while phases.changed().await.is_ok() {
+        let phase = *phases.borrow_and_update();
+        notifier.ready(match phase {
             AgentPhase::Starting => continue,
             AgentPhase::Alone => "no coordinator is reachable; workers keep running",
             AgentPhase::Connected => "connected",
         });
-        if let Some(running) = &mut running {
-            running.write(&dir, now);
+        if let Some(process_info) = &mut process_info {
+            process_info.write(&dir, phase);
         }
     }
 }
@@ -244,16 +249,16 @@ async fn tell(
 /// Returns the directory of this host's agent, unless there is none or `--dir` put it elsewhere. Of
 /// several, prefers a running agent, then this user's own.
 pub(crate) fn find_local_agent_dir() -> Option<PathBuf> {
-    let named = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
-    let usual = || [Some(INSTALLED.into()), state_dir("agent").ok()];
-    let all = named.map_or_else(usual, |dir| [Some(dir.into()), None]);
-    let is_at_work = |dir: &PathBuf| {
+    let env_dir = std::env::var_os("RUNYARD_AGENT_DIR").filter(|dir| !dir.is_empty());
+    let default_dirs = || [Some(SYSTEM_AGENT_DIR.into()), state_dir("agent").ok()];
+    let candidates = env_dir.map_or_else(default_dirs, |dir| [Some(dir.into()), None]);
+    let is_running = |dir: &PathBuf| {
         AgentProcessInfo::read(dir).ok().flatten().is_some_and(|agent| agent.process.is_alive())
     };
-    all.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_at_work)
+    candidates.into_iter().flatten().filter(|dir| diagnostics::is_agent(dir)).max_by_key(is_running)
 }
 
-fn config(args: AgentRunArgs) -> Result<AgentConfig> {
+fn build_config(args: AgentRunArgs) -> Result<AgentConfig> {
     let dir = args.dir.resolve()?;
     let name = match args.node {
         Some(name) => name,
@@ -269,6 +274,7 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
         }
         None => (None, Vec::new()),
     };
+
     for mount in &args.mounts {
         if !mount.is_absolute() {
             return Err(CliError::usage(format!(
@@ -278,12 +284,13 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
             .help("specify the full path of a directory on this host"));
         }
     }
+
     let mut config = AgentConfig::new(dir, addresses, node);
     config.join = join;
     config.simulated_devices = args.simulate_gpus;
     config.cpu = args.cpus;
     config.memory = args.memory;
-    config.labels = labels(&args.labels)?;
+    config.labels = parse_labels(&args.labels)?;
     config.taints = args.taints;
     config.networks = args.networks;
     config.address = args.advertise;
@@ -295,16 +302,19 @@ fn config(args: AgentRunArgs) -> Result<AgentConfig> {
     config.cache_bytes = args.cache.get();
     config.cache_age = args.cache_age.0;
     config.environments = args.environments;
-    config.workers_cgroup = args.workers_cgroup.map(cgroup_name).transpose()?;
+    config.workers_cgroup = args.workers_cgroup.map(check_cgroup_name).transpose()?;
     config.version = runyard_server::VERSION.to_owned();
-    config.stage_users = stage_users(&args.stage_users)?;
+    config.stage_users = parse_stage_users(&args.stage_users)?;
     Ok(config)
 }
 
-/// Parses `TOKEN@HOST:PORT[,HOST:PORT]`. `who` is `agent` or `peer`. Errors do not contain the
-/// token.
-pub(super) fn parse_join_argument(text: &str, who: &str) -> Result<(JoinToken, Vec<String>)> {
-    let help = format!("use TOKEN@HOST:PORT with a token from `runyard token create {who}`");
+/// Parses `TOKEN@HOST:PORT[,HOST:PORT]`. `token_kind` is `agent` or `peer`. Errors do not contain
+/// the token.
+pub(super) fn parse_join_argument(
+    text: &str,
+    token_kind: &str,
+) -> Result<(JoinToken, Vec<String>)> {
+    let help = format!("use TOKEN@HOST:PORT with a token from `runyard token create {token_kind}`");
     let (token, addresses) = text
         .trim()
         .split_once('@')
@@ -312,75 +322,76 @@ pub(super) fn parse_join_argument(text: &str, who: &str) -> Result<(JoinToken, V
     let token: JoinToken = token
         .parse()
         .context(CliErrorKind::Usage, || "the join string has no valid join token".into())
-        .map_err(|e| e.help(&help))?;
+        .map_err(|error| error.help(&help))?;
     Ok((token, split_addresses(addresses)?))
 }
 
 /// Parses the `--stage-user` values, `NAME` and `PROJECT=NAME`. Empty values are ignored.
-fn stage_users(given: &[String]) -> Result<StageUsers> {
+fn parse_stage_users(values: &[String]) -> Result<StageUsers> {
     let mut users = BTreeMap::new();
-    for text in given.iter().filter(|text| !text.is_empty()) {
-        let refused = |why: &str| CliError::usage(format!("--stage-user {text}: {why}"));
+    for text in values.iter().filter(|text| !text.is_empty()) {
+        let usage_error = |reason: &str| CliError::usage(format!("--stage-user {text}: {reason}"));
         let (project, name) = match text.split_once('=') {
             Some((project, name)) => {
                 let project = ProjectName::new(project);
-                (Some(project.map_err(|error| refused(&error.to_string()))?), name)
+                (Some(project.map_err(|error| usage_error(&error.to_string()))?), name)
             }
             None => (None, text.as_str()),
         };
-        if users.insert(project, stage_user(name)?).is_some() {
-            return Err(refused("a user is already set for these stages")
+        if users.insert(project, find_stage_user(name)?).is_some() {
+            return Err(usage_error("a user is already set for these stages")
                 .help("specify only one of the two"));
         }
     }
-    let others = users.remove(&None::<ProjectName>);
+
+    let default_user = users.remove(&None::<ProjectName>);
     let projects: BTreeMap<_, _> =
         users.into_iter().filter_map(|(project, user)| Some((project?, user))).collect();
-    match (others, projects.is_empty()) {
+    match (default_user, projects.is_empty()) {
         // Stages must run as root only by explicit choice, never as the fallback.
         (None, false) => {
             Err(CliError::usage("--stage-user sets no default user for other projects")
                 .help("add one without a project: `--stage-user NAME`"))
         }
-        (others, _) => Ok(StageUsers { others: others.flatten(), projects }),
+        (default_user, _) => Ok(StageUsers { others: default_user.flatten(), projects }),
     }
 }
 
 /// Looks up a stage user. Returns `None` if it is this process's own user.
-fn stage_user(name: &str) -> Result<Option<Account>> {
-    let refused = |why: &str| CliError::usage(format!("--stage-user {name}: {why}"));
-    let found = Account::find(name)
+fn find_stage_user(name: &str) -> Result<Option<Account>> {
+    let usage_error = |reason: &str| CliError::usage(format!("--stage-user {name}: {reason}"));
+    let account = Account::find(name)
         .context(CliErrorKind::Failed, || "failed to look up users on this host".into())?
         .ok_or_else(|| {
-            refused("no such user on this host")
+            usage_error("no such user on this host")
                 .help(format!(
                     "create it with `useradd --system --shell /bin/bash {name} && usermod --expiredate 1 \
                      {name}`, which allows ssh into its stages but prevents logins to this host"
                 ))
         })?;
-    let own = nix::unistd::Uid::effective();
-    match (found.user.uid == own.as_raw(), own.is_root()) {
+
+    let effective_uid = nix::unistd::Uid::effective();
+    match (account.user.uid == effective_uid.as_raw(), effective_uid.is_root()) {
         (true, _) => Ok(None),
-        (false, true) => Ok(Some(found)),
-        (false, false) => Err(refused("only root can run stages as another user").help(
+        (false, true) => Ok(Some(account)),
+        (false, false) => Err(usage_error("only root can run stages as another user").help(
             "omit the flag, or leave RUNYARD_STAGE_USER empty, to run stages as the agent's own user",
         )),
     }
 }
 
-fn cgroup_name(name: String) -> Result<String> {
-    match name.is_empty() || name.contains('/') || name.starts_with('.') {
-        false => Ok(name),
-        true => Err(CliError::usage(format!(
-            "--workers-cgroup {name}: invalid name for a sibling cgroup"
-        ))
-        .help("use a name without a path, such as `runyard-workers.service`")),
+fn check_cgroup_name(name: String) -> Result<String> {
+    if name.is_empty() || name.contains('/') || name.starts_with('.') {
+        Err(CliError::usage(format!("--workers-cgroup {name}: invalid name for a sibling cgroup"))
+            .help("use a name without a path, such as `runyard-workers.service`"))
+    } else {
+        Ok(name)
     }
 }
 
-fn labels(given: &[String]) -> Result<BTreeMap<String, String>> {
+fn parse_labels(values: &[String]) -> Result<BTreeMap<String, String>> {
     let pairs =
-        given.iter().map(|text| match text.split_once('=') {
+        values.iter().map(|text| match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => match Price::check_label(key, value) {
                 Ok(()) => Ok((key.to_owned(), value.to_owned())),
                 Err(error) => {
@@ -402,7 +413,7 @@ fn host_name() -> Result<String> {
     Ok(name.split('.').next().unwrap_or_default().to_owned())
 }
 
-fn explain(error: AgentError) -> CliError {
+fn agent_error(error: AgentError) -> CliError {
     let (kind, help) = match &error {
         AgentError::Locked(_) => {
             (CliErrorKind::Conflict, "use --dir DIR to choose another directory")
@@ -467,17 +478,17 @@ mod tests {
     #[test]
     fn name_taken_error_suggests_nodes_rm_not_new_token() {
         let said =
-            explain(AgentError::NameTaken("there is a node `gpu-7` already".into())).render();
+            agent_error(AgentError::NameTaken("there is a node `gpu-7` already".into())).render();
         assert!(said.contains("runyard nodes rm") && !said.contains("token create"), "{said}");
     }
 
     #[test]
     fn stage_user_flags_need_one_user_per_project_and_a_default() {
         let own = nix::unistd::Uid::effective().to_string();
-        let read = |given: &str| {
-            let given = given.replace("OWN", &own);
-            let given: Vec<String> = given.split(' ').map(str::to_owned).collect();
-            stage_users(&given).map_err(|error| error.render())
+        let read = |values: &str| {
+            let values = values.replace("OWN", &own);
+            let values: Vec<String> = values.split(' ').map(str::to_owned).collect();
+            parse_stage_users(&values).map_err(|error| error.render())
         };
         assert_eq!(read(""), Ok(StageUsers::default()));
         assert_eq!(read("OWN"), Ok(StageUsers::default()), "it is who this process is");
@@ -490,20 +501,20 @@ mod tests {
             ("OWN Vision=OWN", "not a valid project name"),
             ("OWN vision=no-such-user", "no such user"),
         ] {
-            let refused = read(bad).expect_err(word);
-            assert!(refused.contains(word), "{refused}");
+            let usage_error = read(bad).expect_err(word);
+            assert!(usage_error.contains(word), "{usage_error}");
         }
     }
 
     #[test]
     fn labels_have_a_key_and_a_value() {
-        let read = labels(&["a=b".into(), "c=".into()]).expect("reads");
+        let read = parse_labels(&["a=b".into(), "c=".into()]).expect("reads");
         assert_eq!(
             read.into_iter().collect::<Vec<_>>(),
             [("a".into(), "b".into()), ("c".into(), String::new())]
         );
         for bad in ["=x", "x", "gpu-hour=cheap"] {
-            assert!(labels(&[bad.into()]).is_err(), "{bad}");
+            assert!(parse_labels(&[bad.into()]).is_err(), "{bad}");
         }
     }
 }

@@ -34,7 +34,7 @@ use steps::StepSummary;
 use traffic::PredictionClient;
 
 const AGENTS: u64 = 2;
-const GPUS: u32 = 2;
+const GPUS_PER_AGENT: u32 = 2;
 /// How long the nodes may take to become ready.
 const NODES_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Grace period between SIGTERM and SIGKILL for workers at shutdown.
@@ -58,24 +58,27 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let parent = args.dir.clone().unwrap_or_else(|| env.paths.cache.join("demo"));
     prerequisites::check(&parent, &env.paths.cache).await?;
     if args.dir.is_none() {
-        // Never sweep a directory that others may write to, because its files determine which
+        // Never clean a directory that others may write to, because its files determine which
         // processes are killed.
-        sweep(&parent, env).await;
+        remove_stale_demos(&parent, env).await;
     }
-    let dir = fresh(&parent)?;
+
+    let dir = create_demo_dir(&parent)?;
     let narrator = Narrator::new(&env.printer);
-    let handle = match DevClusterHandle::open(options(&dir, env)?).await {
+    let handle = match DevClusterHandle::open(cluster_options(&dir, env)?).await {
         Ok(handle) => handle,
         Err(error) => {
             let _ = fs_err::remove_dir_all(&dir);
             return Err(error);
         }
     };
+
     let outcome = tokio::select! {
         // Boxed because the future is large. Dropping it is safe: the cluster is stopped below.
-        outcome = Box::pin(story(&handle, &dir, env, &narrator, &args, &stop)) => outcome,
+        outcome = Box::pin(run_steps(&handle, &dir, env, &narrator, &args, &stop)) => outcome,
         () = stop.cancelled() => Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
+
     env.printer.note("stopping the demo cluster");
     let stopped = handle.with(|cluster| cluster.stop(GRACE)).await?;
     let interrupted = matches!(&outcome, Err(error) if error.kind == CliErrorKind::Interrupted);
@@ -83,6 +86,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let _ = fs_err::remove_dir_all(&dir);
     }
     stopped.map_err(cluster_error)?;
+
     match outcome {
         Ok(()) => Ok(ExitOutcome::OK),
         Err(error) if interrupted => {
@@ -102,14 +106,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 ///
 /// Running demos hold their lock and are skipped. Failed removals are ignored, because the
 /// leftovers are harmless.
-async fn sweep(parent: &Path, env: &CommandContext) {
+async fn remove_stale_demos(parent: &Path, env: &CommandContext) {
     let entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
     for dir in entries.map(|entry| entry.path()) {
-        let ours = dir.join("cluster").join("coordinator").join("admin.token").exists();
-        let Ok(options) = options(&dir, env) else { return };
-        if !ours {
+        let is_demo_dir = dir.join("cluster").join("coordinator").join("admin.token").exists();
+        let Ok(options) = cluster_options(&dir, env) else { return };
+        if !is_demo_dir {
             continue;
         }
+
         let Ok(handle) = DevClusterHandle::open(options).await else { continue };
         if let Ok(Ok(())) = handle.with(|cluster| cluster.stop(GRACE)).await {
             let _ = fs_err::remove_dir_all(&dir);
@@ -117,7 +122,7 @@ async fn sweep(parent: &Path, env: &CommandContext) {
     }
 }
 
-fn fresh(parent: &Path) -> Result<PathBuf> {
+fn create_demo_dir(parent: &Path) -> Result<PathBuf> {
     use std::os::unix::fs::DirBuilderExt;
     let name = ulid::Ulid::generate().to_string().to_lowercase();
     let dir = parent.join(name);
@@ -128,7 +133,7 @@ fn fresh(parent: &Path) -> Result<PathBuf> {
         .context(CliErrorKind::Failed, || "failed to resolve the demo directory".into())
 }
 
-fn options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
+fn cluster_options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
         .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
     let any_port = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -138,14 +143,14 @@ fn options(dir: &Path, env: &CommandContext) -> Result<ClusterOptions> {
         binary,
         dir: dir.join("cluster"),
         listen: any_port,
-        agents: agents(AGENTS, GPUS, Some(any_port), &[]),
+        agents: agents(AGENTS, GPUS_PER_AGENT, Some(any_port), &[]),
         environments: env.paths.cache.join("envs"),
         log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
         env: Default::default(),
     })
 }
 
-async fn story(
+async fn run_steps(
     handle: &DevClusterHandle,
     dir: &Path,
     env: &CommandContext,
@@ -157,12 +162,14 @@ async fn story(
     narrator.say("This demo starts a temporary cluster on your machine and runs one pipeline five times, to \
          build\nand serve a classifier for handwritten digits. The processes, training, statistics and \
          HTTP\nrequests are real. Only the GPUs are simulated, and they are labelled as such.")?;
+
     let file = files::write(dir)?;
     let repository = DemoRepository::create(file.parent().unwrap_or(dir)).await;
     narrator.say(match repository {
         Some(_) => "Each run starts with a `git push` to a local repository.",
         None => "git is not available, so each run starts with `runyard run` instead of a push.",
     })?;
+
     handle.try_with(Cluster::start).await?;
     let client = handle.client(env).await?;
     let nodes = wait_for_ready_nodes(&client, AGENTS as usize, NODES_READY_TIMEOUT).await?;
@@ -171,33 +178,37 @@ async fn story(
         async move { fleet.status(v1::StatusRequest {}).await }
     })
     .await?;
-    introduce(handle, narrator, &nodes, &status).await?;
+    describe_cluster(handle, narrator, &nodes, &status).await?;
+
     let gateway = handle
         .with(|cluster| cluster.gateway())
         .await?
         .ok_or_else(|| CliError::new(CliErrorKind::Internal, "the demo cluster has no gateway"))?;
-    let asker = PredictionClient::new(gateway, MODEL, files::request()?)?;
-    let scene = DemoContext {
+    let predictor = PredictionClient::new(gateway, MODEL, files::request()?)?;
+    let demo = DemoContext {
         env,
         handle: handle.clone(),
         client,
         narrator: narrator.clone(),
-        asker,
+        predictor,
         file,
         repository,
     };
-    let seen = [
-        Box::pin(steps::first(&scene)).await?,
-        Box::pin(steps::better(&scene)).await?,
-        Box::pin(steps::worse(&scene)).await?,
-        Box::pin(steps::broken(&scene)).await?,
-        Box::pin(steps::unrelated(&scene)).await?,
+
+    let summaries = [
+        Box::pin(steps::deploy_first_model(&demo)).await?,
+        Box::pin(steps::tune_better_model(&demo)).await?,
+        Box::pin(steps::reject_worse_model(&demo)).await?,
+        Box::pin(steps::roll_back_faulty_model(&demo)).await?,
+        Box::pin(steps::keep_faulty_model_out(&demo)).await?,
     ];
-    let web_ui = match args.stay {
-        true => login_hint(&scene, dir).await?,
-        false => format!("{}  (use `runyard demo --stay` to keep it up)", status.page),
+
+    let web_ui = if args.stay {
+        login_hint(&demo, dir).await?
+    } else {
+        format!("{}  (use `runyard demo --stay` to keep it up)", status.page)
     };
-    finish(&scene, &seen, &web_ui).await?;
+    print_summary(&demo, &summaries, &web_ui).await?;
     if args.stay {
         narrator.say("The cluster is still running. Press Ctrl-C to stop it.")?;
         stop.cancelled().await;
@@ -205,7 +216,7 @@ async fn story(
     Ok(())
 }
 
-async fn introduce(
+async fn describe_cluster(
     handle: &DevClusterHandle,
     narrator: &Narrator,
     nodes: &[v1::Node],
@@ -221,6 +232,7 @@ async fn introduce(
             status.page
         ),
     )?;
+
     for node in nodes {
         let simulated = node.devices.iter().filter(|device| device.simulated).count();
         let pid = {
@@ -243,10 +255,10 @@ async fn introduce(
 }
 
 /// Returns a one-time link to the web UI, and how to get another.
-async fn login_hint(scene: &DemoContext<'_>, dir: &Path) -> Result<String> {
-    let credentials = scene.handle.with(|cluster| cluster.layout().credentials()).await?;
-    write_folder_config(dir, &credentials, scene.env)?;
-    let link = LoginLink::create(&scene.client, None).await?;
+async fn login_hint(demo: &DemoContext<'_>, dir: &Path) -> Result<String> {
+    let credentials = demo.handle.with(|cluster| cluster.layout().credentials()).await?;
+    write_folder_config(dir, &credentials, demo.env)?;
+    let link = LoginLink::create(&demo.client, None).await?;
     Ok(format!(
         "{}\n{indent:21}{}; for a new one, use `runyard open` in\n{indent:21}{}",
         link.url,
@@ -256,22 +268,28 @@ async fn login_hint(scene: &DemoContext<'_>, dir: &Path) -> Result<String> {
     ))
 }
 
-async fn finish(scene: &DemoContext<'_>, seen: &[StepSummary], web_ui: &str) -> Result<()> {
-    let narrator = &scene.narrator;
+async fn print_summary(
+    demo: &DemoContext<'_>,
+    summaries: &[StepSummary],
+    web_ui: &str,
+) -> Result<()> {
+    let narrator = &demo.narrator;
     narrator.heading("Summary")?;
     let mut table =
         Table::new([Column::new("STEP"), Column::new("WHAT"), Column::new("RESULT")], "");
-    for (number, seen) in seen.iter().enumerate() {
+    for (index, summary) in summaries.iter().enumerate() {
         table.row([
-            Cell::new((number + 1).to_string()),
-            Cell::new(seen.what),
-            Cell::new(&seen.came),
+            Cell::new((index + 1).to_string()),
+            Cell::new(summary.title),
+            Cell::new(&summary.result),
         ]);
     }
-    narrator.raw(&table.render(&scene.env.printer.look()))?;
+    narrator.raw(&table.render(&demo.env.printer.look()))?;
+
     narrator.heading("Where the live model came from: `runyard why digits@champion`")?;
-    let why = scene.handle.try_with(|cluster| cluster.verb(&["why", "digits@champion"])).await?;
-    narrator.raw(&why)?;
+    let lineage = demo.handle.try_with(|cluster| cluster.verb(&["why", "digits@champion"])).await?;
+    narrator.raw(&lineage)?;
+
     narrator.heading("Next")?;
     narrator.raw(&format!(
         "  web UI             {web_ui}\n  \

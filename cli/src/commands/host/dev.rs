@@ -26,7 +26,7 @@ const NODES_READY_TIMEOUT: Duration = Duration::from_secs(20);
 const RUN_CANCEL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Minimum CPU that each agent offers, in thousandths of a core, however few the host has. A stage
 /// requests one core by default and must fit next to a serving replica.
-const CPU_LEAST: u64 = 2_000;
+const CPU_MILLI_MIN: u64 = 2_000;
 /// Grace period between SIGTERM and SIGKILL for workers at shutdown.
 pub(crate) const GRACE: Duration = Duration::from_secs(5);
 
@@ -57,10 +57,10 @@ pub(crate) struct Args {
 /// Runs `runyard dev`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let stop = signals::stop_on_signals(false)?;
-    let handle = DevClusterHandle::open(options(&args, env)?).await?;
-    let outcome = keep(&handle, &args, env, &stop).await;
+    let handle = DevClusterHandle::open(cluster_options(&args, env)?).await?;
+    let outcome = supervise(&handle, &args, env, &stop).await;
     // Stop the processes even after an error.
-    let stopped = halt(&handle, env).await;
+    let stopped = shut_down(&handle, env).await;
     outcome?;
     stopped?;
     env.printer.note("cluster stopped; run `runyard dev` here again to resume from this state");
@@ -69,7 +69,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Starts the cluster, prints its addresses, and restarts crashed processes until `stop` is
 /// cancelled.
-async fn keep(
+async fn supervise(
     handle: &DevClusterHandle,
     args: &Args,
     env: &CommandContext,
@@ -82,20 +82,22 @@ async fn keep(
         // everything.
         () = stop.cancelled() => return Ok(()),
     };
+
     let client = handle.client(env).await?;
     let nodes =
         wait_for_ready_nodes(&client, usize::from(args.agents), NODES_READY_TIMEOUT).await?;
     local_config::write(handle, env).await?;
-    tell(handle, &client, env, &nodes, &adopted).await?;
+    describe_cluster(handle, &client, env, &nodes, &adopted).await?;
+
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
-        for change in handle.with(Cluster::watch).await? {
-            env.printer.warn(&match change {
-                SupervisorEvent::Died { name, how, pause } => {
-                    format!("✗ {name} died ({how}); restarting in {} ms", pause.as_millis())
+        for event in handle.with(Cluster::watch).await? {
+            env.printer.warn(&match event {
+                SupervisorEvent::Died { name, how: cause, pause: delay } => {
+                    format!("✗ {name} died ({cause}); restarting in {} ms", delay.as_millis())
                 }
                 SupervisorEvent::Restarted { name } => format!("✓ {name} restarted"),
                 SupervisorEvent::Failed { name, error } => {
@@ -107,7 +109,7 @@ async fn keep(
 }
 
 /// Cancels the runs, then stops the processes.
-async fn halt(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
+async fn shut_down(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     env.printer.note("\nstopping runs, agents, replicas and the coordinator");
     if let Ok(Ok(client)) = tokio::time::timeout(Duration::from_secs(2), handle.client(env)).await
         && let Err(error) = tokio::time::timeout(RUN_CANCEL_TIMEOUT, cancel_runs(&client, env))
@@ -141,13 +143,14 @@ async fn cancel_runs(client: &Client, env: &CommandContext) -> Result<()> {
         cancelled.await?;
         env.printer.note(&format!("{}: cancelled", plain(&run.name)));
     }
+
     for run in runs {
         client.wait(&run.name, None).await?;
     }
     Ok(())
 }
 
-async fn tell(
+async fn describe_cluster(
     handle: &DevClusterHandle,
     client: &Client,
     env: &CommandContext,
@@ -165,6 +168,7 @@ async fn tell(
     // A coordinator that was adopted from an earlier release has no login links.
     let link = LoginLink::create(client, None).await.ok();
     let url = link.as_ref().map_or(&status.page, |link| &link.url);
+
     let mut text = format!("coordinator  {address}\nweb UI       {url}\n");
     if let Some(gateway) = gateway {
         text.push_str(&format!("gateway      http://{gateway}/DEPLOYMENT/\n"));
@@ -180,6 +184,7 @@ async fn tell(
         ));
     }
     text.push_str(&format!("directory    {}\n", root.display()));
+
     if env.printer.is_structured_format() {
         let names: Vec<&str> = nodes.iter().map(|node| node.name.as_str()).collect();
         env.printer.answer(&serde_json::json!({
@@ -194,6 +199,7 @@ async fn tell(
     } else {
         env.printer.data(text.as_bytes())?;
     }
+
     if !adopted.is_empty() {
         env.printer
             .note(&format!("adopted processes that were still running: {}", adopted.join(", ")));
@@ -206,27 +212,29 @@ async fn tell(
     Ok(())
 }
 
-fn options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
+fn cluster_options(args: &Args, env: &CommandContext) -> Result<ClusterOptions> {
     let binary = std::env::current_exe()
         .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
-    let known = args.dir.join("ports.json").exists();
+    let has_saved_ports = args.dir.join("ports.json").exists();
     let mounts = args.mounts.iter().map(|mount| {
         fs_err::canonicalize(mount).context(CliErrorKind::NotFound, || {
             format!("--mount: cannot find `{}`", mount.display())
         })
     });
     let mounts = mounts.collect::<Result<Vec<_>>>()?;
-    let gateway = local_address(args.gateway_port, 7480, known);
+
+    let gateway = local_address(args.gateway_port, 7480, has_saved_ports);
     let mut agents = agents(args.agents.into(), args.gpus, Some(gateway), &mounts);
     for agent in &mut agents {
-        agent.cpu_milli = agent.cpu_milli.map(|milli| milli.max(CPU_LEAST));
+        agent.cpu_milli = agent.cpu_milli.map(|milli| milli.max(CPU_MILLI_MIN));
     }
+
     Ok(ClusterOptions {
         coordinator_env: Default::default(),
         coordinator_flags: Vec::new(),
         binary,
         dir: args.dir.clone(),
-        listen: local_address(args.port, 7443, known),
+        listen: local_address(args.port, 7443, has_saved_ports),
         agents,
         environments: env.paths.cache.join("envs"),
         log: std::env::var("RUNYARD_LOG").unwrap_or_else(|_| "info".into()),
@@ -249,21 +257,21 @@ pub(crate) fn agents(
             cpu_milli: Some(cpus * 1_000 / count),
             memory_bytes: Some(memory),
             simulated_gpus: gpus,
-            gateway: gateway.filter(|_| number == 1),
+            gateway: if number == 1 { gateway } else { None },
             mounts: mounts.to_vec(),
             flags: Vec::new(),
         })
         .collect()
 }
 
-/// Chooses a loopback address. Prefers the requested port, then the previous start's, then `usual`,
-/// then any free port.
-fn local_address(asked: Option<u16>, usual: u16, known: bool) -> SocketAddr {
+/// Chooses a loopback address. Prefers the requested port, then the previous start's, then
+/// `default_port`, then any free port.
+fn local_address(requested: Option<u16>, default_port: u16, has_saved_ports: bool) -> SocketAddr {
     let ip = IpAddr::V4(Ipv4Addr::LOCALHOST);
-    let port = match asked {
+    let port = match requested {
         Some(port) => port,
-        None if known => 0,
-        None if TcpListener::bind((ip, usual)).is_ok() => usual,
+        None if has_saved_ports => 0,
+        None if TcpListener::bind((ip, default_port)).is_ok() => default_port,
         None => 0,
     };
     SocketAddr::new(ip, port)

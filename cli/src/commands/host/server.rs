@@ -37,7 +37,7 @@ enum ServerCommand {
         #[command(flatten)]
         dir: ServerDirArgs,
         #[command(flatten)]
-        given: ExternalCaArgs,
+        external_ca: ExternalCaArgs,
     },
     /// Prepare the directory of an additional coordinator; start it afterwards with
     /// `runyard server`
@@ -104,14 +104,14 @@ struct ServeArgs {
     #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7444")]
     peer_listen: SocketAddr,
     /// Mark a node unreachable after this long without a heartbeat, from 5s to 10m [default: 10s]
-    #[arg(long, value_name = "DURATION", value_parser = duration, env = "RUNYARD_NODE_UNREACHABLE_AFTER", hide_env_values = true)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, env = "RUNYARD_NODE_UNREACHABLE_AFTER", hide_env_values = true)]
     node_unreachable_after: Option<DurationMs>,
     /// Mark an unreachable node lost after this much more time, from 5s to 24h [default: 2m]
-    #[arg(long, value_name = "DURATION", value_parser = duration, env = "RUNYARD_NODE_LOST_AFTER", hide_env_values = true)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_timeout, env = "RUNYARD_NODE_LOST_AFTER", hide_env_values = true)]
     node_lost_after: Option<DurationMs>,
 }
 
-fn duration(text: &str) -> std::result::Result<DurationMs, String> {
+fn parse_timeout(text: &str) -> std::result::Result<DurationMs, String> {
     DurationMs::parse(text).map_err(|error| error.to_string())
 }
 
@@ -120,10 +120,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let (global, _) = env.settings();
     start_daemon_logging(global.verbose, global.color, None);
     match args.verb {
-        Some(ServerCommand::Init { dir, given }) => {
-            init(&dir.resolve()?, given.authority().as_ref(), env)
+        Some(ServerCommand::Init { dir, external_ca }) => {
+            init(&dir.resolve()?, external_ca.authority().as_ref(), env)
         }
-        Some(ServerCommand::Join { dir, join }) => enter(&dir.resolve()?, &join, env).await,
+        Some(ServerCommand::Join { dir, join }) => join_cluster(&dir.resolve()?, &join, env).await,
         None => serve(args.serve, env).await,
     }
 }
@@ -137,66 +137,71 @@ impl ServerDirArgs {
     }
 }
 
-/// Returns the default state directory, `$XDG_STATE_HOME/runyard/WHAT`.
-pub(super) fn state_dir(what: &str) -> Result<PathBuf> {
+/// Returns the default state directory, `$XDG_STATE_HOME/runyard/COMPONENT`.
+pub(super) fn state_dir(component: &str) -> Result<PathBuf> {
     let absolute =
         |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     absolute("XDG_STATE_HOME")
         .or_else(|| absolute("HOME").map(|home| home.join(".local/state")))
-        .map(|state| state.join("runyard").join(what))
+        .map(|state| state.join("runyard").join(component))
         .ok_or_else(|| {
             CliError::usage("neither XDG_STATE_HOME nor HOME is set")
                 .help("specify a directory with --dir DIR")
         })
 }
 
-fn init(dir: &Path, given: Option<&ExternalCa>, env: &CommandContext) -> Result<ExitOutcome> {
-    let made =
-        runyard_server::init_cluster_with_ca(dir, given).map_err(|error| explain(error.into()))?;
+fn init(dir: &Path, external_ca: Option<&ExternalCa>, env: &CommandContext) -> Result<ExitOutcome> {
+    let cluster = runyard_server::init_cluster_with_ca(dir, external_ca)
+        .map_err(|error| server_error(error.into()))?;
     let dir = dir.display();
+
     if env.printer.is_structured_format() {
         let value = serde_json::json!({
-            "group": made.group,
-            "pin": made.pin,
-            "admin_token_file": made.admin_file,
-            "sealing_key_file": made.sealing_file,
+            "group": cluster.group,
+            "pin": cluster.pin,
+            "admin_token_file": cluster.admin_file,
+            "sealing_key_file": cluster.sealing_file,
             "dir": dir.to_string(),
-            "ca_pem": made.ca_pem,
+            "ca_pem": cluster.ca_pem,
         });
         env.printer.answer(&value)?;
         return Ok(ExitOutcome::OK);
     }
+
     env.printer.data(
         format!(
             "cluster      {}\ndirectory    {dir}\npin          {}\nadmin token  {} (mode 0600; keep it \
              safe)\nsealing key  {} (mode 0600; keep a copy elsewhere: it decrypts backups)\n",
-            made.group,
-            made.pin,
-            made.admin_file.display(),
-            made.sealing_file.display()
+            cluster.group,
+            cluster.pin,
+            cluster.admin_file.display(),
+            cluster.sealing_file.display()
         )
         .as_bytes(),
     )?;
     env.printer.next(&format!("runyard server --dir {dir}"));
     env.printer.next(&format!(
         "runyard login HOST:7443 --pin {} < {}",
-        made.pin,
-        made.admin_file.display()
+        cluster.pin,
+        cluster.admin_file.display()
     ));
     Ok(ExitOutcome::OK)
 }
 
-async fn enter(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutcome> {
+async fn join_cluster(dir: &Path, join: &str, env: &CommandContext) -> Result<ExitOutcome> {
     let (token, addresses) = parse_join_argument(join, "peer")?;
-    let entered = runyard_server::enter(dir, &token, &addresses).await.map_err(refused)?;
-    let (dir, peer) = (dir.display(), format!("{:016x}", entered.peer));
+    let joined = runyard_server::enter(dir, &token, &addresses).await.map_err(join_error)?;
+    let dir = dir.display();
+    let peer = format!("{:016x}", joined.peer);
+
     if env.printer.is_structured_format() {
         let value =
-            serde_json::json!({ "group": entered.group, "peer": peer, "dir": dir.to_string() });
+            serde_json::json!({ "group": joined.group, "peer": peer, "dir": dir.to_string() });
         env.printer.answer(&value)?;
         return Ok(ExitOutcome::OK);
     }
-    let text = format!("cluster    {}\npeer       {peer}\ndirectory  {dir}\n", entered.group);
+
+    let text = format!("cluster    {}\npeer       {peer}\ndirectory  {dir}\n", joined.group);
     env.printer.data(text.as_bytes())?;
     env.printer.next(&format!("runyard server --dir {dir} --host HOST"));
     Ok(ExitOutcome::OK)
@@ -207,16 +212,18 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
     let node_timeouts = NodeTimeouts::new(args.node_unreachable_after, args.node_lost_after)
         .map_err(|error| CliError::usage(error.to_string()).help(error.remedy()))?;
     let dir = args.dir.resolve()?;
+
     // An immediate exit is safe: the log is always consistent, and the agents are not child
     // processes.
     let stop = signals::stop_on_signals(true)?;
     let program = std::env::current_exe()
         .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
-    let next = current_binary()?;
+    let reexec_binary = current_binary()?;
     let mut hosts = args.hosts;
     if hosts.is_empty() {
         hosts = advertised_host_names(args.listen);
     }
+
     start_jemalloc_background_thread();
     let config = ServerConfig {
         dir: dir.clone(),
@@ -228,18 +235,20 @@ async fn serve(args: ServeArgs, env: &CommandContext) -> Result<ExitOutcome> {
         peer_listen: args.peer_listen,
         node_timeouts,
     };
-    let manager = ServiceNotifier::from_environment();
+
+    let notifier = ServiceNotifier::from_environment();
     // After a re-exec, the service manager already expects watchdog pings.
-    manager.start_watchdog_pings();
-    let started = runyard_server::start(config, stop).await.map_err(explain)?;
-    announce(&dir, &started)?;
-    manager.ready(&format!("serving on {}", started.address));
-    env.printer.note(&format!("serving on {}; web UI at {}", started.address, started.page()));
-    let ended = started.wait().await.map_err(explain);
+    notifier.start_watchdog_pings();
+    let server = runyard_server::start(config, stop).await.map_err(server_error)?;
+    write_address_file(&dir, &server)?;
+    notifier.ready(&format!("serving on {}", server.address));
+    env.printer.note(&format!("serving on {}; web UI at {}", server.address, server.page()));
+
+    let shutdown = server.wait().await.map_err(server_error);
     // Remove the address file so that it does not point to a stopped server.
     let _ = fs_err::remove_file(address_file(&dir));
-    match ended? {
-        ShutdownReason::BeginsAnew => Err(exec_binary(&next)),
+    match shutdown? {
+        ShutdownReason::BeginsAnew => Err(exec_binary(&reexec_binary)),
         ShutdownReason::Stopped => Ok(ExitOutcome::OK),
     }
 }
@@ -250,25 +259,26 @@ pub(super) fn address_file(dir: &Path) -> PathBuf {
     dir.join("address.json")
 }
 
-fn announce(dir: &Path, started: &RunningServer) -> Result<()> {
+fn write_address_file(dir: &Path, server: &RunningServer) -> Result<()> {
     let path = address_file(dir);
-    let aside = path.with_extension("new");
+    let temporary = path.with_extension("new");
     let text = serde_json::json!({
         "pid": std::process::id(),
-        "address": started.address.to_string(),
-        "page": started.page(),
-        "peer_address": started.peer_address.map(|address| address.to_string()),
+        "address": server.address.to_string(),
+        "page": server.page(),
+        "peer_address": server.peer_address.map(|address| address.to_string()),
     });
-    let said =
-        fs_err::write(&aside, format!("{text}\n")).and_then(|()| fs_err::rename(&aside, &path));
-    match said {
+
+    let written = fs_err::write(&temporary, format!("{text}\n"))
+        .and_then(|()| fs_err::rename(&temporary, &path));
+    match written {
         // Keep serving: requests that end work and free disk space must still reach the
         // coordinator.
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {
             tracing::warn!(%error, "failed to write address file: disk is full");
             Ok(())
         }
-        said => said
+        written => written
             .context(CliErrorKind::Failed, || "failed to write the server's address file".into()),
     }
 }
@@ -279,13 +289,14 @@ fn advertised_host_names(listen: SocketAddr) -> Vec<String> {
     if !listen.ip().is_unspecified() {
         return vec![listen.ip().to_string()];
     }
+
     let mut hosts = Vec::new();
     // Connecting a UDP socket sends nothing; it only makes the kernel choose a source address.
-    let way_out = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
+    let outbound = std::net::UdpSocket::bind("0.0.0.0:0").and_then(|socket| {
         socket.connect("192.0.2.1:9")?;
         socket.local_addr()
     });
-    hosts.extend(way_out.ok().map(|address| address.ip().to_string()));
+    hosts.extend(outbound.ok().map(|address| address.ip().to_string()));
     let name = nix::unistd::gethostname().ok().and_then(|name| name.into_string().ok());
     hosts.extend(name.filter(|name| !name.is_empty()));
     hosts.push("127.0.0.1".into());
@@ -293,9 +304,9 @@ fn advertised_host_names(listen: SocketAddr) -> Vec<String> {
 }
 
 /// Converts a failure to join a cluster into a user-facing error with a hint.
-fn refused(error: JoinClusterError) -> CliError {
+fn join_error(error: JoinClusterError) -> CliError {
     let (kind, help) = match error {
-        JoinClusterError::Init(error) => return explain(error.into()),
+        JoinClusterError::Init(error) => return server_error(error.into()),
         JoinClusterError::Dial(error) => return error.into(),
         JoinClusterError::Refused(_) => (
             CliErrorKind::Auth,
@@ -310,17 +321,17 @@ fn refused(error: JoinClusterError) -> CliError {
 
 /// The hint for a coordinator that lost its data. It cannot rejoin with an empty log, because it
 /// would have forgotten entries that it acknowledged.
-const SUCCESSOR: &str = "a coordinator that lost its data cannot rejoin its cluster: run `runyard cluster replace ID` against \
+const LOST_DATA_HELP: &str = "a coordinator that lost its data cannot rejoin its cluster: run `runyard cluster replace ID` against \
      the other coordinators to get the `runyard server join` command for a replacement (`runyard cluster \
      status` lists the IDs); if it was the only coordinator, use `runyard backup restore`";
 
 /// Converts a coordinator error into a user-facing error with a hint.
-fn explain(error: ServerError) -> CliError {
+fn server_error(error: ServerError) -> CliError {
     let (kind, help) = match &error {
         ServerError::Init(InitError::Missing { dir }) => (
             CliErrorKind::NotFound,
             format!(
-                "create a new cluster with `runyard server init --dir {}`; {SUCCESSOR}",
+                "create a new cluster with `runyard server init --dir {}`; {LOST_DATA_HELP}",
                 dir.display()
             ),
         ),
@@ -339,14 +350,15 @@ fn explain(error: ServerError) -> CliError {
             CliErrorKind::Conflict,
             "use --listen IP:PORT to choose another address; port 0 picks a free port".into(),
         ),
-        lost if lost.has_lost_log() => (CliErrorKind::Failed, SUCCESSOR.into()),
+        error if error.has_lost_log() => (CliErrorKind::Failed, LOST_DATA_HELP.into()),
         ServerError::Consensus { .. } => (
             CliErrorKind::Conflict,
             "only one server can use a directory at a time; use --dir to choose another".into(),
         ),
         _ => (CliErrorKind::Failed, String::new()),
     };
+
     let message = error.to_string();
-    let shown = CliError::new(kind, message).because(error);
-    if help.is_empty() { shown } else { shown.help(help) }
+    let cli_error = CliError::new(kind, message).because(error);
+    if help.is_empty() { cli_error } else { cli_error.help(help) }
 }

@@ -6,16 +6,19 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 /// Returns a token that the first SIGINT, SIGTERM or SIGHUP cancels. Later signals are ignored,
-/// unless `impatient` is set: then the third exits the process immediately.
-pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
-    let failed = || "failed to install signal handlers".to_owned();
-    let mut interrupt = signal(SignalKind::interrupt()).context(CliErrorKind::Failed, failed)?;
-    let mut terminate = signal(SignalKind::terminate()).context(CliErrorKind::Failed, failed)?;
-    let mut hangup = signal(SignalKind::hangup()).context(CliErrorKind::Failed, failed)?;
+/// unless `allows_forced_exit` is set: then the third exits the process immediately.
+pub(crate) fn stop_on_signals(allows_forced_exit: bool) -> Result<CancellationToken> {
+    let error_message = || "failed to install signal handlers".to_owned();
+    let mut interrupt =
+        signal(SignalKind::interrupt()).context(CliErrorKind::Failed, error_message)?;
+    let mut terminate =
+        signal(SignalKind::terminate()).context(CliErrorKind::Failed, error_message)?;
+    let mut hangup = signal(SignalKind::hangup()).context(CliErrorKind::Failed, error_message)?;
+
     let stop = CancellationToken::new();
-    let told = stop.clone();
+    let trigger = stop.clone();
     drop(task::spawn("signals", async move {
-        for round in 0.. {
+        for earlier_signals in 0.. {
             // Cancel-safe: an unreceived signal stays pending in its stream.
             let name = tokio::select! {
                 _ = interrupt.recv() => "SIGINT",
@@ -23,8 +26,8 @@ pub(crate) fn stop_on_signals(impatient: bool) -> Result<CancellationToken> {
                 _ = hangup.recv() => "SIGHUP",
             };
             tracing::info!(signal = name, "stopping");
-            told.cancel();
-            if impatient && round >= SIGNALS_IGNORED {
+            trigger.cancel();
+            if allows_forced_exit && earlier_signals >= SIGNALS_IGNORED {
                 std::process::exit(130);
             }
         }

@@ -39,13 +39,14 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.reader().await?;
     let name = stdin::name(&args.name)?;
+
     let mut parts: Vec<(&str, Box<dyn Printable>)> = Vec::new();
-    let found = async {
+    let run_lookup = async {
         let target = client.target(&name).await?;
         let run = client.run(&target.run).await?;
         Ok::<_, CliError>((target, run))
     };
-    let subject = match found.await {
+    let subject = match run_lookup.await {
         Ok((target, run)) => {
             parts.push(("", Box::new(RunView::part(run, &target)?)));
             target.key()
@@ -61,52 +62,60 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         // A name like `node-1` looks like a run, so try the other kinds if no run matches.
         Err(error)
             if matches!(error.kind, CliErrorKind::Usage | CliErrorKind::NotFound)
-                && is_plain(&name) =>
+                && is_bare_name(&name) =>
         {
-            parts = other(&client, &name).await?;
+            parts = find_non_run_objects(&client, &name).await?;
             name
         }
         Err(error) => return Err(error),
     };
+
     if args.events {
         let events = super::events::collect(&client, &subject, 200).await?;
         parts.push(("events", Box::new(super::events::EventList(events))));
     }
+
     let parts: Vec<(&str, &dyn Printable)> =
         parts.iter().map(|(key, part)| (*key, part.as_ref())).collect();
     env.printer.show_parts(&parts)?;
     Ok(ExitOutcome::OK)
 }
 
-fn is_plain(name: &str) -> bool {
+fn is_bare_name(name: &str) -> bool {
     !name.contains('/') && !name.starts_with('@')
 }
 
 /// Looks up `name` as a node, a model, a deployment and a dataset, and returns every match. Each match is
 /// keyed by its kind, so that structured output has the same shape for any number of matches.
-async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn Printable>)>> {
-    let mut found: Vec<(&'static str, Box<dyn Printable>)> = Vec::new();
-    if let Some(node) = present(crate::commands::admin::nodes::get(client, name).await)? {
-        found.push(("node", Box::new(NodeView(node))));
+async fn find_non_run_objects(
+    client: &Client,
+    name: &str,
+) -> Result<Vec<(&'static str, Box<dyn Printable>)>> {
+    let mut views: Vec<(&'static str, Box<dyn Printable>)> = Vec::new();
+    if let Some(node) = none_if_missing(crate::commands::admin::nodes::get(client, name).await)? {
+        views.push(("node", Box::new(NodeView(node))));
     }
-    if let Some(model) = present(registry::view(client, name).await)? {
-        found.push(("model", model));
+    if let Some(model) = none_if_missing(registry::view(client, name).await)? {
+        views.push(("model", model));
     }
-    if let Some(deployment) = present(crate::commands::models::deploy::get(client, name).await)? {
-        found.push(("deployment", Box::new(DeploymentView(deployment))));
+    if let Some(deployment) =
+        none_if_missing(crate::commands::models::deploy::get(client, name).await)?
+    {
+        views.push(("deployment", Box::new(DeploymentView(deployment))));
     }
-    match present(datasets::get(client, name).await) {
-        Ok(Some(dataset)) => found.push(("dataset", Box::new(dataset))),
+    match none_if_missing(datasets::get(client, name).await) {
+        Ok(Some(dataset)) => views.push(("dataset", Box::new(dataset))),
         // A coordinator of release 0.1.0 has no datasets.
         Err(error) if !error.message().contains("does not support") => return Err(error),
         Ok(None) | Err(_) => {}
     }
-    if !found.is_empty() {
-        return Ok(found);
+
+    if !views.is_empty() {
+        return Ok(views);
     }
     Err(match name.split_once('@') {
-        Some((head, _)) => CliError::not_found(format!("no model or dataset version named `{name}`"))
-            .help(format!("`runyard describe {head}` shows the versions, aliases or revisions")),
+        Some((base_name, _)) => CliError::not_found(format!("no model or dataset version named `{name}`"))
+            .help(format!("`runyard describe {base_name}` shows the versions, aliases or revisions")),
         None => CliError::not_found(format!("no run, node, dataset, model or deployment named `{name}`")).help(
             "list names with `runyard ps -a`, `runyard nodes ls`, `runyard datasets ls`, `runyard models ls` \
              or `runyard deploy ls`",
@@ -114,9 +123,9 @@ async fn other(client: &Client, name: &str) -> Result<Vec<(&'static str, Box<dyn
     })
 }
 
-fn present<T>(answer: Result<T>) -> Result<Option<T>> {
-    match answer {
-        Ok(thing) => Ok(Some(thing)),
+fn none_if_missing<T>(result: Result<T>) -> Result<Option<T>> {
+    match result {
+        Ok(value) => Ok(Some(value)),
         Err(error) if matches!(error.kind, CliErrorKind::NotFound | CliErrorKind::Usage) => {
             Ok(None)
         }
@@ -126,9 +135,9 @@ fn present<T>(answer: Result<T>) -> Result<Option<T>> {
 
 /// Formats `key: value` lines with aligned values, omitting empty ones.
 pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
-    let shown = || pairs.iter().filter(|(_, value)| !value.is_empty());
-    let width = shown().map(|(key, _)| key.len()).max().unwrap_or(0) + 2;
-    shown()
+    let non_empty = || pairs.iter().filter(|(_, value)| !value.is_empty());
+    let width = non_empty().map(|(key, _)| key.len()).max().unwrap_or(0) + 2;
+    non_empty()
         .map(|(key, value)| {
             format!("{:width$}{}\n", format!("{key}:"), runyard_output::plain(value))
         })
@@ -137,8 +146,9 @@ pub(crate) fn fields(pairs: &[(&str, String)]) -> String {
 
 /// Formats a run's Git commit, subject, branch and author as one line. Empty if there is no commit.
 pub(crate) fn git_line(git: &v1::Git) -> String {
-    match git.commit.is_empty() {
-        true => String::new(),
-        false => format!("{} {} ({}, {})", commit(git), git.subject, git.branch, git.author),
+    if git.commit.is_empty() {
+        String::new()
+    } else {
+        format!("{} {} ({}, {})", commit(git), git.subject, git.branch, git.author)
     }
 }

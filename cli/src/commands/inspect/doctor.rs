@@ -23,19 +23,21 @@ pub(crate) struct Args {
 /// Runs `runyard doctor`. The exit code is 1 if any check fails.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let checks = match &args.node {
-        None => checks::all(env).await,
+        None => checks::run_all(env).await,
         Some(name) => {
             let client = env.client().await?;
             let node = crate::commands::admin::nodes::get(&client, name).await?;
             let status = once(client.fleet().status(v1::StatusRequest {})).await?;
-            let mut checks = node::checks(&node, &status.version, env.printer.look().now_ms);
-            checks.extend(node::host(&client, &node).await?);
+            let mut checks =
+                node::coordinator_checks(&node, &status.version, env.printer.look().now_ms);
+            checks.extend(node::host_checks(&client, &node).await?);
             checks
         }
     };
-    let failed = checks.iter().any(|check| check.state == "fail");
+
+    let has_failure = checks.iter().any(|check| check.state == "fail");
     env.printer.show(&HostCheckList(IndexedList { index: 0, items: checks }))?;
-    Ok(if failed { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
+    Ok(if has_failure { ExitOutcome::of(CliErrorKind::Failed) } else { ExitOutcome::OK })
 }
 
 struct HostCheckList(IndexedList<HostCheck>);
@@ -50,7 +52,7 @@ impl Printable for HostCheckList {
         bad.map(|check| check.name.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("CHECK"),
             Column::new("STATE"),
@@ -69,17 +71,21 @@ impl Printable for HostCheckList {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let width = self.0.items.iter().map(|check| check.name.len()).max().unwrap_or(0);
         // Wrap long text so that it stays within its own column.
-        let room = look.width.map_or(usize::MAX, |all| usize::from(all).saturating_sub(width + 6));
-        let gap = format!("\n{:1$}", "", width + 4);
+        let text_width = options
+            .width
+            .map_or(usize::MAX, |columns| usize::from(columns).saturating_sub(width + 6));
+        let line_break = format!("\n{:1$}", "", width + 4);
+
         let mut out = String::new();
         for check in &self.0.items {
-            let found = wrap_text(&plain(&check.found), room).join(&gap);
-            out.push_str(&format!("{} {:width$}  {found}\n", glyph(&check.state), check.name));
+            let finding = wrap_text(&plain(&check.found), text_width).join(&line_break);
+            out.push_str(&format!("{} {:width$}  {finding}\n", glyph(&check.state), check.name));
             if !check.remedy.is_empty() {
-                let remedy = wrap_text(&plain(&check.remedy), room).join(&format!("{gap}  "));
+                let remedy =
+                    wrap_text(&plain(&check.remedy), text_width).join(&format!("{line_break}  "));
                 out.push_str(&format!("  {:width$}  → {remedy}\n", ""));
             }
         }

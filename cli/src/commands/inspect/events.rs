@@ -39,11 +39,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.show(&EventList(events))?;
         return Ok(ExitOutcome::OK);
     }
+
     let mut items = env.printer.items();
     let exit = tokio::select! {
         // Both branches are cancel-safe: following events is read-only.
-        ended = follow(&client, env, &mut request, &mut items) => {
-            ended?;
+        result = follow(&client, env, &mut request, &mut items) => {
+            result?;
             ExitOutcome::OK
         }
         _ = tokio::signal::ctrl_c() => {
@@ -63,7 +64,7 @@ async fn follow(
     request: &mut v1::EventsRequest,
     items: &mut StreamingList,
 ) -> Result<()> {
-    let mut left = request.limit;
+    let mut remaining = request.limit;
     loop {
         let mut stream = client.events(request.clone()).await?;
         loop {
@@ -73,18 +74,22 @@ async fn follow(
                 Err(status) if runyard_client::is_retryable(&status) => break,
                 Err(status) => return Err(status.into()),
             };
+
             if event.bookmark {
                 (request.from_index, request.from_n) = (event.index + 1, 0);
                 continue;
             }
             (request.from_index, request.from_n) = (event.index, event.n + 1);
-            let text = match items.wanted() {
-                true => items.item(&json_of("Event", &event)?)?,
-                false => line(&event),
+
+            let text = if items.wanted() {
+                items.item(&json_of("Event", &event)?)?
+            } else {
+                format_line(&event)
             };
             env.printer.data(text.as_bytes())?;
-            left = left.saturating_sub(1);
-            if request.limit > 0 && left == 0 {
+
+            remaining = remaining.saturating_sub(1);
+            if request.limit > 0 && remaining == 0 {
                 return Ok(());
             }
         }
@@ -92,7 +97,7 @@ async fn follow(
     }
 }
 
-fn line(event: &v1::Event) -> String {
+fn format_line(event: &v1::Event) -> String {
     format!(
         "{}  {}  {}  {}\n",
         time(event.at_ms),
@@ -135,7 +140,7 @@ impl Printable for EventList {
         self.0.iter().map(|event| event.index.to_string()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::wide("INDEX"),
             Column::new("AGE"),
@@ -148,7 +153,7 @@ impl Printable for EventList {
         for event in &self.0 {
             table.row([
                 Cell::new(event.index),
-                Cell::age(look, event.at_ms),
+                Cell::age(options, event.at_ms),
                 Cell::new(&event.kind),
                 Cell::new(&event.subject),
                 Cell::new(join_lines(&event.message)),

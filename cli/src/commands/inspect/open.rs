@@ -3,6 +3,7 @@
 use std::process::Stdio;
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use runyard_client::{Client, CommandContext};
 use runyard_errors::{ExitOutcome, Result};
 use runyard_output::{count, plain};
@@ -31,6 +32,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         None => None,
     };
     let link = LoginLink::create(&client, route.as_deref()).await?;
+
     if env.printer.is_structured_format() {
         env.printer
             .answer(&json!({ "url": link.url, "page": link.page, "ttl_ms": link.ttl_ms }))?;
@@ -70,6 +72,7 @@ impl LoginLink {
             async move { fleet.create_login_code(v1::CreateLoginCodeRequest {}).await }
         });
         let v1::CreateLoginCodeResponse { code, ttl_ms, page } = created.await?;
+
         // The client's own address also works through a tunnel. Of several, any may be down, whereas
         // the leader has just answered.
         let page = match client.addresses().as_slice() {
@@ -93,11 +96,9 @@ fn url(page: &str, project: &str, code: &str, route: Option<&str>) -> String {
 }
 
 fn percent_encoded(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"/._-".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'/').remove(b'.').remove(b'_').remove(b'-');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Opens `url` with `$BROWSER` or the desktop's launcher. Returns `false` if there is no browser.
@@ -110,12 +111,14 @@ async fn launch_browser(url: &str) -> bool {
         None if variable("DISPLAY").or(variable("WAYLAND_DISPLAY")).is_some() => "xdg-open".into(),
         None => return false,
     };
+
     let mut command = tokio::process::Command::new(program);
     command.arg(url).env_remove("RUNYARD_TOKEN").process_group(0);
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     let Ok(mut child) = child else { return false };
+
     match tokio::time::timeout(LAUNCH_TIMEOUT, child.wait()).await {
-        Ok(ended) => ended.is_ok_and(|status| status.success()),
+        Ok(exit) => exit.is_ok_and(|status| status.success()),
         Err(_) => true,
     }
 }

@@ -29,10 +29,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { fleet.get_queue(v1::QueueRequest { all }).await }
     });
     let queue = QueueView(read.await?);
+
     env.printer.show(&queue)?;
     if queue.0.tasks_omitted > 0 {
-        let more = count(queue.0.tasks_omitted.into(), "more task");
-        env.printer.note(&format!("… and {more}, which are not listed"));
+        let omitted = count(queue.0.tasks_omitted.into(), "more task");
+        env.printer.note(&format!("… and {omitted}, which are not listed"));
     }
     Ok(ExitOutcome::OK)
 }
@@ -49,7 +50,7 @@ pub(super) fn hours(ms: u64) -> String {
 #[derive(Debug)]
 struct QueueView(v1::QueueResponse);
 
-const EMPTY: &str = "No task is waiting.";
+const EMPTY_MESSAGE: &str = "No task is waiting.";
 const GPU_COLUMNS: [&str; 4] = ["GPU SHARE", "HELD", "WAITING", "RECENT GPU-HOURS"];
 const CPU_COLUMNS: [&str; 4] = ["CPU SHARE", "HELD", "WAITING", "RECENT CPU-HOURS"];
 
@@ -62,7 +63,7 @@ impl Printable for QueueView {
         self.0.items.iter().filter(|item| !item.hidden).map(|item| item.task.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let items = &self.0.items;
         let columns = [
             Column::whole("POSITION"),
@@ -72,13 +73,14 @@ impl Printable for QueueView {
             Column::new("USER"),
             Column::wide_if(
                 "PRIORITY",
-                items.iter().all(|it| it.hidden || it.priority == "normal"),
+                items.iter().all(|item| item.hidden || item.priority == "normal"),
             ),
             Column::new("NEEDS"),
             Column::whole("WAITED"),
             Column::new("STATUS"),
         ];
-        let mut table = Table::new(columns, EMPTY);
+
+        let mut table = Table::new(columns, EMPTY_MESSAGE);
         for item in items {
             let position = match (item.position, item.last_position) {
                 (0, _) => Cell::with_raw("-", ""),
@@ -92,20 +94,20 @@ impl Printable for QueueView {
                 Cell::new(if item.hidden { OTHER_PROJECTS } else { item.project.as_str() }),
                 Cell::new(&item.user),
                 Cell::new(&item.priority),
-                Cell::new(needs(item)),
-                Cell::age(look, item.queued_at_ms),
+                Cell::new(describe_request(item)),
+                Cell::age(options, item.queued_at_ms),
                 Cell::new(&item.status),
             ]);
         }
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        self.sections(look, |table| table.render(look), plain)
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        self.sections(options, |table| table.render(options), plain)
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
-        self.sections(look, |table| table.markdown(look), escape_markdown)
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
+        self.sections(options, |table| table.markdown(options), escape_markdown)
     }
 }
 
@@ -113,26 +115,29 @@ impl QueueView {
     /// Joins the tasks, the reservations and the shares. Returns `None` if there is nothing to show.
     fn sections(
         &self,
-        look: &RenderOptions,
+        options: &RenderOptions,
         render: impl Fn(&Table) -> String,
         escape: impl Fn(&str) -> String,
     ) -> Option<String> {
-        let tasks = self.table(look);
+        let tasks = self.table(options);
         let gpus = self.shares(GPU_COLUMNS, |share| share.gpu);
         let waits_for_cpus =
-            self.0.projects.iter().filter_map(|it| it.cpu).any(|it| it.waiting > 0.0);
-        let cpus = (look.wide || gpus.is_empty() || waits_for_cpus)
+            self.0.projects.iter().filter_map(|project| project.cpu).any(|cpu| cpu.waiting > 0.0);
+        let cpus = (options.wide || gpus.is_empty() || waits_for_cpus)
             .then(|| self.shares(CPU_COLUMNS, |share| share.cpu));
         let shares: Vec<Table> =
-            [gpus].into_iter().chain(cpus).filter(|it| !it.is_empty()).collect();
+            [gpus].into_iter().chain(cpus).filter(|table| !table.is_empty()).collect();
         if tasks.is_empty() && shares.is_empty() {
             return None;
         }
+
         let mut sections =
-            vec![if tasks.is_empty() { format!("{EMPTY}\n") } else { render(&tasks) }];
+            vec![if tasks.is_empty() { format!("{EMPTY_MESSAGE}\n") } else { render(&tasks) }];
         let reservations = self.0.reservations.iter();
-        sections
-            .extend(reservations.map(|one| format!("{}\n", escape(&describe_reservation(one)))));
+        sections.extend(
+            reservations
+                .map(|reservation| format!("{}\n", escape(&describe_reservation(reservation)))),
+        );
         sections.extend(shares.iter().map(render));
         Some(sections.join("\n"))
     }
@@ -147,10 +152,11 @@ impl QueueView {
             vec![Column::new("PROJECT"), Column::new("USER"), Column::whole("WEIGHT")];
         columns.extend(titles.map(Column::whole));
         let mut table = Table::new(columns, "");
-        let used = |share: &v1::FairShare| {
-            resource(share).filter(|it| it.recent_ms > 0 || it.held + it.waiting > 0.0)
+
+        let active_share = |share: &v1::FairShare| {
+            resource(share).filter(|share| share.recent_ms > 0 || share.held + share.waiting > 0.0)
         };
-        let mut add = |project: &str, user: &str, weight: String, share: v1::ResourceShare| {
+        let mut add_row = |project: &str, user: &str, weight: String, share: v1::ResourceShare| {
             let amount = |amount: f64| Cell::new((amount * 100.0).round() / 100.0);
             let recent = format!("{} ({})", hours(share.recent_ms), percent(share.recent_fraction));
             table.row([
@@ -163,18 +169,21 @@ impl QueueView {
                 Cell::new(recent),
             ]);
         };
+
         for project in &self.0.projects {
-            let Some(whole) = used(project) else { continue };
+            let Some(project_share) = active_share(project) else { continue };
             let users = self.0.users.iter().filter(|user| user.project == project.project);
             let users: Vec<_> =
-                users.filter_map(|it| Some((it.user.as_str(), used(it)?))).collect();
+                users.filter_map(|user| Some((user.user.as_str(), active_share(user)?))).collect();
             let (name, weight) = (project.project.as_str(), project.weight.to_string());
             match users[..] {
-                _ if project.hidden => add(OTHER_PROJECTS, "", String::new(), whole),
-                [(user, share)] => add(name, user, weight, share),
+                _ if project.hidden => add_row(OTHER_PROJECTS, "", String::new(), project_share),
+                [(user, share)] => add_row(name, user, weight, share),
                 _ => {
-                    add(name, "(all)", weight, whole);
-                    users.iter().for_each(|&(user, share)| add(name, user, String::new(), share));
+                    add_row(name, "(all)", weight, project_share);
+                    users
+                        .iter()
+                        .for_each(|&(user, share)| add_row(name, user, String::new(), share));
                 }
             }
         }
@@ -195,20 +204,22 @@ fn describe_reservation(reservation: &v1::QueueReservation) -> String {
 }
 
 /// Describes what one task of the row requests: its GPUs, or else its CPUs.
-fn needs(item: &v1::QueueEntry) -> String {
-    let Some(wanted) = &item.resources else { return String::new() };
-    let mut each = match (wanted.gpu_share_thousandths, wanted.gpu_share_bytes, &wanted.gpu_mig) {
-        (Some(thousandths), ..) => format!("{} GPU", GpuMilli(thousandths.into())),
-        (_, Some(bytes), _) => format!("{} of a GPU", runyard_output::bytes(bytes)),
-        (.., Some(profile)) => format!("MIG {profile}"),
-        _ if wanted.gpu_count > 0 => count(wanted.gpu_count.into(), "GPU"),
-        _ if wanted.cpu_milli > 1_000 => format!("{} CPUs", CpuMilli(wanted.cpu_milli)),
-        _ => format!("{} CPU", CpuMilli(wanted.cpu_milli)),
-    };
-    if !wanted.gpu_models.is_empty() {
-        each = format!("{each} ({})", wanted.gpu_models.join(" or "));
+fn describe_request(item: &v1::QueueEntry) -> String {
+    let Some(resources) = &item.resources else { return String::new() };
+    let mut per_node =
+        match (resources.gpu_share_thousandths, resources.gpu_share_bytes, &resources.gpu_mig) {
+            (Some(thousandths), ..) => format!("{} GPU", GpuMilli(thousandths.into())),
+            (_, Some(bytes), _) => format!("{} of a GPU", runyard_output::bytes(bytes)),
+            (.., Some(profile)) => format!("MIG {profile}"),
+            _ if resources.gpu_count > 0 => count(resources.gpu_count.into(), "GPU"),
+            _ if resources.cpu_milli > 1_000 => format!("{} CPUs", CpuMilli(resources.cpu_milli)),
+            _ => format!("{} CPU", CpuMilli(resources.cpu_milli)),
+        };
+
+    if !resources.gpu_models.is_empty() {
+        per_node = format!("{per_node} ({})", resources.gpu_models.join(" or "));
     }
-    if item.nodes > 1 { format!("{} × {each}", item.nodes) } else { each }
+    if item.nodes > 1 { format!("{} × {per_node}", item.nodes) } else { per_node }
 }
 
 #[cfg(test)]
@@ -256,8 +267,8 @@ mod tests {
             users: vec![share("ada"), share("bob")],
             ..Default::default()
         });
-        let look = RenderOptions { now_ms: 100_000, wide: false, width: None, color: false };
-        let text = queue.text(&look).expect("text");
+        let options = RenderOptions { now_ms: 100_000, wide: false, width: None, color: false };
+        let text = queue.text(&options).expect("text");
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         for part in [
             "2-62 grid-1/a[0] 60 vision",
@@ -268,7 +279,7 @@ mod tests {
         ] {
             assert!(words.contains(part), "`{part}` is missing in\n{text}");
         }
-        let markdown = queue.markdown(&look).expect("text");
+        let markdown = queue.markdown(&options).expect("text");
         assert!(!text.contains('\u{1b}') && !markdown.contains("ada|*"), "{text}\n{markdown}");
         assert_eq!(queue.names(), ["big-1/a", "grid-1/a[0]"]);
     }

@@ -26,30 +26,33 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         printer.show(&FleetSnapshot::read(&env.reader().await?).await?)?;
         return Ok(ExitOutcome::OK);
     }
+
     let client = env.client().await?;
     let mut fleet = FleetSnapshot::read(&client).await?;
     let mut screen = Screen::open(printer)?;
-    let mut trouble = None;
+    let mut refresh_error = None;
     loop {
         let (columns, rows) = screen.size();
-        let look = RenderOptions { width: Some(columns), ..printer.look() };
-        let note = match &trouble {
+        let options = RenderOptions { width: Some(columns), ..printer.look() };
+        let note = match &refresh_error {
             None => "q to quit".to_owned(),
             // After a failed refresh, keep showing the last snapshot.
-            Some(why) => format!("as of {} ago: {why}", age(look.now_ms, fleet.read_ms)),
+            Some(message) => format!("as of {} ago: {message}", age(options.now_ms, fleet.read_ms)),
         };
-        screen.draw(&fleet.screen(&look, rows.into(), &note))?;
+        screen.draw(&fleet.screen(&options, rows.into(), &note))?;
+
         if !screen.wait(REFRESH_INTERVAL).await {
             return Ok(ExitOutcome::OK);
         }
-        let read = tokio::select! {
+
+        let refreshed = tokio::select! {
             // Cancel-safe: the request is read-only.
-            read = FleetSnapshot::read(&client) => read,
+            refreshed = FleetSnapshot::read(&client) => refreshed,
             () = screen.left() => return Ok(ExitOutcome::OK),
         };
-        trouble = match read {
-            Ok(now) => {
-                fleet = now;
+        refresh_error = match refreshed {
+            Ok(snapshot) => {
+                fleet = snapshot;
                 None
             }
             Err(error) => Some(error.message().to_owned()),

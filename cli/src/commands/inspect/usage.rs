@@ -34,16 +34,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         UsageGrouping::User => "user",
         UsageGrouping::Project => "project",
     });
+
     let client = env.reader().await?;
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.get_usage(v1::UsageRequest { since_ms, by: by.to_owned() }).await }
     });
-    let report = UsageView { answer: read.await?, by: args.by };
+    let report = UsageView { response: read.await?, by: args.by };
+
     env.printer.show(&report)?;
-    match report.answer.recorded_since_ms {
+    match report.response.recorded_since_ms {
         Some(recorded) if !env.printer.is_structured_format() => {
-            env.printer.note(&describe_period(&report.answer, recorded));
+            env.printer.note(&describe_period(&report.response, recorded));
         }
         Some(_) => {}
         None => env.printer.warn(
@@ -61,19 +63,18 @@ fn period_start(text: &str, now_ms: u64) -> Result<u64> {
         .map_err(|error| error.help("use a duration (7d) or a UTC date (2026-01-31)"))
 }
 
-fn describe_period(answer: &v1::UsageResponse, recorded_since_ms: u64) -> String {
-    let (from, to) = (minute(answer.since_ms), minute(answer.until_ms));
-    match answer.since_ms == recorded_since_ms {
-        true => format!("From {from}, when the records begin, to {to}."),
-        false => {
-            format!("From {from} to {to}. The records begin at {}.", minute(recorded_since_ms))
-        }
+fn describe_period(response: &v1::UsageResponse, recorded_since_ms: u64) -> String {
+    let (from, to) = (minute(response.since_ms), minute(response.until_ms));
+    if response.since_ms == recorded_since_ms {
+        format!("From {from}, when the records begin, to {to}.")
+    } else {
+        format!("From {from} to {to}. The records begin at {}.", minute(recorded_since_ms))
     }
 }
 
 #[derive(Debug)]
 struct UsageView {
-    answer: v1::UsageResponse,
+    response: v1::UsageResponse,
     by: Option<UsageGrouping>,
 }
 
@@ -92,26 +93,31 @@ impl UsageView {
         if let Some((first, label)) = cells.first_mut().zip(label) {
             *first = Cell::new(label);
         }
-        let ratio = |ratio: Option<f64>| match ratio {
+
+        let ratio_cell = |ratio: Option<f64>| match ratio {
             _ if item.gpu_ms == 0 => Cell::with_raw("-", ""),
             Some(ratio) => Cell::with_raw(percent(ratio), ratio),
             None => Cell::with_raw("unknown", ""),
         };
         let measured = (item.measured_gpu_ms as f64 / item.gpu_ms.max(1) as f64).min(1.0);
-        let time = |ms| Cell::with_raw(hours(ms), ms as f64 / 3_600_000.0);
+        let hours_cell = |ms| Cell::with_raw(hours(ms), ms as f64 / 3_600_000.0);
         cells.extend([
-            time(item.gpu_ms),
-            ratio(item.utilization),
-            ratio(Some(measured)),
-            time(item.cpu_ms),
+            hours_cell(item.gpu_ms),
+            ratio_cell(item.utilization),
+            ratio_cell(Some(measured)),
+            hours_cell(item.cpu_ms),
         ]);
         cells
     }
 
     /// Returns the table with a last row for the total, which CSV omits so that columns add up.
-    fn table_with_total(&self, look: &RenderOptions) -> Option<Table> {
-        let total = self.answer.total.as_ref().filter(|_| self.answer.items.len() > 1)?;
-        let mut table = self.table(look);
+    fn table_with_total(&self, options: &RenderOptions) -> Option<Table> {
+        if self.response.items.len() < 2 {
+            return None;
+        }
+
+        let total = self.response.total.as_ref()?;
+        let mut table = self.table(options);
         table.row(self.cells(total, Some("(total)")));
         Some(table)
     }
@@ -119,30 +125,30 @@ impl UsageView {
 
 impl Printable for UsageView {
     fn json(&self) -> Result<Value> {
-        json_of("UsageResponse", &self.answer)
+        json_of("UsageResponse", &self.response)
     }
 
     fn names(&self) -> Vec<String> {
-        let named = self.answer.items.iter().filter(|item| !item.hidden);
-        named.map(|item| self.keys(item.project.as_str(), item.user.as_str()).join("/")).collect()
+        let visible = self.response.items.iter().filter(|item| !item.hidden);
+        visible.map(|item| self.keys(item.project.as_str(), item.user.as_str()).join("/")).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let mut columns = self.keys(Column::new("PROJECT"), Column::new("USER"));
         columns.extend(["GPU-HOURS", "UTILIZATION", "MEASURED", "CPU-HOURS"].map(Column::whole));
         let mut table = Table::new(columns, "Nothing ran in this period.");
-        for item in &self.answer.items {
+        for item in &self.response.items {
             table.row(self.cells(item, item.hidden.then_some(OTHER_PROJECTS)));
         }
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        Some(self.table_with_total(look)?.render(look))
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        Some(self.table_with_total(options)?.render(options))
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
-        Some(self.table_with_total(look)?.markdown(look))
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
+        Some(self.table_with_total(options)?.markdown(options))
     }
 }
 
@@ -164,17 +170,17 @@ mod tests {
             v1::Usage { hidden: true, ..used("", 0, None) },
         ];
         let total = Some(v1::Usage { gpu_ms: 72_000_000, ..used("", 18_000_000, Some(0.8)) });
-        let answer = v1::UsageResponse { items, total, ..Default::default() };
-        let view = UsageView { answer, by: Some(UsageGrouping::User) };
-        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
-        let text = view.text(&look).expect("text");
+        let response = v1::UsageResponse { items, total, ..Default::default() };
+        let view = UsageView { response, by: Some(UsageGrouping::User) };
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = view.text(&options).expect("text");
         let rows: Vec<String> = text
             .lines()
             .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
             .collect();
         assert!(rows[1].ends_with("10.00 80% 50% 0") && !text.contains('\u{1b}'), "{text}");
         assert_eq!(rows[2..], ["(other projects) 10.00 unknown 0% 0", "(total) 20.00 80% 25% 0"]);
-        let csv = view.table(&look).csv();
+        let csv = view.table(&options).csv();
         assert_eq!(csv.lines().last(), Some("(other projects),10,,0,0"));
         assert_eq!(view.json().expect("json")["items"][1]["utilization"], Value::Null);
     }

@@ -35,28 +35,38 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         && !model.is_empty()
         && !selector.contains('/')
     {
-        let lineage = lineage(&client, model, selector).await?;
+        let lineage = fetch_lineage(&client, model, selector).await?;
         env.printer.show(&lineage::LineageView(lineage))?;
         return Ok(ExitOutcome::OK);
     }
+
     // A deployment's replica does not belong to a run.
-    let mut asked = match name.split_once('@') {
-        Some((deployment, _)) if !deployment.is_empty() => vec![WhyQuery { key: name, alike: 0 }],
-        _ => waiting(&client, &client.target(&name).await?).await?,
+    let mut queries = match name.split_once('@') {
+        Some((deployment, _)) if !deployment.is_empty() => {
+            vec![WhyQuery { key: name, similar_tasks: 0 }]
+        }
+        _ => waiting_tasks(&client, &client.target(&name).await?).await?,
     };
-    let left = asked.split_off(asked.len().min(ASKED_MAX));
-    let mut answers = Vec::new();
-    for WhyQuery { key, alike } in asked {
-        let answer = client.why(&key).await?;
-        let last_lines = last_lines(&client, &answer.log).await;
-        answers.push(TaskExplanation { answer, last_lines, alike });
+    let omitted = queries.split_off(queries.len().min(EXPLAINED_TASKS_MAX));
+
+    let mut explanations = Vec::new();
+    for WhyQuery { key, similar_tasks } in queries {
+        let response = client.why(&key).await?;
+        let last_lines = fetch_last_lines(&client, &response.log).await;
+        explanations.push(TaskExplanation { response, last_lines, similar_tasks });
     }
-    let next = answers.iter().map(|why| why.answer.next.clone()).find(|next| !next.is_empty());
-    env.printer.show(&ExplanationList(answers))?;
-    if let Some(first) = left.first() {
-        let more: usize = left.iter().map(|one| one.alike + 1).sum();
-        env.printer
-            .note(&format!("… and {more} more; `runyard why {}` explains one of them", first.key));
+
+    let next = explanations
+        .iter()
+        .map(|explanation| explanation.response.next.clone())
+        .find(|next| !next.is_empty());
+    env.printer.show(&ExplanationList(explanations))?;
+    if let Some(first) = omitted.first() {
+        let omitted_tasks: usize = omitted.iter().map(|query| query.similar_tasks + 1).sum();
+        env.printer.note(&format!(
+            "… and {omitted_tasks} more; `runyard why {}` explains one of them",
+            first.key
+        ));
     }
     if let Some(next) = next {
         env.printer.next(&plain(&next));
@@ -65,21 +75,22 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Number of log lines shown for a failed worker.
-const LINES: u64 = 8;
+const LOG_TAIL_LINES: u64 = 8;
 /// Timeout for fetching the log lines, which must not hold up the explanation itself.
 const LOG_TAIL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the last lines of a worker's log, or none if they are unavailable.
-async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
+async fn fetch_last_lines(client: &Client, worker: &str) -> Vec<String> {
     if worker.is_empty() {
         return Vec::new();
     }
+
     let mut logs = client.logs(v1::LogsRequest {
         target: worker.to_owned(),
-        tail_lines: LINES,
+        tail_lines: LOG_TAIL_LINES,
         ..Default::default()
     });
-    let mut tail = TailFilter::new(LINES);
+    let mut tail = TailFilter::new(LOG_TAIL_LINES);
     let reading = async {
         while let Ok(Some(record)) = logs.next().await {
             tail.push(record);
@@ -87,36 +98,37 @@ async fn last_lines(client: &Client, worker: &str) -> Vec<String> {
     };
     // On timeout, show the lines that were read so far.
     let _ = tokio::time::timeout(LOG_TAIL_TIMEOUT, reading).await;
+
     let bytes: Vec<u8> = tail.take().iter().flat_map(|record| record.data.to_vec()).collect();
     String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
 }
 
 /// Maximum number of tasks to explain for a run or stage whose tasks wait for many different
 /// reasons.
-const ASKED_MAX: usize = 8;
+const EXPLAINED_TASKS_MAX: usize = 8;
 
 /// A task to explain, representing all tasks that wait for the same reason.
 #[derive(Debug, PartialEq, Eq)]
 struct WhyQuery {
     key: String,
     /// Number of other tasks that it represents.
-    alike: usize,
+    similar_tasks: usize,
 }
 
 /// Returns the waiting tasks of a run or stage, or the target itself if no task is waiting.
-async fn waiting(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
-    let itself = || vec![WhyQuery { key: target.key(), alike: 0 }];
+async fn waiting_tasks(client: &Client, target: &RunTarget) -> Result<Vec<WhyQuery>> {
+    let target_only = || vec![WhyQuery { key: target.key(), similar_tasks: 0 }];
     if target.rest.contains('[') || !is_run_name(&target.run) {
-        return Ok(itself());
+        return Ok(target_only());
     }
-    let asked = alike(&client.run(&target.run).await?, target);
-    Ok(if asked.is_empty() { itself() } else { asked })
+    let queries = group_waiting_tasks(&client.run(&target.run).await?, target);
+    Ok(if queries.is_empty() { target_only() } else { queries })
 }
 
 /// Groups the waiting tasks and returns one task per group. Tasks of a stage request the same
 /// resources, so they can differ only in state, reason and assigned nodes.
-fn alike(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
-    let mut kinds: Vec<(_, WhyQuery)> = Vec::new();
+fn group_waiting_tasks(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
+    let mut groups: Vec<(_, WhyQuery)> = Vec::new();
     for stage in &run.stages {
         for task in stage.tasks.iter().filter(|task| target.covers(&task.key)) {
             let workers = match task.state.as_str() {
@@ -124,18 +136,26 @@ fn alike(run: &v1::Run, target: &RunTarget) -> Vec<WhyQuery> {
                 "unknown" | "starting" => task.attempts.last().map(|attempt| &attempt.workers),
                 _ => continue,
             };
-            let nodes: Vec<&str> = workers.into_iter().flatten().map(|w| w.node.as_str()).collect();
-            let kind = (&stage.name, &task.state, &task.reason, nodes);
-            match kinds.iter_mut().find(|(known, _)| *known == kind) {
-                Some((_, asked)) => asked.alike += 1,
-                None => kinds.push((kind, WhyQuery { key: task.key.clone(), alike: 0 })),
+            let nodes: Vec<&str> =
+                workers.into_iter().flatten().map(|worker| worker.node.as_str()).collect();
+
+            let group_key = (&stage.name, &task.state, &task.reason, nodes);
+            match groups.iter_mut().find(|(key, _)| *key == group_key) {
+                Some((_, query)) => query.similar_tasks += 1,
+                None => {
+                    groups.push((group_key, WhyQuery { key: task.key.clone(), similar_tasks: 0 }))
+                }
             }
         }
     }
-    kinds.into_iter().map(|(_, asked)| asked).collect()
+    groups.into_iter().map(|(_, query)| query).collect()
 }
 
-async fn lineage(client: &Client, model: &str, selector: &str) -> Result<v1::LineageResponse> {
+async fn fetch_lineage(
+    client: &Client,
+    model: &str,
+    selector: &str,
+) -> Result<v1::LineageResponse> {
     let lineage = client
         .read(|client| {
             let mut runs = client.runs();
@@ -161,21 +181,21 @@ struct ExplanationList(Vec<TaskExplanation>);
 
 #[derive(Debug)]
 struct TaskExplanation {
-    answer: v1::WhyResponse,
+    response: v1::WhyResponse,
     /// The last log lines of the worker that determined the outcome.
     last_lines: Vec<String>,
     /// Number of other tasks in the stage to which this explanation applies.
-    alike: usize,
+    similar_tasks: usize,
 }
 
 impl Printable for ExplanationList {
     fn json(&self) -> Result<Value> {
         let mut items = Vec::new();
-        for why in &self.0 {
-            let mut item = json_of("WhyResponse", &why.answer)?;
+        for explanation in &self.0 {
+            let mut item = json_of("WhyResponse", &explanation.response)?;
             if let Some(map) = item.as_object_mut() {
-                map.insert("last_lines".into(), json!(why.last_lines));
-                map.insert("alike".into(), json!(why.alike));
+                map.insert("last_lines".into(), json!(explanation.last_lines));
+                map.insert("alike".into(), json!(explanation.similar_tasks));
             }
             items.push(item);
         }
@@ -183,17 +203,18 @@ impl Printable for ExplanationList {
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.iter().map(|why| why.answer.task.clone()).collect()
+        self.0.iter().map(|explanation| explanation.response.task.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let mut table = Table::new(columns(), "");
-        self.0.iter().for_each(|why| why.rows(&mut table));
+        self.0.iter().for_each(|explanation| explanation.add_rows(&mut table));
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let parts: Vec<String> = self.0.iter().map(|why| why.text(look)).collect();
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let parts: Vec<String> =
+            self.0.iter().map(|explanation| explanation.text(options)).collect();
         Some(parts.join("\n"))
     }
 }
@@ -209,59 +230,69 @@ fn columns() -> [Column; 5] {
 }
 
 impl TaskExplanation {
-    fn rows(&self, table: &mut Table) {
-        let why = &self.answer;
-        for reason in &why.reasons {
+    fn add_rows(&self, table: &mut Table) {
+        let response = &self.response;
+        for reason in &response.reasons {
             table.row([
-                Cell::with_raw(format!("{}/{}", reason.nodes, why.nodes_total), reason.nodes),
+                Cell::with_raw(format!("{}/{}", reason.nodes, response.nodes_total), reason.nodes),
                 Cell::new(&reason.reason),
                 Cell::new(reason.examples.join(", ")),
                 Cell::new(reason.holders.join(", ")),
-                Cell::new(&why.task),
+                Cell::new(&response.task),
             ]);
         }
     }
 
-    fn text(&self, look: &RenderOptions) -> String {
-        let why = &self.answer;
-        let more = match self.alike {
+    fn text(&self, options: &RenderOptions) -> String {
+        let response = &self.response;
+        let similar_suffix = match self.similar_tasks {
             0 => String::new(),
-            alike => format!(" and {alike} more"),
+            similar_tasks => format!(" and {similar_tasks} more"),
         };
-        let task = plain(&why.task);
-        let mut out = format!("{} {task}{more}: {}\n", glyph(&why.state), plain(&why.state));
-        let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
-        for line in why.sentence.lines().flat_map(|line| wrap_text(&plain(line), room)) {
+        let task = plain(&response.task);
+        let mut out = format!(
+            "{} {task}{similar_suffix}: {}\n",
+            glyph(&response.state),
+            plain(&response.state)
+        );
+        let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 2);
+        for line in response.sentence.lines().flat_map(|line| wrap_text(&plain(line), text_width)) {
             out.push_str(&format!("  {line}\n"));
         }
-        if let Some((heading, lines)) = why.first_failure.as_ref().and_then(first_error) {
+
+        if let Some((heading, lines)) = response.first_failure.as_ref().and_then(first_error) {
             out.push_str(&format!("  {heading}:\n"));
             out.extend(lines.iter().map(|line| format!("  │ {line}\n")));
         } else if !self.last_lines.is_empty() {
-            out.push_str(&format!("  last log lines of {}:\n", plain(&why.log)));
+            out.push_str(&format!("  last log lines of {}:\n", plain(&response.log)));
             for line in &self.last_lines {
                 out.push_str(&format!("  │ {}\n", plain(line)));
             }
         }
+
         let mut table = Table::new(columns(), "");
-        self.rows(&mut table);
-        let table = table.render(look);
+        self.add_rows(&mut table);
+        let table = table.render(options);
         if !table.is_empty() {
             out.push_str(&format!("\n{table}"));
         }
-        if why.position > 0 {
-            out.push_str(&format!("\nqueue position: {}\n", why.position));
+
+        if response.position > 0 {
+            out.push_str(&format!("\nqueue position: {}\n", response.position));
         }
-        for holder in &why.holders {
+        for holder in &response.holders {
             out.push_str(&format!("{}\n", plain(&describe_holder(holder))));
         }
-        if why.holders_omitted > 0 {
-            out.push_str(&format!("… and {}\n", count(why.holders_omitted.into(), "more run")));
+        if response.holders_omitted > 0 {
+            out.push_str(&format!(
+                "… and {}\n",
+                count(response.holders_omitted.into(), "more run")
+            ));
         }
-        if !why.cheapest_change.is_empty() {
-            out.push_str(&format!("smallest fix: {}\n", plain(&why.cheapest_change)));
+        if !response.cheapest_change.is_empty() {
+            out.push_str(&format!("smallest fix: {}\n", plain(&response.cheapest_change)));
         }
-        out.extend(why.hang.iter().map(|found| hang::describe(found, room)));
+        out.extend(response.hang.iter().map(|diagnosis| hang::describe(diagnosis, text_width)));
         out
     }
 }
@@ -269,9 +300,10 @@ impl TaskExplanation {
 /// Describes what a run holds, such as `held by ada (digits-4 in vision): 2 GPUs`.
 fn describe_holder(holder: &v1::ResourceHolder) -> String {
     let v1::ResourceHolder { project, user, run, gpu_thousandths, cpu_milli, .. } = holder;
-    let name = match holder.hidden {
-        true => "other projects".to_owned(),
-        false => format!("{user} ({run} in {project})"),
+    let name = if holder.hidden {
+        "other projects".to_owned()
+    } else {
+        format!("{user} ({run} in {project})")
     };
     let plural = |thousandths: u64| if thousandths == 1_000 { "" } else { "s" };
     let amounts = [

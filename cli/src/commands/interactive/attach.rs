@@ -12,40 +12,42 @@ use crate::commands::runs::watch::ended;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: WorkerTargetArgs,
+    selector: WorkerTargetArgs,
 }
 
 /// Returns the note printed before the first log line. If the stage has just finished, the user
 /// still gets its last lines and exit status.
-async fn opening(env: &CommandContext, name: &str) -> Result<String> {
-    let goes_on = format!(
+async fn opening_note(env: &CommandContext, name: &str) -> Result<String> {
+    let usage_note = format!(
         "input is not sent to the stage; use `runyard shell {name}` for a shell; Ctrl-C detaches without \
          stopping it"
     );
     // A deployment's replica does not belong to a run.
     if name.split_once('@').is_some_and(|(deployment, _)| !deployment.is_empty()) {
-        return Ok(goes_on);
+        return Ok(usage_note);
     }
+
     let client = env.client().await?;
     let target = client.target(name).await?;
     let run = client.run(&target.run).await?;
     let tasks = run.stages.iter().flat_map(|stage| &stage.tasks);
-    let mut meant = tasks.filter(|task| target.covers(&task.key)).peekable();
-    if meant.peek().is_some() && meant.all(|task| ended(&task.state)) {
+    let mut selected = tasks.filter(|task| target.covers(&task.key)).peekable();
+    if selected.peek().is_some() && selected.all(|task| ended(&task.state)) {
         let key = target.key();
         return Ok(format!("{key} is no longer running; `runyard logs {key}` prints its full log"));
     }
-    Ok(goes_on)
+    Ok(usage_note)
 }
 
 /// Runs `runyard attach`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let WorkerTargetArgs { target, rank } = args.place;
-    env.printer.note(&opening(env, &target).await?);
+    let WorkerTargetArgs { target, rank } = args.selector;
+    env.printer.note(&opening_note(env, &target).await?);
     let exit = logs::run(logs::Args::from_now(target.clone(), rank), env).await?;
     if exit != ExitOutcome::OK {
         return Ok(exit);
     }
+
     let client = env.client().await?;
     let target = client.target(&target).await?;
     let mut run = client.run(&target.run).await?;

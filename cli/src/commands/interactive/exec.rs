@@ -15,7 +15,7 @@ use super::remote_command::{self, StdioOptions, WorkerTargetArgs};
                   reached, or with 127 if the command was not found.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: WorkerTargetArgs,
+    selector: WorkerTargetArgs,
     /// Pass stdin to the command
     #[arg(short, long)]
     interactive: bool,
@@ -32,20 +32,21 @@ pub(crate) struct Args {
 
 /// Runs `runyard exec`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let Args { place, interactive, tty, env: given, command } = args;
+    let Args { selector, interactive, tty, env: assignments, command } = args;
     if interactive && tty && !remote_command::is_stdin_terminal() {
         return Err(CliError::usage("stdin is not a terminal")
             .help("omit -t, or run the command from a terminal"));
     }
+
     let client = env.client().await?;
     let streams = StdioOptions { input: interactive, terminal: tty };
-    remote_command::run(&client, &place, command, variables(&given)?, streams).await
+    remote_command::run(&client, &selector, command, parse_variables(&assignments)?, streams).await
 }
 
-fn variables(given: &[String]) -> Result<BTreeMap<String, String>> {
+fn parse_variables(assignments: &[String]) -> Result<BTreeMap<String, String>> {
     let pair = |text: &String| match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
         _ => Err(CliError::usage(format!("invalid --env `{text}`")).help("use --env NAME=VALUE")),
     };
-    given.iter().map(pair).collect()
+    assignments.iter().map(pair).collect()
 }

@@ -16,7 +16,7 @@ use super::remote_command::WorkerTargetArgs;
 #[derive(Debug, clap::Args)]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: WorkerTargetArgs,
+    selector: WorkerTargetArgs,
     /// Port in the worker, preceded by the local port if it differs; local port 0 picks any free
     /// port
     #[arg(required = true, value_name = "[LOCAL:]REMOTE", value_parser = PortMapping::parse)]
@@ -47,32 +47,38 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // Keep a `cat` running in the worker on input that never arrives. This confirms up front that
     // the worker exists, signals when it ends, and makes the worker count as in use for idle
     // detection.
-    let stay = What::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
-    let staying = client.open_exec_stream(&args.place.target, args.place.rank, stay).await?;
-    let worker = staying.worker.clone();
-    for ports in args.ports {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, ports.local)).await;
+    let keepalive_command = What::Exec(Exec { argv: vec!["cat".to_owned()], ..Exec::default() });
+    let keepalive = client
+        .open_exec_stream(&args.selector.target, args.selector.rank, keepalive_command)
+        .await?;
+    let worker = keepalive.worker.clone();
+
+    for mapping in args.ports {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, mapping.local)).await;
         let listener = listener
             .context(CliErrorKind::Conflict, || {
-                format!("failed to listen on local port {}", ports.local)
+                format!("failed to listen on local port {}", mapping.local)
             })
             .map_err(|error| {
-                error.help(format!("use `0:{}` to pick a free local port", ports.remote))
+                error.help(format!("use `0:{}` to pick a free local port", mapping.remote))
             })?;
-        let here = listener.local_addr().context(CliErrorKind::Failed, || {
+        let local_address = listener.local_addr().context(CliErrorKind::Failed, || {
             "failed to get the listener's local address".into()
         })?;
-        env.printer.data(format!("{here} -> {worker} port {}\n", ports.remote).as_bytes())?;
+        env.printer
+            .data(format!("{local_address} -> {worker} port {}\n", mapping.remote).as_bytes())?;
+
         let (client, worker, printer) = (client.clone(), worker.clone(), env.printer.clone());
         drop(task::spawn("listen", async move {
-            accept(&client, &worker, ports.remote, &printer, listener).await;
+            accept(&client, &worker, mapping.remote, &printer, listener).await;
         }));
     }
-    let (_open, silence) = duplex(1);
+
+    let (_input_writer, idle_input) = duplex(1);
     tokio::select! {
         // Dropping this future closes the stream.
-        ended = staying.serve(silence, sink(), sink()) => {
-            ended?;
+        result = keepalive.serve(idle_input, sink(), sink()) => {
+            result?;
             Err(CliError::failed(format!("{worker} has exited"))
                 .help(format!("`runyard logs {worker}` shows its output")))
         }
@@ -93,6 +99,7 @@ async fn accept(
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
             continue;
         };
+
         let (client, worker, printer) = (client.clone(), worker.to_owned(), printer.clone());
         drop(task::spawn("forward", async move {
             match forward(&client, &worker, port, stream).await {
@@ -110,8 +117,8 @@ async fn forward(client: &Client, worker: &str, port: u16, stream: TcpStream) ->
     // Disable Nagle's algorithm so that keystrokes are sent immediately.
     let _ = stream.set_nodelay(true);
     let tunnel = client.open_exec_stream(worker, None, What::Port(port.into())).await?;
-    let (from, to) = stream.into_split();
-    tunnel.serve(from, to, sink()).await.map(drop)
+    let (reader, writer) = stream.into_split();
+    tunnel.serve(reader, writer, sink()).await.map(drop)
 }
 
 #[cfg(test)]

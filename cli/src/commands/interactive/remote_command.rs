@@ -16,9 +16,9 @@ use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// SIGINT, the signal sent by Ctrl-C.
-const INTERRUPT: u32 = 2;
+const SIGINT: u32 = 2;
 /// Terminal size to use when no local terminal reports one.
-const UNSEEN: TerminalSize = TerminalSize { rows: 24, columns: 80 };
+const DEFAULT_TERMINAL_SIZE: TerminalSize = TerminalSize { rows: 24, columns: 80 };
 
 /// Arguments that select a running worker.
 #[derive(Debug, Clone, clap::Args)]
@@ -43,28 +43,28 @@ pub(crate) struct StdioOptions {
 /// Runs a command in a worker and returns the command's exit code.
 pub(crate) async fn run(
     client: &Client,
-    place: &WorkerTargetArgs,
+    selector: &WorkerTargetArgs,
     argv: Vec<String>,
     mut env: BTreeMap<String, String>,
     streams: StdioOptions,
 ) -> Result<ExitOutcome> {
-    let terminal = streams.terminal.then(size);
+    let terminal = streams.terminal.then(terminal_size);
     if streams.terminal
         && let Ok(kind) = std::env::var("TERM")
     {
         env.entry("TERM".to_owned()).or_insert(kind);
     }
+
     let exec = Exec { argv, env, terminal };
-    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
+    let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
     let control = stream.control();
-    let _raw = match streams.terminal && streams.input {
-        true => Some(RawModeGuard::set()?),
-        false => None,
-    };
+    let _raw_mode =
+        if streams.terminal && streams.input { Some(RawModeGuard::set()?) } else { None };
+
     let code = tokio::select! {
         // Dropping this future terminates the command.
         code = serve(stream, streams.input) => code?,
-        () = pass_on(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
+        () = forward_signals(&control, streams.terminal) => return Ok(ExitOutcome::of(CliErrorKind::Interrupted)),
     };
     Ok(ExitOutcome(u8::try_from(code).unwrap_or(u8::MAX)))
 }
@@ -74,59 +74,61 @@ pub(crate) async fn run(
 pub(crate) struct ExecOutcome {
     pub(crate) code: u32,
     /// The command's stderr output.
-    pub(crate) said: String,
+    pub(crate) stderr: String,
     /// Names the command and its worker, for error messages.
-    pub(crate) what: String,
+    pub(crate) description: String,
 }
 
 impl ExecOutcome {
     /// Converts a non-zero exit code into an error, with the command's stderr as its cause.
-    pub(crate) fn well(self) -> Result<()> {
-        let Self { code, said, what } = self;
+    pub(crate) fn into_result(self) -> Result<()> {
+        let Self { code, stderr, description } = self;
         match code {
             0 => Ok(()),
-            _ => Err(CliError::failed(format!("{what} exited with code {code}")).because(said)),
+            _ => {
+                Err(CliError::failed(format!("{description} exited with code {code}"))
+                    .because(stderr))
+            }
         }
     }
 }
 
 /// Runs a command in a worker with the given stdin and stdout, and captures its stderr.
-pub(crate) async fn through(
+pub(crate) async fn run_piped(
     client: &Client,
-    place: &WorkerTargetArgs,
+    selector: &WorkerTargetArgs,
     argv: Vec<String>,
     input: impl AsyncRead + Unpin,
     output: impl AsyncWrite + Unpin,
 ) -> Result<ExecOutcome> {
     let program = argv.first().cloned().unwrap_or_default();
     let exec = Exec { argv, ..Exec::default() };
-    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
-    let what = format!("{program} in {}", stream.worker);
-    let mut said = Vec::new();
-    let code = stream.serve(input, output, &mut said).await?;
-    Ok(ExecOutcome { code, said: plain(String::from_utf8_lossy(&said).trim()), what })
+    let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
+
+    let description = format!("{program} in {}", stream.worker);
+    let mut stderr = Vec::new();
+    let code = stream.serve(input, output, &mut stderr).await?;
+    Ok(ExecOutcome { code, stderr: plain(String::from_utf8_lossy(&stderr).trim()), description })
 }
 
 async fn serve(stream: ExecStream, has_input: bool) -> Result<u32> {
-    let input: Box<dyn AsyncRead + Unpin> = match has_input {
-        true => Box::new(own(std::io::stdin())?),
-        false => Box::new(empty()),
-    };
-    stream.serve(input, own(std::io::stdout())?, own(std::io::stderr())?).await
+    let input: Box<dyn AsyncRead + Unpin> =
+        if has_input { Box::new(duplicate(std::io::stdin())?) } else { Box::new(empty()) };
+    stream.serve(input, duplicate(std::io::stdout())?, duplicate(std::io::stderr())?).await
 }
 
 /// Duplicates one of this process's standard streams, bypassing the shared buffers of `std::io`.
-fn own(stream: impl AsFd) -> Result<File> {
-    let own = stream.as_fd().try_clone_to_owned();
-    let own = own.context(CliErrorKind::Failed, || "a standard stream is closed".to_owned())?;
-    Ok(File::from_std(own.into()))
+fn duplicate(stream: impl AsFd) -> Result<File> {
+    let fd = stream.as_fd().try_clone_to_owned();
+    let fd = fd.context(CliErrorKind::Failed, || "a standard stream is closed".to_owned())?;
+    Ok(File::from_std(fd.into()))
 }
 
 /// Forwards terminal resizes and the first Ctrl-C to the command. Returns on the second Ctrl-C,
 /// however the command handled the first.
-async fn pass_on(control: &ExecControlSender, has_terminal: bool) {
+async fn forward_signals(control: &ExecControlSender, has_terminal: bool) {
     let mut resized = signal(SignalKind::window_change()).ok();
-    let mut is_told = false;
+    let mut was_interrupted = false;
     loop {
         let changed = async {
             match &mut resized {
@@ -136,26 +138,26 @@ async fn pass_on(control: &ExecControlSender, has_terminal: bool) {
         };
         tokio::select! {
             // Cancel-safe: both branches only wait for a signal.
-            _ = changed => control.send(Part::Size(size())).await,
+            _ = changed => control.send(Part::Size(terminal_size())).await,
             _ = ctrl_c() => {
-                if is_told {
+                if was_interrupted {
                     return;
                 }
-                control.send(Part::Signal(INTERRUPT)).await;
-                is_told = true;
+                control.send(Part::Signal(SIGINT)).await;
+                was_interrupted = true;
             }
         }
     }
 }
 
-fn size() -> TerminalSize {
+fn terminal_size() -> TerminalSize {
     let sizes = [
         tcgetwinsize(std::io::stdin()),
         tcgetwinsize(std::io::stdout()),
         tcgetwinsize(std::io::stderr()),
     ];
-    let seen = sizes.into_iter().flatten().find(|size| size.ws_row > 0 && size.ws_col > 0);
-    seen.map_or(UNSEEN, |size| TerminalSize {
+    let reported = sizes.into_iter().flatten().find(|size| size.ws_row > 0 && size.ws_col > 0);
+    reported.map_or(DEFAULT_TERMINAL_SIZE, |size| TerminalSize {
         rows: size.ws_row.into(),
         columns: size.ws_col.into(),
     })
@@ -171,13 +173,13 @@ struct RawModeGuard(Termios);
 
 impl RawModeGuard {
     fn set() -> Result<Self> {
-        let failed = || "failed to put the terminal in raw mode".to_owned();
-        let before = tcgetattr(std::io::stdin()).context(CliErrorKind::Failed, failed)?;
-        let mut raw = before.clone();
+        let error_message = || "failed to put the terminal in raw mode".to_owned();
+        let original = tcgetattr(std::io::stdin()).context(CliErrorKind::Failed, error_message)?;
+        let mut raw = original.clone();
         cfmakeraw(&mut raw);
         tcsetattr(std::io::stdin(), SetArg::TCSADRAIN, &raw)
-            .context(CliErrorKind::Failed, failed)?;
-        Ok(Self(before))
+            .context(CliErrorKind::Failed, error_message)?;
+        Ok(Self(original))
     }
 }
 

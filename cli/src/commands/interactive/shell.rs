@@ -14,7 +14,7 @@ use crate::commands::runs::watch;
 use crate::commands::value_parsers::parse_duration;
 
 /// Starts bash if it is installed, and sh otherwise.
-const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
+const SHELL_SCRIPT: &str = "if command -v bash >/dev/null; then exec bash; else exec sh; fi";
 
 /// Script of a stage that exists only to host shells. It exits once no session has been open for
 /// `IDLE` seconds.
@@ -23,7 +23,7 @@ const SHELL: &str = "if command -v bash >/dev/null; then exec bash; else exec sh
 /// true only of PID 1. Without a PID namespace the shim is not PID 1, and the helper process that
 /// opens a session is visible: its command line names the worker's directory. (The brackets stop
 /// `grep` from matching itself.)
-const WAIT: &str = r#"left=IDLE
+const IDLE_SCRIPT: &str = r#"left=IDLE
 if [ "$PPID" = 1 ]; then
   somebody() { grep -lsx 'PPid:	0' /proc/[0-9]*/status | grep -qvx /proc/1/status; }
 else
@@ -47,7 +47,7 @@ pub(crate) struct Args {
     #[arg(long, value_name = "RANK", requires = "target")]
     rank: Option<u32>,
     #[command(flatten)]
-    room: AdhocResourceArgs,
+    resources: AdhocResourceArgs,
     /// Idle timeout: stop the stage once no session has been open for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30m")]
     idle: Duration,
@@ -60,63 +60,67 @@ pub(crate) struct Args {
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     if let Some(target) = args.target {
         let client = env.client().await?;
-        return enter(&client, &WorkerTargetArgs { target, rank: args.rank }).await;
+        return open_shell(&client, &WorkerTargetArgs { target, rank: args.rank }).await;
     }
-    let source = RunSourceArgs::for_adhoc_script("shell", args.room, waiting(args.idle)?);
+
+    let source = RunSourceArgs::for_adhoc_script("shell", args.resources, idle_script(args.idle)?);
     let file = source.load(env)?;
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let request = submission(&client, env, &progress, &file, &source).await?;
     let run = client.submit(request).await?.run;
     progress.line(&format!("● {} submitted", plain(&run)));
-    let waited = wait(&client, &progress, &run).await;
+
+    let waited = wait_until_running(&client, &progress, &run).await;
     progress.clear();
     let exit = match waited {
-        Ok(()) => enter(&client, &WorkerTargetArgs { target: run.clone(), rank: None }).await,
+        Ok(()) => open_shell(&client, &WorkerTargetArgs { target: run.clone(), rank: None }).await,
         Err(error) => {
-            end(&client, env, &run).await;
+            cancel_or_warn(&client, env, &run).await;
             return Err(error);
         }
     };
+
     // Keep the stage after a broken connection, such as from a suspended laptop, so that the user's
     // work is not lost.
     if args.keep || exit.is_err() {
         env.printer.next(&format!("runyard shell {run}"));
     } else {
-        end(&client, env, &run).await;
+        cancel_or_warn(&client, env, &run).await;
     }
     exit
 }
 
 /// Waits until the stage is running.
-async fn wait(client: &Client, progress: &Progress, run: &str) -> Result<()> {
-    let is_running = |now: &v1::Run| {
-        let mut tasks = now.stages.iter().flat_map(|stage| &stage.tasks);
+async fn wait_until_running(client: &Client, progress: &Progress, run: &str) -> Result<()> {
+    let is_running = |current: &v1::Run| {
+        let mut tasks = current.stages.iter().flat_map(|stage| &stage.tasks);
         Ok(tasks.any(|task| task.state == "running"))
     };
-    let now = tokio::select! {
+    let current = tokio::select! {
         // Cancel-safe: watching is read-only, and the caller cancels the run.
-        now = watch::follow(client, progress, run, is_running) => now?,
+        current = watch::follow(client, progress, run, is_running) => current?,
         _ = tokio::signal::ctrl_c() => return Err(CliError::new(CliErrorKind::Interrupted, "interrupted")),
     };
-    if is_finished(&now.state) {
+
+    if is_finished(&current.state) {
         return Err(CliError::failed(format!(
             "{run} finished ({}) before the shell could be opened",
-            plain(&now.state)
+            plain(&current.state)
         ))
         .help(format!("run `runyard why {run}` for details")));
     }
     Ok(())
 }
 
-async fn enter(client: &Client, place: &WorkerTargetArgs) -> Result<ExitOutcome> {
+async fn open_shell(client: &Client, selector: &WorkerTargetArgs) -> Result<ExitOutcome> {
     let streams = StdioOptions { input: true, terminal: remote_command::is_stdin_terminal() };
-    let shell = ["/bin/sh", "-c", SHELL].map(str::to_owned).to_vec();
-    remote_command::run(client, place, shell, BTreeMap::new(), streams).await
+    let shell = ["/bin/sh", "-c", SHELL_SCRIPT].map(str::to_owned).to_vec();
+    remote_command::run(client, selector, shell, BTreeMap::new(), streams).await
 }
 
 /// Cancels the shell's run. A failure is printed as a warning.
-async fn end(client: &Client, env: &CommandContext, run: &str) {
+async fn cancel_or_warn(client: &Client, env: &CommandContext, run: &str) {
     if let Err(error) = cancel(client, run).await
         // The run may have finished already.
         && error.kind != CliErrorKind::Conflict
@@ -139,13 +143,14 @@ async fn cancel(client: &Client, run: &str) -> Result<()> {
 }
 
 /// Returns the script of a stage that exits after `idle` without a session.
-fn waiting(idle: Duration) -> Result<String> {
+fn idle_script(idle: Duration) -> Result<String> {
     let idle = idle.as_secs();
     if idle == 0 {
         return Err(CliError::usage("--idle must be at least one second")
             .help("for example, use --idle 30m"));
     }
+
     // Polling is cheap, and the timeout need not be more precise than this.
     let step = (idle / 20).clamp(1, 15);
-    Ok(WAIT.replace("IDLE", &idle.to_string()).replace("STEP", &step.to_string()))
+    Ok(IDLE_SCRIPT.replace("IDLE", &idle.to_string()).replace("STEP", &step.to_string()))
 }

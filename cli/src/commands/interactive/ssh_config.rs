@@ -24,7 +24,7 @@ use crate::commands::runs::run::shell_line;
                   does not have to be running.")]
 pub(crate) struct Args {
     #[command(flatten)]
-    place: WorkerTargetArgs,
+    selector: WorkerTargetArgs,
     /// Used by ssh as its ProxyCommand: connect to an sshd in the worker that accepts this public
     /// key
     #[arg(long, value_name = "FILE", hide = true)]
@@ -35,7 +35,7 @@ pub(crate) struct Args {
 /// as the stage's user and passes the stage's search paths, GPU selection and `RUNYARD_*` variables
 /// on to the session. It fails with an explanation if `sshd` is missing, or if root is the only
 /// user in the stage's user namespace.
-const SERVE: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
+const SSHD_SCRIPT: &str = r#"if [ "$(id -u)" = 0 ] && [ "$(grep -scv ' 1$' /proc/self/uid_map)" = 0 ]; then
   echo 'sshd needs users other than root, but this stage has none: for a rootless container, add ID ranges for the agent user to /etc/subuid and /etc/subgid on the host and run `podman system migrate`, or use `runyard shell` instead' >&2; exit 127
 fi
 sshd=$(PATH=$PATH:/usr/sbin:/usr/local/sbin command -v sshd) ||
@@ -70,7 +70,7 @@ END
 
 /// Shell script that prints the stage's user name and its passwd entry. For a user without a name,
 /// `id` prints the UID and fails.
-const WHO: &str = r#"id -un || exit; getent passwd "$(id -un)"; true"#;
+const USER_SCRIPT: &str = r#"id -un || exit; getent passwd "$(id -un)"; true"#;
 
 /// Runs `runyard ssh-config`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
@@ -79,19 +79,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let key = fs_err::read_to_string(key).context(CliErrorKind::NotFound, || {
             "failed to read the SSH key for this connection; run `runyard ssh-config` again".into()
         })?;
-        let argv = ["/bin/sh", "-c", SERVE, "ssh", key.trim()].map(str::to_owned).to_vec();
+        let argv = ["/bin/sh", "-c", SSHD_SCRIPT, "ssh", key.trim()].map(str::to_owned).to_vec();
         let streams = StdioOptions { input: true, terminal: false };
-        return remote_command::run(&client, &args.place, argv, BTreeMap::new(), streams).await;
+        return remote_command::run(&client, &args.selector, argv, BTreeMap::new(), streams).await;
     }
-    let (worker, user) = who(&client, &args.place).await?;
-    let host = host(&worker);
+
+    let (worker, user) = worker_and_user(&client, &args.selector).await?;
+    let host = ssh_host_name(&worker);
     let key = make_key(&env.paths.cache.join("ssh"), &host).await?;
-    let proxy = proxy(env, &key.with_extension("pub"), &worker)?;
+    let proxy = proxy_command(env, &key.with_extension("pub"), &worker)?;
+
     let entry = format!(
         "Host {host}\n  User {user}\n  IdentityFile \"{}\"\n  IdentitiesOnly yes\n  StrictHostKeyChecking no\n  \
          UserKnownHostsFile /dev/null\n  LogLevel ERROR\n  ProxyCommand {}\n",
-        percent(&key.display().to_string()),
-        percent(&proxy),
+        escape_percent(&key.display().to_string()),
+        escape_percent(&proxy),
     );
     env.printer.data(entry.as_bytes())?;
     env.printer.next(&format!("ssh {host}"));
@@ -100,14 +102,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Returns the selected worker and the name of the user that its stage runs as. Fails if that user
 /// has no name or no login shell.
-async fn who(client: &Client, place: &WorkerTargetArgs) -> Result<(String, String)> {
-    let argv = ["/bin/sh", "-c", WHO].map(str::to_owned).to_vec();
+async fn worker_and_user(client: &Client, selector: &WorkerTargetArgs) -> Result<(String, String)> {
+    let argv = ["/bin/sh", "-c", USER_SCRIPT].map(str::to_owned).to_vec();
     let exec = Exec { argv, ..Exec::default() };
-    let stream = client.open_exec_stream(&place.target, place.rank, What::Exec(exec)).await?;
-    let (worker, mut said) = (stream.worker.clone(), Vec::new());
-    let code = stream.serve(empty(), &mut said, sink()).await?;
-    let said = String::from_utf8_lossy(&said);
-    let (user, entry) = said.split_once('\n').unwrap_or_default();
+    let stream = client.open_exec_stream(&selector.target, selector.rank, What::Exec(exec)).await?;
+    let worker = stream.worker.clone();
+    let mut stdout = Vec::new();
+    let code = stream.serve(empty(), &mut stdout, sink()).await?;
+
+    let stdout = String::from_utf8_lossy(&stdout);
+    let (user, entry) = stdout.split_once('\n').unwrap_or_default();
     let is_name =
         !user.is_empty() && user.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c));
     if code != 0 || !is_name {
@@ -137,51 +141,58 @@ fn has_shell(entry: &str) -> bool {
 
 /// Converts a worker key to an ssh host name: `digits-42/train[3].1:0` becomes
 /// `digits-42-train-3-1-0`.
-fn host(worker: &str) -> String {
-    let tame = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
-    let tame: String = worker.chars().map(tame).collect();
-    tame.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
+fn ssh_host_name(worker: &str) -> String {
+    let parts = worker.split(|c: char| !c.is_ascii_alphanumeric());
+    parts.filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
 }
 
 /// Generates an ssh key for one worker, replacing any earlier one. Returns the path of the private
 /// key.
 async fn make_key(folder: &Path, host: &str) -> Result<PathBuf> {
-    let failed = || format!("failed to create an SSH key in {}", folder.display());
-    let mut private = DirBuilder::new();
-    private.recursive(true).mode(0o700).create(folder).context(CliErrorKind::Failed, failed)?;
+    let error_message = || format!("failed to create an SSH key in {}", folder.display());
+    let mut dir_builder = DirBuilder::new();
+    dir_builder
+        .recursive(true)
+        .mode(0o700)
+        .create(folder)
+        .context(CliErrorKind::Failed, error_message)?;
+
     let key = folder.join(host);
     for old in [key.clone(), key.with_extension("pub")] {
         match fs_err::remove_file(old) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                return Err(error).context(CliErrorKind::Failed, failed);
+                return Err(error).context(CliErrorKind::Failed, error_message);
             }
             _ => {}
         }
     }
-    let mut make = Command::new("ssh-keygen");
-    make.args(["-q", "-t", "ed25519", "-N", "", "-C", "runyard", "-f"]).arg(&key);
-    let made = make
+
+    let mut keygen = Command::new("ssh-keygen");
+    keygen.args(["-q", "-t", "ed25519", "-N", "", "-C", "runyard", "-f"]).arg(&key);
+    let output = keygen
         .output()
         .await
         .context(CliErrorKind::Failed, || "failed to run ssh-keygen".to_owned())?;
-    match made.status.success() {
-        true => Ok(key),
-        false => {
-            Err(CliError::failed(failed()).because(String::from_utf8_lossy(&made.stderr).trim()))
-        }
+    if output.status.success() {
+        Ok(key)
+    } else {
+        Err(CliError::failed(error_message())
+            .because(String::from_utf8_lossy(&output.stderr).trim()))
     }
 }
 
 /// Builds ssh's `ProxyCommand`: this binary, with the current working directory and connection
 /// flags.
-fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
-    let here = std::env::current_dir()
+fn proxy_command(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
+    let cwd = std::env::current_dir()
         .context(CliErrorKind::Failed, || "failed to get the current directory".into())?;
     let program = std::env::current_exe()
         .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?;
+
     let text = |path: &Path| path.display().to_string();
     let mut words = ["sh", "-c", r#"cd "$0" && exec "$@""#].map(str::to_owned).to_vec();
-    words.extend([text(&here), text(&program), "--project".to_owned(), env.project.clone()]);
+    words.extend([text(&cwd), text(&program), "--project".to_owned(), env.project.clone()]);
+
     let (global, _) = env.settings();
     let files = [("--ca", &global.ca), ("--token-file", &global.token_file)];
     let files = files.map(|(flag, file)| (flag, file.as_deref().map(text)));
@@ -194,7 +205,7 @@ fn proxy(env: &CommandContext, key: &Path, worker: &str) -> Result<String> {
 }
 
 /// Escapes `%` for an ssh configuration file.
-fn percent(text: &str) -> String {
+fn escape_percent(text: &str) -> String {
     text.replace('%', "%%")
 }
 
@@ -204,13 +215,13 @@ mod tests {
 
     #[test]
     fn worker_key_becomes_valid_ssh_host_name() {
-        assert_eq!(host("digits-42/train[3].1:0"), "digits-42-train-3-1-0");
+        assert_eq!(ssh_host_name("digits-42/train[3].1:0"), "digits-42-train-3-1-0");
     }
 
     #[test]
     fn ssh_user_probe_rejects_nameless_uid_and_accepts_unlisted_name() {
         let is_told = |id: &str| {
-            let script = format!("id() {{ {id}; }}\n{WHO}");
+            let script = format!("id() {{ {id}; }}\n{USER_SCRIPT}");
             let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
             said.expect("a shell").status.success()
         };
@@ -224,7 +235,7 @@ mod tests {
             // Stub `command` so that no sshd is found either.
             let script = format!(
                 "id() {{ echo 0; }}\ngrep() {{ printf '{users}' | env grep \"$1\" \"$2\"; }}\n\
-                 command() {{ return 1; }}\n{SERVE}"
+                 command() {{ return 1; }}\n{SSHD_SCRIPT}"
             );
             let said = std::process::Command::new("/bin/sh").args(["-c", &script]).output();
             String::from_utf8(said.expect("a shell").stderr).expect("text")

@@ -59,6 +59,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         | DeployCommand::Keys(keys::KeysCommand::Ls { .. }) => env.reader().await?,
         _ => env.client().await?,
     };
+
     match args.verb {
         DeployCommand::Ls => env.printer.show(&list(&client).await?)?,
         DeployCommand::Get { name } => {
@@ -87,6 +88,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     async move { models.remove_deployment(request).await }
                 })
                 .await?;
+
             env.printer.note(&format!("removed {name}; in-flight requests will complete"));
             env.printer.answer(&json!({ "deployment": name, "removed": true }))?;
             env.printer.next("runyard deploy ls");
@@ -97,14 +99,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 
 /// Fetches all deployments of the project.
 pub(crate) async fn list(client: &Client) -> Result<IndexedList<v1::Deployment>> {
-    let answer = client
+    let response = client
         .read(|client| {
             let mut models = client.models();
             let request = v1::ListDeploymentsRequest { project: client.project };
             async move { models.list_deployments(request).await }
         })
         .await?;
-    Ok(IndexedList { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: response.index, items: response.items })
 }
 
 /// Fetches a deployment by name.
@@ -126,7 +128,7 @@ impl ListItem for v1::Deployment {
         self.name.clone()
     }
 
-    fn table(items: &[Self], _look: &RenderOptions) -> Table {
+    fn table(items: &[Self], _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("NAME"),
             Column::new("STATE"),
@@ -137,23 +139,30 @@ impl ListItem for v1::Deployment {
             Column::new("LAST ROLLOUT"),
             Column::new("ADDRESS"),
         ];
+
         let mut table =
             Table::new(columns, "No deployments yet; a stage with `deploy:` creates one.");
         for deployment in items {
-            let serving =
-                deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
-            let model = serving.map(|r| format!("{}@{}", deployment.model, r.model_version));
-            let wait = if deployment.waiting_release.is_some() { "a release waits" } else { "" };
+            let serving = deployment
+                .revisions
+                .iter()
+                .find(|revision| revision.number == deployment.serving_revision);
+            let model =
+                serving.map(|revision| format!("{}@{}", deployment.model, revision.model_version));
+            let wait_note =
+                if deployment.waiting_release.is_some() { "a release waits" } else { "" };
             table.row([
                 Cell::new(&deployment.name),
-                Cell::state_with_details(&deployment.state, wait),
+                Cell::state_with_details(&deployment.state, wait_note),
                 Cell::new(match deployment.serving_revision {
                     0 => String::new(),
                     number => format!("revision {number}"),
                 }),
                 Cell::new(model.unwrap_or_else(|| deployment.model.clone())),
-                Cell::new(deployment.revisions.iter().map(|r| r.requests).sum::<u64>()),
-                Cell::new(deployment.revisions.iter().map(|r| r.errors).sum::<u64>()),
+                Cell::new(
+                    deployment.revisions.iter().map(|revision| revision.requests).sum::<u64>(),
+                ),
+                Cell::new(deployment.revisions.iter().map(|revision| revision.errors).sum::<u64>()),
                 Cell::new(describe_failed_rollout(deployment).unwrap_or_default()),
                 Cell::new(deployment.addresses.join(",")),
             ]);

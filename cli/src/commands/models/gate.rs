@@ -51,6 +51,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         GateCommand::Show { .. } | GateCommand::Diff(_) => env.reader().await?,
         GateCommand::Approve(_) | GateCommand::Reject(_) => env.client().await?,
     };
+
     match args.verb {
         GateCommand::Show { name } => {
             let target = client.target(&name).await?.key();
@@ -77,6 +78,7 @@ async fn decide(
             CliError::usage("a reason is required to approve or reject").help("use --reason TEXT")
         );
     }
+
     let target = client.target(&decision.name).await?.key();
     let request = v1::DecideGateRequest {
         project: client.project.clone(),
@@ -89,6 +91,7 @@ async fn decide(
         async move { models.decide_gate(request).await }
     });
     let gate = decided.await?;
+
     env.printer.note(&format!("{}: {}", plain(&gate.task), plain(&gate.decision)));
     if !gate.not_promoted.is_empty() {
         env.printer.warn(&format!("not promoted: {}", plain(&gate.not_promoted)));
@@ -108,7 +111,7 @@ impl GateOutput {
     /// Returns why a candidate that the gate has not turned down is not promoted.
     fn skipped_promotion(&self) -> Option<&str> {
         let is_candidate = matches!(self.0.decision.as_str(), "passed" | "approved" | "waiting");
-        Some(self.0.no_promote.as_str()).filter(|why| is_candidate && !why.is_empty())
+        Some(self.0.no_promote.as_str()).filter(|cause| is_candidate && !cause.is_empty())
     }
 
     /// Returns what the release policy said about the candidate, as labels and unescaped texts.
@@ -128,7 +131,7 @@ impl Printable for GateOutput {
         vec![self.0.task.clone()]
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("GATE"),
             Column::new("VERDICT"),
@@ -137,15 +140,16 @@ impl Printable for GateOutput {
             Column::new("REASON"),
             Column::wide("RECORD"),
         ];
+
         let mut table = Table::new(columns, "");
-        let state = |word: &str| match word {
+        let state_cell = |state: &str| match state {
             "" => Cell::new(""),
-            word => Cell::state(word),
+            state => Cell::state(state),
         };
         table.row([
             Cell::new(&self.0.task),
-            state(&self.0.verdict),
-            state(&self.0.decision),
+            state_cell(&self.0.verdict),
+            state_cell(&self.0.decision),
             Cell::new(&self.0.approver),
             Cell::lines(&self.0.reason),
             Cell::new(&self.0.record),
@@ -153,40 +157,44 @@ impl Printable for GateOutput {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let gate = &self.0;
-        let word = if gate.decision.is_empty() { "undecided" } else { gate.decision.as_str() };
-        let mut out = format!("{} {}: {}", glyph(word), plain(&gate.task), plain(word));
+        let decision = if gate.decision.is_empty() { "undecided" } else { gate.decision.as_str() };
+        let mut out = format!("{} {}: {}", glyph(decision), plain(&gate.task), plain(decision));
         if !gate.approver.is_empty() {
             out.push_str(&format!(" by {}", plain(&gate.approver)));
         }
+
         // Avoid repeating the reason: the report of a rejecting gate already starts with it.
         let reason = if gate.text.contains(&gate.reason) { "" } else { &gate.reason };
         let is_summary = gate.approver.is_empty() && !gate.verdict.is_empty();
         if !reason.is_empty() && !is_summary {
             out.push_str(&format!(" ({})", plain(reason)));
         }
-        out = fitted(&out, look.width);
-        for line in reason.lines().filter(|_| is_summary) {
-            out.push_str(&fitted(&format!("  {}", plain(line)), look.width));
+        out = fitted(&out, options.width);
+        if is_summary {
+            for line in reason.lines() {
+                out.push_str(&fitted(&format!("  {}", plain(line)), options.width));
+            }
         }
-        if let Some(why) = self.skipped_promotion().filter(|why| !gate.reason.contains(why)) {
-            out.push_str(&fitted(&format!("promotion skipped: {}", plain(why)), look.width));
+
+        if let Some(cause) = self.skipped_promotion().filter(|cause| !gate.reason.contains(cause)) {
+            out.push_str(&fitted(&format!("promotion skipped: {}", plain(cause)), options.width));
         }
         for (label, text) in self.policy_notes().filter(|(_, text)| !gate.reason.contains(text)) {
-            out.push_str(&fitted(&format!("{label}: {}", plain(text)), look.width));
+            out.push_str(&fitted(&format!("{label}: {}", plain(text)), options.width));
         }
         if !gate.text.is_empty() {
             out.push('\n');
-            gate.text.lines().for_each(|line| out.push_str(&fitted(&plain(line), look.width)));
+            gate.text.lines().for_each(|line| out.push_str(&fitted(&plain(line), options.width)));
         }
         Some(out)
     }
 
-    fn markdown(&self, _look: &RenderOptions) -> Option<String> {
+    fn markdown(&self, _options: &RenderOptions) -> Option<String> {
         let skipped = self.skipped_promotion().map(escape_markdown);
         let skipped =
-            skipped.map(|why| format!("\nPromotion skipped: {why}\n")).unwrap_or_default();
+            skipped.map(|cause| format!("\nPromotion skipped: {cause}\n")).unwrap_or_default();
         let note = |(label, text)| format!("\n**{label}**: {}\n", escape_markdown(text));
         let notes: String = self.policy_notes().map(note).collect();
 
@@ -201,7 +209,7 @@ mod tests {
 
     #[test]
     fn objections_and_an_unmoved_alias_are_shown_once() {
-        let look = RenderOptions { now_ms: 1, wide: false, width: None, color: false };
+        let options = RenderOptions { now_ms: 1, wide: false, width: None, color: false };
         for reason in ["", "it was rolled back; the alias stays"] {
             let gate = GateOutput(v1::GateView {
                 reason: reason.into(),
@@ -211,7 +219,9 @@ mod tests {
                 ..Default::default()
             });
 
-            for output in [gate.text(&look), gate.markdown(&look)].map(|it| it.expect("output")) {
+            for output in
+                [gate.text(&options), gate.markdown(&options)].map(|it| it.expect("output"))
+            {
                 assert_eq!(output.matches("it was rolled back").count(), 1, "{output}");
                 assert_eq!(output.matches("the alias stays").count(), 1, "{output}");
             }
@@ -227,10 +237,10 @@ mod tests {
             reason: "f1 fails: 0.4\nlatency passes: 9".into(),
             ..Default::default()
         });
-        let look = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
+        let options = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
         let lines = "\n  f1 fails: 0.4\n  latency passes: 9\n";
-        assert_eq!(shown.text(&look(None)), Some(format!("✗ churn-7/gate: rejected{lines}")));
-        let table = |width| shown.table(&look(width)).render(&look(width));
+        assert_eq!(shown.text(&options(None)), Some(format!("✗ churn-7/gate: rejected{lines}")));
+        let table = |width| shown.table(&options(width)).render(&options(width));
         assert!(table(None).ends_with("  f1 fails: 0.4; latency passes: 9\n"), "{}", table(None));
         assert!(table(Some(70)).ends_with(lines), "{}", table(Some(70)));
     }
@@ -245,13 +255,13 @@ mod tests {
             text: format!("gate: fail\n  {reason}\n"),
             ..Default::default()
         };
-        let look = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
+        let options = |width| RenderOptions { now_ms: 1, wide: false, width, color: false };
         let shown = GateOutput(gate);
         assert_eq!(
-            shown.text(&look(None)).expect("text"),
+            shown.text(&options(None)).expect("text"),
             format!("✗ churn-7/gate: rejected\n\ngate: fail\n  {reason}\n")
         );
-        let narrow = shown.text(&look(Some(39))).expect("text");
+        let narrow = shown.text(&options(Some(39))).expect("text");
         let broken = "  accuracy: lower than the champion\n    by more than the margin\n";
         assert!(narrow.ends_with(broken), "{narrow}");
     }

@@ -40,6 +40,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { provenance.trace(request).await }
     });
     let view = LineageView { graph: traced.await?, request };
+
     env.printer.show(&view)?;
     if view.graph.truncated {
         env.printer.warn("the most distant versions are left out; ask again from one at the edge");
@@ -67,7 +68,7 @@ impl Printable for LineageView {
         json_of("LineageGraph", &self.graph)
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = ["DIRECTION", "ID", "ALIASES", "STATE", "RUN", "COMMIT", "MADE FROM"];
         let mut table = Table::new(columns.map(Column::new), "");
         let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
@@ -100,10 +101,11 @@ impl Printable for LineageView {
             .collect()
     }
 
-    fn text(&self, _look: &RenderOptions) -> Option<String> {
+    fn text(&self, _options: &RenderOptions) -> Option<String> {
         let v1::LineageGraph { subject, upstream, downstream, .. } = &self.graph;
         let subject = subject.as_ref()?;
         let mut text = format!("{}\n", label(subject));
+
         if !self.request.skip_upstream && !upstream.is_empty() {
             let by_id: BTreeMap<_, _> = upstream.iter().map(|node| (&node.id, node)).collect();
             let branches = upstream.iter().chain([subject]).map(|node| {
@@ -115,6 +117,7 @@ impl Printable for LineageView {
             text.push_str("\nMade from\n");
             draw(&mut text, subject, &branches.collect());
         }
+
         if !self.request.skip_downstream && subject.kind != "deployment" {
             let mut branches = Branches::new();
             for node in downstream {
@@ -133,31 +136,34 @@ impl Printable for LineageView {
 
 /// Draws the tree below `root`. A node's branches are drawn only where it first appears.
 fn draw<'a>(text: &mut String, root: &'a LineageNode, branches: &Branches<'a>) {
-    let below = |node: &LineageNode, indent: String, depth: usize| {
+    let child_entries = |node: &LineageNode, indent: String, depth: usize| {
         let nodes = branches.get(node.id.as_str()).into_iter().flatten().rev().enumerate();
         nodes
             .map(move |(from_end, node)| (*node, indent.clone(), from_end == 0, depth))
             .collect::<Vec<_>>()
     };
+
     let (mut drawn, mut roots) = (BTreeSet::new(), VecDeque::from([root]));
-    while let Some(next) = roots.pop_front() {
-        if next.id != root.id {
-            let _ = writeln!(text, "{}, continued", plain(&next.id));
+    while let Some(tree_root) = roots.pop_front() {
+        if tree_root.id != root.id {
+            let _ = writeln!(text, "{}, continued", plain(&tree_root.id));
         }
-        let mut stack = below(next, String::new(), 1);
+        let mut stack = child_entries(tree_root, String::new(), 1);
         while let Some((node, indent, is_last, depth)) = stack.pop() {
-            let (line, inner) = if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
-            let has_branches = branches.get(node.id.as_str()).is_some_and(|all| !all.is_empty());
-            let shown = if !drawn.insert(&node.id) {
+            let (connector, child_indent) =
+                if is_last { ("└─ ", "   ") } else { ("├─ ", "│  ") };
+            let has_branches =
+                branches.get(node.id.as_str()).is_some_and(|children| !children.is_empty());
+            let node_text = if !drawn.insert(&node.id) {
                 format!("{}  (see above)", plain(&node.id))
             } else if has_branches && depth == DEPTH_MAX {
                 roots.push_back(node);
                 format!("{}  (continued below)", label(node))
             } else {
-                stack.extend(below(node, format!("{indent}{inner}"), depth + 1));
+                stack.extend(child_entries(node, format!("{indent}{child_indent}"), depth + 1));
                 label(node)
             };
-            let _ = writeln!(text, "{indent}{line}{shown}");
+            let _ = writeln!(text, "{indent}{connector}{node_text}");
         }
     }
 }
@@ -166,16 +172,17 @@ fn label(node: &LineageNode) -> String {
     let mut facts: Vec<String> = node.aliases.iter().map(|alias| format!("@{alias}")).collect();
     let commit: String = node.commit.chars().take(8).collect();
     let state = if node.state == "registered" { "" } else { &node.state };
-    let adder = if node.run.is_empty() { &node.principal } else { "" };
-    let place = if node.kind == "dataset" { "in place at " } else { "from " };
-    for (words, value) in [
+    let added_by = if node.run.is_empty() { &node.principal } else { "" };
+    let source_prefix = if node.kind == "dataset" { "in place at " } else { "from " };
+
+    for (prefix, value) in [
         ("", state),
         ("run ", &node.run),
         ("commit ", &commit),
-        ("added by ", adder),
-        (place, &node.source),
+        ("added by ", added_by),
+        (source_prefix, &node.source),
     ] {
-        facts.extend((!value.is_empty()).then(|| format!("{words}{value}")));
+        facts.extend((!value.is_empty()).then(|| format!("{prefix}{value}")));
     }
     facts.extend(
         node.unrecorded.then(|| {

@@ -93,6 +93,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 expected_revision: if_revision,
             };
             let moved = set_alias(&client, request).await?;
+
             env.printer.note(&match version {
                 Some(version) => format!("{model}@{alias} now points to version {version}"),
                 None => format!("removed {model}@{alias}"),
@@ -123,22 +124,25 @@ async fn set_alias(client: &Client, request: v1::SetAliasRequest) -> Result<v1::
         let (mut models, request) = (client.models(), request.clone());
         async move { models.set_alias(request).await }
     });
-    let protected = |error: &CliError| error.message().contains("is protected");
-    moved.await.map_err(|error| match protected(&error) && request.override_reason.is_empty() {
-        true => error.help("use --override-reason TEXT to bypass the gate; the reason is recorded"),
-        false => error,
+    let is_protected = |error: &CliError| error.message().contains("is protected");
+    moved.await.map_err(|error| {
+        if is_protected(&error) && request.override_reason.is_empty() {
+            error.help("use --override-reason TEXT to bypass the gate; the reason is recorded")
+        } else {
+            error
+        }
     })
 }
 
 async fn list(client: &Client) -> Result<IndexedList<v1::Model>> {
-    let answer = client
+    let response = client
         .read(|client| {
             let mut models = client.models();
             let request = v1::ListModelsRequest { project: client.project };
             async move { models.list_models(request).await }
         })
         .await?;
-    Ok(IndexedList { index: answer.index, items: answer.items })
+    Ok(IndexedList { index: response.index, items: response.items })
 }
 
 /// Fetches `NAME` with all its versions, or `NAME@VERSION` with that one.
@@ -150,6 +154,7 @@ pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printabl
         let releases = releases::of_model(client, &model.name).await;
         return Ok(Box::new(ModelVersionView(ModelView(model, releases))));
     }
+
     let name = text.strip_prefix("model://").unwrap_or(text);
     let mut model = page(client, name, "", 0).await?;
     while model.next_before > 0 {
@@ -164,6 +169,7 @@ pub(crate) async fn view(client: &Client, text: &str) -> Result<Box<dyn Printabl
 async fn get_version(client: &Client, reference: &ModelRef) -> Result<v1::Model> {
     let (name, selector) = (reference.name.as_str(), selector(reference));
     let mut model = page(client, name, &selector, 0).await?;
+
     // A coordinator of release 0.1.0 ignores the selector.
     let aliased = model.aliases.iter().find(|alias| alias.name == selector);
     let number = selector.parse().ok().or(aliased.map(|alias| alias.version));
@@ -208,7 +214,7 @@ impl ListItem for v1::Model {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
             Column::new("NAME"),
             Column::new("VERSIONS"),
@@ -216,6 +222,7 @@ impl ListItem for v1::Model {
             Column::new("ALIASES"),
             Column::new("AGE"),
         ];
+
         let mut table = Table::new(
             columns,
             "No models yet; a gate's `promote` or `runyard models add` registers them.",
@@ -227,14 +234,15 @@ impl ListItem for v1::Model {
                 .iter()
                 .map(|alias| format!("{}={}{}", alias.name, alias.version, pending_mark(alias)))
                 .collect();
-            let raw_aliases = model.aliases.iter().map(|it| format!("{}={}", it.name, it.version));
+            let raw_aliases =
+                model.aliases.iter().map(|alias| format!("{}={}", alias.name, alias.version));
             table.row([
                 Cell::new(&model.name),
                 // A coordinator of release 0.1.0 sends all versions and no total.
                 Cell::new(model.versions_total.max(model.versions.len() as u64)),
-                Cell::new(latest.map(|v| v.version.to_string()).unwrap_or_default()),
+                Cell::new(latest.map(|version| version.version.to_string()).unwrap_or_default()),
                 Cell::with_raw(aliases.join(" "), Vec::from_iter(raw_aliases).join(" ")),
-                Cell::age(look, latest.map_or(0, |v| v.created_ms)),
+                Cell::age(options, latest.map_or(0, |version| version.created_ms)),
             ]);
         }
         table
@@ -251,12 +259,12 @@ mod tests {
             |version, outdated| v1::ModelVersion { version, outdated, ..Default::default() };
         let versions = vec![version(1, false), version(2, true)];
         let model = v1::Model { name: "churn".into(), versions, ..Default::default() };
-        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
 
-        let list = v1::Model::table(std::slice::from_ref(&model), &look).csv();
+        let list = v1::Model::table(std::slice::from_ref(&model), &options).csv();
         assert!(list.contains("\nchurn,2,1,"), "{list}");
-        let details = ModelView(model, Vec::new()).table(&look);
-        assert!(details.render(&look).contains("2 (outdated)"));
+        let details = ModelView(model, Vec::new()).table(&options);
+        assert!(details.render(&options).contains("2 (outdated)"));
         assert!(!details.csv().contains("outdated"));
     }
 }

@@ -69,7 +69,7 @@ impl Printable for ReleaseHistory {
         self.0.items.iter().filter(|release| release.model_version > 0).map(model_label).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("WHEN"),
             Column::new("MODEL"),
@@ -90,7 +90,7 @@ impl Printable for ReleaseHistory {
         let mut table = Table::new(columns, empty);
         for release in &self.0.items {
             table.row([
-                Cell::age(look, release.created_ms),
+                Cell::age(options, release.created_ms),
                 Cell::new(model_label(release)),
                 Cell::new(if release.run.is_empty() { &release.principal } else { &release.run }),
                 Cell::with_raw(format!("{:.8}", release.commit), &release.commit),

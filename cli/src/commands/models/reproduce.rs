@@ -40,10 +40,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         compare(&client, &run).await?;
         run
     };
+
     if args.detach {
         env.printer.next(&format!("runyard reproduce {run}"));
         return Ok(ExitOutcome::OK);
     }
+
     let progress = Progress::new(&env.printer);
     let watching = follow(&client, &progress, &run, |_| Ok(false));
     if let AttachOutcome::Detached(exit) =
@@ -52,6 +54,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.next(&format!("runyard reproduce {run}"));
         return Ok(exit);
     }
+
     let report = compare(&client, &run).await?;
     env.printer.show(&ReportView(&report))?;
     let version = &report.version;
@@ -78,6 +81,7 @@ async fn start(client: &Client, env: &CommandContext, args: &Args) -> Result<Str
         async move { provenance.reproduce(request).await }
     });
     let started = started.await?;
+
     let v1::ReproduceResponse { run, version, original_run, stages } = &started;
     env.printer.note(&plain(&format!(
         "{run} repeats {} of {original_run}, which made {version}",
@@ -108,14 +112,15 @@ impl Printable for ReportView<'_> {
         json_of("ReproductionReport", self.0)
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let mut table =
             Table::new(["OUTPUT", "RESULT", "VERSION", "CHANGED FILES"].map(Column::new), "");
         for output in &self.0.outputs {
-            let more = output.changed_files_total.saturating_sub(output.changed_files.len() as u64);
-            let more = (more > 0).then(|| format!("and {more} more"));
+            let omitted =
+                output.changed_files_total.saturating_sub(output.changed_files.len() as u64);
+            let omitted = (omitted > 0).then(|| format!("and {omitted} more"));
             let files: Vec<&str> =
-                output.changed_files.iter().chain(&more).map(String::as_str).collect();
+                output.changed_files.iter().chain(&omitted).map(String::as_str).collect();
             let version = if output.is_version { self.0.version.as_str() } else { "" };
             table.row([&output.name, &output.verdict, version, &files.join(", ")].map(Cell::new));
         }
@@ -126,13 +131,13 @@ impl Printable for ReportView<'_> {
         vec![self.0.run.clone()]
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut text = self.table(look).render(look);
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut text = self.table(options).render(options);
         for metric in &self.0.metrics {
             // All digits, because the values may differ only in the last.
-            let [before, now] = [metric.original, metric.value]
-                .map(|it| it.map_or("none".to_owned(), |it| it.to_string()));
-            let _ = writeln!(text, "metric {} was {before} and is {now}", plain(&metric.name));
+            let [before, after] = [metric.original, metric.value]
+                .map(|value| value.map_or("none".to_owned(), |value| value.to_string()));
+            let _ = writeln!(text, "metric {} was {before} and is {after}", plain(&metric.name));
         }
         for change in &self.0.changed_inputs {
             let _ = writeln!(text, "{}", plain(change));

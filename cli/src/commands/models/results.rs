@@ -49,8 +49,8 @@ const BYTES_MAX: u64 = 4 << 30;
 /// Runs `runyard results check`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let ResultsCommand::Check { files, id, column, error_rows, against } = args.verb;
-    let options = options(id, &column, error_rows.as_deref().unwrap_or("zero"))?;
-    let rows = match read(&files, &options)? {
+    let options = parse_options(id, &column, error_rows.as_deref().unwrap_or("zero"))?;
+    let rows = match read_results(&files, &options)? {
         Results::Rows(rows) => rows,
         Results::Flat(flat) => {
             env.printer.show(&FlatMetricsView(flat.clone()))?;
@@ -59,21 +59,24 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             return Ok(ExitOutcome::OK);
         }
     };
-    let other = match against.is_empty() {
-        true => None,
-        false => match read(&against, &options)? {
+
+    let baseline = if against.is_empty() {
+        None
+    } else {
+        match read_results(&against, &options)? {
             Results::Rows(rows) => Some(rows),
             Results::Flat(_) => {
                 return Err(CliError::usage(
                     "--against requires per-example rows, not a metrics.json",
                 ));
             }
-        },
+        }
     };
-    let description = Rows::describe(&rows, other.as_ref());
-    let same = description.pair.as_ref().is_none_or(|pair| pair.same_set);
+
+    let description = Rows::describe(&rows, baseline.as_ref());
+    let has_same_examples = description.pair.as_ref().is_none_or(|pair| pair.same_set);
     env.printer.show(&ResultsCheckView(description))?;
-    if same {
+    if has_same_examples {
         return Ok(ExitOutcome::OK);
     }
     env.printer.warn(
@@ -83,7 +86,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::of(CliErrorKind::Failed))
 }
 
-fn options(id: Option<String>, columns: &[String], error_rows: &str) -> Result<ResultsOptions> {
+fn parse_options(
+    id: Option<String>,
+    columns: &[String],
+    error_rows: &str,
+) -> Result<ResultsOptions> {
     let mut options = ResultsOptions::default();
     options.set_error_rows(error_rows).map_err(|error| CliError::usage(error.to_string()))?;
     options.columns.extend(id.map(|id| ("id".to_owned(), id)));
@@ -101,28 +108,28 @@ fn options(id: Option<String>, columns: &[String], error_rows: &str) -> Result<R
     Ok(options)
 }
 
-fn read(paths: &[PathBuf], options: &ResultsOptions) -> Result<Results> {
+fn read_results(paths: &[PathBuf], options: &ResultsOptions) -> Result<Results> {
     let mut files = Vec::new();
-    let mut total = 0;
+    let mut total_bytes = 0;
     for path in paths {
-        let shown = path.display().to_string();
-        let kind = match path.exists() {
-            true => CliErrorKind::Failed,
-            false => CliErrorKind::NotFound,
-        };
-        total += path.metadata().context(kind, || format!("failed to read `{shown}`"))?.len();
-        if total > BYTES_MAX {
+        let file_name = path.display().to_string();
+        let kind = if path.exists() { CliErrorKind::Failed } else { CliErrorKind::NotFound };
+        total_bytes +=
+            path.metadata().context(kind, || format!("failed to read `{file_name}`"))?.len();
+        if total_bytes > BYTES_MAX {
             return Err(CliError::usage(format!(
-                "`{shown}` is too large: the limit is {BYTES_MAX} bytes for all files combined"
+                "`{file_name}` is too large: the limit is {BYTES_MAX} bytes for all files combined"
             )));
         }
+
         let bytes = fs_err::read(path)
-            .context(CliErrorKind::Failed, || format!("failed to read `{shown}`"))?;
-        files.push((shown, bytes));
+            .context(CliErrorKind::Failed, || format!("failed to read `{file_name}`"))?;
+        files.push((file_name, bytes));
     }
-    let named: Vec<(&str, &[u8])> =
+
+    let named_files: Vec<(&str, &[u8])> =
         files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect();
-    results::parse(&named, options)
+    results::parse(&named_files, options)
         .context(CliErrorKind::Usage, || format!("failed to parse {} as results", files[0].0))
 }
 
@@ -139,10 +146,12 @@ impl Printable for FlatMetricsView {
             "notes": warnings,
         }))
     }
+
     fn names(&self) -> Vec<String> {
         self.0.values.keys().cloned().collect()
     }
-    fn table(&self, _look: &RenderOptions) -> Table {
+
+    fn table(&self, _options: &RenderOptions) -> Table {
         let mut table = Table::new([Column::new("METRIC"), Column::new("VALUE")], "No metrics.");
         for (name, value) in &self.0.values {
             table.row([Cell::new(name), Cell::with_raw(number(*value), value)]);
@@ -169,7 +178,7 @@ impl Printable for ResultsCheckView {
         self.0.metrics.keys().chain(self.0.set_metrics.keys()).cloned().collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("METRIC"),
             Column::new("VALUES"),
@@ -178,6 +187,7 @@ impl Printable for ResultsCheckView {
             Column::new("DETECTABLE"),
             Column::new("DISCORDANCE"),
         ];
+
         let mut table = Table::new(columns, "No metric columns.");
         for (name, column) in &self.0.metrics {
             let discordance = self.0.pair.as_ref().and_then(|pair| pair.discordance.get(name));
@@ -188,8 +198,13 @@ impl Printable for ResultsCheckView {
                 Cell::new(format!("{kind}{derived}")),
                 Cell::new(column.mean.map(number).unwrap_or_default()),
                 Cell::new(column.missing),
-                Cell::new(column.detectable.map(|d| format!("±{}", number(d))).unwrap_or_default()),
-                Cell::new(discordance.map(|d| number(*d)).unwrap_or_default()),
+                Cell::new(
+                    column
+                        .detectable
+                        .map(|value| format!("±{}", number(value)))
+                        .unwrap_or_default(),
+                ),
+                Cell::new(discordance.map(|value| number(*value)).unwrap_or_default()),
             ]);
         }
         for (name, metric) in &self.0.set_metrics {
@@ -205,40 +220,45 @@ impl Printable for ResultsCheckView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let d = &self.0;
-        let slices: Vec<String> = d
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let description = &self.0;
+        let slices: Vec<String> = description
             .slices
             .iter()
             .map(|(name, values)| format!("{name} ({})", count(*values as u64, "value")))
             .collect();
         let ignored: Vec<String> =
-            d.ignored.iter().map(|(name, why)| format!("{name} ({why})")).collect();
-        let pair = d.pair.as_ref().map(|pair| match pair.same_set {
-            true => "the same examples".to_owned(),
-            false => format!(
-                "different examples: only in these results: {}; only in --against: {}",
-                pair.only_here.join(", "),
-                pair.only_there.join(", ")
-            ),
+            description.ignored.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
+        let pair = description.pair.as_ref().map(|pair| {
+            if pair.same_set {
+                "the same examples".to_owned()
+            } else {
+                format!(
+                    "different examples: only in these results: {}; only in --against: {}",
+                    pair.only_here.join(", "),
+                    pair.only_there.join(", ")
+                )
+            }
         });
-        let head = fields(&[
+
+        let header = fields(&[
             (
                 "examples",
                 format!(
                     "{} ({}, {})",
-                    d.examples,
-                    count(d.rows as u64, "row"),
-                    count(d.error_rows as u64, "error row")
+                    description.examples,
+                    count(description.rows as u64, "row"),
+                    count(description.error_rows as u64, "error row")
                 ),
             ),
-            ("id", d.id_column.clone()),
+            ("id", description.id_column.clone()),
             ("slices", slices.join(", ")),
             ("ignored", ignored.join(", ")),
             ("against", pair.unwrap_or_default()),
-            ("set", d.set_digest.chars().take(12).collect()),
+            ("set", description.set_digest.chars().take(12).collect()),
         ]);
-        let notes: String = d.notes.iter().map(|note| format!("\n{}", plain(note))).collect();
-        Some(format!("{head}\n{}{notes}\n", self.table(look).render(look)))
+        let notes: String =
+            description.notes.iter().map(|note| format!("\n{}", plain(note))).collect();
+        Some(format!("{header}\n{}{notes}\n", self.table(options).render(options)))
     }
 }

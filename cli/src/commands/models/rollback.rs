@@ -36,6 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { models.rollback(request).await }
     });
     let deployment = rolled_back.await?;
+
     env.printer.note(&plain(&describe_rollback(&before, &deployment)));
     if env.printer.is_structured_format() {
         env.printer.show(&DeploymentView(deployment))?;
@@ -52,16 +53,19 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// the revision that was rolled back from.
 fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String {
     let (name, serving) = (&after.name, after.serving_revision);
-    let last = before.revisions.last().map_or(0, |revision| revision.number);
+    let last_number = before.revisions.last().map_or(0, |revision| revision.number);
     let is_finished =
         |revision: &v1::Revision| matches!(revision.state.as_str(), "failed" | "rolled_back");
-    let mut new = after.revisions.iter().filter(|revision| revision.number > last);
-    let Some(anew) = new.rfind(|revision| !is_finished(revision)) else {
+    let mut new_revisions = after.revisions.iter().filter(|revision| revision.number > last_number);
+
+    let Some(restarted) = new_revisions.rfind(|revision| !is_finished(revision)) else {
         let restored = after.revisions.iter().find(|revision| revision.number == serving);
-        let release = restored.map(|it| format!(": {} will serve", describe_release(after, it)));
+        let release =
+            restored.map(|revision| format!(": {} will serve", describe_release(after, revision)));
         return format!("rolling {name} back to revision {serving}{}", release.unwrap_or_default());
     };
-    let meanwhile = if serving == 0 || serving == anew.number {
+
+    let meanwhile = if serving == 0 || serving == restarted.number {
         "no requests are served until it is ready".to_owned()
     } else {
         format!("revision {serving} keeps serving until it is ready")
@@ -69,8 +73,8 @@ fn describe_rollback(before: &v1::Deployment, after: &v1::Deployment) -> String 
     format!(
         "rolling {name} back to {}: its replicas are no longer running, so it restarts as revision {}; \
          {meanwhile}",
-        describe_release(after, anew),
-        anew.number
+        describe_release(after, restarted),
+        restarted.number
     )
 }
 

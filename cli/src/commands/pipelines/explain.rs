@@ -16,10 +16,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let Some(code) = args.code else {
         if env.printer.is_structured_format() {
             let pages = runyard_pipeline::codes();
-            let items: Vec<Value> = pages.iter().filter_map(|code| page(code.as_str())).collect();
+            let items: Vec<Value> =
+                pages.iter().filter_map(|code| page_json(code.as_str())).collect();
             env.printer.answer(&json!({ "index": 0, "items": items }))?;
             return Ok(ExitOutcome::OK);
         }
+
         let list: String = runyard_pipeline::codes()
             .iter()
             .filter_map(|code| runyard_pipeline::explain(code.as_str()))
@@ -28,9 +30,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.data(list.as_bytes())?;
         return Ok(ExitOutcome::OK);
     };
+
     match runyard_pipeline::explain(&code) {
         Some(_) if env.printer.is_structured_format() => {
-            env.printer.answer(&page(&code).unwrap_or_default())?;
+            env.printer.answer(&page_json(&code).unwrap_or_default())?;
             Ok(ExitOutcome::OK)
         }
         Some(page) => {
@@ -43,7 +46,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 }
 
 /// Returns a diagnostic's code, title and text as JSON.
-fn page(code: &str) -> Option<Value> {
+fn page_json(code: &str) -> Option<Value> {
     let text = runyard_pipeline::explain(code)?;
     let title = text.lines().next().unwrap_or_default().trim_start_matches("# ");
     Some(json!({ "code": code.to_ascii_uppercase(), "title": title, "text": text.trim_end() }))

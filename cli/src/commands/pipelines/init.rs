@@ -43,45 +43,52 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     runyard_types::PipelineName::new(&name).map_err(|error| {
         CliError::usage(error.to_string()).help("choose another name with --name")
     })?;
+
     let file = root.join(DEFAULT_NAME);
-    let there = file.symlink_metadata().is_ok();
-    if there && !args.force && !args.dry_run {
+    let exists = file.symlink_metadata().is_ok();
+    if exists && !args.force && !args.dry_run {
         return Err(CliError::new(
             CliErrorKind::Conflict,
             format!("`{}` already exists", file.display()),
         )
         .help("use --force to overwrite it, or --dry-run to print the generated file"));
     }
+
     let generated = match &args.from_wandb {
         Some(path) => runyard_init::generate_from_wandb(&root, &name, &wandb_sweep(env, path)?),
         None => runyard_init::generate(&root, &name),
     };
-    check(&generated.text)?;
+    validate_generated(&generated.text)?;
     let is_complete = generated.gaps.is_empty();
+
     if args.dry_run && !env.printer.is_structured_format() {
         env.printer.data(generated.text.as_bytes())?;
     }
     if !args.dry_run {
         files::write_file_atomically(&file, &generated.text, 0o644)?;
-        env.printer.note(&match is_complete {
-            true => format!("✓ wrote {}", shown(&file)),
-            false => format!("! wrote {}, which is incomplete", shown(&file)),
+        env.printer.note(&if is_complete {
+            format!("✓ wrote {}", relative_path(&file))
+        } else {
+            format!("! wrote {}, which is incomplete", relative_path(&file))
         });
         if let Some(ignore) = &generated.ignore_text {
             let path = root.join(runyard_init::IGNORE_FILE_NAME);
             files::write_file_atomically(&path, ignore, 0o644)?;
-            env.printer.note(&format!("  wrote {}", shown(&path)));
+            env.printer.note(&format!("  wrote {}", relative_path(&path)));
         }
     }
-    let gap = |gap: &PipelineGap| serde_json::json!({ "stage": gap.stage, "message": gap.message });
+
+    let gap_json =
+        |gap: &PipelineGap| serde_json::json!({ "stage": gap.stage, "message": gap.message });
     env.printer.answer(&serde_json::json!({
         "file": file.display().to_string(),
         "text": generated.text,
         "notes": generated.notes,
         "complete": is_complete,
-        "gaps": generated.gaps.iter().map(gap).collect::<Vec<_>>(),
+        "gaps": generated.gaps.iter().map(gap_json).collect::<Vec<_>>(),
         "written": !args.dry_run,
     }))?;
+
     if !generated.imported.is_empty() {
         let stages = count(generated.imported.len() as u64, "stage");
         env.printer.note(&format!("  imported {stages} from DVC"));
@@ -99,10 +106,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     for note in &generated.notes {
         env.printer.note(&plain(&format!("  note: {note}")));
     }
+
     if is_complete {
         env.printer.next("runyard validate && runyard run");
         return Ok(ExitOutcome::OK);
     }
+
     let gaps = count(generated.gaps.len() as u64, "gap");
     env.printer.warn(&format!("warning: {gaps} to fill in, marked `TODO` in {DEFAULT_NAME}:"));
     for gap in &generated.gaps {
@@ -116,12 +125,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Reads and converts a W&B sweep file. Its errors are printed and fail the command.
 fn wandb_sweep(env: &CommandContext, path: &Path) -> Result<WandbSweep> {
     let (name, text) = (path.display().to_string(), files::read_text(path)?);
-    runyard_pipeline::convert_wandb_sweep(&name, &text).or_else(|found| {
+    runyard_pipeline::convert_wandb_sweep(&name, &text).or_else(|diagnostics| {
         let format = match env.printer.format {
             Some(OutputFormat::Json) => DiagnosticFormat::Json,
             _ => DiagnosticFormat::Human,
         };
-        let errors = print_errors(env, format, &name, &text, &found)?;
+        let errors = print_errors(env, format, &name, &text, &diagnostics)?;
         Err(CliError::usage(format!("cannot convert `{name}`, which has {errors}"))
             .help("correct the file and try again; nothing was written"))
     })
@@ -129,17 +138,17 @@ fn wandb_sweep(env: &CommandContext, path: &Path) -> Result<WandbSweep> {
 
 /// Validates the generated file. A failure is a bug in Runyard, and is reported as an internal
 /// error.
-fn check(text: &str) -> Result<()> {
-    runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|found| {
-        let shown: Vec<String> = found.iter().map(|diagnostic| diagnostic.render(text)).collect();
+fn validate_generated(text: &str) -> Result<()> {
+    runyard_pipeline::parse(DEFAULT_NAME, text).map(|_| ()).map_err(|diagnostics| {
+        let rendered: Vec<String> = diagnostics.iter().map(|diagnostic| diagnostic.render(text)).collect();
         CliError::new(CliErrorKind::Internal, "`init` generated an invalid pipeline file; nothing was written")
-            .because(shown.join("\n"))
+            .because(rendered.join("\n"))
             .help("please report this bug and include your scripts' options; `runyard schema` can help you \
                  write the file by hand")
     })
 }
 
-fn shown(path: &Path) -> String {
-    let here = std::env::current_dir().unwrap_or_default();
-    path.strip_prefix(here).unwrap_or(path).display().to_string()
+fn relative_path(path: &Path) -> String {
+    let cwd = std::env::current_dir().unwrap_or_default();
+    path.strip_prefix(cwd).unwrap_or(path).display().to_string()
 }

@@ -44,17 +44,20 @@ impl PipelineFile {
 
     /// Returns the file's name for use in messages.
     pub(crate) fn name(&self) -> String {
-        shown(&self.path)
+        display_name(&self.path)
     }
 
     /// Returns the command line that runs `verb` on this file. It includes `-f` unless the file
     /// would be found by default.
     pub(crate) fn next(&self, verb: &str) -> String {
-        let mut up = self.path.ancestors().skip(1).take_while(|path| !path.as_os_str().is_empty());
-        let is_found = self.path.ends_with(DEFAULT_NAME) && up.all(|path| path.ends_with(".."));
-        match is_found || !self.path.is_file() {
-            true => format!("runyard {verb}"),
-            false => format!("runyard {verb} -f {}", self.path.display()),
+        let mut parents =
+            self.path.ancestors().skip(1).take_while(|path| !path.as_os_str().is_empty());
+        let is_default_file =
+            self.path.ends_with(DEFAULT_NAME) && parents.all(|path| path.ends_with(".."));
+        if is_default_file || !self.path.is_file() {
+            format!("runyard {verb}")
+        } else {
+            format!("runyard {verb} -f {}", self.path.display())
         }
     }
 
@@ -64,20 +67,22 @@ impl PipelineFile {
         &'a self,
         warnings: &'a [String],
     ) -> impl Iterator<Item = &'a String> {
-        let is_said = |text: &String| self.warnings.iter().any(|said| said.message == *text);
-        warnings.iter().filter(move |text| !is_said(text))
+        let was_printed =
+            |text: &String| self.warnings.iter().any(|warning| warning.message == *text);
+        warnings.iter().filter(move |text| !was_printed(text))
     }
 
-    /// Returns the file's warnings, and a diagnostic for each missing file that the stages in `only`
-    /// need (all stages if it is empty). `data` is the severity of a missing input file.
-    pub(crate) fn findings(&self, only: &[String], data: Severity) -> Vec<Diagnostic> {
-        let mut found = self.warnings.clone();
-        found.extend(referenced_files::missing(self, only, data));
-        found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
-        found
+    /// Returns the file's warnings, and a diagnostic for each missing file that the stages in
+    /// `only` need (all stages if it is empty). `input_severity` is the severity of a missing input
+    /// file.
+    pub(crate) fn findings(&self, only: &[String], input_severity: Severity) -> Vec<Diagnostic> {
+        let mut findings = self.warnings.clone();
+        findings.extend(referenced_files::missing(self, only, input_severity));
+        findings.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+        findings
     }
 
-    /// Prints `found`, which are the file's [findings](Self::findings) and any further warnings.
+    /// Prints `findings`, which are the file's [findings](Self::findings) and any further warnings.
     ///
     /// # Errors
     /// Fails if any missing file has error severity.
@@ -85,15 +90,15 @@ impl PipelineFile {
         &self,
         env: &CommandContext,
         format: DiagnosticFormat,
-        found: &[Diagnostic],
+        findings: &[Diagnostic],
     ) -> Result<()> {
-        diagnostics::print(env, format, &self.name(), &self.text, found)?;
-        self.reject_missing_files(found)
+        diagnostics::print(env, format, &self.name(), &self.text, findings)?;
+        self.reject_missing_files(findings)
     }
 
-    /// Fails if `found` has a missing file with error severity.
-    pub(crate) fn reject_missing_files(&self, found: &[Diagnostic]) -> Result<()> {
-        let missing = found.iter().filter(|finding| finding.severity == Severity::Error).count();
+    /// Fails if `findings` has a missing file with error severity.
+    pub(crate) fn reject_missing_files(&self, findings: &[Diagnostic]) -> Result<()> {
+        let missing = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
         match missing {
             0 => Ok(()),
             _ => Err(CliError::not_found(format!(
@@ -106,7 +111,7 @@ impl PipelineFile {
     }
 }
 
-fn shown(path: &Path) -> String {
+fn display_name(path: &Path) -> String {
     if path == Path::new("-") { "stdin".into() } else { path.display().to_string() }
 }
 
@@ -126,23 +131,25 @@ pub(crate) fn load(
 /// Without a `path`, uses `runyard.yaml` in the current directory, or else the nearest one in a
 /// parent directory of the same Git repository.
 pub(crate) fn read(env: &CommandContext, path: Option<&Path>) -> Result<(PathBuf, String)> {
-    let here = Path::new(DEFAULT_NAME);
-    let above = match path.is_none() && !here.exists() {
-        true => std::env::current_dir().ok().and_then(|folder| above(&folder)),
-        false => None,
+    let default_path = Path::new(DEFAULT_NAME);
+    let ancestor = if path.is_none() && !default_path.exists() {
+        std::env::current_dir().ok().and_then(|folder| find_in_ancestors(&folder))
+    } else {
+        None
     };
-    let path = match (path, &above) {
+    let path = match (path, &ancestor) {
         (Some(path), _) => path,
         (None, Some(AncestorPipelineFile { path, in_repository: true })) => {
             env.printer.note(&format!("using {}", path.display()));
             path
         }
-        (None, _) => here,
+        (None, _) => default_path,
     };
-    let text = files::read_text(path).map_err(|error| match (error.kind, &above) {
-        (CliErrorKind::NotFound, Some(above)) => error.help(format!(
+
+    let text = files::read_text(path).map_err(|error| match (error.kind, &ancestor) {
+        (CliErrorKind::NotFound, Some(ancestor)) => error.help(format!(
             "specify a file with -f; `{}` exists in a parent directory, but not in the same Git repository",
-            above.path.display()
+            ancestor.path.display()
         )),
         (CliErrorKind::NotFound, None) => error.help("create one with `runyard init`, or specify another file with -f"),
         _ => error,
@@ -161,21 +168,22 @@ struct AncestorPipelineFile {
 }
 
 /// Finds the nearest pipeline file in `folder` or its ancestors, stopping at the repository root.
-fn above(folder: &Path) -> Option<AncestorPipelineFile> {
-    let mut up = PathBuf::new();
+fn find_in_ancestors(folder: &Path) -> Option<AncestorPipelineFile> {
+    let mut relative_dir = PathBuf::new();
     let is_root = |folder: &Path| folder.join(".git").exists();
     for folder in folder.ancestors() {
-        let path = up.join(DEFAULT_NAME);
+        let path = relative_dir.join(DEFAULT_NAME);
         if folder.join(DEFAULT_NAME).is_file() {
             return Some(AncestorPipelineFile {
                 path,
                 in_repository: folder.ancestors().any(is_root),
             });
         }
+
         if is_root(folder) {
             return None;
         }
-        up.push("..");
+        relative_dir.push("..");
     }
     None
 }
@@ -187,13 +195,13 @@ pub(crate) fn parse(
     text: String,
     format: DiagnosticFormat,
 ) -> Result<PipelineFile> {
-    let name = shown(&path);
+    let name = display_name(&path);
     match runyard_pipeline::parse(&name, &text) {
         Ok(parsed) => Ok(PipelineFile::new(path, text, parsed)),
-        Err(found) => {
-            let errors = print_errors(env, format, &name, &text, &found)?;
+        Err(findings) => {
+            let errors = print_errors(env, format, &name, &text, &findings)?;
             let error = CliError::usage(format!("`{name}` has {errors}"));
-            let first = found.iter().find(|d| d.severity == Severity::Error);
+            let first = findings.iter().find(|finding| finding.severity == Severity::Error);
             Err(match first {
                 Some(first) => {
                     error.help(format!("run `runyard explain {}` for details", first.code))
@@ -210,10 +218,10 @@ pub(crate) fn print_errors(
     format: DiagnosticFormat,
     name: &str,
     text: &str,
-    found: &[Diagnostic],
+    findings: &[Diagnostic],
 ) -> Result<String> {
-    diagnostics::print(env, format, name, text, found)?;
-    let errors = found.iter().filter(|d| d.severity == Severity::Error).count();
+    diagnostics::print(env, format, name, text, findings)?;
+    let errors = findings.iter().filter(|finding| finding.severity == Severity::Error).count();
     Ok(if errors == 1 { "an error".to_owned() } else { format!("{errors} errors") })
 }
 
@@ -229,11 +237,11 @@ mod tests {
         fs_err::write(dir.path().join(DEFAULT_NAME), "").expect("write");
         let outside =
             AncestorPipelineFile { path: "../../../runyard.yaml".into(), in_repository: false };
-        assert_eq!(above(&deep), Some(outside));
+        assert_eq!(find_in_ancestors(&deep), Some(outside));
         fs_err::create_dir(dir.path().join("repo/.git")).expect("mkdir");
-        assert_eq!(above(&deep), None, "the repository has none");
+        assert_eq!(find_in_ancestors(&deep), None, "the repository has none");
         fs_err::write(dir.path().join("repo/runyard.yaml"), "").expect("write");
         let own = AncestorPipelineFile { path: "../../runyard.yaml".into(), in_repository: true };
-        assert_eq!(above(&deep), Some(own));
+        assert_eq!(find_in_ancestors(&deep), Some(own));
     }
 }

@@ -44,5 +44,5 @@ fn promotes_to(stage: &Stage, model: &ModelRef) -> bool {
     let (StageKind::Gate(gate), ModelAt::Alias(alias)) = (&stage.kind, &model.at) else {
         return false;
     };
-    gate.promote.as_ref().is_some_and(|to| to.model == model.name && to.alias == *alias)
+    gate.promote.as_ref().is_some_and(|target| target.model == model.name && target.alias == *alias)
 }

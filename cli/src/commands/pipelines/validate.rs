@@ -33,39 +33,45 @@ pub(crate) struct Args {
 
 /// Runs `runyard validate`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let json = env.printer.format == Some(OutputFormat::Json);
-    let format = args.format.unwrap_or(match json {
-        true => DiagnosticFormat::Json,
-        false => DiagnosticFormat::Human,
+    let wants_json = env.printer.format == Some(OutputFormat::Json);
+    let format = args.format.unwrap_or(if wants_json {
+        DiagnosticFormat::Json
+    } else {
+        DiagnosticFormat::Human
     });
-    let (file, upgrade) = match args.upgrade {
-        true => upgrade::load(env, args.file.as_deref(), format).map(|(f, u)| (f, Some(u)))?,
-        false => (pipeline_file::load(env, args.file.as_deref(), format)?, None),
+    let (file, upgrade) = if args.upgrade {
+        upgrade::load(env, args.file.as_deref(), format)
+            .map(|(file, upgrade)| (file, Some(upgrade)))?
+    } else {
+        (pipeline_file::load(env, args.file.as_deref(), format)?, None)
     };
-    let mut found = file.findings(&[], Severity::Warning);
+
+    let mut findings = file.findings(&[], Severity::Warning);
     // Only these count, so that `--strict` keeps accepting the version 1 files that it accepted
     // before there was a version 2.
-    let strict_warnings = if args.strict { found.len() } else { 0 };
+    let strict_warnings = if args.strict { findings.len() } else { 0 };
     let version_1_warnings = file.version_1_warnings();
-    let next = if version_1_warnings.is_empty() { "plan" } else { "validate --upgrade" };
-    let file_warnings = found.len() + version_1_warnings.len();
+    let next_verb = if version_1_warnings.is_empty() { "plan" } else { "validate --upgrade" };
+    let file_warnings = findings.len() + version_1_warnings.len();
 
-    let passes = strict_warnings == 0 && found.iter().all(|d| d.severity != Severity::Error);
-    match upgrade.filter(|_| passes) {
-        Some(upgrade) => write_and_report(env, format, &file, &found, &upgrade)?,
+    let passes =
+        strict_warnings == 0 && findings.iter().all(|finding| finding.severity != Severity::Error);
+    match upgrade {
+        Some(upgrade) if passes => write_and_report(env, format, &file, &findings, &upgrade)?,
         // A field of their own, because programs take an empty `items` to mean a clean file.
-        None if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
-            let mut document = pipeline_file::json_list(&found);
+        _ if format == DiagnosticFormat::Json && !version_1_warnings.is_empty() => {
+            let mut document = pipeline_file::json_list(&findings);
             document["version_warnings"] = serde_json::json!(version_1_warnings);
             env.printer.data(format!("{document:#}\n").as_bytes())?;
-            file.reject_missing_files(&found)?;
+            file.reject_missing_files(&findings)?;
         }
-        None => {
-            found.extend(version_1_warnings);
-            found.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
-            file.report(env, format, &found)?;
+        _ => {
+            findings.extend(version_1_warnings);
+            findings.sort_by_key(|finding| finding.labels.first().map(|label| label.span.start));
+            file.report(env, format, &findings)?;
         }
     }
+
     // These go to stderr in every format: the files next to the pipeline differ between checkouts,
     // and a file that earlier releases found clean must keep its empty `items`.
     let mut advisories = snapshot_warnings(&file, &[], &file.next("validate --upgrade"));
@@ -73,15 +79,17 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     for warning in &advisories {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
+
     if strict_warnings > 0 {
         let warnings = count(strict_warnings as u64, "warning");
         return Err(CliError::usage(format!("`{}` has {warnings}", file.name()))
             .help("--strict treats warnings as errors"));
     }
+
     let stages = count(file.pipeline.stages.len() as u64, "stage");
     let warnings = count((file_warnings + advisories.len()) as u64, "warning");
     env.printer.note(&format!("✓ {} is valid: {stages}, {warnings}", file.name()));
-    env.printer.next(&file.next(next));
+    env.printer.next(&file.next(next_verb));
     Ok(ExitOutcome::OK)
 }
 

@@ -11,7 +11,7 @@ use runyard_proto::v1;
 use serde_json::{Value, json};
 
 /// Default download directory. Each run gets a subdirectory.
-const FOLDER: &str = "artifacts";
+const DEFAULT_DIR: &str = "artifacts";
 
 /// Arguments of `runyard artifacts`.
 #[derive(Debug, clap::Args)]
@@ -53,12 +53,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         ArtifactsCommand::Ls { target } => {
             let (name, output) = split_output(&target);
             let target = client.target(name).await?;
-            let items = outputs(&client, &target).await?;
+            let items = list_outputs(&client, &target).await?;
             let items = match output {
-                Some(output) => choose(items, &target, &[output.to_owned()])?,
+                Some(output) => select_outputs(items, &target, &[output.to_owned()])?,
                 None => items,
             };
-            let expiry = expiry(&items);
+
+            let expiry = expiry_message(&items);
             env.printer.show(&ArtifactList(items))?;
             expiry.iter().for_each(|message| env.printer.warn(&plain(message)));
         }
@@ -66,33 +67,35 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             let (name, output) = split_output(&target);
             names.extend(output.map(str::to_owned));
             let target = client.target(name).await?;
-            let chosen = choose(outputs(&client, &target).await?, &target, &names)?;
-            if let Some(message) = expiry(&chosen) {
+            let chosen = select_outputs(list_outputs(&client, &target).await?, &target, &names)?;
+            if let Some(message) = expiry_message(&chosen) {
                 let help =
                     format!("`runyard artifacts ls {}` shows which outputs are kept", target.run);
                 return Err(CliError::not_found(message).help(help));
             }
-            let into = into.map_or_else(|| own_folder(Path::new(""), &target.run), Ok)?;
-            let places = places(&chosen, &into, force)?;
+
+            let into = into.map_or_else(|| create_run_dir(Path::new(""), &target.run), Ok)?;
+            let destinations = prepare_destinations(&chosen, &into, force)?;
+
             let mut fetched = Vec::new();
             let progress = Progress::new(&env.printer);
-            for (item, place) in chosen.iter().zip(places) {
+            for (item, destination) in chosen.iter().zip(destinations) {
                 let root = &item.output.root;
-                client.fetch_tree(root, &place, force, &progress).await?;
+                client.fetch_tree(root, &destination, force, &progress).await?;
                 progress.line(&format!(
                     "✓ {} ({}, {})",
-                    place.display(),
+                    destination.display(),
                     bytes(item.output.bytes),
                     count(item.output.files, "file")
                 ));
                 if !env.printer.is_machine_readable() {
-                    env.printer.data(format!("{}\n", place.display()).as_bytes())?;
+                    env.printer.data(format!("{}\n", destination.display()).as_bytes())?;
                 }
                 fetched.push(json!({
                     "task": item.task,
                     "name": item.output.name,
                     "root": root,
-                    "path": place.display().to_string(),
+                    "path": destination.display().to_string(),
                 }));
             }
             env.printer.answer(&json!({ "index": 0, "items": fetched }))?;
@@ -105,10 +108,10 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// syntax, but there is no conflict because an individual worker has no outputs.
 fn split_output(text: &str) -> (&str, Option<&str>) {
     // A task's label may contain a colon.
-    let from = text.rfind(']').map_or(0, |at| at + 1);
-    match text[from..].split_once(':') {
+    let label_end = text.rfind(']').map_or(0, |at| at + 1);
+    match text[label_end..].split_once(':') {
         Some((head, output)) if text.contains('/') && !output.is_empty() => {
-            (&text[..from + head.len()], Some(output))
+            (&text[..label_end + head.len()], Some(output))
         }
         _ => (text, None),
     }
@@ -121,7 +124,7 @@ struct ArtifactEntry {
     output: v1::Output,
 }
 
-async fn outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntry>> {
+async fn list_outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntry>> {
     let run = client.run(&target.run).await?;
     let mut items = Vec::new();
     for task in run.stages.into_iter().flat_map(|stage| stage.tasks) {
@@ -137,7 +140,7 @@ async fn outputs(client: &Client, target: &RunTarget) -> Result<Vec<ArtifactEntr
 
 /// Selects the outputs in `names`, or all if it is empty. Fails if a name does not exist or there
 /// are no outputs.
-fn choose(
+fn select_outputs(
     items: Vec<ArtifactEntry>,
     target: &RunTarget,
     names: &[String],
@@ -146,15 +149,18 @@ fn choose(
         return Err(CliError::not_found(format!("{} has no outputs (yet)", target.key()))
             .help(format!("`runyard describe {}` shows its progress", target.run)));
     }
+
     for name in names {
         if !items.iter().any(|item| item.output.name == *name) {
-            let mut known: Vec<&str> = items.iter().map(|item| item.output.name.as_str()).collect();
-            known.sort_unstable();
-            known.dedup();
+            let mut available: Vec<&str> =
+                items.iter().map(|item| item.output.name.as_str()).collect();
+            available.sort_unstable();
+            available.dedup();
             return Err(CliError::not_found(format!("{} has no output `{name}`", target.key()))
-                .help(format!("available outputs: {}", known.join(", "))));
+                .help(format!("available outputs: {}", available.join(", "))));
         }
     }
+
     Ok(items
         .into_iter()
         .filter(|item| names.is_empty() || names.contains(&item.output.name))
@@ -162,66 +168,68 @@ fn choose(
 }
 
 /// Describes the outputs among `items` that are no longer kept, if there are any.
-fn expiry(items: &[ArtifactEntry]) -> Option<String> {
+fn expiry_message(items: &[ArtifactEntry]) -> Option<String> {
     let mut expired = items.iter().filter_map(|item| Some((item, item.output.expired.as_ref()?)));
     let (first, reason) = expired.next()?;
     let subject = match expired.count() as u64 {
         0 => "has".to_owned(),
-        more => format!("and {} have", count(more, "other output")),
+        others => format!("and {} have", count(others, "other output")),
     };
     Some(format!("{}:{} {subject} {reason}", first.task, first.output.name))
 }
 
-/// Creates the download directory for a run under `here`. Its `.gitignore` excludes it from Git and
-/// from later code snapshots, so that downloading a model does not count as a code change.
-fn own_folder(here: &Path, run: &str) -> Result<PathBuf> {
-    let folder = here.join(FOLDER).join(safe(run)?);
+/// Creates the download directory for a run under `base_dir`. Its `.gitignore` excludes it from Git
+/// and from later code snapshots, so that downloading a model does not count as a code change.
+fn create_run_dir(base_dir: &Path, run: &str) -> Result<PathBuf> {
+    let folder = base_dir.join(DEFAULT_DIR).join(path_component(run)?);
     let ignore = folder.join(".gitignore");
-    let failed = || format!("failed to write `{}`", ignore.display());
-    fs_err::create_dir_all(&folder).context(CliErrorKind::Failed, failed)?;
+    let error_message = || format!("failed to write `{}`", ignore.display());
+    fs_err::create_dir_all(&folder).context(CliErrorKind::Failed, error_message)?;
     if !ignore.exists() {
-        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
+        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, error_message)?;
     }
     Ok(folder)
 }
 
 /// Returns each output's destination: `DIR/STAGE/OUTPUT`, or `DIR/STAGE/LABEL/OUTPUT` for a matrix
 /// task. Creates the parent directories, and fails if a destination exists unless `force` is set.
-fn places(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
-    let mut places = Vec::new();
+fn prepare_destinations(items: &[ArtifactEntry], into: &Path, force: bool) -> Result<Vec<PathBuf>> {
+    let mut destinations = Vec::new();
     for item in items {
         let task = item.task.rsplit('/').next().unwrap_or_default();
         let stage = task.split('[').next().unwrap_or_default();
-        let mut place = into.join(safe(stage)?);
+        let mut destination = into.join(path_component(stage)?);
         if !item.label.is_empty() {
-            place.push(safe(&item.label)?);
+            destination.push(path_component(&item.label)?);
         }
-        place.push(safe(&item.output.name)?);
-        if place.symlink_metadata().is_ok() && !force {
+        destination.push(path_component(&item.output.name)?);
+
+        if destination.symlink_metadata().is_ok() && !force {
             return Err(CliError::new(
                 CliErrorKind::Conflict,
-                format!("`{}` already exists", place.display()),
+                format!("`{}` already exists", destination.display()),
             )
             .help("use --force to overwrite it, or --into DIR to download elsewhere"));
         }
-        if let Some(parent) = place.parent() {
+        if let Some(parent) = destination.parent() {
             fs_err::create_dir_all(parent).context(CliErrorKind::Failed, || {
                 format!("failed to create `{}`", parent.display())
             })?;
         }
-        places.push(place);
+        destinations.push(destination);
     }
-    Ok(places)
+    Ok(destinations)
 }
 
 /// Checks that a name from the coordinator is a single path component, to prevent path traversal.
-fn safe(part: &str) -> Result<&str> {
-    match part.is_empty() || matches!(part, "." | "..") || part.contains(['/', '\0']) {
-        true => Err(CliError::new(
+fn path_component(part: &str) -> Result<&str> {
+    if part.is_empty() || matches!(part, "." | "..") || part.contains(['/', '\0']) {
+        Err(CliError::new(
             CliErrorKind::Internal,
             format!("invalid directory name `{}`", part.escape_debug()),
-        )),
-        false => Ok(part),
+        ))
+    } else {
+        Ok(part)
     }
 }
 
@@ -245,7 +253,7 @@ impl Printable for ArtifactList {
         self.0.iter().map(|item| item.output.name.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("OUTPUT"),
@@ -255,6 +263,7 @@ impl Printable for ArtifactList {
             Column::wide("ROOT"),
             Column::wide_if("EXPIRED", self.0.iter().all(|item| item.output.expired.is_none())),
         ];
+
         let mut table = Table::new(columns, "No outputs.");
         for item in &self.0 {
             table.row([
@@ -301,10 +310,10 @@ mod tests {
     fn missing_output_error_lists_available_outputs() {
         let target = RunTarget { run: "d-1".into(), rest: "train".into() };
         let items = || vec![item("d-1/train", "", "model"), item("d-1/train", "", "log")];
-        let chosen = choose(items(), &target, &["log".into()]).expect("is there");
+        let chosen = select_outputs(items(), &target, &["log".into()]).expect("is there");
         assert_eq!(chosen.len(), 1);
         assert_eq!(chosen[0].output.name, "log");
-        let error = choose(items(), &target, &["nope".into()]).err().expect("is not");
+        let error = select_outputs(items(), &target, &["nope".into()]).err().expect("is not");
         assert_eq!(error.kind, CliErrorKind::NotFound);
         assert!(error.render().contains("log, model"), "{}", error.render());
     }
@@ -314,38 +323,42 @@ mod tests {
         let dir = tempfile::tempdir().expect("tempdir");
         let items =
             [item("d-1/train", "", "model"), item("d-1/eval[1]", "seed=0,suite=ood", "out")];
-        let found = places(&items, dir.path(), false).expect("are free");
+        let found = prepare_destinations(&items, dir.path(), false).expect("are free");
         assert_eq!(found[0], dir.path().join("train/model"));
         assert_eq!(found[1], dir.path().join("eval/seed=0,suite=ood/out"));
         fs_err::write(&found[0], "mine").expect("write");
-        let error = places(&items, dir.path(), false).expect_err("is taken");
+        let error = prepare_destinations(&items, dir.path(), false).expect_err("is taken");
         assert_eq!(error.kind, CliErrorKind::Conflict);
-        assert!(places(&items, dir.path(), true).is_ok());
+        assert!(prepare_destinations(&items, dir.path(), true).is_ok());
     }
 
     #[test]
     fn downloaded_artifacts_are_excluded_from_code_snapshot() {
         let dir = tempfile::tempdir().expect("tempdir");
         fs_err::write(dir.path().join("train.py"), "").expect("write");
-        fs_err::create_dir(dir.path().join(FOLDER)).expect("folder");
-        fs_err::write(dir.path().join(FOLDER).join("mine"), "").expect("write");
+        fs_err::create_dir(dir.path().join(DEFAULT_DIR)).expect("folder");
+        fs_err::write(dir.path().join(DEFAULT_DIR).join("mine"), "").expect("write");
         for _ in 0..2 {
-            let folder = own_folder(dir.path(), "d-1").expect("made, or there");
-            let found = places(&[item("d-1/train", "", "model")], &folder, true).expect("are free");
+            let folder = create_run_dir(dir.path(), "d-1").expect("made, or there");
+            let found = prepare_destinations(&[item("d-1/train", "", "model")], &folder, true)
+                .expect("are free");
             assert_eq!(found, [dir.path().join("artifacts/d-1/train/model")]);
             fs_err::write(&found[0], "weights").expect("write");
         }
         let code = scan_code(dir.path(), ScanLimits::default()).expect("lists");
         let files: Vec<String> = code.files.iter().map(|file| file.path.to_string()).collect();
         assert_eq!(files, ["artifacts/mine", "train.py"]);
-        assert!(own_folder(dir.path(), "..").is_err());
+        assert!(create_run_dir(dir.path(), "..").is_err());
     }
 
     #[test]
     fn a10_output_name_with_path_traversal_is_rejected() {
         let dir = tempfile::tempdir().expect("tempdir");
         for name in ["..", "a/b", "", "a\0"] {
-            assert!(places(&[item("d-1/t", "", name)], dir.path(), true).is_err(), "{name:?}");
+            assert!(
+                prepare_destinations(&[item("d-1/t", "", name)], dir.path(), true).is_err(),
+                "{name:?}"
+            );
         }
     }
 }

@@ -4,7 +4,7 @@ use runyard_client::{Client, CommandContext};
 use runyard_errors::{CliError, ExitOutcome, Result};
 use serde_json::{Value, json};
 
-/// Calls `act` on each named run and prints the results as structured output. `verb` names the
+/// Calls `action` on each named run and prints the results as structured output. `verb` names the
 /// command in hints. A failure does not stop the remaining runs: every error is printed, and the
 /// last one determines the exit code.
 pub(super) async fn each(
@@ -12,30 +12,32 @@ pub(super) async fn each(
     client: &Client,
     names: &[String],
     verb: &str,
-    act: impl AsyncFn(&str) -> Result<Value>,
+    action: impl AsyncFn(&str) -> Result<Value>,
 ) -> Result<ExitOutcome> {
-    let (mut failed, mut done) = (None, Vec::new());
+    let mut last_error = None;
+    let mut results = Vec::new();
     for name in names {
-        let one = async {
+        let attempt = async {
             let target = client.target(name).await?;
             if !target.rest.is_empty() {
                 return Err(CliError::usage(format!("`{name}` is only part of a run")).help(
                     format!("this command applies to whole runs: `runyard {verb} {}`", target.run),
                 ));
             }
-            act(&target.run).await
+            action(&target.run).await
         };
-        match one.await {
-            Ok(item) => done.push(item),
+        match attempt.await {
+            Ok(item) => results.push(item),
             Err(error) => {
-                if let Some(earlier) = failed.replace(error) {
+                if let Some(earlier) = last_error.replace(error) {
                     env.printer.warn(earlier.render().trim_end());
                 }
             }
         }
     }
-    if failed.is_none() || !done.is_empty() {
-        env.printer.answer(&json!({ "index": 0, "items": done }))?;
+
+    if last_error.is_none() || !results.is_empty() {
+        env.printer.answer(&json!({ "index": 0, "items": results }))?;
     }
-    failed.map_or(Ok(ExitOutcome::OK), Err)
+    last_error.map_or(Ok(ExitOutcome::OK), Err)
 }

@@ -24,7 +24,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let client = env.client().await?;
     let names = stdin::names(&args.runs)?;
     let cancel = async |run: &str| {
-        let answer = client
+        let response = client
             .write(|client| {
                 let mut runs = client.runs();
                 let request = v1::CancelRequest {
@@ -35,14 +35,15 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                 async move { runs.cancel(request).await }
             })
             .await?;
-        let stops = match answer.stopped {
+
+        let stop_note = match response.stopped {
             0 => "no attempts were running".to_owned(),
             1 => "stopping 1 running attempt".to_owned(),
             count => format!("stopping {count} running attempts"),
         };
-        env.printer.note(&format!("cancelled {run}; {stops}"));
+        env.printer.note(&format!("cancelled {run}; {stop_note}"));
         env.printer.next(&format!("runyard describe {run}"));
-        Ok(json!({ "run": run, "stopped": answer.stopped }))
+        Ok(json!({ "run": run, "stopped": response.stopped }))
     };
     batch::each(env, &client, &names, "cancel", cancel).await
 }

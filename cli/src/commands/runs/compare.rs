@@ -32,12 +32,14 @@ pub(crate) struct Args {
 
 /// Runs `runyard compare`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let (client, printer) = (env.client().await?, &env.printer);
+    let client = env.client().await?;
+    let printer = &env.printer;
     let mut targets = Vec::new();
     for name in stdin::names(&args.targets)? {
         let is_mlflow_id = name.len() == 32 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
         targets.push(if is_mlflow_id { name } else { client.target(&name).await?.key() });
     }
+
     let request = v1::CompareRunsRequest {
         project: client.project.clone(),
         targets,
@@ -50,11 +52,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let (mut experiments, request) = (client.experiments(), request.clone());
         async move { experiments.compare_runs(request).await }
     });
-    let mut answer = read.await?;
-    let notes: BTreeSet<&String> = answer.items.iter().flat_map(|item| &item.notes).collect();
+    let mut response = read.await?;
+
+    let notes: BTreeSet<&String> = response.items.iter().flat_map(|item| &item.notes).collect();
     notes.into_iter().for_each(|note| printer.warn(&format!("note: {}", plain(note))));
-    keep_named_metrics(&mut answer, &args.metrics)?;
-    printer.show(&RunComparison { answer, has_chosen_metrics: !args.metrics.is_empty() })?;
+    keep_named_metrics(&mut response, &args.metrics)?;
+    printer.show(&RunComparison { response, has_chosen_metrics: !args.metrics.is_empty() })?;
     Ok(ExitOutcome::OK)
 }
 
@@ -62,23 +65,29 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 ///
 /// # Errors
 /// Fails if none of the runs has one of the names.
-fn keep_named_metrics(answer: &mut v1::CompareRunsResponse, names: &[String]) -> Result<()> {
-    let curves = || answer.items.iter().flat_map(|item| &item.curves);
+fn keep_named_metrics(response: &mut v1::CompareRunsResponse, names: &[String]) -> Result<()> {
+    if names.is_empty() {
+        return Ok(());
+    }
+
+    let curves = || response.items.iter().flat_map(|item| &item.curves);
     if let Some(name) = names.iter().find(|name| !curves().any(|curve| is_named(curve, name))) {
-        let known: BTreeSet<&str> = curves().map(|curve| curve.name.as_str()).collect();
-        let mut known = Vec::from_iter(known);
+        let available: BTreeSet<&str> = curves().map(|curve| curve.name.as_str()).collect();
+        let mut available = Vec::from_iter(available);
         let distance =
             |other: &str| (!other.contains(name.as_str()), strsim::osa_distance(name, other));
-        known.sort_by_cached_key(|other| distance(other));
-        known.truncate(5);
-        let help = match known.is_empty() {
-            true => "they have reported no metrics".to_owned(),
-            false => format!("the nearest names are {}", plain(&known.join(", "))),
+        available.sort_by_cached_key(|other| distance(other));
+        available.truncate(5);
+        let help = if available.is_empty() {
+            "they have reported no metrics".to_owned()
+        } else {
+            format!("the nearest names are {}", plain(&available.join(", ")))
         };
         let message = format!("none of these runs has the metric `{}`", shorten(&plain(name), 200));
         return Err(CliError::not_found(message).help(help));
     }
-    for item in answer.items.iter_mut().filter(|_| !names.is_empty()) {
+
+    for item in &mut response.items {
         item.curves.retain(|curve| names.iter().any(|name| is_named(curve, name)));
     }
     Ok(())

@@ -64,7 +64,7 @@ pub(crate) struct Args {
 }
 
 /// Number of past lines that `attach` shows.
-const LATEST: u64 = 10;
+const ATTACH_TAIL_LINES: u64 = 10;
 
 impl Args {
     /// Returns the arguments that show a target's last lines and then follow its output.
@@ -74,7 +74,7 @@ impl Args {
             system: false,
             follow: true,
             no_follow: false,
-            tail: LATEST,
+            tail: ATTACH_TAIL_LINES,
             since: None,
             failed: false,
             attempt: None,
@@ -94,11 +94,12 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     // Neither a deployment's replica nor a node belongs to a run.
     let target = match name.split_once('@') {
         _ if args.system => None,
-        Some((head, _)) if !head.is_empty() => None,
+        Some((deployment, _)) if !deployment.is_empty() => None,
         _ => Some(client.target(&name).await?),
     };
+
     let attempt = match (&target, args.previous) {
-        (Some(target), true) => previous(&client, target).await?,
+        (Some(target), true) => previous_attempt(&client, target).await?,
         (None, true) => {
             return Err(CliError::usage("--previous applies only to the tasks of a run"));
         }
@@ -108,6 +109,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         Some(text) => past("--since", text, env.printer.look().now_ms)?,
         None => 0,
     };
+
     // Follow by default only for runs, whose logs end. A replica's log never does.
     let follow = args.follow || (!args.no_follow && target.is_some());
     let request = v1::LogsRequest {
@@ -122,15 +124,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         together: true,
         ..Default::default()
     };
-    let mut lines =
+
+    let mut formatter =
         LogFormatter::new(&env.printer).timestamps(args.timestamps).containing(args.grep.clone());
-    let mut waiting = None;
+    let mut waiting_run = None;
     if let Some(target) = &target {
         let run = client.run(&target.run).await?;
         check_target_has_log(&run, target)?;
-        waiting = (follow && waits(&run)).then(|| target.run.clone());
-        let named = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
-        if let Some(stage) = run.stages.iter().find(named)
+        waiting_run = (follow && waits(&run)).then(|| target.run.clone());
+        let is_target = |stage: &&v1::Stage| Some(stage.name.as_str()) == target.stage();
+        if let Some(stage) = run.stages.iter().find(is_target)
             && follow
             && stage.state == "waiting"
             && !stage.needs.is_empty()
@@ -139,15 +142,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             env.printer.note(&format!("{} {name} is waiting for {needs}", glyph(&stage.state)));
         }
         // Settle the prefixes before the first line, so that all lines have the same layout.
-        lines.expect(&run, Some(target));
+        formatter.expect(&run, Some(target));
     }
+
     let mut items = env.printer.items();
     let exit = tokio::select! {
-        printed = print(&client, env, request, lines, &mut items) => {
+        printed = print(&client, env, request, formatter, &mut items) => {
             printed?;
             ExitOutcome::OK
         }
-        never = print_wait_reasons(&client, env, waiting) => match never {},
+        never = print_wait_reasons(&client, env, waiting_run) => match never {},
         // Cancel-safe: reading logs changes nothing.
         _ = tokio::signal::ctrl_c() => ExitOutcome::of(CliErrorKind::Interrupted),
     };
@@ -160,10 +164,11 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 fn check_target_has_log(run: &v1::Run, target: &RunTarget) -> Result<()> {
     let is_gate =
         |stage: &v1::Stage| Some(stage.name.as_str()) == target.stage() && stage.kind == "gate";
-    match run.stages.iter().any(is_gate) {
-        true => Err(CliError::not_found(format!("{} is a gate and has no log", target.key()))
-            .help(format!("`runyard gate show {}` shows its decision", target.key()))),
-        false => Ok(()),
+    if run.stages.iter().any(is_gate) {
+        Err(CliError::not_found(format!("{} is a gate and has no log", target.key()))
+            .help(format!("`runyard gate show {}` shows its decision", target.key())))
+    } else {
+        Ok(())
     }
 }
 
@@ -171,18 +176,19 @@ fn check_target_has_log(run: &v1::Run, target: &RunTarget) -> Result<()> {
 async fn print_wait_reasons(
     client: &Client,
     env: &CommandContext,
-    waiting: Option<String>,
+    waiting_run: Option<String>,
 ) -> std::convert::Infallible {
-    if let Some(run) = waiting {
-        let (mut follow, mut told) = (client.follow_state(&run), String::new());
-        while let Some(Ok(happening)) = follow.next().await {
-            match happening {
-                RunUpdate::Waits(why) => {
-                    let (stage, words) = runyard_output::waits(&why);
-                    let line = format!("{} {stage}: {words}", glyph("queued"));
-                    if line != told {
+    if let Some(run) = waiting_run {
+        let mut updates = client.follow_state(&run);
+        let mut last_line = String::new();
+        while let Some(Ok(update)) = updates.next().await {
+            match update {
+                RunUpdate::Waits(explanation) => {
+                    let (stage, reason) = runyard_output::waits(&explanation);
+                    let line = format!("{} {stage}: {reason}", glyph("queued"));
+                    if line != last_line {
                         env.printer.note(&line);
-                        told = line;
+                        last_line = line;
                     }
                 }
                 RunUpdate::Run(run) if !waits(&run) => break,
@@ -202,15 +208,16 @@ async fn print(
     client: &Client,
     env: &CommandContext,
     request: v1::LogsRequest,
-    mut lines: LogFormatter,
+    mut formatter: LogFormatter,
     items: &mut StreamingList,
 ) -> Result<()> {
     // With `--system`, lines get a node prefix unless they come from the node that was named.
     let node = request.system.then(|| request.target.clone());
-    let mut past = (request.tail_lines > 0).then(|| tail::TailFilter::new(request.tail_lines));
+    let mut backlog = (request.tail_lines > 0).then(|| tail::TailFilter::new(request.tail_lines));
     let mut logs = client.logs(request);
+
     loop {
-        let next = match &mut past {
+        let next = match &mut backlog {
             None => logs.next().await,
             // Before the first record, a slow response cannot be distinguished from an empty log.
             Some(tail) => {
@@ -225,12 +232,12 @@ async fn print(
                         continue;
                     }
                     // Caught up with the live log, or reached its end.
-                    other => {
+                    result => {
                         for record in tail.take() {
-                            show(env, &mut lines, items, &record, node.as_deref())?;
+                            print_record(env, &mut formatter, items, &record, node.as_deref())?;
                         }
-                        past = None;
-                        match other {
+                        backlog = None;
+                        match result {
                             Ok(end) => end,
                             Err(_) => continue,
                         }
@@ -239,30 +246,31 @@ async fn print(
             }
         };
         match next? {
-            Some(record) => show(env, &mut lines, items, &record, node.as_deref())?,
-            None => return env.printer.data(&lines.finish()),
+            Some(record) => print_record(env, &mut formatter, items, &record, node.as_deref())?,
+            None => return env.printer.data(&formatter.finish()),
         }
     }
 }
 
-fn show(
+fn print_record(
     env: &CommandContext,
-    lines: &mut LogFormatter,
+    formatter: &mut LogFormatter,
     items: &mut StreamingList,
     record: &v1::LogRecord,
     node: Option<&str>,
 ) -> Result<()> {
     if node.is_some_and(|node| node != record.worker) {
-        lines.named();
+        formatter.named();
     }
-    match items.wanted() {
-        true => env.printer.data(items.item(&json_of("LogRecord", record)?)?.as_bytes()),
-        false => env.printer.data(&lines.push(record)),
+    if items.wanted() {
+        env.printer.data(items.item(&json_of("LogRecord", record)?)?.as_bytes())
+    } else {
+        env.printer.data(&formatter.push(record))
     }
 }
 
 /// Returns the number of the attempt before the latest one.
-async fn previous(client: &Client, target: &RunTarget) -> Result<u32> {
+async fn previous_attempt(client: &Client, target: &RunTarget) -> Result<u32> {
     let run = client.run(&target.run).await?;
     let attempts = run
         .stages
@@ -284,13 +292,14 @@ pub(crate) fn past(flag: &str, text: &str, now_ms: u64) -> Result<u64> {
     if let Ok(ago) = DurationMs::parse(text) {
         return Ok(now_ms.saturating_sub(ago.get()).max(1));
     }
-    let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
+
+    let time = humantime::parse_rfc3339_weak(text).map_err(|error| {
         CliError::usage(format!("invalid time `{text}` for {flag}"))
             .because(error)
             .help("use a duration (10m) or a UTC timestamp (2026-01-31T12:00:00Z)")
     })?;
-    let since = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Ok(u64::try_from(since.as_millis()).unwrap_or(u64::MAX).max(1))
+    let since_epoch = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX).max(1))
 }
 
 #[cfg(test)]

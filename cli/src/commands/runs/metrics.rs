@@ -57,16 +57,18 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         (Some(MetricsCommand::Diff(args)), _) => return diff::run(args, &client, env).await,
         (None, target) => client.target(target.as_deref().unwrap_or_default()).await?.key(),
     };
-    let points = args.points.unwrap_or(match env.printer.is_machine_readable() {
-        true => POINTS_ALL,
-        false => POINTS_TABLE,
+    let points = args.points.unwrap_or(if env.printer.is_machine_readable() {
+        POINTS_ALL
+    } else {
+        POINTS_TABLE
     });
+
     loop {
-        let answer = asked(&client, &target, &args.names, points).await?;
+        let response = fetch_metrics(&client, &target, &args.names, points).await?;
         let missing: Vec<&str> = args
             .names
             .iter()
-            .filter(|name| !answer.series.iter().any(|series| series.name == **name))
+            .filter(|name| !response.series.iter().any(|series| series.name == **name))
             .map(String::as_str)
             .collect();
         if !missing.is_empty() && !args.watch {
@@ -76,18 +78,21 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             ))
             .help(format!("`runyard metrics {target}` lists the available metrics")));
         }
+
         if args.watch && env.printer.stdout_tty && !env.printer.is_machine_readable() {
             env.printer.data(b"\x1b[H\x1b[J")?;
         }
-        let answer_notes = answer.notes.clone();
         let csv = env.printer.format == Some(OutputFormat::Csv);
-        match args.gpu {
-            true => env.printer.show(&DeviceMetricsView { answer, csv })?,
-            false => env.printer.show(&MetricsView { answer, csv })?,
+        if args.gpu {
+            env.printer.show(&DeviceMetricsView { response, csv })?;
+        } else {
+            let view = MetricsView { response, csv };
+            env.printer.show(&view)?;
+            for note in &view.response.notes {
+                env.printer.note(&format!("note: {}", plain(note)));
+            }
         }
-        for note in answer_notes.iter().filter(|_| !args.gpu) {
-            env.printer.note(&format!("note: {}", plain(note)));
-        }
+
         if !args.watch {
             return Ok(ExitOutcome::OK);
         }
@@ -95,7 +100,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     }
 }
 
-async fn asked(
+async fn fetch_metrics(
     client: &Client,
     target: &str,
     names: &[String],
@@ -116,25 +121,26 @@ async fn asked(
 }
 
 struct MetricsView {
-    answer: v1::MetricsResponse,
+    response: v1::MetricsResponse,
     /// Print one row per point instead of one per series.
     csv: bool,
 }
 
 impl Printable for MetricsView {
     fn json(&self) -> Result<Value> {
-        json_of("MetricsResponse", &self.answer)
+        json_of("MetricsResponse", &self.response)
     }
 
     fn names(&self) -> Vec<String> {
-        let mut names: Vec<String> = self.answer.series.iter().map(|s| s.name.clone()).collect();
+        let mut names: Vec<String> =
+            self.response.series.iter().map(|series| series.name.clone()).collect();
         names.sort();
         names.dedup();
         names
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
-        let empty = "No metrics; stages log them to MLflow or TensorBoard, or write them to $RUNYARD_METRICS.";
+    fn table(&self, _options: &RenderOptions) -> Table {
+        let empty_message = "No metrics; stages log them to MLflow or TensorBoard, or write them to $RUNYARD_METRICS.";
         if self.csv {
             let columns = [
                 Column::new("TASK"),
@@ -144,11 +150,11 @@ impl Printable for MetricsView {
                 Column::new("VALUE"),
             ];
             // Only a matrix or a sweep adds a column, so that other runs keep their CSV format.
-            let has_labels = self.answer.series.iter().any(|series| !series.label.is_empty());
+            let has_labels = self.response.series.iter().any(|series| !series.label.is_empty());
             let label = has_labels.then_some(Column::new("LABEL"));
             let columns: Vec<Column> = columns.into_iter().chain(label).collect();
-            let mut table = Table::new(columns, empty);
-            for series in &self.answer.series {
+            let mut table = Table::new(columns, empty_message);
+            for series in &self.response.series {
                 for point in &series.points {
                     let mut cells = vec![
                         Cell::new(&series.task),
@@ -163,6 +169,7 @@ impl Printable for MetricsView {
             }
             return table;
         }
+
         let columns = [
             Column::new("TASK"),
             Column::new("METRIC"),
@@ -173,8 +180,9 @@ impl Printable for MetricsView {
             Column::new("MAX"),
             Column::wide("POINTS"),
         ];
-        let mut table = Table::new(columns, empty);
-        for series in &self.answer.series {
+
+        let mut table = Table::new(columns, empty_message);
+        for series in &self.response.series {
             let values: Vec<f64> = series.points.iter().map(|point| point.value).collect();
             let finite = || values.iter().copied().filter(|value| value.is_finite());
             let last = series.points.last();
@@ -194,27 +202,29 @@ impl Printable for MetricsView {
 }
 
 struct DeviceMetricsView {
-    answer: v1::MetricsResponse,
+    response: v1::MetricsResponse,
     csv: bool,
 }
 
 impl Printable for DeviceMetricsView {
     fn json(&self) -> Result<Value> {
-        json_of("MetricsResponse", &self.answer)
+        json_of("MetricsResponse", &self.response)
     }
 
     fn names(&self) -> Vec<String> {
-        let held = self.answer.devices.iter().map(|series| series.device.clone());
-        match self.answer.devices.is_empty() {
-            true => self.answer.used.iter().map(|one| one.device.clone()).collect(),
-            false => held.collect(),
+        let in_use = self.response.devices.iter().map(|series| series.device.clone());
+        if self.response.devices.is_empty() {
+            self.response.used.iter().map(|usage| usage.device.clone()).collect()
+        } else {
+            in_use.collect()
         }
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
-        if self.answer.devices.is_empty() && !self.answer.used.is_empty() {
-            return utilization::table(&self.answer.used);
+    fn table(&self, _options: &RenderOptions) -> Table {
+        if self.response.devices.is_empty() && !self.response.used.is_empty() {
+            return utilization::table(&self.response.used);
         }
+
         let columns = [
             Column::new("NODE"),
             Column::new("GPU"),
@@ -224,8 +234,9 @@ impl Printable for DeviceMetricsView {
             Column::new("TEMP"),
             Column::new("POWER"),
         ];
+
         let mut table = Table::new(columns, "No current or past GPU usage.");
-        for series in &self.answer.devices {
+        for series in &self.response.devices {
             let samples = &series.samples;
             let shown = if self.csv {
                 samples.as_slice()
@@ -240,25 +251,32 @@ impl Printable for DeviceMetricsView {
                         1 => text,
                         _ => format!("{} {text}", sparkline::line(&values)),
                     };
-                    Cell::with_raw(text, pick(sample).map(|v| v.to_string()).unwrap_or_default())
+                    Cell::with_raw(
+                        text,
+                        pick(sample).map(|value| value.to_string()).unwrap_or_default(),
+                    )
                 };
-                let word = |value: Option<f64>, unit: &str| {
+                let with_unit = |value: Option<f64>, unit: &str| {
                     value.map(|value| format!("{value:.0}{unit}")).unwrap_or_default()
                 };
+
                 table.row([
                     Cell::new(&series.node),
                     Cell::new(&series.device),
                     Cell::new(sample.at_ms),
                     trend(
-                        |s| s.utilization_ratio,
+                        |sample| sample.utilization_ratio,
                         sample.utilization_ratio.map(runyard_output::percent).unwrap_or_default(),
                     ),
                     trend(
-                        |s| s.memory_used_bytes.map(|bytes| bytes as f64),
+                        |sample| sample.memory_used_bytes.map(|bytes| bytes as f64),
                         sample.memory_used_bytes.map(runyard_output::bytes).unwrap_or_default(),
                     ),
-                    trend(|s| s.temperature_celsius, word(sample.temperature_celsius, " °C")),
-                    trend(|s| s.power_watts, word(sample.power_watts, " W")),
+                    trend(
+                        |sample| sample.temperature_celsius,
+                        with_unit(sample.temperature_celsius, " °C"),
+                    ),
+                    trend(|sample| sample.power_watts, with_unit(sample.power_watts, " W")),
                 ]);
             }
         }

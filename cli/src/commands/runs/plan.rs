@@ -25,27 +25,29 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let progress = Progress::new(&env.printer);
     let (request, estimate) = planned(&client, env, &progress, &file, &args.source).await?;
     progress.clear();
+
     let plan = retry(|| {
         let (mut runs, request) = (client.runs(), request.clone());
         async move { runs.plan(request).await }
     })
     .await?;
+
     for warning in file.unprinted_warnings(&plan.warnings) {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
-    env.printer.show(&PlanView { answer: plan, estimate })?;
+    env.printer.show(&PlanView { response: plan, estimate })?;
     env.printer.next(&file.next("run"));
     Ok(ExitOutcome::OK)
 }
 
 struct PlanView {
-    answer: v1::PlanResponse,
+    response: v1::PlanResponse,
     estimate: UploadEstimate,
 }
 
 impl Printable for PlanView {
     fn json(&self) -> Result<Value> {
-        let mut value = json_of("PlanResponse", &self.answer)?;
+        let mut value = json_of("PlanResponse", &self.response)?;
         let parts = self.estimate.parts.iter().map(
             |(name, bytes, missing)| json!({ "name": name, "bytes": bytes, "send_bytes": missing }),
         );
@@ -55,25 +57,28 @@ impl Printable for PlanView {
         Ok(value)
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut out = self.table(look).render(look);
-        if !self.answer.pinned.is_empty() {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut out = self.table(options).render(options);
+        if !self.response.pinned.is_empty() {
             out.push_str("\nversions:\n");
         }
-        for (source, version) in &self.answer.pinned {
+        for (source, version) in &self.response.pinned {
             out.push_str(&format!("  {}: {version}\n", plain(source)));
         }
-        let sent: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
-        match sent {
+
+        let upload_bytes: u64 = self.estimate.parts.iter().map(|(_, _, missing)| missing).sum();
+        match upload_bytes {
             0 => out.push_str("\nto upload: nothing, everything is already in the blob store\n"),
-            sent => out.push_str(&format!("\nto upload: {}\n", bytes(sent))),
+            upload_bytes => out.push_str(&format!("\nto upload: {}\n", bytes(upload_bytes))),
         }
-        for (name, all, missing) in self.estimate.parts.iter().filter(|(.., missing)| *missing > 0)
+        for (name, total, missing) in
+            self.estimate.parts.iter().filter(|(.., missing)| *missing > 0)
         {
-            // `missing` can exceed `all`, because the file list is uploaded too.
-            let part = match missing >= all {
-                true => format!("all {}", bytes(*all)),
-                false => format!("{} of {}", bytes(*missing), bytes(*all)),
+            // `missing` can exceed `total`, because the file list is uploaded too.
+            let part = if missing >= total {
+                format!("all {}", bytes(*total))
+            } else {
+                format!("{} of {}", bytes(*missing), bytes(*total))
             };
             out.push_str(&format!("  {}: {part}\n", plain(name)));
         }
@@ -81,10 +86,10 @@ impl Printable for PlanView {
     }
 
     fn names(&self) -> Vec<String> {
-        self.answer.stages.iter().map(|stage| stage.stage.clone()).collect()
+        self.response.stages.iter().map(|stage| stage.stage.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("STAGE"),
             Column::new("TASKS"),
@@ -94,8 +99,9 @@ impl Printable for PlanView {
             Column::new("NODE"),
             Column::wide("PLACEMENT"),
         ];
+
         let mut table = Table::new(columns, "The pipeline has no stages.");
-        for stage in &self.answer.stages {
+        for stage in &self.response.stages {
             let node = if stage.node.is_empty() { &stage.placement } else { &stage.node };
             table.row([
                 Cell::new(&stage.stage),

@@ -36,6 +36,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if args.watch {
         env.printer.may_repeat()?;
     }
+
     // With `--watch`, wait for a leader rather than fall back to a stale read. Only the leader
     // can search.
     let needs_leader = args.watch || args.search.is_given();
@@ -47,23 +48,27 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         env.printer.show(runs)
     };
+
     loop {
-        let next = if args.search.is_given() {
-            let found = args.search.find(&client, args.all, args.limit).await?;
-            show(&found)?;
-            for note in &found.answer.notes {
+        let suggestion = if args.search.is_given() {
+            let results = args.search.find(&client, args.all, args.limit).await?;
+            show(&results)?;
+            for note in &results.response.notes {
                 env.printer.warn(&format!("note: {}", plain(note)));
             }
             None
         } else {
             let (index, items) = client.list(args.all, args.limit).await?;
-            let next = next_command(&items);
+            let suggestion = next_command(&items);
             show(&RunList { list: IndexedList { index, items }, all: args.all })?;
-            next
+            suggestion
         };
+
         if !args.watch {
-            if let Some(next) = next.filter(|_| !env.printer.is_machine_readable()) {
-                env.printer.next(&next);
+            if let Some(suggestion) = suggestion
+                && !env.printer.is_machine_readable()
+            {
+                env.printer.next(&suggestion);
             }
             return Ok(ExitOutcome::OK);
         }
@@ -95,19 +100,20 @@ impl Printable for RunList {
         self.list.items.iter().map(|run| run.name.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let empty = match self.all {
-            true => "No runs yet; start one with `runyard run`.",
-            false => "No active runs; `runyard ps -a` shows finished ones.",
+    fn table(&self, options: &RenderOptions) -> Table {
+        let empty_message = if self.all {
+            "No runs yet; start one with `runyard run`."
+        } else {
+            "No active runs; `runyard ps -a` shows finished ones."
         };
-        run_table(&self.list.items, empty, look)
+        run_table(&self.list.items, empty_message, options)
     }
 }
 
 fn run_table<'a>(
     runs: impl IntoIterator<Item = &'a v1::Run>,
-    empty: &str,
-    look: &RenderOptions,
+    empty_message: &str,
+    options: &RenderOptions,
 ) -> Table {
     let columns = [
         Column::new("NAME"),
@@ -121,22 +127,23 @@ fn run_table<'a>(
         Column::wide("BY"),
         Column::wide("UID"),
     ];
-    let mut table = Table::new(columns, empty);
+
+    let mut table = Table::new(columns, empty_message);
     for run in runs {
-        let over = |stage: &&v1::Stage| {
+        let has_ended = |stage: &&v1::Stage| {
             matches!(
                 stage.state.as_str(),
                 "succeeded" | "failed" | "error" | "cancelled" | "skipped"
             )
         };
-        let done = run.stages.iter().filter(over).count();
+        let ended_stages = run.stages.iter().filter(has_ended).count();
         let git = run.git.clone().unwrap_or_default();
         table.row([
             Cell::new(&run.name),
             Cell::run_state(run),
-            Cell::new(format!("{done}/{}", run.stages.len())),
-            Cell::age(look, run.created_ms),
-            Cell::duration(look, run.started_ms, run.ended_ms),
+            Cell::new(format!("{ended_stages}/{}", run.stages.len())),
+            Cell::age(options, run.created_ms),
+            Cell::duration(options, run.started_ms, run.ended_ms),
             Cell::new(crate::commands::inspect::describe::commit(&git)),
             Cell::new(reason(run)),
             Cell::new(&git.branch),

@@ -28,32 +28,34 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let (mut runs, request) = (client.runs(), request.clone());
         async move { runs.retry(request).await }
     });
-    let answer = retried.await?;
-    answer.warnings.iter().for_each(|warning| env.printer.warn(&runyard_output::plain(warning)));
+    let response = retried.await?;
+    response.warnings.iter().for_each(|warning| env.printer.warn(&runyard_output::plain(warning)));
+
     // Older coordinators do not return the run's name.
-    let run = if answer.run.is_empty() { target.run.clone() } else { answer.run };
-    env.printer.answer(&json!({ "run": run, "tasks": answer.tasks }))?;
+    let run = if response.run.is_empty() { target.run.clone() } else { response.run };
+    env.printer.answer(&json!({ "run": run, "tasks": response.tasks }))?;
     if run != target.run {
         if !env.printer.is_structured_format() {
             env.printer.data(format!("{}\n", runyard_output::plain(&run)).as_bytes())?;
         }
-        let old = &target.run;
-        env.printer.note(&format!("{old} is archived and read-only, so it was resubmitted as {run}; tasks that succeeded are \
+        let archived = &target.run;
+        env.printer.note(&format!("{archived} is archived and read-only, so it was resubmitted as {run}; tasks that succeeded are \
              restored from the cache"));
         env.printer.next(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
-    for task in answer.tasks.iter().filter(|_| !env.printer.is_structured_format()) {
-        env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
-    }
-    match answer.tasks.is_empty() {
-        true => env.printer.note("nothing to retry"),
-        false => {
-            env.printer.note(
-                "retrying with the original code; use `runyard run` to include later changes",
-            );
-            env.printer.next(&format!("runyard logs {}", target.run));
+
+    if !env.printer.is_structured_format() {
+        for task in &response.tasks {
+            env.printer.data(format!("{}\n", runyard_output::plain(task)).as_bytes())?;
         }
+    }
+    if response.tasks.is_empty() {
+        env.printer.note("nothing to retry");
+    } else {
+        env.printer
+            .note("retrying with the original code; use `runyard run` to include later changes");
+        env.printer.next(&format!("runyard logs {}", target.run));
     }
     Ok(ExitOutcome::OK)
 }

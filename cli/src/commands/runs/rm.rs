@@ -20,11 +20,14 @@ pub(crate) struct Args {
 /// Runs `runyard rm`.
 pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
     let names = stdin::names(&args.runs)?;
-    let what = match names.as_slice() {
-        [one] => one.clone(),
-        all => count(all.len() as u64, "run"),
+    let description = match names.as_slice() {
+        [name] => name.clone(),
+        several => count(several.len() as u64, "run"),
     };
-    env.confirm(&format!("permanently delete {what}, including outputs, logs and metrics?"))?;
+    env.confirm(&format!(
+        "permanently delete {description}, including outputs, logs and metrics?"
+    ))?;
+
     let client = env.client().await?;
     let delete = async |run: &str| {
         let deleted = client.write(|client| {

@@ -30,7 +30,7 @@ use super::watch;
 use crate::commands::value_parsers::parse_duration;
 
 /// How the coordinator says that a submission's blobs are not all in the store.
-const INCOMPLETE: &str = "is incomplete in the store";
+const INCOMPLETE_UPLOAD_ERROR: &str = "is incomplete in the store";
 /// Maximum number of times that one submission is uploaded.
 const UPLOADS_MAX: u32 = 5;
 
@@ -59,16 +59,16 @@ pub(crate) struct Args {
     exit_status: bool,
     /// Make the submission idempotent: repeating it with the same key creates only one run. Must be
     /// a ULID or a version 7 UUID, at most a day old
-    #[arg(long, value_name = "KEY", value_parser = idempotency_key)]
+    #[arg(long, value_name = "KEY", value_parser = parse_idempotency_key)]
     idempotency_key: Option<Ulid>,
 }
 
 /// Parses a ULID or a UUID. A ULID and a version 7 UUID are both 128 bits that start with a
 /// timestamp, in different text encodings.
-fn idempotency_key(text: &str) -> Result<Ulid, String> {
+fn parse_idempotency_key(text: &str) -> Result<Ulid, String> {
     let digits: String = text.chars().filter(|c| *c != '-').collect();
-    let of_uuid = || u128::from_str_radix(&digits, 16).ok().map(Ulid::from);
-    let key = if digits.len() == 32 { of_uuid() } else { Ulid::from_string(text).ok() };
+    let from_uuid = || u128::from_str_radix(&digits, 16).ok().map(Ulid::from);
+    let key = if digits.len() == 32 { from_uuid() } else { Ulid::from_string(text).ok() };
     key.ok_or_else(|| "expected a ULID or a UUID".to_owned())
 }
 
@@ -89,6 +89,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             return Ok(ExitOutcome::of(CliErrorKind::Interrupted));
         }
     };
+
     let run = submitted.run.clone();
     if args.detach {
         progress.clear();
@@ -100,6 +101,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         env.printer.next(&format!("runyard logs {run}"));
         return Ok(ExitOutcome::OK);
     }
+
     if let Some(state) = &args.wait_for {
         if !env.printer.is_structured_format() {
             env.printer.data(format!("{run}\n").as_bytes())?;
@@ -107,12 +109,14 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         let target = RunTarget { run, rest: String::new() };
         return watch::until(&client, env, &progress, &target, state, args.timeout).await;
     }
-    let logs = !args.wait && !env.printer.is_machine_readable();
-    let over = match attach::attach(&client, env, &progress, &run, logs, args.timeout).await? {
-        attach::AttachOutcome::Over(run) => *run,
-        attach::AttachOutcome::Detached(exit) => return Ok(exit),
-    };
-    finish(&client, env, &progress, &args, over).await
+
+    let shows_logs = !args.wait && !env.printer.is_machine_readable();
+    let finished_run =
+        match attach::attach(&client, env, &progress, &run, shows_logs, args.timeout).await? {
+            attach::AttachOutcome::Over(run) => *run,
+            attach::AttachOutcome::Detached(exit) => return Ok(exit),
+        };
+    finish(&client, env, &progress, &args, finished_run).await
 }
 
 async fn submit(
@@ -131,21 +135,24 @@ async fn submit(
         }
         match (request.idempotency_key.clone(), client.submit(request).await) {
             // A chunk that the store had during the upload has been collected since.
-            (_, Err(error)) if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE) => {}
-            answered => break answered,
+            (_, Err(error))
+                if uploads < UPLOADS_MAX && error.message().contains(INCOMPLETE_UPLOAD_ERROR) => {}
+            outcome => break outcome,
         }
     };
-    let answer = submitted.map_err(|error| match error.kind {
+
+    let response = submitted.map_err(|error| match error.kind {
         CliErrorKind::Unreachable => error.help(format!(
             "the run may still have been submitted; retry with `--idempotency-key {key}` to avoid a duplicate"
         )),
         _ => error,
     })?;
-    for warning in file.unprinted_warnings(&answer.warnings) {
+
+    for warning in file.unprinted_warnings(&response.warnings) {
         env.printer.warn(&format!("warning: {}", plain(warning)));
     }
-    progress.line(&format!("● {} submitted", plain(&answer.run)));
-    Ok(answer)
+    progress.line(&format!("● {} submitted", plain(&response.run)));
+    Ok(response)
 }
 
 /// Prints the result of a finished run and returns the matching exit code.
@@ -170,19 +177,21 @@ async fn finish(
         for tail in failure_logs::collect(client, &v1::Run { stages, ..Default::default() }).await {
             env.printer.note(&tail.text());
         }
-        let mut end = attach::ended(&run);
+
+        let mut summary = attach::ended(&run);
         if progress.is_live() {
             // Without a live display, every state change has already been printed as a line.
-            end.insert_str(0, &remains(&run, env.printer.stderr_width));
+            summary.insert_str(0, &remains(&run, env.printer.stderr_width));
         }
         for warning in &run.alias_warnings {
             env.printer.warn(&format!("warning: {}", plain(warning)));
         }
-        env.printer.note(&end);
-        for command in next(&run) {
+        env.printer.note(&summary);
+        for command in suggested_commands(&run) {
             env.printer.next(&plain(&command));
         }
     }
+
     if args.exit_status
         && let Some(code) = remote_exit_code(&run)
     {
@@ -193,13 +202,16 @@ async fn finish(
 
 /// Returns the most useful commands to suggest after a run: show its sweeps, and list its
 /// deployment, explain its failure, or describe it.
-fn next(run: &v1::Run) -> Vec<String> {
+fn suggested_commands(run: &v1::Run) -> Vec<String> {
     let sweeps = run.stages.iter().filter(|stage| stage.sweep.is_some() && !stage.tasks.is_empty());
     let mut commands: Vec<String> =
         sweeps.map(|stage| format!("runyard sweep show {}/{}", run.name, stage.name)).collect();
-    let serves = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
+
+    let has_deployed = |stage: &v1::Stage| stage.kind == "deploy" && stage.state == "succeeded";
     match run.state.as_str() {
-        "succeeded" if run.stages.iter().any(serves) => commands.push("runyard deploy ls".into()),
+        "succeeded" if run.stages.iter().any(has_deployed) => {
+            commands.push("runyard deploy ls".into())
+        }
         "failed" | "error" => commands.push(format!("runyard why {}", run.name)),
         _ if commands.is_empty() => commands.push(format!("runyard describe {}", run.name)),
         _ => {}
@@ -221,6 +233,7 @@ pub(crate) fn remote_exit_code(run: &v1::Run) -> Option<u8> {
     let codes: Vec<i32> = workers
         .filter_map(|worker| worker.exit_code.or(worker.signal.map(|signal| 128 + signal)))
         .collect();
+
     let code = codes.iter().find(|code| **code != 0).or(codes.first())?;
     // A sweep can fail although every process exits with 0, for example if none reports the metric.
     let has_failed_sweep = run.stages.iter().any(is_failed_sweep);
@@ -256,10 +269,10 @@ mod tests {
         let digits = format!("{:032x}", u128::from(key));
         let uuid = format!("{}-{}-{}", &digits[..8], &digits[8..12], &digits[12..]);
         for text in [key.to_string(), key.to_string().to_lowercase(), digits, uuid] {
-            assert_eq!(idempotency_key(&text), Ok(key), "{text}");
+            assert_eq!(parse_idempotency_key(&text), Ok(key), "{text}");
         }
         for text in ["", "nightly", "2026-12-24", "zz345678123456781234567812345678"] {
-            assert!(idempotency_key(text).is_err(), "{text}");
+            assert!(parse_idempotency_key(text).is_err(), "{text}");
         }
     }
 }

@@ -95,12 +95,14 @@ async fn show(args: ShowArgs, env: &CommandContext) -> Result<()> {
     let client = env.reader().await?;
     let target = client.target(&stdin::name(&args.target)?).await?;
     let sweep = client.sweep(&target).await?;
-    let is_for_reading = match &env.printer.format {
+
+    let is_for_people = match &env.printer.format {
         None => !env.printer.quiet,
         Some(OutputFormat::Markdown) => true,
         Some(_) => !env.printer.is_machine_readable(),
     };
-    let limit = args.limit.or((is_for_reading && !args.all).then_some(TRIALS_SHOWN));
+    let limit = args.limit.or((is_for_people && !args.all).then_some(TRIALS_SHOWN));
+
     let has_failures = sweep.progress.as_ref().is_some_and(|progress| progress.failed > 0);
     let name = plain(&sweep.name);
     env.printer.show(&SweepView::new(sweep, limit))?;
@@ -114,12 +116,15 @@ async fn extend(args: ExtendArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.target)?).await?;
     let (trials, gpu_ms) = (args.trials.unwrap_or(0), args.gpu_ms.unwrap_or(0));
-    let answer = client.extend_sweep(&target, trials, gpu_ms).await?;
-    env.printer.answer(&json_of("ExtendSweepResponse", &answer)?)?;
-    let (name, progress) = (plain(&answer.sweep), answer.progress.unwrap_or_default());
+    let response = client.extend_sweep(&target, trials, gpu_ms).await?;
+    env.printer.answer(&json_of("ExtendSweepResponse", &response)?)?;
+
+    let name = plain(&response.sweep);
+    let progress = response.progress.unwrap_or_default();
+    let summary = sweep_words(&progress);
     let budget = progress.gpu_ms_budget.map(|ms| format!("; budget {}", view::gpu_hours(ms)));
-    let (words, budget) = (sweep_words(&progress), budget.unwrap_or_default());
-    env.printer.note(&format!("extended {name}: {words}{budget}"));
+    let budget = budget.unwrap_or_default();
+    env.printer.note(&format!("extended {name}: {summary}{budget}"));
     env.printer.next(&format!("runyard sweep show {name}"));
     Ok(())
 }
@@ -127,9 +132,11 @@ async fn extend(args: ExtendArgs, env: &CommandContext) -> Result<()> {
 async fn stop(args: StopArgs, env: &CommandContext) -> Result<()> {
     let client = env.client().await?;
     let target = client.target(&stdin::name(&args.target)?).await?;
-    let answer = client.stop_sweep(&target, args.now).await?;
-    env.printer.answer(&json_of("StopSweepResponse", &answer)?)?;
-    let (name, progress) = (plain(&answer.sweep), answer.progress.unwrap_or_default());
+    let response = client.stop_sweep(&target, args.now).await?;
+    env.printer.answer(&json_of("StopSweepResponse", &response)?)?;
+
+    let name = plain(&response.sweep);
+    let progress = response.progress.unwrap_or_default();
     env.printer.note(&format!("stopped {name}: {}", sweep_words(&progress)));
     if progress.running > 0 && !args.now {
         let running = count(progress.running.into(), "running trial");

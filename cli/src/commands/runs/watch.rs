@@ -47,8 +47,10 @@ fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     if target.rest.is_empty() {
         return Ok(&run.state);
     }
+
     let stage = run.stages.iter().find(|stage| stage.name == target.rest);
-    let task = run.stages.iter().flat_map(|stage| &stage.tasks).find(|t| t.key == target.key());
+    let task =
+        run.stages.iter().flat_map(|stage| &stage.tasks).find(|task| task.key == target.key());
     stage.map(|stage| stage.state.as_str()).or(task.map(|task| task.state.as_str())).ok_or_else(
         || {
             let stages: Vec<&str> = run.stages.iter().map(|stage| stage.name.as_str()).collect();
@@ -58,16 +60,16 @@ fn state_of<'a>(run: &'a v1::Run, target: &RunTarget) -> Result<&'a str> {
     )
 }
 
-/// Returns `true` if `state` is `wanted`, or comes after it on the path to success.
-fn reached(state: &str, wanted: &str) -> bool {
+/// Returns `true` if `state` is `target_state`, or comes after it on the path to success.
+fn has_reached(state: &str, target_state: &str) -> bool {
     let order = ["waiting", "queued", "starting", "running"];
-    let place = |word: &str| order.iter().position(|known| *known == word);
-    match (place(state), place(wanted)) {
-        _ if state == wanted => true,
-        (Some(state), Some(wanted)) => state > wanted,
+    let position = |name: &str| order.iter().position(|candidate| *candidate == name);
+    match (position(state), position(target_state)) {
+        _ if state == target_state => true,
+        (Some(state), Some(target_state)) => state > target_state,
         // Success implies all earlier states, even if they passed between two updates.
         (None, Some(_)) => state == "succeeded",
-        (None, None) => wanted == "ended" && ended(state),
+        (None, None) => target_state == "ended" && ended(state),
         (Some(_), None) => false,
     }
 }
@@ -82,79 +84,80 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     let target = client.target(&stdin::name(&args.run)?).await?;
     let run = target.run.clone();
     let progress = Progress::new(&env.printer);
-    if let Some(wanted) = &args.wait_for {
-        return until(&client, env, &progress, &target, wanted, args.timeout).await;
+    if let Some(target_state) = &args.wait_for {
+        return until(&client, env, &progress, &target, target_state, args.timeout).await;
     }
     if !target.rest.is_empty() {
         return Err(CliError::usage(format!("`{}` is only part of a run", target.key()))
             .help(format!("use `runyard watch {run}` to watch the whole run, or --wait-for STATE to wait for a stage \
                  or task")));
     }
+
     let watching = follow(&client, &progress, &run, |_| Ok(false));
-    let over = match attached(env, &progress, &run, args.timeout, watching).await? {
+    let finished_run = match attached(env, &progress, &run, args.timeout, watching).await? {
         AttachOutcome::Over(run) => *run,
         AttachOutcome::Detached(exit) => return Ok(exit),
     };
-    env.printer.show(&crate::commands::inspect::describe::RunView::new(over.clone()))?;
+
+    env.printer.show(&crate::commands::inspect::describe::RunView::new(finished_run.clone()))?;
     if args.exit_status
-        && let Some(code) = super::run::remote_exit_code(&over)
+        && let Some(code) = super::run::remote_exit_code(&finished_run)
     {
         return Ok(ExitOutcome(code));
     }
-    client.run_exit_outcome(&over).await
+    client.run_exit_outcome(&finished_run).await
 }
 
-/// Waits until a run, stage or task reaches the state `wanted`. Fails if it finishes without doing
-/// so.
+/// Waits until a run, stage or task reaches `target_state`. Fails if it finishes without doing so.
 pub(super) async fn until(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
     target: &RunTarget,
-    wanted: &str,
-    limit: Option<Duration>,
+    target_state: &str,
+    timeout: Option<Duration>,
 ) -> Result<ExitOutcome> {
-    let enough = |now: &v1::Run| {
-        let state = state_of(now, target)?;
-        Ok(reached(state, wanted) || ended(state))
+    let should_stop = |current: &v1::Run| {
+        let state = state_of(current, target)?;
+        Ok(has_reached(state, target_state) || ended(state))
     };
-    let waiting = follow(client, progress, &target.run, enough);
-    let seen = match attached(env, progress, &target.run, limit, waiting).await? {
+    let waiting = follow(client, progress, &target.run, should_stop);
+    let latest = match attached(env, progress, &target.run, timeout, waiting).await? {
         AttachOutcome::Over(run) => *run,
         AttachOutcome::Detached(exit) => return Ok(exit),
     };
-    let (key, state) = (target.key(), state_of(&seen, target)?);
+
+    let (key, state) = (target.key(), state_of(&latest, target)?);
     env.printer.answer(&serde_json::json!({ "name": key, "state": state }))?;
-    match reached(state, wanted) {
-        true => {
-            env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
-            Ok(ExitOutcome::OK)
-        }
-        false => Err(CliError::failed(format!(
-            "{key} finished in state {state} without reaching {wanted}"
+    if has_reached(state, target_state) {
+        env.printer.note(&format!("{} {key} is {}", glyph(state), plain(state)));
+        Ok(ExitOutcome::OK)
+    } else {
+        Err(CliError::failed(format!(
+            "{key} finished in state {state} without reaching {target_state}"
         ))
-        .help(format!("run `runyard why {key}` for details"))),
+        .help(format!("run `runyard why {key}` for details")))
     }
 }
 
-/// Shows the progress of a run's stages until the run finishes or `enough` returns `true`.
+/// Shows the progress of a run's stages until the run finishes or `should_stop` returns `true`.
 pub(crate) async fn follow(
     client: &Client,
     progress: &Progress,
     run: &str,
-    enough: impl Fn(&v1::Run) -> Result<bool>,
+    should_stop: impl Fn(&v1::Run) -> Result<bool>,
 ) -> Result<v1::Run> {
     let mut stages = progress.stages();
-    let mut follow = client.follow_state(run);
-    while let Some(happening) = stages.until(follow.next()).await {
-        match happening? {
-            RunUpdate::Run(now) => {
-                stages.update(&now);
-                if enough(&now)? || is_finished(&now.state) {
-                    return Ok(*now);
+    let mut updates = client.follow_state(run);
+    while let Some(update) = stages.until(updates.next()).await {
+        match update? {
+            RunUpdate::Run(current) => {
+                stages.update(&current);
+                if should_stop(&current)? || is_finished(&current.state) {
+                    return Ok(*current);
                 }
             }
-            RunUpdate::Waits(why) => stages.waits(&why),
+            RunUpdate::Waits(explanation) => stages.waits(&explanation),
             RunUpdate::Log(_) => {}
         }
     }
@@ -179,7 +182,7 @@ mod tests {
             ("unknown", "running", false),
             ("failed", "succeeded", false),
         ] {
-            assert_eq!(reached(state, wanted), is, "{state} for {wanted}");
+            assert_eq!(has_reached(state, wanted), is, "{state} for {wanted}");
         }
     }
 

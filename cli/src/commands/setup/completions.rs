@@ -1,7 +1,7 @@
 //! `runyard completions`: prints a shell completion script.
 
 use clap::CommandFactory as _;
-use clap_complete::{Generator, Shell as Known};
+use clap_complete::{Generator, Shell as ClapShell};
 use clap_complete_nushell::Nushell;
 use runyard_client::CommandContext;
 use runyard_errors::{ExitOutcome, Result};
@@ -33,8 +33,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     if env.printer.is_structured_format() {
         let text = String::from_utf8_lossy(&script);
         let shell = format!("{:?}", args.shell).to_ascii_lowercase();
-        let answer = serde_json::json!({ "shell": shell, "script": text });
-        env.printer.answer(&answer)?;
+        let document = serde_json::json!({ "shell": shell, "script": text });
+        env.printer.answer(&document)?;
         return Ok(ExitOutcome::OK);
     }
     env.printer.data(&script)?;
@@ -44,16 +44,16 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 /// Generates the completion script for `shell`.
 fn script(shell: Shell) -> Vec<u8> {
     match shell {
-        Shell::Bash => generated(Known::Bash),
-        Shell::Elvish => generated(Known::Elvish),
-        Shell::Fish => generated(Known::Fish),
-        Shell::Nushell => generated(Nushell),
-        Shell::Powershell => generated(Known::PowerShell),
-        Shell::Zsh => generated(Known::Zsh),
+        Shell::Bash => generate(ClapShell::Bash),
+        Shell::Elvish => generate(ClapShell::Elvish),
+        Shell::Fish => generate(ClapShell::Fish),
+        Shell::Nushell => generate(Nushell),
+        Shell::Powershell => generate(ClapShell::PowerShell),
+        Shell::Zsh => generate(ClapShell::Zsh),
     }
 }
 
-fn generated(generator: impl Generator) -> Vec<u8> {
+fn generate(generator: impl Generator) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(generator, &mut App::command(), "runyard", &mut script);
     script

@@ -30,12 +30,48 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 struct EffectiveSetting {
     name: &'static str,
     value: String,
-    from: String,
+    source: String,
+}
+
+/// Reads an environment variable. An empty one counts as unset.
+fn var(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Returns the cluster's address and the token.
+fn connection_settings(env: &CommandContext) -> Vec<EffectiveSetting> {
+    let connection = match env.connection() {
+        Ok(connection) => connection,
+        Err(error) => {
+            let value = format!("none: {}", error.message());
+            return vec![EffectiveSetting { name: "address", value, source: String::new() }];
+        }
+    };
+
+    let (global, config) = env.settings();
+    let is_explicit_cluster = global.address.is_some()
+        || var("RUNYARD_ADDRESS").is_some()
+        || global.context.is_some()
+        || var("RUNYARD_CONTEXT").is_some();
+    let token_source = match (&global.token_file, var("RUNYARD_TOKEN")) {
+        _ if connection.token.is_none() => String::new(),
+        (Some(_), _) => "--token-file".to_owned(),
+        (None, Some(_)) if !config.credentials_of_folder || is_explicit_cluster => {
+            "RUNYARD_TOKEN".to_owned()
+        }
+        _ => connection.origin.clone(),
+    };
+
+    let addresses = connection.addresses.join(",");
+    let token = if connection.token.is_some() { "set (not shown)" } else { "none" };
+    vec![
+        EffectiveSetting { name: "address", value: addresses, source: connection.origin },
+        EffectiveSetting { name: "token", value: token.to_owned(), source: token_source },
+    ]
 }
 
 fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
-    let (global, config) = env.settings();
-    let var = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let (global, _) = env.settings();
     let user_file = env.paths.config.join("config.toml");
     let user = CliConfig::read(&user_file)?;
     let local_file = env.paths.local.as_ref().map(|local| local.join("config.toml"));
@@ -43,68 +79,42 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
         Some(file) => CliConfig::read(file)?,
         None => CliConfig::default(),
     };
-    let local_shown = local_file.map(|file| file.display().to_string()).unwrap_or_default();
-    let user_shown = user_file.display().to_string();
+    let local_source = local_file.map(|file| file.display().to_string()).unwrap_or_default();
+    let user_source = user_file.display().to_string();
+
     // Precedence: flag, environment, the directory's config file, the user's config file, default.
-    let pick = |name,
-                flag: Option<String>,
-                flag_name: &str,
-                variable: &str,
-                key: fn(&CliConfig) -> Option<String>,
-                default: &str| {
+    let resolve = |name,
+                   flag: Option<String>,
+                   flag_name: &str,
+                   variable: &str,
+                   key: fn(&CliConfig) -> Option<String>,
+                   default: &str| {
         let candidates = [
             (flag, flag_name.to_owned()),
             (var(variable), variable.to_owned()),
-            (key(&local), local_shown.clone()),
-            (key(&user), user_shown.clone()),
+            (key(&local), local_source.clone()),
+            (key(&user), user_source.clone()),
         ];
-        let found = candidates.into_iter().find_map(|(value, from)| Some((value?, from)));
-        let (value, from) = found.unwrap_or_else(|| (default.to_owned(), "default".to_owned()));
-        EffectiveSetting { name, value, from }
+        let first_set = candidates.into_iter().find_map(|(value, source)| Some((value?, source)));
+        let (value, source) =
+            first_set.unwrap_or_else(|| (default.to_owned(), "default".to_owned()));
+        EffectiveSetting { name, value, source }
     };
-    let mut all = Vec::new();
-    match env.connection() {
-        Ok(connection) => {
-            let token = match &connection.token {
-                Some(_) => "set (not shown)",
-                None => "none",
-            };
-            let from_flag = global.address.is_some()
-                || var("RUNYARD_ADDRESS").is_some()
-                || global.context.is_some()
-                || var("RUNYARD_CONTEXT").is_some();
-            let origin = connection.origin.clone();
-            let token_from = match (&global.token_file, var("RUNYARD_TOKEN")) {
-                _ if connection.token.is_none() => String::new(),
-                (Some(_), _) => "--token-file".to_owned(),
-                (None, Some(_)) if !config.credentials_of_folder || from_flag => {
-                    "RUNYARD_TOKEN".to_owned()
-                }
-                _ => origin.clone(),
-            };
-            let addresses = connection.addresses.join(",");
-            all.push(EffectiveSetting { name: "address", value: addresses, from: origin });
-            all.push(EffectiveSetting { name: "token", value: token.to_owned(), from: token_from });
-        }
-        Err(error) => {
-            let value = format!("none: {}", error.message());
-            all.push(EffectiveSetting { name: "address", value, from: String::new() });
-        }
-    }
-    let text = |value: Option<&String>| value.cloned();
+
+    let mut settings = connection_settings(env);
     let credentials =
         |config: &CliConfig| config.credentials.as_ref().map(|file| file.display().to_string());
-    all.extend([
-        pick(
+    settings.extend([
+        resolve(
             "context",
-            text(global.context.as_ref()),
+            global.context.clone(),
             "--context",
             "RUNYARD_CONTEXT",
-            |c| c.context.clone(),
+            |config| config.context.clone(),
             "",
         ),
-        pick("credentials", None, "", "", credentials, ""),
-        pick(
+        resolve("credentials", None, "", "", credentials, ""),
+        resolve(
             "ca",
             global.ca.as_ref().map(|file| file.display().to_string()),
             "--ca",
@@ -112,31 +122,31 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
             |_| None,
             "",
         ),
-        pick(
+        resolve(
             "project",
-            text(global.project.as_ref()),
+            global.project.clone(),
             "--project",
             "RUNYARD_PROJECT",
-            |c| c.project.clone(),
+            |config| config.project.clone(),
             "default",
         ),
-        pick(
+        resolve(
             "color",
-            global.color.map(|c| format!("{c:?}").to_lowercase()),
+            global.color.map(|choice| format!("{choice:?}").to_lowercase()),
             "--color",
             "RUNYARD_COLOR",
-            |c| c.color.clone(),
+            |config| config.color.clone(),
             "auto",
         ),
-        pick(
+        resolve(
             "progress",
-            global.progress.map(|p| format!("{p:?}").to_lowercase()),
+            global.progress.map(|mode| format!("{mode:?}").to_lowercase()),
             "--progress",
             "RUNYARD_PROGRESS",
-            |c| c.progress.clone(),
+            |config| config.progress.clone(),
             "auto",
         ),
-        pick(
+        resolve(
             "stale",
             global.stale.map(|stale| format!("{stale:?}").to_lowercase()),
             "--stale",
@@ -145,13 +155,15 @@ fn settings(env: &CommandContext) -> Result<Vec<EffectiveSetting>> {
             "auto",
         ),
     ]);
-    all.push(EffectiveSetting {
+    settings.push(EffectiveSetting {
         name: "cache",
         value: env.paths.cache.display().to_string(),
-        from: if var("XDG_CACHE_HOME").is_some() { "XDG_CACHE_HOME" } else { "default" }.to_owned(),
+        source: if var("XDG_CACHE_HOME").is_some() { "XDG_CACHE_HOME" } else { "default" }
+            .to_owned(),
     });
-    all.retain(|setting| !setting.value.is_empty());
-    Ok(all)
+
+    settings.retain(|setting| !setting.value.is_empty());
+    Ok(settings)
 }
 
 struct SettingList(Vec<EffectiveSetting>);
@@ -162,7 +174,7 @@ impl Printable for SettingList {
             .0
             .iter()
             .map(|setting| {
-                json!({ "name": setting.name, "value": setting.value, "from": setting.from })
+                json!({ "name": setting.name, "value": setting.value, "from": setting.source })
             })
             .collect();
         Ok(json!({ "index": 0, "items": items }))
@@ -172,14 +184,14 @@ impl Printable for SettingList {
         self.0.iter().map(|setting| setting.name.to_owned()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [Column::new("SETTING"), Column::new("VALUE"), Column::new("FROM")];
         let mut table = Table::new(columns, "");
         for setting in &self.0 {
             table.row([
                 Cell::new(setting.name),
                 Cell::new(&setting.value),
-                Cell::new(&setting.from),
+                Cell::new(&setting.source),
             ]);
         }
         table

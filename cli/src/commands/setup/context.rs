@@ -38,8 +38,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
                     Ok(context) => context.addresses,
                     Err(error) => vec![error.to_string()],
                 };
-                let current = current.as_ref() == Some(&name);
-                rows.push(ContextRow { name: name.to_string(), addresses, current });
+                let is_current = current.as_ref() == Some(&name);
+                rows.push(ContextRow { name: name.to_string(), addresses, is_current });
             }
             env.printer.show(&ContextList(rows))?;
         }
@@ -59,7 +59,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
 struct ContextRow {
     name: String,
     addresses: Vec<String>,
-    current: bool,
+    is_current: bool,
 }
 
 struct ContextList(Vec<ContextRow>);
@@ -69,7 +69,7 @@ impl Printable for ContextList {
         let items: Vec<Value> = self
             .0
             .iter()
-            .map(|row| json!({ "name": row.name, "addresses": row.addresses, "current": row.current }))
+            .map(|row| json!({ "name": row.name, "addresses": row.addresses, "current": row.is_current }))
             .collect();
         Ok(json!({ "api_version": "runyard.v1", "index": 0, "items": items }))
     }
@@ -78,15 +78,16 @@ impl Printable for ContextList {
         self.0.iter().map(|row| row.name.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [Column::new("CURRENT"), Column::new("NAME"), Column::new("ADDRESSES")];
         let mut table = Table::new(
             columns,
             "No contexts; create one with `runyard login HOST:PORT --pin SHA256`.",
         );
+
         for row in &self.0 {
             table.row([
-                Cell::with_raw(if row.current { "*" } else { "" }, row.current),
+                Cell::with_raw(if row.is_current { "*" } else { "" }, row.is_current),
                 Cell::new(&row.name),
                 Cell::new(row.addresses.join(", ")),
             ]);

@@ -55,7 +55,8 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
         (None, None) => return Err(CliError::usage("either --pin or --ca-file is required")),
     };
-    let token = token(env)?;
+
+    let token = obtain_token(env)?;
     let connection = ConnectionConfig {
         addresses: addresses.clone(),
         ca: ca.clone(),
@@ -71,11 +72,13 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         async move { fleet.status(v1::StatusRequest {}).await }
     })
     .await?;
+
     let contexts = ContextStore::at(&env.paths.config);
     let addresses = coordinators(&addresses, &status.peers);
     let ca = authorities(&ca, &status.authorities_der);
     contexts.save(&name, &CredentialsFile { addresses, ca, token: Some(token) })?;
     contexts.set_current(&name)?;
+
     env.printer
         .note(&format!("logged in as {}; switched to context `{name}`", plain(&status.principal)));
     env.printer.answer(&serde_json::json!({
@@ -88,7 +91,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
     Ok(ExitOutcome::OK)
 }
 
-fn token(env: &CommandContext) -> Result<UserToken> {
+fn obtain_token(env: &CommandContext) -> Result<UserToken> {
     let text = match std::env::var("RUNYARD_TOKEN") {
         Ok(token) if !token.is_empty() => token,
         _ if std::io::stdin().is_terminal() => stdin::hidden(env, "the token")?,

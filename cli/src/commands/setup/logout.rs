@@ -20,6 +20,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         None => contexts.current()?.ok_or_else(|| CliError::not_found("you are not logged in"))?,
     };
     contexts.remove(&name)?;
+
     env.printer
         .note(&format!("removed context `{name}`; its token remains valid until it is revoked"));
     env.printer.answer(&serde_json::json!({ "context": name.to_string(), "forgotten": true }))?;

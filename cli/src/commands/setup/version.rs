@@ -32,6 +32,7 @@ pub(crate) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             }
         }
     }
+
     env.printer.show(&view)?;
     Ok(ExitOutcome::OK)
 }
@@ -61,7 +62,7 @@ impl Printable for VersionView {
         vec![runyard_server::VERSION.into()]
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("PART"),
             Column::new("VERSION"),
@@ -69,6 +70,7 @@ impl Printable for VersionView {
             Column::wide("STATE VERSION"),
             Column::wide("GROUP"),
         ];
+
         let mut table = Table::new(columns, "");
         let empty = || Cell::new("");
         table.row([

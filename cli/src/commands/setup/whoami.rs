@@ -19,6 +19,7 @@ pub(crate) async fn run(_args: Args, env: &CommandContext) -> Result<ExitOutcome
         async move { fleet.status(v1::StatusRequest {}).await }
     });
     let status = status.await?;
+
     env.printer.show(&WhoamiView {
         principal: status.principal,
         grants: status.grants,
@@ -51,10 +52,12 @@ impl Printable for WhoamiView {
             "origin": self.origin,
         }))
     }
+
     fn names(&self) -> Vec<String> {
         vec![self.principal.clone()]
     }
-    fn table(&self, _look: &RenderOptions) -> Table {
+
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("PRINCIPAL"),
             Column::new("ROLES"),

@@ -16,21 +16,26 @@ use crate::commands::list::IndexedList;
 pub(super) async fn list(dir: Option<&Path>, env: &CommandContext) -> Result<()> {
     if let Some(dir) = dir {
         let folder = runyard_server::resolve_backup_dir(dir).map_err(super::explain)?;
-        let found = runyard_server::list(&folder).map_err(super::explain)?;
-        let items = found.into_iter().map(v1::BackupFile::from).collect();
-        let empty = format!("No backups in {}.", folder.path().display());
-        return env.printer.show(&BackupList { list: IndexedList { index: 0, items }, empty });
+        let backups = runyard_server::list(&folder).map_err(super::explain)?;
+        let items = backups.into_iter().map(v1::BackupFile::from).collect();
+        let empty_message = format!("No backups in {}.", folder.path().display());
+        return env
+            .printer
+            .show(&BackupList { list: IndexedList { index: 0, items }, empty_message });
     }
+
     let client = env.reader().await?;
     let read = client.read(|client| {
         let mut fleet = client.fleet();
         async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
     });
-    let answer = read.await?;
-    let list = IndexedList { index: answer.index, items: answer.items };
-    env.printer.show(&BackupList { list, empty: "No scheduled backups yet.".to_owned() })?;
-    env.printer.note(&answer.schedule.as_ref().map(rule).unwrap_or_default());
-    answer.schedule.iter().for_each(|schedule| warn(schedule, env));
+    let response = read.await?;
+
+    let list = IndexedList { index: response.index, items: response.items };
+    env.printer
+        .show(&BackupList { list, empty_message: "No scheduled backups yet.".to_owned() })?;
+    env.printer.note(&response.schedule.as_ref().map(describe_schedule).unwrap_or_default());
+    response.schedule.iter().for_each(|schedule| warn_if_blocked(schedule, env));
     Ok(())
 }
 
@@ -41,11 +46,11 @@ pub(super) async fn schedule(
 ) -> Result<()> {
     let client = env.client().await?;
     let schedule = if request == v1::ScheduleBackupsRequest::default() {
-        let answer = retry(|| {
+        let response = retry(|| {
             let mut fleet = client.fleet();
             async move { fleet.list_backups(v1::ListBackupsRequest {}).await }
         });
-        answer.await?.schedule.unwrap_or_default()
+        response.await?.schedule.unwrap_or_default()
     } else {
         client
             .write(|client| {
@@ -54,13 +59,14 @@ pub(super) async fn schedule(
             })
             .await?
     };
+
     env.printer.show(&BackupScheduleView(&schedule))?;
-    warn(&schedule, env);
+    warn_if_blocked(&schedule, env);
     Ok(())
 }
 
 /// Describes the backup schedule in one line.
-fn rule(schedule: &v1::BackupSchedule) -> String {
+fn describe_schedule(schedule: &v1::BackupSchedule) -> String {
     match schedule.every_ms {
         Some(ms) => {
             format!("backing up every {}, keeping the latest {}", DurationMs(ms), schedule.keep)
@@ -71,7 +77,7 @@ fn rule(schedule: &v1::BackupSchedule) -> String {
 }
 
 /// Prints a warning if a problem is blocking the next scheduled backup.
-fn warn(schedule: &v1::BackupSchedule, env: &CommandContext) {
+fn warn_if_blocked(schedule: &v1::BackupSchedule, env: &CommandContext) {
     if !schedule.trouble.is_empty() {
         env.printer.warn(&format!("the next backup is blocked: {}", schedule.trouble));
     }
@@ -88,25 +94,25 @@ impl Printable for BackupScheduleView<'_> {
         Vec::new()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [Column::new("EVERY"), Column::new("KEPT"), Column::new("NEWEST")];
         let mut table = Table::new(columns, "");
         let every =
             self.0.every_ms.map_or_else(|| "off".to_owned(), |ms| DurationMs(ms).to_string());
-        table.row([Cell::new(every), Cell::new(self.0.keep), Cell::age(look, self.0.saved_ms)]);
+        table.row([Cell::new(every), Cell::new(self.0.keep), Cell::age(options, self.0.saved_ms)]);
         table
     }
 }
 
 /// Returns the file name of a path, which is enough to distinguish backups.
-fn name_of(file: &str) -> &str {
+fn file_name(file: &str) -> &str {
     file.rsplit_once('/').map_or(file, |(_, name)| name)
 }
 
 struct BackupList {
     list: IndexedList<v1::BackupFile>,
     /// Message printed when there are no backups.
-    empty: String,
+    empty_message: String,
 }
 
 impl Printable for BackupList {
@@ -115,10 +121,10 @@ impl Printable for BackupList {
     }
 
     fn names(&self) -> Vec<String> {
-        self.list.items.iter().map(|one| one.file.clone()).collect()
+        self.list.items.iter().map(|backup| backup.file.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("SAVED"),
             Column::new("AGE"),
@@ -128,20 +134,21 @@ impl Printable for BackupList {
             Column::wide("GENERATION"),
             Column::new("FILE"),
         ];
-        let mut table = Table::new(columns, self.empty.clone());
-        for one in &self.list.items {
-            let saved = match one.trouble.as_str() {
-                "" => Cell::time(look, one.saved_ms),
+
+        let mut table = Table::new(columns, self.empty_message.clone());
+        for backup in &self.list.items {
+            let saved = match backup.trouble.as_str() {
+                "" => Cell::time(options, backup.saved_ms),
                 _ => Cell::state("damaged"),
             };
             table.row([
                 saved,
-                Cell::age(look, one.saved_ms),
-                Cell::with_raw(bytes(one.bytes), one.bytes),
-                Cell::new(one.runs),
-                Cell::new(one.index),
-                Cell::new(one.generation),
-                Cell::new(&one.file).with_short_form(Cell::new(name_of(&one.file))),
+                Cell::age(options, backup.saved_ms),
+                Cell::with_raw(bytes(backup.bytes), backup.bytes),
+                Cell::new(backup.runs),
+                Cell::new(backup.index),
+                Cell::new(backup.generation),
+                Cell::new(&backup.file).with_short_form(Cell::new(file_name(&backup.file))),
             ]);
         }
         table

@@ -16,7 +16,7 @@ use ulid::Ulid;
 /// Timeout for receiving the next chunk from the coordinator.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of attempts when the download is interrupted.
-const TRIES: u32 = 3;
+const MAX_ATTEMPTS: u32 = 3;
 
 /// A temporary file that is removed on drop, unless it has been renamed to its destination.
 struct PartialFile(PathBuf);
@@ -40,71 +40,80 @@ pub(super) async fn save(
         return Err(CliError::usage("`backup save` writes only local files")
             .help("save to a file and upload it; scheduled backups are stored beside the blobs"));
     }
-    let failed = || format!("failed to write `{}`", file.display());
-    let name = file.file_name().ok_or_else(|| CliError::usage(failed()))?.to_string_lossy();
+
+    let error_message = || format!("failed to write `{}`", file.display());
+    let name = file.file_name().ok_or_else(|| CliError::usage(error_message()))?.to_string_lossy();
     // The PID is not unique enough: a killed process leaves its file behind, and in a container the
     // next process gets the same PID.
-    let unique = Ulid::generate();
-    let aside = PartialFile(file.with_file_name(format!(".{name}.{unique}.tmp")));
+    let unique_id = Ulid::generate();
+    let partial = PartialFile(file.with_file_name(format!(".{name}.{unique_id}.tmp")));
     // Create the file before sending any request: the directory may be missing or not writable.
-    let mut to = fs_err::OpenOptions::new()
+    let mut writer = fs_err::OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
-        .open(&aside.0)
-        .context(CliErrorKind::Failed, failed)?;
+        .open(&partial.0)
+        .context(CliErrorKind::Failed, error_message)?;
+
     let client = env.client().await?;
-    let mut tries = 0;
-    let kept = loop {
-        let status = match fetch(&client, &mut to).await? {
-            Ok(kept) => break kept,
+    let mut attempts = 0;
+    let blobs_kept_until = loop {
+        let status = match fetch(&client, &mut writer).await? {
+            Ok(blobs_kept_until) => break blobs_kept_until,
             Err(status) => status,
         };
-        tries += 1;
-        if tries == TRIES || !is_retryable(&status) {
+        attempts += 1;
+        if attempts == MAX_ATTEMPTS || !is_retryable(&status) {
             return Err(status.into());
         }
         tracing::info!(%status, "backup download interrupted; restarting");
     };
-    to.sync_all().context(CliErrorKind::Failed, failed)?;
-    let summary = runyard_server::verify_backup_file(&aside.0).map_err(super::explain)?;
+
+    writer.sync_all().context(CliErrorKind::Failed, error_message)?;
+    let summary = runyard_server::verify_backup_file(&partial.0).map_err(super::explain)?;
+
     let folder = match file.parent() {
         Some(folder) if !folder.as_os_str().is_empty() => folder,
         _ => Path::new("."),
     };
-    fs_err::rename(&aside.0, file)
+    fs_err::rename(&partial.0, file)
         .and_then(|()| fs_err::File::open(folder)?.sync_all())
-        .context(CliErrorKind::Failed, failed)?;
-    Ok((summary, kept))
+        .context(CliErrorKind::Failed, error_message)?;
+    Ok((summary, blobs_kept_until))
 }
 
-/// Downloads a backup into `to`, starting from the beginning. The inner error is the status that
-/// interrupted the stream.
-async fn fetch(client: &Client, to: &mut fs_err::File) -> Result<Result<BlobsKeptUntil, Status>> {
+/// Downloads a backup into `writer`, starting from the beginning. The inner error is the status
+/// that interrupted the stream.
+async fn fetch(
+    client: &Client,
+    writer: &mut fs_err::File,
+) -> Result<Result<BlobsKeptUntil, Status>> {
     use std::io::Seek as _;
-    let written =
+    let write_error =
         |error: std::io::Error| CliError::failed("failed to write the backup").because(error);
-    to.set_len(0).and_then(|()| to.rewind()).map_err(written)?;
+    writer.set_len(0).and_then(|()| writer.rewind()).map_err(write_error)?;
+
     let mut chunks = retry(|| {
         let mut fleet = client.fleet();
         async move { fleet.backup(BackupRequest {}).await }
     })
     .await?;
-    let mut kept = Err("the coordinator runs an older version".to_owned());
+
+    let mut blobs_kept_until = Err("the coordinator runs an older version".to_owned());
     loop {
         let next = tokio::time::timeout(READ_TIMEOUT, chunks.message()).await;
         match next
             .unwrap_or_else(|_| Err(Status::deadline_exceeded("timed out waiting for backup data")))
         {
             Ok(Some(chunk)) => {
-                to.write_all(&chunk.data).map_err(written)?;
+                writer.write_all(&chunk.data).map_err(write_error)?;
                 if chunk.blobs_kept_until_ms > 0 {
-                    kept = Ok(chunk.blobs_kept_until_ms);
+                    blobs_kept_until = Ok(chunk.blobs_kept_until_ms);
                 } else if !chunk.blobs_not_kept.is_empty() {
-                    kept = Err(chunk.blobs_not_kept);
+                    blobs_kept_until = Err(chunk.blobs_not_kept);
                 }
             }
-            Ok(None) => return Ok(Ok(kept)),
+            Ok(None) => return Ok(Ok(blobs_kept_until)),
             Err(status) => return Ok(Err(status)),
         }
     }

@@ -20,45 +20,49 @@ pub(super) struct Args {
     #[arg(long, requires = "finish")]
     force: bool,
     #[command(flatten)]
-    given: ExternalCaArgs,
+    external_ca: ExternalCaArgs,
 }
 
 impl Args {
     /// Returns `true` if the arguments ask for a CA rotation.
-    pub(super) fn is_meant(&self) -> bool {
-        self.authority || self.given.is_given()
+    pub(super) fn is_requested(&self) -> bool {
+        self.authority || self.external_ca.is_given()
     }
 }
 
 /// Starts or finishes a CA rotation. In between, both CAs are trusted.
 pub(super) async fn rotate(env: &CommandContext, args: Args) -> Result<()> {
-    let Args { authority, finish, force, given } = args;
-    if given.is_given() && (finish || !authority) {
+    let Args { authority, finish, force, external_ca } = args;
+    if external_ca.is_given() && (finish || !authority) {
         return Err(CliError::usage(
             "--ca-cert and --ca-key require --authority and cannot be used with --finish",
         ));
     }
+
     let mut request = v1::RotateAuthorityRequest { finish, force, ..Default::default() };
-    if let Some(given) = given.authority() {
-        request.certificates_pem = files::read_text(&given.certificates)?;
-        request.key_pem = files::read_secret(&given.key)?;
+    if let Some(external_ca) = external_ca.authority() {
+        request.certificates_pem = files::read_text(&external_ca.certificates)?;
+        request.key_pem = files::read_secret(&external_ca.key)?;
     }
     if finish {
         env.confirm("Clients and nodes that trust only the old CA will be locked out. Continue?")?;
     }
+
     let client = env.client().await?;
-    let answer = retry(|| {
+    let response = retry(|| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.rotate_authority(request).await }
     });
-    let answer = answer.await?;
-    let mut listed = list(env, &client).await?;
-    listed.all.retain(|one| one.kind == "authority");
-    env.printer.show(&listed)?;
-    if answer.is_alone {
-        env.printer.note(&format!("{} is now the only trusted CA", answer.fingerprint));
+    let response = response.await?;
+
+    let mut authorities = list(env, &client).await?;
+    authorities.items.retain(|cert| cert.kind == "authority");
+    env.printer.show(&authorities)?;
+    if response.is_alone {
+        env.printer.note(&format!("{} is now the only trusted CA", response.fingerprint));
         return Ok(());
     }
+
     env.printer.note(
         "both CAs are now trusted. Coordinators and nodes pick up the new CA automatically, and logged-in \
          users with their next command. Distribute it to browsers, Prometheus and clients that use \

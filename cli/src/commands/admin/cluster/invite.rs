@@ -5,62 +5,63 @@ use runyard_client::CommandContext;
 use runyard_errors::Result;
 use runyard_output::{json_of, time};
 use runyard_proto::v1;
+use runyard_text::shell_quote_if_needed;
 use serde_json::Value;
 
 /// Prints the two commands that join and start a new coordinator. There are no commands if it has
 /// already joined.
-pub(super) fn show(env: &CommandContext, made: &v1::AddPeerResponse) -> Result<()> {
-    let commands = commands(made);
+pub(super) fn show(env: &CommandContext, invitation: &v1::AddPeerResponse) -> Result<()> {
+    let commands = commands(invitation);
     if env.printer.is_structured_format() {
-        let mut value = json_of("AddPeerResponse", made)?;
+        let mut value = json_of("AddPeerResponse", invitation)?;
         value["commands"] = commands.iter().map(|line| Value::from(line.as_str())).collect();
         return env.printer.answer(&value);
     }
+
     if commands.is_empty() {
         return Ok(());
     }
     env.printer.data(format!("{}\n", commands.join("\n")).as_bytes())?;
-    env.printer.note(&advice(made));
+    env.printer.note(&advice(invitation));
     env.printer.next("runyard cluster status");
     Ok(())
 }
 
 /// Returns the advice that depends on the new host, which the generated commands cannot take into
 /// account.
-fn advice(made: &v1::AddPeerResponse) -> String {
+fn advice(invitation: &v1::AddPeerResponse) -> String {
     format!(
         "Run these commands on the new host, which must have the same access to {} as the other \
          coordinators. The token is single-use and expires at {}.\nIf the host already runs a coordinator, \
          give both commands a different --dir, and the second its own --listen and --peer-listen.",
-        made.blobs,
-        time(made.expires_ms)
+        invitation.blobs,
+        time(invitation.expires_ms)
     )
 }
 
 /// Returns the commands to run on the new host, or an empty list if there is nothing left to do.
-fn commands(made: &v1::AddPeerResponse) -> Vec<String> {
-    if made.token.is_empty() {
+fn commands(invitation: &v1::AddPeerResponse) -> Vec<String> {
+    if invitation.token.is_empty() {
         return Vec::new();
     }
-    let (dir, way) = (word(&made.dir), format!("{}@{}", made.token, made.addresses.join(",")));
-    let host = match made.host.as_str() {
+
+    let dir = shell_quote_if_needed(&invitation.dir);
+    let join_string = format!("{}@{}", invitation.token, invitation.addresses.join(","));
+    let host = match invitation.host.as_str() {
         "" => String::new(),
-        host => format!(" --host {}", word(host)),
+        host => format!(" --host {}", shell_quote_if_needed(host)),
     };
     vec![
         // Pass the token in the environment: any user on a host can read command-line arguments.
-        format!("RUNYARD_JOIN={} runyard server join --dir {dir}", word(&way)),
-        format!("runyard server --dir {dir}{host} --blobs {}", word(&made.blobs)),
+        format!(
+            "RUNYARD_JOIN={} runyard server join --dir {dir}",
+            shell_quote_if_needed(&join_string)
+        ),
+        format!(
+            "runyard server --dir {dir}{host} --blobs {}",
+            shell_quote_if_needed(&invitation.blobs)
+        ),
     ]
-}
-
-/// Quotes `text` as a single shell word, if necessary.
-fn word(text: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-:+@,=".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.to_owned(),
-        false => format!("'{}'", text.replace('\'', r"'\''")),
-    }
 }
 
 #[cfg(test)]
@@ -69,7 +70,7 @@ mod tests {
 
     #[test]
     fn join_commands_shell_quote_directory_names() {
-        let made = v1::AddPeerResponse {
+        let invitation = v1::AddPeerResponse {
             token: "ryj_x".into(),
             addresses: vec!["a:7443".into(), "b:7443".into()],
             blobs: "/mnt/team's blobs".into(),
@@ -78,14 +79,14 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            commands(&made),
+            commands(&invitation),
             [
                 "RUNYARD_JOIN=ryj_x@a:7443,b:7443 runyard server join --dir /var/lib/runyard",
                 r"runyard server --dir /var/lib/runyard --host c --blobs '/mnt/team'\''s blobs'",
             ]
         );
         assert!(
-            advice(&made).contains("give both commands a different --dir"),
+            advice(&invitation).contains("give both commands a different --dir"),
             "on the host of the others"
         );
         assert!(commands(&v1::AddPeerResponse::default()).is_empty());

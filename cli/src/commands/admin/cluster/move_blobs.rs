@@ -15,14 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts the migration and waits for it to finish. Ctrl-C stops the wait, but not the migration.
 pub(super) async fn move_to(env: &CommandContext, dir: String) -> Result<ExitOutcome> {
-    let again = format!("runyard cluster move-blobs {dir}");
+    let resume_command = format!("runyard cluster move-blobs {dir}");
     tokio::select! {
         // Cancel-safe: dropping the future only stops the requests, and the coordinator keeps
         // copying.
-        moved = follow(env, dir) => moved.map(|()| ExitOutcome::OK),
+        result = follow(env, dir) => result.map(|()| ExitOutcome::OK),
         _ = tokio::signal::ctrl_c() => {
             env.printer.note("the move continues on the coordinator");
-            env.printer.next(&again);
+            env.printer.next(&resume_command);
             Ok(ExitOutcome::of(CliErrorKind::Interrupted))
         }
     }
@@ -33,35 +33,40 @@ async fn follow(env: &CommandContext, dir: String) -> Result<()> {
     let client = env.client().await?;
     let progress = Progress::new(&env.printer);
     let bar = progress.bytes("copying");
-    let moved = loop {
-        let asked = retry_for(RESTART_TIMEOUT, || {
+
+    let response = loop {
+        let request = retry_for(RESTART_TIMEOUT, || {
             let (mut fleet, dir) = (client.fleet(), dir.clone());
             async move { fleet.move_blobs(MoveBlobsRequest { dir }).await }
         });
-        let mut told = asked.await?;
+        let mut stream = request.await?;
+
         // The stream ends when the coordinator restarts.
-        let last = loop {
-            match told.message().await {
-                Ok(Some(moved)) if moved.is_done => break Some(moved),
-                Ok(Some(moved)) => bar.set(moved.copied_bytes, moved.all_bytes),
+        let final_response = loop {
+            match stream.message().await {
+                Ok(Some(response)) if response.is_done => break Some(response),
+                Ok(Some(response)) => bar.set(response.copied_bytes, response.all_bytes),
                 Err(status) if !is_retryable(&status) => return Err(status.into()),
                 Ok(None) | Err(_) => break None,
             }
         };
-        if let Some(moved) = last {
-            break moved;
+        if let Some(response) = final_response {
+            break response;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
     bar.finish();
-    env.printer.answer(&json_of("MoveBlobsResponse", &moved)?)?;
-    let MoveBlobsResponse { left, .. } = moved;
+
+    env.printer.answer(&json_of("MoveBlobsResponse", &response)?)?;
+    let MoveBlobsResponse { left: old_location, .. } = response;
     env.printer.note(&format!(
         "the blobs are now in {dir}; every coordinator uses this location from now on"
     ));
-    if !left.is_empty() {
-        let kind = if left.starts_with("s3://") { "prefix" } else { "directory" };
-        env.printer.note(&format!("the cluster no longer needs its data in the old {kind} {left}"));
+    if !old_location.is_empty() {
+        let kind = if old_location.starts_with("s3://") { "prefix" } else { "directory" };
+        env.printer.note(&format!(
+            "the cluster no longer needs its data in the old {kind} {old_location}"
+        ));
     }
     env.printer.next("runyard cluster add HOST");
     Ok(())

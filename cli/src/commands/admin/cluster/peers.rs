@@ -10,37 +10,37 @@ use serde_json::Value;
 use crate::commands::list::IndexedList;
 
 /// Clock skew below this threshold is not worth showing.
-const OFF_MS_MIN: u64 = 100;
+const CLOCK_SKEW_SHOWN_MIN_MS: u64 = 100;
 /// How long an automatic repair is still reported: one day.
-const TOLD_MS: u64 = 86_400_000;
+const REBUILD_WARNING_MS: u64 = 86_400_000;
 
 /// Prints the coordinators, followed by a summary and warnings about problems and pending changes.
 pub(super) fn show(env: &CommandContext, status: v1::StatusResponse) -> Result<()> {
-    let told = told(&status);
+    let ClusterSummary { summary, warnings } = summarize(&status);
     env.printer.show(&PeerList(status))?;
-    let ClusterSummary { summary, troubles } = told;
     env.printer.note(&summary);
-    troubles.iter().for_each(|trouble| env.printer.warn(trouble));
+    warnings.iter().for_each(|warning| env.printer.warn(warning));
     Ok(())
 }
 
 /// The summary line and warnings printed below the table.
 struct ClusterSummary {
     summary: String,
-    troubles: Vec<String>,
+    warnings: Vec<String>,
 }
 
-fn told(status: &v1::StatusResponse) -> ClusterSummary {
+fn summarize(status: &v1::StatusResponse) -> ClusterSummary {
     let mut summary = vec![format!("term {}", status.term)];
-    if let Some(version) = same(&status.peers, |peer| peer.version.clone()) {
+    if let Some(version) = common_value(&status.peers, |peer| peer.version.clone()) {
         summary.push(format!("version {version}"));
     }
     summary.push(format!("state version {}", status.state_version));
-    let bucket = status.blobs_disk.as_ref().filter(|room| !room.bucket.is_empty());
-    if let Some(room) = bucket {
-        summary.push(format!("blobs in {}", room.bucket));
-    } else if let Some(room) = status.blobs_disk.as_ref().filter(|room| room.state != "away") {
-        summary.push(format!("{} free for blobs", bytes(room.free_bytes)));
+
+    let bucket = status.blobs_disk.as_ref().filter(|disk| !disk.bucket.is_empty());
+    if let Some(disk) = bucket {
+        summary.push(format!("blobs in {}", disk.bucket));
+    } else if let Some(disk) = status.blobs_disk.as_ref().filter(|disk| disk.state != "away") {
+        summary.push(format!("{} free for blobs", bytes(disk.free_bytes)));
     }
     // A coordinator has a peer address only if other coordinators can reach it.
     if let [peer] = status.peers.as_slice()
@@ -48,41 +48,44 @@ fn told(status: &v1::StatusResponse) -> ClusterSummary {
     {
         summary.push("run `runyard cluster move-blobs DIR` before adding coordinators".into());
     }
-    let mut troubles = troubles(status);
-    match status.blobs_disk.as_ref().map(|room| room.state.as_str()) {
+
+    let mut warnings = troubles(status);
+    match status.blobs_disk.as_ref().map(|disk| disk.state.as_str()) {
         _ if bucket.is_some() => {
-            let failing = bucket.filter(|room| room.state != "ok");
-            troubles.extend(failing.map(|room| format!("the blob store is failing: {}", room.trouble)));
+            let failing = bucket.filter(|disk| disk.state != "ok");
+            warnings.extend(failing.map(|disk| format!("the blob store is failing: {}", disk.trouble)));
         }
-        Some("full") => troubles.push(
+        Some("full") => warnings.push(
             "the blob store's disk is full: new code and results are blocked until space is freed".into(),
         ),
-        Some("away") => troubles.push(
+        Some("away") => warnings.push(
             "the blob directory is unavailable: code, logs and results are blocked until it is remounted".into(),
         ),
         _ => {}
     }
-    troubles.extend(status.peers.iter().filter_map(|peer| rebuilt(peer, status.now_ms)));
-    troubles.extend(
-        status.ending.iter().map(|one| format!("{}: {}", ends(one, status.now_ms), one.remedy)),
+
+    warnings.extend(status.peers.iter().filter_map(|peer| rebuild_warning(peer, status.now_ms)));
+    warnings.extend(
+        status.ending.iter().map(|cert| format!("{}: {}", ends(cert, status.now_ms), cert.remedy)),
     );
     for awaited in &status.awaited {
         let v1::AwaitedPeer { host, until_ms, replaces } = awaited;
         let host = if host.is_empty() { "a new coordinator" } else { host };
-        let place = match replaces.as_str() {
+        let replacement = match replaces.as_str() {
             "" => String::new(),
             id => format!(", to replace {id}"),
         };
-        troubles.push(format!("{host} may join until {}{place}", time(*until_ms)));
+        warnings.push(format!("{host} may join until {}{replacement}", time(*until_ms)));
     }
-    ClusterSummary { summary: summary.join(" · "), troubles }
+
+    ClusterSummary { summary: summary.join(" · "), warnings }
 }
 
 /// Returns a warning if the coordinator recently rebuilt its read model (the files behind lists and
 /// searches) after disk corruption.
-fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
+fn rebuild_warning(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
     let at_ms = peer.log_disk.as_ref()?.rebuilt_ms;
-    (at_ms > 0 && now_ms.saturating_sub(at_ms) < TOLD_MS).then(|| {
+    (at_ms > 0 && now_ms.saturating_sub(at_ms) < REBUILD_WARNING_MS).then(|| {
         format!(
             "{}: its list and search indexes were found corrupt at {} and are rebuilt automatically; no \
              data was lost, but check its disk if this happens again",
@@ -94,28 +97,34 @@ fn rebuilt(peer: &v1::PeerView, now_ms: u64) -> Option<String> {
 
 /// Returns the cluster-wide problem, if any, followed by the problems of individual coordinators.
 pub(crate) fn troubles(status: &v1::StatusResponse) -> Vec<String> {
-    let group = Some(&status.trouble).filter(|trouble| !trouble.is_empty()).cloned();
-    let ill = status.peers.iter().filter(|peer| !peer.trouble.is_empty());
-    group.into_iter().chain(ill.map(|peer| format!("{}: {}", peer.id, peer.trouble))).collect()
+    let cluster_problem = Some(&status.trouble).filter(|trouble| !trouble.is_empty()).cloned();
+    let unhealthy = status.peers.iter().filter(|peer| !peer.trouble.is_empty());
+    cluster_problem
+        .into_iter()
+        .chain(unhealthy.map(|peer| format!("{}: {}", peer.id, peer.trouble)))
+        .collect()
 }
 
 /// Describes which certificate expires or has expired, and when.
 pub(crate) fn ends(ending: &v1::EndingCertificate, now_ms: u64) -> String {
     let v1::EndingCertificate { kind, name, until_ms, .. } = ending;
-    let what = match kind.as_str() {
+    let subject = match kind.as_str() {
         "authority" => format!("CA certificate {name}"),
         "node" => format!("the certificate of node {name}"),
         kind => format!("the coordinator's certificate for {kind}"),
     };
     let verb = if *until_ms < now_ms { "expired" } else { "expires" };
-    format!("{what} {verb} at {}", time(*until_ms))
+    format!("{subject} {verb} at {}", time(*until_ms))
 }
 
-/// Returns the value of `of` if it is equal for all coordinators that have not been removed.
-fn same<T: PartialEq>(peers: &[v1::PeerView], of: impl Fn(&v1::PeerView) -> T) -> Option<T> {
-    let mut here = peers.iter().filter(|peer| peer.role != "removed").map(of);
-    let first = here.next()?;
-    here.all(|other| other == first).then_some(first)
+/// Returns the value of `field` if it is equal for all coordinators that have not been removed.
+fn common_value<T: PartialEq>(
+    peers: &[v1::PeerView],
+    field: impl Fn(&v1::PeerView) -> T,
+) -> Option<T> {
+    let mut values = peers.iter().filter(|peer| peer.role != "removed").map(field);
+    let first = values.next()?;
+    values.all(|value| value == first).then_some(first)
 }
 
 struct PeerList(v1::StatusResponse);
@@ -125,6 +134,7 @@ impl Printable for PeerList {
         let status = &self.0;
         let peers = IndexedList { index: status.applied_index, items: status.peers.clone() };
         let mut value = peers.to_json("PeerView")?;
+
         // The Raft term, which increases with each election.
         value["term"] = status.term.into();
         // The cluster's active state version. Each peer reports the newest version it supports.
@@ -132,11 +142,12 @@ impl Printable for PeerList {
         if !status.oldest_agent.is_empty() {
             value["oldest_agent"] = status.oldest_agent.clone().into();
         }
-        if let Some(room) = &status.blobs_disk {
-            value["blobs_disk"] = json_of("DiskRoom", room)?;
+        if let Some(disk) = &status.blobs_disk {
+            value["blobs_disk"] = json_of("DiskRoom", disk)?;
         }
+
         let awaited = status.awaited.iter().map(|peer| json_of("AwaitedPeer", peer));
-        let ending = status.ending.iter().map(|one| json_of("EndingCertificate", one));
+        let ending = status.ending.iter().map(|cert| json_of("EndingCertificate", cert));
         value["ending"] = ending.collect::<Result<Vec<_>>>()?.into();
         value["trouble"] = status.trouble.as_str().into();
         value["awaited"] = awaited.collect::<Result<Vec<_>>>()?.into();
@@ -149,36 +160,40 @@ impl Printable for PeerList {
 
     /// Hides removed coordinators, which would dominate the table of an old cluster. Wide and
     /// structured output include them.
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut here = self.0.clone();
-        here.peers.retain(|peer| look.wide || peer.role != "removed");
-        Some(Self(here).table(look).render(look))
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut status = self.0.clone();
+        status.peers.retain(|peer| options.wide || peer.role != "removed");
+        Some(Self(status).table(options).render(options))
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let (peers, state_version) = (&self.0.peers, self.0.state_version);
-        let all_heard = peers.iter().all(|peer| peer.silent_ms.is_none());
-        let all_know = same(peers, |peer| peer.state_version) == Some(state_version);
-        let is_off = |peer: &v1::PeerView| peer.clock_off_ms.unwrap_or_default().unsigned_abs();
-        let all_right = peers.iter().all(|peer| is_off(peer) < OFF_MS_MIN);
+        let all_reachable = peers.iter().all(|peer| peer.silent_ms.is_none());
+        let all_at_state_version =
+            common_value(peers, |peer| peer.state_version) == Some(state_version);
+        let clock_skew_ms =
+            |peer: &v1::PeerView| peer.clock_off_ms.unwrap_or_default().unsigned_abs();
+        let clocks_agree = peers.iter().all(|peer| clock_skew_ms(peer) < CLOCK_SKEW_SHOWN_MIN_MS);
+
         let columns = [
             Column::whole("ID"),
             Column::new("ROLE"),
-            Column::wide_if("HEARD", all_heard),
+            Column::wide_if("HEARD", all_reachable),
             Column::wide("ADDRESS"),
             Column::new("FOR USERS AND AGENTS"),
             Column::wide("APPLIED"),
             Column::new("BEHIND"),
             Column::new("DISK FREE"),
-            Column::wide_if("VERSION", same(peers, |peer| peer.version.clone()).is_some()),
-            Column::wide_if("STATE VERSION", all_know),
-            Column::wide_if("CLOCK", all_right),
+            Column::wide_if("VERSION", common_value(peers, |peer| peer.version.clone()).is_some()),
+            Column::wide_if("STATE VERSION", all_at_state_version),
+            Column::wide_if("CLOCK", clocks_agree),
         ];
+
         let mut table = Table::new(columns, "");
         for peer in peers {
             table.row([
                 Cell::new(&peer.id),
-                role(peer),
+                role_cell(peer),
                 match peer.silent_ms {
                     Some(ms) if peer.addresses.is_empty() => Cell::with_raw("never", ms),
                     Some(ms) => Cell::with_raw(format!("{} s ago", ms / 1_000), ms),
@@ -186,18 +201,20 @@ impl Printable for PeerList {
                     None => Cell::new("now"),
                 },
                 Cell::new(&peer.address),
-                addresses(look, peer),
+                addresses_cell(options, peer),
                 Cell::new(peer.applied_index.map_or(String::new(), |index| index.to_string())),
                 Cell::new(peer.behind.map_or(String::new(), |entries| entries.to_string())),
-                disk(peer.log_disk.as_ref()),
+                disk_cell(peer.log_disk.as_ref()),
                 Cell::new(&peer.version),
                 Cell::new(match peer.state_version {
-                    known if known > state_version => format!("{state_version} (max {known})"),
+                    supported if supported > state_version => {
+                        format!("{state_version} (max {supported})")
+                    }
                     _ => state_version.to_string(),
                 }),
                 match peer.clock_off_ms {
-                    Some(off_ms) => {
-                        Cell::with_raw(format!("{:+.1} s", off_ms as f64 / 1_000.0), off_ms)
+                    Some(skew_ms) => {
+                        Cell::with_raw(format!("{:+.1} s", skew_ms as f64 / 1_000.0), skew_ms)
                     }
                     None => Cell::new(""),
                 },
@@ -207,32 +224,32 @@ impl Printable for PeerList {
     }
 }
 
-fn role(peer: &v1::PeerView) -> Cell {
-    let more = match (peer.successor.as_deref(), peer.role.as_str()) {
+fn role_cell(peer: &v1::PeerView) -> Cell {
+    let details = match (peer.successor.as_deref(), peer.role.as_str()) {
         (None, _) if !peer.waits_for.is_empty() => format!("waits for {}", peer.waits_for),
         (None, _) => String::new(),
         (Some(""), _) => "to be replaced".to_owned(),
-        (Some(by), "leaving" | "removed") => format!("replaced by {by}"),
-        (Some(by), _) => format!("until {by} votes"),
+        (Some(successor), "leaving" | "removed") => format!("replaced by {successor}"),
+        (Some(successor), _) => format!("until {successor} votes"),
     };
-    Cell::state_with_details(&peer.role, &more)
+    Cell::state_with_details(&peer.role, &details)
 }
 
 /// Returns a cell with the peer's first address, or with all of them in wide and raw output.
-fn addresses(look: &RenderOptions, peer: &v1::PeerView) -> Cell {
-    let all = peer.addresses.join(",");
+fn addresses_cell(options: &RenderOptions, peer: &v1::PeerView) -> Cell {
+    let joined = peer.addresses.join(",");
     match peer.addresses.first() {
-        Some(first) if !look.wide => Cell::with_raw(first, all),
-        _ => Cell::new(all),
+        Some(first) if !options.wide => Cell::with_raw(first, joined),
+        _ => Cell::new(joined),
     }
 }
 
-fn disk(room: Option<&v1::DiskRoom>) -> Cell {
-    match room {
+fn disk_cell(disk: Option<&v1::DiskRoom>) -> Cell {
+    match disk {
         None => Cell::new(""),
-        Some(room) if room.state == "ok" => Cell::bytes(room.free_bytes),
-        Some(room) => {
-            Cell::with_raw(format!("{} ({})", bytes(room.free_bytes), room.state), room.free_bytes)
+        Some(disk) if disk.state == "ok" => Cell::bytes(disk.free_bytes),
+        Some(disk) => {
+            Cell::with_raw(format!("{} ({})", bytes(disk.free_bytes), disk.state), disk.free_bytes)
         }
     }
 }
@@ -267,10 +284,10 @@ mod tests {
     }
 
     fn shown(status: &v1::StatusResponse, width: u16) -> String {
-        let look = RenderOptions { now_ms: 0, wide: false, width: Some(width), color: false };
-        let ClusterSummary { summary, troubles } = told(status);
-        let table = PeerList(status.clone()).table(&look).render(&look);
-        format!("{table}{summary}\n{}", troubles.join("\n"))
+        let options = RenderOptions { now_ms: 0, wide: false, width: Some(width), color: false };
+        let ClusterSummary { summary, warnings } = summarize(status);
+        let table = PeerList(status.clone()).table(&options).render(&options);
+        format!("{table}{summary}\n{}", warnings.join("\n"))
     }
 
     #[test]
@@ -303,11 +320,11 @@ mod tests {
         let id = status.peers[1].id.clone();
         status.peers[1].log_disk.as_mut().expect("it is heard").rebuilt_ms = 3_600_000;
         status.now_ms = 7_200_000;
-        let troubles = told(&status).troubles;
-        assert!(troubles.len() == 1 && troubles[0].starts_with(&id), "{troubles:?}");
-        assert!(troubles[0].contains("corrupt at 1970-01-01T01:00"), "{troubles:?}");
-        status.now_ms += TOLD_MS;
-        assert_eq!(told(&status).troubles, Vec::<String>::new());
+        let warnings = summarize(&status).warnings;
+        assert!(warnings.len() == 1 && warnings[0].starts_with(&id), "{warnings:?}");
+        assert!(warnings[0].contains("corrupt at 1970-01-01T01:00"), "{warnings:?}");
+        status.now_ms += REBUILD_WARNING_MS;
+        assert_eq!(summarize(&status).warnings, Vec::<String>::new());
     }
 
     #[test]
@@ -326,21 +343,21 @@ mod tests {
             lost.silent_ms = Some(12_000);
             lost.trouble = "it has not been heard for 12 s".into();
         }
-        let told = told(&status).troubles;
-        assert!(told.len() == 3 && told[0].starts_with("no majority"), "{told:?}");
-        assert!(told[2].starts_with(&status.peers[2].id), "{told:?}");
-        let look = RenderOptions { now_ms: 0, wide: false, width: Some(140), color: false };
-        let table = PeerList(status.clone()).table(&look).render(&look);
+        let warnings = summarize(&status).warnings;
+        assert!(warnings.len() == 3 && warnings[0].starts_with("no majority"), "{warnings:?}");
+        assert!(warnings[2].starts_with(&status.peers[2].id), "{warnings:?}");
+        let options = RenderOptions { now_ms: 0, wide: false, width: Some(140), color: false };
+        let table = PeerList(status.clone()).table(&options).render(&options);
         assert!(table.contains("HEARD") && table.contains("12 s ago"), "{table}");
-        assert_eq!(PeerList(status).json().expect("JSON")["trouble"], told[0]);
+        assert_eq!(PeerList(status).json().expect("JSON")["trouble"], warnings[0]);
     }
 
     #[test]
     fn single_coordinator_status_explains_how_to_allow_joins() {
         let mut status = status(vec![peer(1, "leader")]);
-        assert!(!told(&status).summary.contains("move-blobs"));
+        assert!(!summarize(&status).summary.contains("move-blobs"));
         status.peers[0].address.clear();
-        assert!(told(&status).summary.contains("move-blobs DIR"));
+        assert!(summarize(&status).summary.contains("move-blobs DIR"));
         assert_eq!(PeerList(status).names().len(), 1);
     }
 
@@ -355,9 +372,9 @@ mod tests {
         }];
         let expected =
             "CA certificate CN=Lab CA expires at 1970-01-02T00:00:00.000Z: have it renewed";
-        assert_eq!(told(&status).troubles, [expected]);
+        assert_eq!(summarize(&status).warnings, [expected]);
         status.now_ms = 2 * 86_400_000;
-        let ended = told(&status).troubles;
+        let ended = summarize(&status).warnings;
         assert!(ended[0].contains("Lab CA expired at 1970-01-02"), "{ended:?}");
         assert_eq!(PeerList(status).json().expect("JSON")["ending"][0]["kind"], "authority");
     }

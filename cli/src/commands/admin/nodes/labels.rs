@@ -22,13 +22,15 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
     let request = build_label_request(args)?;
     check_node_has_keys(client, &request.name, "label", node_label_strings, &request.remove)
         .await?;
+
     let node = client
         .write(|client| {
             let (mut fleet, request) = (client.fleet(), request.clone());
             async move { fleet.label_node(request).await }
         })
         .await
-        .map_err(super::unknown)?;
+        .map_err(super::with_node_list_hint)?;
+
     if env.printer.is_structured_format() {
         env.printer.show(&crate::commands::inspect::describe::NodeView(node.clone()))?;
     }

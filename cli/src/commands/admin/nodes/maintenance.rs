@@ -80,7 +80,7 @@ pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Re
             env.printer.answer(&json!({ "number": number, "cancelled": true }))?;
             env.printer.note(&format!("cancelled maintenance window {number}"));
         }
-        None => plan(client, env, args.plan).await?,
+        None => schedule(client, env, args.plan).await?,
     }
     Ok(ExitOutcome::OK)
 }
@@ -90,65 +90,68 @@ async fn list(client: &Client) -> Result<IndexedList<v1::Maintenance>> {
         let mut fleet = client.fleet();
         async move { fleet.list_maintenance(v1::ListMaintenanceRequest {}).await }
     });
-    let answer = read.await?;
-    Ok(IndexedList { index: answer.index, items: answer.items })
+    let response = read.await?;
+    Ok(IndexedList { index: response.index, items: response.items })
 }
 
-async fn plan(client: &Client, env: &CommandContext, plan: MaintenanceArgs) -> Result<()> {
-    let ms = |duration: Option<Duration>| {
+async fn schedule(client: &Client, env: &CommandContext, args: MaintenanceArgs) -> Result<()> {
+    let to_ms = |duration: Option<Duration>| {
         duration.map_or(0, |duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
     };
     let request = v1::PlanMaintenanceRequest {
-        node: plan.node.unwrap_or_default(),
-        label: plan.label.unwrap_or_default(),
-        from_ms: at(&plan.at.unwrap_or_default(), env.printer.look().now_ms)?,
-        lasts_ms: ms(plan.lasts),
-        lead_ms: ms(plan.drain_before),
-        reason: plan.reason,
-        every_ms: ms(plan.every),
+        node: args.node.unwrap_or_default(),
+        label: args.label.unwrap_or_default(),
+        from_ms: parse_start_time(&args.at.unwrap_or_default(), env.printer.look().now_ms)?,
+        lasts_ms: to_ms(args.lasts),
+        lead_ms: to_ms(args.drain_before),
+        reason: args.reason,
+        every_ms: to_ms(args.every),
     };
-    let planned = client.write(|client| {
+
+    let window = client.write(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.plan_maintenance(request).await }
     });
-    let planned = planned.await.map_err(super::unknown)?;
+    let window = window.await.map_err(super::with_node_list_hint)?;
+
     if env.printer.is_structured_format() {
-        env.printer.answer(&json_of("Maintenance", &planned)?)?;
+        env.printer.answer(&json_of("Maintenance", &window)?)?;
     }
-    let again = match planned.every_ms {
+    let repetition = match window.every_ms {
         0 => String::new(),
         ms => format!(", repeating every {}", DurationMs(ms)),
     };
     env.printer.note(&format!(
-        "scheduled maintenance window {} from {} to {}{again}; work that is unlikely to finish before it \
+        "scheduled maintenance window {} from {} to {}{repetition}; work that is unlikely to finish before it \
          starts will not be placed on {}",
-        planned.number,
-        minute(planned.from_ms),
-        minute(planned.until_ms),
-        whom(&planned)
+        window.number,
+        minute(window.from_ms),
+        minute(window.until_ms),
+        describe_nodes(&window)
     ));
-    env.printer.next(&format!("runyard nodes maintenance cancel {}", planned.number));
+    env.printer.next(&format!("runyard nodes maintenance cancel {}", window.number));
     Ok(())
 }
 
 /// Parses `--at`, either a duration from now (`2h`) or a timestamp, into milliseconds since the
 /// Unix epoch.
-fn at(text: &str, now_ms: u64) -> Result<u64> {
-    if let Ok(ahead) = DurationMs::parse(text) {
-        return Ok(now_ms.saturating_add(ahead.get()));
+fn parse_start_time(text: &str, now_ms: u64) -> Result<u64> {
+    if let Ok(delay) = DurationMs::parse(text) {
+        return Ok(now_ms.saturating_add(delay.get()));
     }
-    let at = humantime::parse_rfc3339_weak(text).map_err(|error| {
+
+    let time = humantime::parse_rfc3339_weak(text).map_err(|error| {
         CliError::usage(format!("invalid time `{text}` for --at"))
             .because(error)
             .help("use a duration from now (2h) or a UTC timestamp (2026-01-31T22:00:00Z)")
     })?;
-    let at = at.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Ok(u64::try_from(at.as_millis()).unwrap_or(u64::MAX))
+    let since_epoch = time.duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
+    Ok(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX))
 }
 
-fn whom(planned: &v1::Maintenance) -> String {
-    match planned.node.as_str() {
-        "" => format!("nodes with {}", planned.label),
+fn describe_nodes(window: &v1::Maintenance) -> String {
+    match window.node.as_str() {
+        "" => format!("nodes with {}", window.label),
         node => node.to_owned(),
     }
 }
@@ -161,37 +164,38 @@ impl Printable for MaintenanceList {
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.items.iter().map(|planned| planned.number.to_string()).collect()
+        self.0.items.iter().map(|window| window.number.to_string()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("NUMBER"),
             Column::new("NODES"),
             Column::whole("STATE"),
             Column::whole("FROM"),
             Column::whole("UNTIL"),
-            Column::wide_if("EVERY", self.0.items.iter().all(|planned| planned.every_ms == 0)),
+            Column::wide_if("EVERY", self.0.items.iter().all(|window| window.every_ms == 0)),
             Column::wide_if(
                 "DRAINED BEFORE",
-                self.0.items.iter().all(|planned| planned.lead_ms == 0),
+                self.0.items.iter().all(|window| window.lead_ms == 0),
             ),
             Column::new("REASON"),
             Column::wide("BY"),
         ];
+
         let mut table = Table::new(columns, "No maintenance is scheduled.");
-        for planned in &self.0.items {
+        for window in &self.0.items {
             let duration = |ms| if ms == 0 { String::new() } else { DurationMs(ms).to_string() };
             table.row([
-                Cell::new(planned.number),
-                Cell::new(whom(planned)),
-                Cell::state(&planned.state),
-                Cell::time(look, planned.from_ms),
-                Cell::time(look, planned.until_ms),
-                Cell::with_raw(duration(planned.every_ms), planned.every_ms),
-                Cell::with_raw(duration(planned.lead_ms), planned.lead_ms),
-                Cell::new(&planned.reason),
-                Cell::new(&planned.principal),
+                Cell::new(window.number),
+                Cell::new(describe_nodes(window)),
+                Cell::state(&window.state),
+                Cell::time(options, window.from_ms),
+                Cell::time(options, window.until_ms),
+                Cell::with_raw(duration(window.every_ms), window.every_ms),
+                Cell::with_raw(duration(window.lead_ms), window.lead_ms),
+                Cell::new(&window.reason),
+                Cell::new(&window.principal),
             ]);
         }
         table
@@ -204,9 +208,9 @@ mod tests {
 
     #[test]
     fn maintenance_start_is_a_duration_or_timestamp() {
-        assert_eq!(at("2h", 1_000).expect("parses"), 7_201_000);
-        assert_eq!(at("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
-        let refused = at("tonight", 9).expect_err("is refused").render();
+        assert_eq!(parse_start_time("2h", 1_000).expect("parses"), 7_201_000);
+        assert_eq!(parse_start_time("1970-01-01T00:00:02Z", 9).expect("parses"), 2_000);
+        let refused = parse_start_time("tonight", 9).expect_err("is refused").render();
         assert!(refused.contains("2026-01-31T22:00:00Z"), "{refused}");
     }
 }

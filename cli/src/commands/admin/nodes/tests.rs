@@ -118,8 +118,8 @@ fn taints_use_kubectl_syntax_and_support_only_no_schedule() {
 fn removing_missing_taint_is_rejected() {
     let taints = ["dedicated=vision".to_owned(), "new".to_owned()];
     let keys = |keys: &[&str]| keys.iter().map(|key| (*key).to_owned()).collect::<Vec<_>>();
-    assert!(lacks("gpu-01", "taint", &taints, &keys(&["new", "dedicated"])).is_none());
-    let refused = lacks("gpu-01", "taint", &taints, &keys(&["new", "nope"]));
+    assert!(missing_key_error("gpu-01", "taint", &taints, &keys(&["new", "dedicated"])).is_none());
+    let refused = missing_key_error("gpu-01", "taint", &taints, &keys(&["new", "nope"]));
     let refused = refused.expect("it has no such taint").render();
     assert!(
         refused.contains("no taint `nope`") && refused.contains("dedicated=vision"),
@@ -163,10 +163,10 @@ fn gpu_topology_is_shown_in_wide_output() {
 fn node_with_orphans_is_not_empty_and_suggests_stop_orphan() {
     let mut node = node();
     node.workers.clear();
-    assert!(!is_empty(&node));
-    let waits = awaited(&node);
+    assert!(!is_drained(&node));
+    let waits = awaited_worker_lines(&node);
     assert_eq!(waits.len(), 1);
     assert!(waits[0].contains("nodes stop-orphan gpu-01 old-1/train.1:0"), "{waits:?}");
     node.orphans.clear();
-    assert!(is_empty(&node) && awaited(&node).is_empty());
+    assert!(is_drained(&node) && awaited_worker_lines(&node).is_empty());
 }

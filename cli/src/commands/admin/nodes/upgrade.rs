@@ -62,7 +62,7 @@ struct StartUpgradeArgs {
     #[arg(long, value_name = "KEY=VALUE,...", value_delimiter = ',')]
     selector: Vec<String>,
     /// Number or percentage of nodes to upgrade at a time; at least one node
-    #[arg(long, value_name = "N|N%", default_value = "10%", value_parser = share)]
+    #[arg(long, value_name = "N|N%", default_value = "10%", value_parser = parse_max_unavailable)]
     max_unavailable: MaxUnavailable,
     /// How long a node must be ready and healthy on the new version before the next nodes are
     /// upgraded
@@ -89,8 +89,8 @@ enum MaxUnavailable {
     Percent(u32),
 }
 
-fn share(text: &str) -> Result<MaxUnavailable, String> {
-    let (digits, make): (_, fn(u32) -> MaxUnavailable) = match text.strip_suffix('%') {
+fn parse_max_unavailable(text: &str) -> Result<MaxUnavailable, String> {
+    let (digits, variant): (_, fn(u32) -> MaxUnavailable) = match text.strip_suffix('%') {
         Some(digits) => (digits, MaxUnavailable::Percent),
         None => (text, MaxUnavailable::Nodes),
     };
@@ -98,18 +98,20 @@ fn share(text: &str) -> Result<MaxUnavailable, String> {
         Ok(number @ 1..) if text != digits && number > 100 => {
             Err("the percentage cannot exceed 100%".into())
         }
-        Ok(number @ 1..) => Ok(make(number)),
+        Ok(number @ 1..) => Ok(variant(number)),
         _ => Err("expected a number of nodes (2) or a percentage (10%)".into()),
     }
 }
 
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let upgrade = match args.verb {
-        None => return begin(client, env, args.begin).await,
+        None => return start_upgrade(client, env, args.begin).await,
         Some(UpgradeCommand::Status) => get(client).await?,
-        Some(UpgradeCommand::Pause { reason }) => steer(client, "pause", reason).await?,
-        Some(UpgradeCommand::Resume) => steer(client, "resume", String::new()).await?,
-        Some(UpgradeCommand::Cancel { reason }) => steer(client, "cancel", reason).await?,
+        Some(UpgradeCommand::Pause { reason }) => control_upgrade(client, "pause", reason).await?,
+        Some(UpgradeCommand::Resume) => control_upgrade(client, "resume", String::new()).await?,
+        Some(UpgradeCommand::Cancel { reason }) => {
+            control_upgrade(client, "cancel", reason).await?
+        }
     };
     env.printer.show(&UpgradeView(upgrade))?;
     Ok(ExitOutcome::OK)
@@ -123,60 +125,68 @@ async fn get(client: &Client) -> Result<v1::NodesUpgrade> {
     read.await
 }
 
-async fn steer(client: &Client, to: &str, reason: String) -> Result<v1::NodesUpgrade> {
-    let request = v1::SteerUpgradeRequest { to: to.to_owned(), reason };
-    let steered = client.write(|client| {
+async fn control_upgrade(
+    client: &Client,
+    action: &str,
+    reason: String,
+) -> Result<v1::NodesUpgrade> {
+    let request = v1::SteerUpgradeRequest { to: action.to_owned(), reason };
+    let response = client.write(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.steer_upgrade(request).await }
     });
-    steered.await
+    response.await
 }
 
-async fn begin(
+async fn start_upgrade(
     client: &Client,
     env: &CommandContext,
-    begin: StartUpgradeArgs,
+    args: StartUpgradeArgs,
 ) -> Result<ExitOutcome> {
-    let labels = begin.selector.iter().map(|text| match text.split_once('=') {
+    let labels = args.selector.iter().map(|text| match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err(CliError::usage(format!("invalid --selector `{text}`")).help("use KEY=VALUE")),
     });
     let labels = labels.collect::<Result<BTreeMap<_, _>>>()?;
-    let files = match begin.to.as_slice() {
+
+    let files = match args.to.as_slice() {
         [] => vec![
             std::env::current_exe()
                 .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
         ],
         files => files.to_vec(),
     };
-    let version = version(&files, begin.version).await?;
+    let version = binary_version(&files, args.version).await?;
+
     let progress = Progress::new(&env.printer);
     let mut programs = Vec::new();
     for file in &files {
-        let platform = platform(file)?;
-        let sent = client.upload_agent_binary(file, &env.paths, &progress).await?;
-        programs.push(v1::AgentProgram { platform, root: sent.root, bytes: sent.bytes });
+        let platform = binary_platform(file)?;
+        let uploaded = client.upload_agent_binary(file, &env.paths, &progress).await?;
+        programs.push(v1::AgentProgram { platform, root: uploaded.root, bytes: uploaded.bytes });
     }
-    let (max_unavailable, max_unavailable_percent) = match begin.max_unavailable {
+
+    let (max_unavailable, max_unavailable_percent) = match args.max_unavailable {
         MaxUnavailable::Nodes(count) => (count, 0),
-        MaxUnavailable::Percent(part) => (0, part),
+        MaxUnavailable::Percent(percent) => (0, percent),
     };
     let request = v1::UpgradeNodesRequest {
         version,
         programs,
-        nodes: begin.nodes,
+        nodes: args.nodes,
         labels,
         max_unavailable,
         max_unavailable_percent,
-        settle_ms: Some(ms(begin.settle)),
-        within_ms: Some(ms(begin.within)),
+        settle_ms: Some(to_ms(args.settle)),
+        within_ms: Some(to_ms(args.within)),
     };
-    let begun = client.write(|client| {
+    let response = client.write(|client| {
         let (mut fleet, request) = (client.fleet(), request.clone());
         async move { fleet.upgrade_nodes(request).await }
     });
-    let upgrade = begun.await?;
-    if begin.detach {
+    let upgrade = response.await?;
+
+    if args.detach {
         env.printer.show(&UpgradeView(upgrade))?;
         env.printer.next("runyard nodes upgrade status");
         return Ok(ExitOutcome::OK);
@@ -184,29 +194,30 @@ async fn begin(
     follow(client, env, upgrade).await
 }
 
-fn ms(duration: Duration) -> u64 {
+fn to_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Returns the version reported by the first binary that runs on this host, or else `said` (the
+/// Returns the version reported by the first binary that runs on this host, or else `declared` (the
 /// `--as` flag). All binaries must have this version, which the agents verify.
-async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
-    let mut refused = None;
+async fn binary_version(files: &[PathBuf], declared: Option<String>) -> Result<String> {
+    let mut probe_error = None;
     for file in files {
         // Prefix `./`, because a bare file name would be looked up in `PATH`.
         match probe_binary_version(&Path::new(".").join(file), file).await {
-            Ok(version) => match said.filter(|said| *said != version) {
+            Ok(version) => match declared.filter(|declared| *declared != version) {
                 None => return Ok(version),
-                Some(said) => {
-                    let text = format!("`{}` is version {version}, not {said}", file.display());
+                Some(declared) => {
+                    let text = format!("`{}` is version {version}, not {declared}", file.display());
                     return Err(CliError::usage(text).help("omit --as"));
                 }
             },
-            Err(error) => refused = Some(error),
+            Err(error) => probe_error = Some(error),
         }
     }
-    match (said, refused) {
-        (Some(said), _) => Ok(said),
+
+    match (declared, probe_error) {
+        (Some(declared), _) => Ok(declared),
         (None, Some(error)) => Err(error
             .help("if the binary is for another platform, specify its version with --as VERSION")),
         (None, None) => Err(CliError::usage("no binary was specified")),
@@ -215,10 +226,11 @@ async fn version(files: &[PathBuf], said: Option<String>) -> Result<String> {
 
 /// Returns the OS and architecture that a binary is built for, in the format that agents report. A
 /// script matches any architecture.
-fn platform(file: &Path) -> Result<String> {
+fn binary_platform(file: &Path) -> Result<String> {
     let mut head = [0; 20];
     let read = fs_err::File::open(file).and_then(|mut file| file.read_exact(&mut head));
     read.context(CliErrorKind::Failed, || format!("failed to read `{}`", file.display()))?;
+
     let machine = match head {
         [b'#', b'!', ..] => return Ok("linux".to_owned()),
         // Read `e_machine` from the ELF header. The pattern accepts only little-endian files.
@@ -239,18 +251,19 @@ async fn follow(
     env: &CommandContext,
     mut upgrade: v1::NodesUpgrade,
 ) -> Result<ExitOutcome> {
-    let mut told = BTreeMap::new();
+    let mut printed_statuses = BTreeMap::new();
     let mut state = String::new();
     // Create the future once, so that a Ctrl-C between iterations is not missed.
     let mut interrupted = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         for node in &upgrade.items {
-            let now = in_words(node);
-            if node.state != "waiting" && told.get(&node.name) != Some(&now) {
-                env.printer.note(&format!("{}: {now}", plain(&node.name)));
-                told.insert(node.name.clone(), now);
+            let status = node_status(node);
+            if node.state != "waiting" && printed_statuses.get(&node.name) != Some(&status) {
+                env.printer.note(&format!("{}: {status}", plain(&node.name)));
+                printed_statuses.insert(node.name.clone(), status);
             }
         }
+
         if upgrade.state != state && upgrade.state == "paused" {
             env.printer.note(&format!("paused: {}", plain(&upgrade.reason)));
             env.printer.next("runyard nodes upgrade resume");
@@ -259,13 +272,14 @@ async fn follow(
         if !matches!(state.as_str(), "running" | "paused") {
             break;
         }
-        let look = async {
+
+        let poll = async {
             tokio::time::sleep(POLL_INTERVAL).await;
             get(client).await
         };
         tokio::select! {
             // Both branches are cancel-safe: polling is read-only, and the signal future is reused.
-            found = look => upgrade = found?,
+            polled = poll => upgrade = polled?,
             _ = &mut interrupted => {
                 env.printer.note("the upgrade continues in the background");
                 env.printer.next("runyard nodes upgrade status");
@@ -273,14 +287,15 @@ async fn follow(
             }
         }
     }
+
     let exit = match state.as_str() {
         "done" => ExitOutcome::OK,
         "cancelled" => ExitOutcome::of(CliErrorKind::Cancelled),
         _ => ExitOutcome::of(CliErrorKind::Failed),
     };
-    let halted = (state == "halted").then(|| plain(&upgrade.reason));
+    let halt_reason = (state == "halted").then(|| plain(&upgrade.reason));
     env.printer.show(&UpgradeView(upgrade))?;
-    if let Some(reason) = halted {
+    if let Some(reason) = halt_reason {
         env.printer.warn(&format!("upgrade halted; no more nodes will be upgraded: {reason}"));
         env.printer.next("runyard nodes upgrade resume");
         env.printer.next("runyard nodes upgrade cancel");
@@ -288,7 +303,7 @@ async fn follow(
     Ok(exit)
 }
 
-fn in_words(node: &v1::NodeUpgrade) -> String {
+fn node_status(node: &v1::NodeUpgrade) -> String {
     match node.reason.as_str() {
         "" => node.state.clone(),
         reason => format!("{}: {}", node.state, plain(reason)),
@@ -306,7 +321,7 @@ impl Printable for UpgradeView {
         self.0.items.iter().map(|node| node.name.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("NODE"),
             Column::new("UPGRADE"),
@@ -325,14 +340,15 @@ impl Printable for UpgradeView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let v1::NodesUpgrade { version, state, reason, principal, max_unavailable, .. } = &self.0;
-        let why = if reason.is_empty() { String::new() } else { format!(": {}", plain(reason)) };
+        let reason_suffix =
+            if reason.is_empty() { String::new() } else { format!(": {}", plain(reason)) };
         Some(format!(
-            "upgrade to {} by {}, {max_unavailable} at a time: {state}{why}\n\n{}",
+            "upgrade to {} by {}, {max_unavailable} at a time: {state}{reason_suffix}\n\n{}",
             plain(version),
             plain(principal),
-            self.table(look).render(look)
+            self.table(options).render(options)
         ))
     }
 }
@@ -343,11 +359,11 @@ mod tests {
 
     #[test]
     fn max_unavailable_is_a_count_or_percentage() {
-        assert_eq!(share("2"), Ok(MaxUnavailable::Nodes(2)));
-        assert_eq!(share("200"), Ok(MaxUnavailable::Nodes(200)));
-        assert_eq!(share("25%"), Ok(MaxUnavailable::Percent(25)));
+        assert_eq!(parse_max_unavailable("2"), Ok(MaxUnavailable::Nodes(2)));
+        assert_eq!(parse_max_unavailable("200"), Ok(MaxUnavailable::Nodes(200)));
+        assert_eq!(parse_max_unavailable("25%"), Ok(MaxUnavailable::Percent(25)));
         for bad in ["", "0", "0%", "101%", "-1", "ten", "%"] {
-            share(bad).expect_err(bad);
+            parse_max_unavailable(bad).expect_err(bad);
         }
     }
 
@@ -359,7 +375,7 @@ mod tests {
             let mut bytes = head.to_vec();
             bytes.resize(64, 0);
             fs_err::write(&file, bytes).expect("written");
-            platform(&file).ok()
+            binary_platform(&file).ok()
         };
         let elf = |machine: u8| {
             let mut head = b"\x7fELF\x02\x01\x01".to_vec();
@@ -373,6 +389,6 @@ mod tests {
         assert_eq!(of(b"\x1f\x8b an archive"), None);
         let own = std::env::current_exe().expect("a program");
         let wanted = format!("{}-{}", std::env::consts::OS, std::env::consts::ARCH);
-        assert_eq!(platform(&own).expect("a program"), wanted);
+        assert_eq!(binary_platform(&own).expect("a program"), wanted);
     }
 }

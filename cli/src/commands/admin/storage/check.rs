@@ -10,17 +10,22 @@ use super::long_request::result_of;
 
 pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let call = || {
+    let send = || {
         let (mut storage, project) = (client.storage(), project.clone());
         async move { storage.check_storage(v1::CheckStorageRequest { project }).await }
     };
     let view = CheckView(
-        result_of(env, call, |it: v1::CheckStorageResponse| (it.progress, it.result)).await?,
+        result_of(env, send, |response: v1::CheckStorageResponse| {
+            (response.progress, response.result)
+        })
+        .await?,
     );
+
     env.printer.show(&view)?;
     if view.0.items.is_empty() {
         return Ok(ExitOutcome::OK);
     }
+
     if view.0.items.iter().any(|problem| problem.kind != "store") {
         env.printer.note(
             "to repair the store, put the packs back from a copy and restart the coordinators, or upload \
@@ -32,10 +37,10 @@ pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOut
 
 struct CheckView(v1::StorageCheckReport);
 
-fn affected(problem: &v1::StorageProblem) -> String {
+fn affected_names(problem: &v1::StorageProblem) -> String {
     match (problem.affects.join(", "), problem.affects_omitted) {
         (names, 0) => names,
-        (names, more) => format!("{names} and {more} more"),
+        (names, omitted) => format!("{names} and {omitted} more"),
     }
 }
 
@@ -45,34 +50,53 @@ impl Printable for CheckView {
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.items.iter().map(|it| it.subject.clone()).filter(|name| !name.is_empty()).collect()
+        self.0
+            .items
+            .iter()
+            .map(|problem| problem.subject.clone())
+            .filter(|name| !name.is_empty())
+            .collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = ["PROJECT", "KIND", "PACK", "PROBLEM", "AFFECTS"].map(Column::new);
         let mut table = Table::new(columns, "No problems.");
-        for it in &self.0.items {
+        for problem in &self.0.items {
             table.row(
-                [&it.project, &it.kind, &it.subject, &it.detail, &affected(it)].map(Cell::new),
+                [
+                    &problem.project,
+                    &problem.kind,
+                    &problem.subject,
+                    &problem.detail,
+                    &affected_names(problem),
+                ]
+                .map(Cell::new),
             );
         }
         table
     }
 
-    fn text(&self, _look: &RenderOptions) -> Option<String> {
-        let v1::StorageCheckReport { location, probe, packs, bytes: read, items, items_omitted } =
-            &self.0;
+    fn text(&self, _options: &RenderOptions) -> Option<String> {
+        let v1::StorageCheckReport {
+            location,
+            probe,
+            packs,
+            bytes: read_bytes,
+            items,
+            items_omitted,
+        } = &self.0;
         let mut lines = vec![
             format!("store     {location}"),
             format!("probe     {probe}"),
-            format!("read      {} in {}", bytes(*read), count(*packs, "pack")),
+            format!("read      {} in {}", bytes(*read_bytes), count(*packs, "pack")),
             format!("problems  {}", items.len() as u64 + items_omitted),
         ];
+
         for problem in items {
-            let place =
+            let subject =
                 [&problem.project, &problem.kind, &problem.subject].map(String::as_str).join(" ");
-            lines.extend([String::new(), format!("{}: {}", place.trim(), problem.detail)]);
-            match affected(problem) {
+            lines.extend([String::new(), format!("{}: {}", subject.trim(), problem.detail)]);
+            match affected_names(problem) {
                 names if !names.is_empty() => lines.push(format!("  affects {names}")),
                 _ if problem.kind == "pack" => {
                     lines.push("  affects nothing that is kept".to_owned())

@@ -32,27 +32,32 @@ pub(super) async fn run(args: Args, project: String, env: &CommandContext) -> Re
     let client = env.client().await?;
     let grace_ms = args.grace.map(|grace| u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
     let request = v1::CollectStorageRequest { project, dry_run: args.dry_run, grace_ms };
-    let call = || {
+    let send = || {
         let (mut storage, request) = (client.storage(), request.clone());
         async move { storage.collect_storage(request).await }
     };
-    let items = result_of(env, call, |it: v1::CollectStorageResponse| (it.progress, it.result))
-        .await?
-        .items;
-    let failed = items.iter().filter(|item| !item.error.is_empty());
-    let failed: Vec<String> = failed
+    let items = result_of(env, send, |response: v1::CollectStorageResponse| {
+        (response.progress, response.result)
+    })
+    .await?
+    .items;
+
+    let failures = items.iter().filter(|item| !item.error.is_empty());
+    let failures: Vec<String> = failures
         .map(|item| format!("failed to collect project {}: {}", item.project, item.error))
         .collect();
-    let is_futile = !items.is_empty() && items.iter().all(|item| item.freed_bytes == 0);
+    let freed_nothing = !items.is_empty() && items.iter().all(|item| item.freed_bytes == 0);
     env.printer.show(&IndexedList { index: 0, items })?;
-    if !failed.is_empty() {
+
+    if !failures.is_empty() {
         // With a structured format, the result above is the only document.
         if env.printer.is_structured_format() {
             return Ok(ExitOutcome::of(runyard_errors::CliErrorKind::Failed));
         }
-        return Err(CliError::failed(failed.join("; ")));
+        return Err(CliError::failed(failures.join("; ")));
     }
-    if is_futile {
+
+    if freed_nothing {
         env.printer.note(
             "nothing to free; `runyard storage du` shows what keeps the data, such as backups, and \
              --grace sets how long unreferenced data is spared",
@@ -71,16 +76,17 @@ impl ListItem for v1::ProjectCollection {
         self.project.clone()
     }
 
-    fn table(items: &[Self], _look: &RenderOptions) -> Table {
-        let is_dry = items.iter().any(|item| item.dry_run);
+    fn table(items: &[Self], _options: &RenderOptions) -> Table {
+        let is_dry_run = items.iter().any(|item| item.dry_run);
         let columns = [
             Column::new("PROJECT"),
-            Column::new(if is_dry { "WOULD FREE" } else { "FREED" }),
+            Column::new(if is_dry_run { "WOULD FREE" } else { "FREED" }),
             Column::new("LIVE"),
             Column::new("SPARED"),
             Column::wide("PACKS DELETED"),
             Column::wide("PACKS WRITTEN"),
         ];
+
         let mut table = Table::new(columns, "Nothing was collected.");
         for item in items.iter().filter(|item| item.error.is_empty()) {
             table.row([

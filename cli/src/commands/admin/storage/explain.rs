@@ -11,13 +11,16 @@ use crate::commands::list::{IndexedList, ListItem};
 pub(super) async fn run(target: String, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
     let request = v1::ExplainStorageRequest { project: client.project.clone(), target };
-    let call = || {
+    let send = || {
         let (mut storage, request) = (client.storage(), request.clone());
         async move { storage.explain_storage(request).await }
     };
-    let items = result_of(env, call, |it: v1::ExplainStorageResponse| (it.progress, it.result))
-        .await?
-        .items;
+    let items = result_of(env, send, |response: v1::ExplainStorageResponse| {
+        (response.progress, response.result)
+    })
+    .await?
+    .items;
+
     env.printer.show(&IndexedList { index: 0, items })?;
     Ok(ExitOutcome::OK)
 }
@@ -29,33 +32,38 @@ impl ListItem for v1::StoredItem {
         self.digest.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("DATA"),
             Column::whole("KEPT BY"),
             Column::new("UNTIL"),
             Column::wide("DIGEST"),
         ];
+
         let mut table = Table::new(columns, "It has no data in the store.");
         // The keepers of a whole run would fill several screens.
-        let is_brief = items.len() > 1 && look.width.is_some() && !look.wide;
+        let is_brief = items.len() > 1 && options.width.is_some() && !options.wide;
         for item in items {
             let mut name = item.name.as_str();
-            let mut row = |keeper: &str, until: &str| {
+            let mut add_row = |keeper: &str, until: &str| {
                 let data = Cell::with_raw(std::mem::take(&mut name), &item.name);
                 table.row([data, Cell::new(keeper), Cell::new(until), Cell::new(&item.digest)]);
             };
+
             for keeper in item.keepers.iter().take(if is_brief { 1 } else { usize::MAX }) {
-                row(if keeper.name == item.name { "itself" } else { &keeper.name }, &keeper.until);
+                add_row(
+                    if keeper.name == item.name { "itself" } else { &keeper.name },
+                    &keeper.until,
+                );
             }
             if item.keepers_omitted > 0 && !is_brief {
-                row(&format!("{} more", item.keepers_omitted), "");
+                add_row(&format!("{} more", item.keepers_omitted), "");
             }
             match (item.keepers.is_empty(), item.expired.as_str()) {
-                (true, "") => row("nothing", "it is collected"),
-                (true, expired) => row("nothing", expired),
+                (true, "") => add_row("nothing", "it is collected"),
+                (true, expired) => add_row("nothing", expired),
                 (false, "") => {}
-                (false, expired) => row("no longer itself", expired),
+                (false, expired) => add_row("no longer itself", expired),
             }
         }
         table

@@ -14,21 +14,23 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Sends a request, shows its progress, and returns its result. `split` takes a message apart.
 pub(super) async fn result_of<M, T, F>(
     env: &CommandContext,
-    mut call: impl FnMut() -> F,
+    mut send: impl FnMut() -> F,
     split: fn(M) -> (Option<StorageProgress>, Option<T>),
 ) -> Result<T>
 where
     F: Future<Output = Result<Response<Streaming<M>>, Status>>,
 {
     let mut stream = runyard_client::retry(|| {
-        let sent = call();
-        async move { sent.await.map_err(explain_old_coordinator) }
+        let response = send();
+        async move { response.await.map_err(explain_old_coordinator) }
     })
     .await?;
+
     let progress = Progress::new(&env.printer);
-    let (mut step, mut bar): (String, Option<ByteProgress>) = Default::default();
-    let ended = loop {
-        let (now, result) = match tokio::time::timeout(SILENCE_TIMEOUT, stream.message()).await {
+    let mut step = String::new();
+    let mut bar: Option<ByteProgress> = None;
+    let outcome = loop {
+        let (update, result) = match tokio::time::timeout(SILENCE_TIMEOUT, stream.message()).await {
             Ok(Ok(Some(message))) => split(message),
             Ok(Err(status)) => break Err(status.into()),
             Ok(Ok(None)) | Err(_) => {
@@ -41,17 +43,19 @@ where
         if let Some(result) = result {
             break Ok(result);
         }
-        let now = now.unwrap_or_default();
-        if now.step != step {
+
+        let update = update.unwrap_or_default();
+        if update.step != step {
             bar.iter().for_each(ByteProgress::finish);
-            progress.line(&format!("{}…", plain(&now.step)));
-            bar = (now.total_bytes > 0).then(|| progress.bytes(""));
-            step = now.step;
+            progress.line(&format!("{}…", plain(&update.step)));
+            bar = (update.total_bytes > 0).then(|| progress.bytes(""));
+            step = update.step;
         }
-        bar.iter().for_each(|bar| bar.set(now.done_bytes, now.total_bytes));
+        bar.iter().for_each(|bar| bar.set(update.done_bytes, update.total_bytes));
     };
+
     progress.clear();
-    ended
+    outcome
 }
 
 /// Replaces the empty error of a coordinator that has no `Storage` service.

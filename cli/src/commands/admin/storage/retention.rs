@@ -33,9 +33,10 @@ pub(super) struct Args {
 }
 
 fn parse_period(text: &str) -> Result<String, String> {
-    match matches!(text, "never" | "default") || DurationMs::parse(text).is_ok() {
-        true => Ok(text.to_owned()),
-        false => Err("expected a duration such as 90d or 12h, `never` or `default`".to_owned()),
+    if matches!(text, "never" | "default") || DurationMs::parse(text).is_ok() {
+        Ok(text.to_owned())
+    } else {
+        Err("expected a duration such as 90d or 12h, `never` or `default`".to_owned())
     }
 }
 
@@ -50,10 +51,11 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
         }
     });
     let mut policy = current.await?;
+
     let periods =
         [args.outputs, args.checkpoints, args.logs, args.cache].map(Option::unwrap_or_default);
     if periods.iter().any(|period| !period.is_empty()) {
-        let shortened = shortened(&policy, &periods);
+        let shortened = shortened_periods(&policy, &periods);
         if !shortened.is_empty() {
             let scope = if args.all_projects {
                 "all projects".to_owned()
@@ -62,20 +64,22 @@ pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome>
             };
             env.confirm(&format!("permanently delete, in {scope}, {}?", shortened.join(" and ")))?;
         }
+
         let [outputs, checkpoints, logs, cache] = periods;
         let request = v1::SetRetentionRequest { project, outputs, checkpoints, logs, cache };
-        let set = client.write(|client| {
+        let updated = client.write(|client| {
             let (mut storage, request) = (client.storage(), request.clone());
             async move { storage.set_retention(request).await }
         });
-        policy = set.await?;
+        policy = updated.await?;
     }
+
     env.printer.show(&RetentionView(policy))?;
     Ok(ExitOutcome::OK)
 }
 
 /// Describes the data that the new `periods` may keep for a shorter time than `policy` does.
-fn shortened(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
+fn shortened_periods(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
     let changes = policy.rules.iter().zip(periods).filter_map(|(rule, period)| {
         if period == "default" {
             return (!rule.is_default).then(|| format!("{} older than the default", rule.kind));
@@ -83,13 +87,13 @@ fn shortened(policy: &v1::RetentionPolicy, periods: &[String]) -> Vec<String> {
         let new = DurationMs::parse(period)
             .ok()
             .filter(|new| rule.keep_ms.is_none_or(|old| new.0 < old))?;
-        Some(format!("{} older than {}", rule.kind, period_in_words(new.0)))
+        Some(format!("{} older than {}", rule.kind, format_period(new.0)))
     });
     changes.collect()
 }
 
 /// Formats a period so that `6m` cannot be taken for months.
-fn period_in_words(ms: u64) -> String {
+fn format_period(ms: u64) -> String {
     let units = [(DAY_MS, "day"), (3_600_000, "hour"), (60_000, "minute"), (1_000, "second")];
     match units.into_iter().find(|(unit, _)| ms.is_multiple_of(*unit)) {
         Some((unit, name)) => runyard_output::count(ms / unit, name),
@@ -108,7 +112,7 @@ impl Printable for RetentionView {
         self.0.rules.iter().map(|rule| rule.kind.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let has_none_expired = self.0.rules.iter().all(|rule| rule.expired_before_ms == 0);
         let columns = [
             Column::new("KIND"),
@@ -116,16 +120,18 @@ impl Printable for RetentionView {
             Column::new("SET FOR"),
             Column::wide_if("EXPIRED BEFORE", has_none_expired),
         ];
+
         let mut table = Table::new(columns, "");
         for rule in &self.0.rules {
             table.row([
                 Cell::new(&rule.kind),
                 rule.keep_ms.map_or(Cell::new("never"), |ms| {
-                    Cell::with_raw(format!("after {}", period_in_words(ms)), ms)
+                    Cell::with_raw(format!("after {}", format_period(ms)), ms)
                 }),
-                match rule.is_default {
-                    true => Cell::new("all projects"),
-                    false => Cell::new(format!("project {}", self.0.project)),
+                if rule.is_default {
+                    Cell::new("all projects")
+                } else {
+                    Cell::new(format!("project {}", self.0.project))
                 },
                 Cell::new(if rule.expired_before_ms == 0 {
                     String::new()
@@ -156,6 +162,6 @@ mod tests {
         ];
         let policy = v1::RetentionPolicy { project: "p".into(), rules };
         let periods = ["6m", "2d", "never"].map(str::to_owned);
-        assert_eq!(shortened(&policy, &periods), ["outputs older than 6 minutes"]);
+        assert_eq!(shortened_periods(&policy, &periods), ["outputs older than 6 minutes"]);
     }
 }

@@ -10,13 +10,16 @@ use crate::commands::list::{IndexedList, ListItem};
 
 pub(super) async fn run(project: String, env: &CommandContext) -> Result<ExitOutcome> {
     let client = env.client().await?;
-    let call = || {
+    let send = || {
         let (mut storage, project) = (client.storage(), project.clone());
         async move { storage.measure_storage(v1::MeasureStorageRequest { project }).await }
     };
-    let items = result_of(env, call, |it: v1::MeasureStorageResponse| (it.progress, it.result))
-        .await?
-        .items;
+    let items = result_of(env, send, |response: v1::MeasureStorageResponse| {
+        (response.progress, response.result)
+    })
+    .await?
+    .items;
+
     let total = items.iter().map(|item| item.bytes).sum();
     env.printer.show(&IndexedList { index: 0, items })?;
     env.printer.note(&format!(
@@ -33,7 +36,7 @@ impl ListItem for v1::StorageUsage {
         format!("{}/{}", self.project, self.kind)
     }
 
-    fn table(items: &[Self], _look: &RenderOptions) -> Table {
+    fn table(items: &[Self], _options: &RenderOptions) -> Table {
         let columns = [Column::new("PROJECT"), Column::new("KIND"), Column::new("SIZE")];
         let mut table = Table::new(columns, "The store is empty.");
         for item in items {

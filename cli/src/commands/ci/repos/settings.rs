@@ -28,7 +28,7 @@ pub(super) struct SettingsArgs {
     #[arg(long, value_name = "SECRET")]
     pub(super) webhook_secret: Option<String>,
     /// How often to check for new commits, from 1s to 24h [default: 30s]
-    #[arg(long, value_name = "DURATION", value_parser = poll_interval)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_poll_interval)]
     pub(super) poll: Option<Duration>,
     /// Pipeline file, from the repository's root; repeatable [default: runyard.yaml]
     #[arg(long = "file", value_name = "PATH")]
@@ -51,15 +51,20 @@ impl SettingsArgs {
         url: Option<String>,
         old: v1::RepositorySettings,
     ) -> v1::RepositorySettings {
-        let (url, forge) =
-            (url.unwrap_or(old.url.clone()), self.forge.unwrap_or(old.forge.clone()));
+        let url = url.unwrap_or(old.url.clone());
+        let forge = self.forge.unwrap_or(old.forge.clone());
         // The old API must not get the token of another forge or host.
         let keeps_api = forge == old.forge && host(&url) == host(&old.url);
-        let list = |given: Vec<String>, old: Vec<String>| match given.is_empty() {
-            true => old,
-            false => given.into_iter().filter(|item| !item.is_empty()).collect(),
+
+        let replace_list = |new: Vec<String>, old: Vec<String>| {
+            if new.is_empty() {
+                old
+            } else {
+                new.into_iter().filter(|item| !item.is_empty()).collect()
+            }
         };
-        let millis = |poll: Duration| u64::try_from(poll.as_millis()).unwrap_or(u64::MAX);
+        let to_ms = |poll: Duration| u64::try_from(poll.as_millis()).unwrap_or(u64::MAX);
+
         v1::RepositorySettings {
             url,
             forge,
@@ -67,17 +72,17 @@ impl SettingsArgs {
             credential: self.credential.unwrap_or(old.credential),
             ssh_key: self.ssh_key.unwrap_or(old.ssh_key),
             webhook_secret: self.webhook_secret.unwrap_or(old.webhook_secret),
-            poll_ms: self.poll.map_or(old.poll_ms, millis),
-            files: list(self.files, old.files),
-            release: list(self.release, old.release),
-            branch_secrets: list(self.branch_secrets, old.branch_secrets),
+            poll_ms: self.poll.map_or(old.poll_ms, to_ms),
+            files: replace_list(self.files, old.files),
+            release: replace_list(self.release, old.release),
+            branch_secrets: replace_list(self.branch_secrets, old.branch_secrets),
             link: self.link.unwrap_or(old.link),
         }
     }
 }
 
 /// Parses `--poll`. An empty value gives zero, which the coordinator reads as its default.
-fn poll_interval(text: &str) -> Result<Duration, String> {
+fn parse_poll_interval(text: &str) -> Result<Duration, String> {
     if text.is_empty() {
         return Ok(Duration::ZERO);
     }
@@ -103,6 +108,7 @@ pub(super) fn resolve_url(url: &str) -> Result<String> {
     if url.starts_with('/') || url.split('/').next().is_some_and(|first| first.contains(':')) {
         return Ok(url.to_owned());
     }
+
     // The text is not quoted, because it may be a mistyped URL with a token.
     let path = std::path::Path::new(url).canonicalize().map_err(|error| {
         CliError::usage(format!("the repository is neither a URL nor a readable path: {error}"))
@@ -117,8 +123,9 @@ pub(super) fn resolve_url(url: &str) -> Result<String> {
 pub(super) fn default_name(url: &str) -> Result<String> {
     let path = url.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/');
     let path = path.strip_suffix(".git").unwrap_or(path).trim_end_matches('/');
-    let last = path.rsplit(['/', ':', '@']).next().unwrap_or_default().to_ascii_lowercase();
-    let name = last.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-");
+    let last_segment = path.rsplit(['/', ':', '@']).next().unwrap_or_default().to_ascii_lowercase();
+    let name =
+        last_segment.replace(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c), "-");
     let name = name.trim_matches(['.', '_', '-']);
     Name::new(name).map(|name| name.to_string()).map_err(|_| {
         CliError::usage("cannot derive a repository name from the URL").help("give one with --name")

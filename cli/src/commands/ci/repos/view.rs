@@ -40,11 +40,11 @@ fn state(repository: &v1::Repository) -> &'static str {
 
 impl RepositoryView<'_> {
     fn decisions(&self) -> &[v1::TriggerDecision] {
-        let all = self.repository.decisions.as_slice();
-        all.get(..self.limit).filter(|shown| !shown.is_empty()).unwrap_or(all)
+        let decisions = self.repository.decisions.as_slice();
+        decisions.get(..self.limit).filter(|shown| !shown.is_empty()).unwrap_or(decisions)
     }
 
-    fn head(&self, look: &RenderOptions) -> String {
+    fn header(&self, options: &RenderOptions) -> String {
         let repository = self.repository;
         let settings = repository.settings.clone().unwrap_or_default();
         let state = state(repository);
@@ -63,7 +63,7 @@ impl RepositoryView<'_> {
         };
         let last_poll = match repository.polled_ms {
             0 => "none since the leader started".to_owned(),
-            at_ms => format!("{} ago", age(look.now_ms, at_ms)),
+            at_ms => format!("{} ago", age(options.now_ms, at_ms)),
         };
         let refs = count(repository.refs.into(), "ref");
         let pull_requests = count(repository.pull_requests.into(), "pull request");
@@ -71,6 +71,7 @@ impl RepositoryView<'_> {
             0 => String::new(),
             items => format!("{} to the forge", count(items.into(), "update")),
         };
+
         fields(&[
             ("repository", repository.name.clone()),
             ("state", format!("{} {state}", runyard_output::glyph(state))),
@@ -101,8 +102,9 @@ impl Printable for RepositoryView<'_> {
         vec![self.repository.name.clone()]
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let has_one_file = self.repository.settings.as_ref().is_none_or(|s| s.files.len() < 2);
+    fn table(&self, options: &RenderOptions) -> Table {
+        let has_one_file =
+            self.repository.settings.as_ref().is_none_or(|settings| settings.files.len() < 2);
         let columns = [
             Column::new("AGE"),
             Column::new("REF"),
@@ -112,11 +114,12 @@ impl Printable for RepositoryView<'_> {
             Column::whole("RUN"),
             Column::new("REASON"),
         ];
+
         let mut table = Table::new(columns, "No commit has been handled yet.");
         for decision in self.decisions() {
             let commit: String = decision.commit.chars().take(8).collect();
             table.row([
-                Cell::age(look, decision.at_ms),
+                Cell::age(options, decision.at_ms),
                 Cell::new(short_ref(&decision.r#ref)),
                 Cell::with_raw(commit, plain(&decision.commit)),
                 Cell::new(&decision.subject),
@@ -128,17 +131,19 @@ impl Printable for RepositoryView<'_> {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut out = self.head(look);
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut out = self.header(options);
         for problem in &self.repository.problems {
             out.push('\n');
-            out.push_str(&fitted(&format!("✗ {}", plain(&problem.error)), look.width));
-            out.push_str(&fitted(&format!("  help: {}", plain(&problem.remedy)), look.width));
+            out.push_str(&fitted(&format!("✗ {}", plain(&problem.error)), options.width));
+            out.push_str(&fitted(&format!("  help: {}", plain(&problem.remedy)), options.width));
         }
-        match self.table(look).render(look).as_str() {
+
+        match self.table(options).render(options).as_str() {
             "" => out.push_str("\nNo commit has been handled yet.\n"),
             table => out.push_str(&format!("\n{table}")),
         }
+
         let hidden = self.repository.decisions.len() - self.decisions().len();
         if hidden > 0 {
             let name = plain(&self.repository.name);
@@ -157,7 +162,7 @@ impl ListItem for v1::Repository {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = [
             Column::whole("NAME"),
             Column::whole("STATE"),
@@ -167,6 +172,7 @@ impl ListItem for v1::Repository {
             Column::wide_if("PROBLEM", items.iter().all(|item| item.problems.is_empty())),
             Column::wide("UNDELIVERED"),
         ];
+
         let mut table =
             Table::new(columns, "No repositories; connect one with `runyard repos add URL`.");
         for repository in items {
@@ -176,7 +182,7 @@ impl ListItem for v1::Repository {
                 Cell::new(&repository.name),
                 Cell::state(state(repository)),
                 Cell::new(settings.forge),
-                Cell::age(look, repository.polled_ms),
+                Cell::age(options, repository.polled_ms),
                 Cell::new(settings.url),
                 Cell::new(problem).with_short_form(Cell::default()),
                 Cell::new(repository.undelivered),

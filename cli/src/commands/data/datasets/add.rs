@@ -31,7 +31,7 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
     let source = DataSource::parse(&path, in_place, selection)?;
     let client = env.client().await?;
     let send = async |root: String, location: &str, check_only: bool| {
-        let sent = client.write_slow(|client| {
+        let response = client.write_slow(|client| {
             let mut datasets = client.datasets();
             let request = v1::AddDatasetRequest {
                 project: client.project,
@@ -43,9 +43,11 @@ pub(super) async fn run(args: AddArgs, env: &CommandContext) -> Result<()> {
             };
             async move { datasets.add(request).await }
         });
-        sent.await
+        response.await
     };
+
     send(String::new(), &path, true).await?;
+
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
     let register = async |root| send(root, &data.origin, false).await;

@@ -73,7 +73,8 @@ impl<'l> ListedFile<'l> {
 
     /// Returns `None` if the listings do not tell.
     fn is_equal(self, other: Self) -> Option<bool> {
-        let same = |a: &Option<String>, b: &Option<String>| Some(a.as_ref()? == b.as_ref()?);
+        let checksums_match =
+            |a: &Option<String>, b: &Option<String>| Some(a.as_ref()? == b.as_ref()?);
         match (self, other) {
             (Self::Stored(a), Self::Stored(b)) => Some(a == b),
             (Self::Link(a), Self::Link(b)) => Some(a == b),
@@ -81,7 +82,7 @@ impl<'l> ListedFile<'l> {
             _ if self.size() != other.size() => Some(false),
             _ if self.size() == 0 => Some(true),
             (Self::InPlace(a), Self::InPlace(b)) => {
-                same(&a.sha256, &b.sha256).or_else(|| same(&a.etag, &b.etag))
+                checksums_match(&a.sha256, &b.sha256).or_else(|| checksums_match(&a.etag, &b.etag))
             }
             _ => None,
         }
@@ -140,7 +141,7 @@ pub(super) fn column_changes<'t>(
     let names = old.columns.iter().chain(&new.columns).map(|column| column.name.as_str());
     let changes = names.filter(|name| seen.insert(*name)).map(|name| {
         let column_type = |table: &TableSummary| {
-            Some(table.columns.iter().find(|it| it.name == name)?.kind.to_string())
+            Some(table.columns.iter().find(|column| column.name == name)?.kind.to_string())
         };
         ColumnChange { name, types: [old, new].map(column_type) }
     });

@@ -33,8 +33,8 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
     let filter = IncludeFilter::new(&args.include).map_err(runyard_errors::CliError::usage)?;
     let client = env.reader().await?;
     let latest = DatasetRef { name: args.old.name.clone(), at: DatasetAt::Latest };
-    let (old_name, old) = listing(&client, &args.old).await?;
-    let (new_name, new) = listing(&client, &args.new.unwrap_or(latest)).await?;
+    let (old_name, old) = fetch_listing(&client, &args.old).await?;
+    let (new_name, new) = fetch_listing(&client, &args.new.unwrap_or(latest)).await?;
     let mut changes = changes(&old, &new);
     changes.retain(|change| filter.matches(change.path));
 
@@ -54,7 +54,10 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
                 fetch_in_place(manifest, &mut tables, side, dir.path(), &progress).await
             }
         }
-        for change in tables.iter_mut().filter(|it| it.files[side].is_some() && it.note.is_empty())
+
+        for change in tables
+            .iter_mut()
+            .filter(|change| change.files[side].is_some() && change.note.is_empty())
         {
             let Some(format) = TableFormat::of_path(change.path) else { continue };
             match tokio::task::block_in_place(|| summarize(&dir.path().join(change.path), format)) {
@@ -63,6 +66,7 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
             }
         }
     }
+
     let view = DiffView { old: old_name, new: new_name, changes };
     env.printer.show(&view)?;
     if !view.changes.is_empty() && !env.printer.is_structured_format() {
@@ -78,7 +82,10 @@ pub(super) async fn run(args: DiffArgs, env: &CommandContext) -> Result<()> {
 }
 
 /// Returns `NAME@NUMBER` and the version's files.
-async fn listing(client: &Client, reference: &DatasetRef) -> Result<(String, VersionListing)> {
+async fn fetch_listing(
+    client: &Client,
+    reference: &DatasetRef,
+) -> Result<(String, VersionListing)> {
     let version = super::resolve(client, reference).await?;
     let listing = match version.in_place.as_str() {
         "" => VersionListing::Stored(client.tree_listing(&version.root).await?),
@@ -96,13 +103,14 @@ fn tables_within<'c, 'l>(
     for change in changes {
         let files = || change.files.iter().flatten();
         if TableFormat::of_path(change.path).is_none()
-            || files().any(|it| matches!(it, ListedFile::Link(_)))
+            || files().any(|file| matches!(file, ListedFile::Link(_)))
         {
             continue;
         }
+
         match bytes_left.checked_sub(files().fold(0, |sum, file| file.size().saturating_add(sum))) {
-            Some(left) => {
-                bytes_left = left;
+            Some(remaining) => {
+                bytes_left = remaining;
                 tables.push(change);
             }
             None => {
@@ -131,9 +139,11 @@ async fn fetch_in_place(
             change.note.clone_from(note);
             continue;
         }
+
         let (source, is_file) = (manifest.source.clone(), manifest.is_file);
-        let one = RemoteManifest { source, is_file, revision: None, files: vec![file.clone()] };
-        if let Err(error) = fetch(&one, dir, progress).await {
+        let single_file =
+            RemoteManifest { source, is_file, revision: None, files: vec![file.clone()] };
+        if let Err(error) = fetch(&single_file, dir, progress).await {
             change.note = format!("not read: {}", error.message());
             let is_common = !matches!(error.kind, CliErrorKind::Conflict | CliErrorKind::NotFound);
             common_failure = is_common.then(|| change.note.clone());

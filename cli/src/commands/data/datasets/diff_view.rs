@@ -34,11 +34,11 @@ fn sizes(change: &FileChange<'_>) -> [Option<u64>; 2] {
     change.files.map(|file| file.map(ListedFile::size))
 }
 
-fn rows(change: &FileChange<'_>) -> [Option<u64>; 2] {
+fn row_counts(change: &FileChange<'_>) -> [Option<u64>; 2] {
     change.tables.each_ref().map(|table| Some(table.as_ref()?.rows))
 }
 
-fn columns<'c>(change: &'c FileChange<'_>) -> Vec<ColumnChange<'c>> {
+fn changed_columns<'c>(change: &'c FileChange<'_>) -> Vec<ColumnChange<'c>> {
     match &change.tables {
         [Some(old), Some(new)] => column_changes(old, new),
         _ => Vec::new(),
@@ -62,8 +62,8 @@ fn old_to_new(
 impl Printable for DiffView<'_> {
     fn json(&self) -> Result<Value> {
         let items = self.changes.iter().map(|change| {
-            let ([old_bytes, new_bytes], [old_rows, new_rows]) = (sizes(change), rows(change));
-            let column = |it: ColumnChange<'_>| json!({ "name": it.name, "old_type": it.types[0], "new_type": it.types[1] });
+            let ([old_bytes, new_bytes], [old_rows, new_rows]) = (sizes(change), row_counts(change));
+            let column_json = |column: ColumnChange<'_>| json!({ "name": column.name, "old_type": column.types[0], "new_type": column.types[1] });
             json!({
                 "path": change.path,
                 "change": change.kind.name(),
@@ -71,10 +71,11 @@ impl Printable for DiffView<'_> {
                 "new_bytes": new_bytes,
                 "old_rows": old_rows,
                 "new_rows": new_rows,
-                "columns": columns(change).into_iter().map(column).collect::<Vec<_>>(),
+                "columns": changed_columns(change).into_iter().map(column_json).collect::<Vec<_>>(),
                 "note": change.note,
             })
         });
+
         let mut document = json!({ "old": self.old, "new": self.new });
         for kind in ChangeKind::ALL {
             document[kind.name()] = json!(self.count(kind));
@@ -87,7 +88,7 @@ impl Printable for DiffView<'_> {
         self.changes.iter().map(|change| change.path.to_owned()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let titles = [
             Column::new("CHANGE"),
             Column::new("PATH"),
@@ -96,20 +97,22 @@ impl Printable for DiffView<'_> {
             Column::new("COLUMNS"),
             Column::wide_if("NOTE", self.changes.iter().all(|change| change.note.is_empty())),
         ];
+
         let mut table =
             Table::new(titles, format!("No file differs between {} and {}.", self.old, self.new));
         for change in &self.changes {
-            let columns =
-                columns(change).into_iter().map(|ColumnChange { name, types }| match types {
+            let columns = changed_columns(change).into_iter().map(
+                |ColumnChange { name, types }| match types {
                     [Some(old), Some(new)] => format!("{name} ({old} → {new})"),
                     [None, Some(new)] => format!("+{name} ({new})"),
                     [_, None] => format!("-{name}"),
-                });
+                },
+            );
             table.row([
                 Cell::new(change.kind.name()),
                 Cell::new(change.path),
                 Cell::new(old_to_new(change, sizes(change), bytes)),
-                Cell::new(old_to_new(change, rows(change), |rows| rows.to_string())),
+                Cell::new(old_to_new(change, row_counts(change), |rows| rows.to_string())),
                 Cell::new(columns.collect::<Vec<_>>().join(", ")),
                 Cell::new(&change.note),
             ]);

@@ -40,11 +40,11 @@ impl Printable for DatasetView {
         self.dataset
             .versions
             .iter()
-            .map(|it| format!("{}@{}", self.dataset.name, it.version))
+            .map(|version| format!("{}@{}", self.dataset.name, version.version))
             .collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let versions = &self.dataset.versions;
         let columns = [
             Column::new("VERSION"),
@@ -54,9 +54,10 @@ impl Printable for DatasetView {
             Column::new("BY"),
             Column::new("AGE"),
             Column::new("MESSAGE"),
-            Column::wide_if("IN PLACE", versions.iter().all(|it| it.in_place.is_empty())),
+            Column::wide_if("IN PLACE", versions.iter().all(|version| version.in_place.is_empty())),
             Column::wide("ROOT"),
         ];
+
         let mut table = Table::new(columns, format!("`{}` has no versions.", self.dataset.name));
         for version in versions {
             table.row([
@@ -65,7 +66,7 @@ impl Printable for DatasetView {
                 Cell::new(version.files),
                 Cell::bytes(version.bytes),
                 Cell::new(if version.run.is_empty() { &version.principal } else { &version.run }),
-                Cell::age(look, version.created_ms),
+                Cell::age(options, version.created_ms),
                 message_cell(version),
                 Cell::new(&version.in_place),
                 Cell::new(&version.root),
@@ -74,9 +75,11 @@ impl Printable for DatasetView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let dataset = &self.dataset;
-        if let Some(version) = dataset.versions.first().filter(|_| self.is_one_version) {
+        if self.is_one_version
+            && let Some(version) = dataset.versions.first()
+        {
             return Some(fields(&[
                 ("dataset", format!("{}@{}", dataset.name, version.version)),
                 ("aliases", aliases_of(dataset, version.version)),
@@ -91,15 +94,16 @@ impl Printable for DatasetView {
                 ("root", version.root.clone()),
             ]));
         }
-        let alias = |it: &v1::DatasetAlias| {
-            format!("{} → {} ({})", it.name, it.version, age(look.now_ms, it.moved_ms))
+
+        let describe_alias = |alias: &v1::DatasetAlias| {
+            format!("{} → {} ({})", alias.name, alias.version, age(options.now_ms, alias.moved_ms))
         };
-        let head = fields(&[
+        let header = fields(&[
             ("dataset", dataset.name.clone()),
-            ("aliases", dataset.aliases.iter().map(alias).collect::<Vec<_>>().join("; ")),
+            ("aliases", dataset.aliases.iter().map(describe_alias).collect::<Vec<_>>().join("; ")),
             ("starts", dataset.triggers.join(", ")),
         ]);
-        Some(format!("{head}\n{}", self.table(look).render(look)))
+        Some(format!("{header}\n{}", self.table(options).render(options)))
     }
 }
 
@@ -110,14 +114,16 @@ impl ListItem for v1::Dataset {
         self.name.clone()
     }
 
-    fn table(items: &[Self], look: &RenderOptions) -> Table {
+    fn table(items: &[Self], options: &RenderOptions) -> Table {
         let columns = ["NAME", "VERSIONS", "LATEST", "FILES", "SIZE", "ALIASES", "AGE", "MESSAGE"];
-        let empty = "No datasets yet; add one with `runyard datasets add NAME PATH`.";
-        let mut table = Table::new(columns.map(Column::new), empty);
+        let empty_message = "No datasets yet; add one with `runyard datasets add NAME PATH`.";
+        let mut table = Table::new(columns.map(Column::new), empty_message);
+
         for dataset in items {
-            let latest = dataset.versions.iter().find(|it| it.version == dataset.latest);
+            let latest = dataset.versions.iter().find(|version| version.version == dataset.latest);
             let latest = latest.cloned().unwrap_or_default();
-            let aliases = dataset.aliases.iter().map(|it| format!("{}={}", it.name, it.version));
+            let aliases =
+                dataset.aliases.iter().map(|alias| format!("{}={}", alias.name, alias.version));
             table.row([
                 Cell::new(&dataset.name),
                 Cell::new(dataset.versions_total),
@@ -125,7 +131,7 @@ impl ListItem for v1::Dataset {
                 Cell::new(latest.files),
                 Cell::bytes(latest.bytes),
                 Cell::new(aliases.collect::<Vec<_>>().join(" ")),
-                Cell::age(look, latest.created_ms),
+                Cell::age(options, latest.created_ms),
                 message_cell(&latest),
             ]);
         }

@@ -36,6 +36,7 @@ impl GatewayArgs {
             return Err(CliError::usage("--gateway-url is plain HTTP, but the gateway serves TLS")
                 .help("start the URL with https://"));
         }
+
         config.gateway = self.gateway;
         config.gateway_certificate = certificate;
         config.gateway_url = self.gateway_url;

@@ -20,24 +20,25 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug)]
 pub(super) struct ReexecRequest {
     program: PathBuf,
-    is_asked: Arc<AtomicBool>,
+    is_requested: Arc<AtomicBool>,
 }
 
 impl ReexecRequest {
     /// Cancels `stop` on SIGUSR2. Call `exec_if_requested` once the agent has stopped.
     pub(super) fn on_signal(stop: CancellationToken) -> Result<Self> {
-        let mut asked = signal(SignalKind::user_defined2())
+        let mut sigusr2 = signal(SignalKind::user_defined2())
             .context(CliErrorKind::Failed, || "failed to install signal handlers".into())?;
-        let again = Self { program: current_binary()?, is_asked: Arc::default() };
-        let is_asked = again.is_asked.clone();
+        let request = Self { program: current_binary()?, is_requested: Arc::default() };
+        let is_requested = request.is_requested.clone();
+
         drop(task::spawn("again", async move {
-            if asked.recv().await.is_some() {
+            if sigusr2.recv().await.is_some() {
                 tracing::info!(signal = "SIGUSR2", "restarting agent");
-                is_asked.store(true, Ordering::Release);
+                is_requested.store(true, Ordering::Release);
                 stop.cancel();
             }
         }));
-        Ok(again)
+        Ok(request)
     }
 
     /// Returns the path of the binary to execute.
@@ -51,7 +52,7 @@ impl ReexecRequest {
     /// Fails if the binary cannot be executed. A service manager may still be able to restart the
     /// agent.
     pub(super) fn exec_if_requested(&self) -> Result<()> {
-        if !self.is_asked.load(Ordering::Acquire) {
+        if !self.is_requested.load(Ordering::Acquire) {
             return Ok(());
         }
         Err(exec_binary(&self.program))
@@ -82,8 +83,8 @@ pub(super) fn reap_inherited_children() {
 /// Call this at startup, because the kernel reports a different path once the file has been
 /// replaced.
 pub(crate) fn current_binary() -> Result<PathBuf> {
-    let called = std::env::args_os().next().map(PathBuf::from).filter(|name| name.is_absolute());
-    match called {
+    let argv0 = std::env::args_os().next().map(PathBuf::from).filter(|name| name.is_absolute());
+    match argv0 {
         Some(path) => Ok(path),
         None => std::env::current_exe()
             .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into()),

@@ -23,7 +23,7 @@ pub(super) struct AgentProcessInfo {
 
 impl AgentProcessInfo {
     /// Describes this process. Returns `None` if there is no `/proc` to identify it by.
-    pub(super) fn now(program: &Path) -> Option<Self> {
+    pub(super) fn current(program: &Path) -> Option<Self> {
         Some(Self {
             process: ProcessIdentity::of(std::process::id().cast_signed())?,
             program: program.to_path_buf(),
@@ -33,32 +33,36 @@ impl AgentProcessInfo {
         })
     }
 
-    fn file(dir: &Path) -> PathBuf {
+    fn path(dir: &Path) -> PathBuf {
         dir.join("running.json")
     }
 
     /// Reads the status file in an agent's directory. The process may have exited since it wrote
     /// the file.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>> {
-        let path = Self::file(dir);
+        let path = Self::path(dir);
         let text = match fs_err::read(&path) {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             text => text.context(CliErrorKind::Failed, || {
                 "failed to read the agent's status file".into()
             })?,
         };
-        let read = serde_json::from_slice(&text);
-        read.context(CliErrorKind::Failed, || format!("`{}` is corrupt", path.display())).map(Some)
+        let parsed = serde_json::from_slice(&text);
+        parsed
+            .context(CliErrorKind::Failed, || format!("`{}` is corrupt", path.display()))
+            .map(Some)
     }
 
     /// Writes the status file for the given phase.
     pub(super) fn write(&mut self, dir: &Path, phase: AgentPhase) {
         self.connected = phase == AgentPhase::Connected;
-        let (path, text) =
-            (Self::file(dir), serde_json::to_vec(self).expect("plain data serializes to JSON"));
-        let aside = path.with_extension("new");
-        let said = fs_err::write(&aside, text).and_then(|()| fs_err::rename(&aside, &path));
-        if let Err(error) = said {
+        let path = Self::path(dir);
+        let text = serde_json::to_vec(self).expect("plain data serializes to JSON");
+
+        let temporary = path.with_extension("new");
+        let written =
+            fs_err::write(&temporary, text).and_then(|()| fs_err::rename(&temporary, &path));
+        if let Err(error) = written {
             // The agent still works; only an upgrade would fail to find it.
             tracing::warn!(%error, "failed to write agent status file");
         }

@@ -34,7 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// cluster.
 const FINAL_REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Exit kinds of the first agent that a restart cannot fix: invalid flags or a rejected token.
-const FINAL: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
+const FATAL_EXIT_KINDS: [CliErrorKind; 2] = [CliErrorKind::Usage, CliErrorKind::Auth];
 
 /// Runs and restarts the agent until SIGTERM or SIGINT, then drains the workers, giving them
 /// `grace` to shut down.
@@ -44,31 +44,34 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
     runyard_daemon::join_agent_cgroup();
     // Become the reaper of the workers' orphaned processes.
     let _ = nix::sys::prctl::set_child_subreaper(true);
-    let (mut ended, mut anew) =
-        (listen(SignalKind::child())?, listen(SignalKind::user_defined2())?);
-    let (mut terminate, mut interrupt) =
-        (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+
+    let mut child_exits = listen(SignalKind::child())?;
+    let mut reexec_requests = listen(SignalKind::user_defined2())?;
+    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen(SignalKind::interrupt())?;
+
     let program = current_binary()?;
     // The status file may be left over from an earlier agent.
-    let before = AgentProcessInfo::read(&dir).ok().flatten();
-    let (mut agent, mut next) = (Some(start(&program)?), Instant::now() + RESTART_DELAY);
+    let stale_status = AgentProcessInfo::read(&dir).ok().flatten();
+    let mut agent = Some(spawn_agent(&program)?);
+    let mut next_start = Instant::now() + RESTART_DELAY;
     loop {
         // Cancel-safe: an unreceived signal stays pending in its stream, and the other branch is a
         // timer.
         tokio::select! {
-            _ = ended.recv() => {
-                let Some(code) = bury(agent) else { continue };
+            _ = child_exits.recv() => {
+                let Some(code) = reap_children(agent) else { continue };
                 agent = None;
-                let has_worked = AgentProcessInfo::read(&dir).ok().flatten() != before;
-                if let Some(kind) = fatal_exit_kind(code, has_worked) {
+                let has_run = AgentProcessInfo::read(&dir).ok().flatten() != stale_status;
+                if let Some(kind) = fatal_exit_kind(code, has_run) {
                     return Ok(ExitOutcome::of(kind));
                 }
                 tracing::warn!(code, "agent exited; restarting it while its workers keep running");
             }
-            () = tokio::time::sleep_until(next), if agent.is_none() => {
-                next = Instant::now() + RESTART_DELAY;
+            () = tokio::time::sleep_until(next_start), if agent.is_none() => {
+                next_start = Instant::now() + RESTART_DELAY;
                 // Keep retrying, because an upgrade may be about to install a working binary.
-                match start(&program) {
+                match spawn_agent(&program) {
                     Ok(started) => agent = Some(started),
                     Err(error) => {
                         tracing::warn!(
@@ -78,25 +81,30 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
                     }
                 }
             }
-            _ = anew.recv() => tell(agent, Signal::SIGUSR2),
+            _ = reexec_requests.recv() => signal_agent(agent, Signal::SIGUSR2),
             _ = terminate.recv() => break,
             _ = interrupt.recv() => break,
         }
     }
+
     // SIGUSR1 makes the agent ask the cluster to drain its workers. It exits once they have ended
     // and their outputs are stored.
-    let begun = Instant::now();
-    tell(agent, Signal::SIGUSR1);
-    let asked = grace.saturating_sub(STOP_TIMEOUT.min(grace / 4));
-    let _ = tokio::time::timeout(asked, gone(&mut agent, &mut ended)).await;
+    let shutdown_start = Instant::now();
+    signal_agent(agent, Signal::SIGUSR1);
+    let drain_timeout = grace.saturating_sub(STOP_TIMEOUT.min(grace / 4));
+    let _ = tokio::time::timeout(drain_timeout, wait_for_exit(&mut agent, &mut child_exits)).await;
+
     // Stop the remaining workers: they are too slow, or were never asked to leave, for example
     // because no coordinator responds.
-    let (roots, left) = (vec![dir.join("workers")], grace.saturating_sub(begun.elapsed()));
-    let stopped = tokio::task::spawn_blocking(move || workers::stop_all(&roots, left)).await;
+    let roots = vec![dir.join("workers")];
+    let remaining = grace.saturating_sub(shutdown_start.elapsed());
+    let stopped = task::blocking(move || workers::stop_all(&roots, remaining)).await;
+
     // Let the agent report their results to the cluster.
-    let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, gone(&mut agent, &mut ended)).await;
-    tell(agent, Signal::SIGTERM);
-    gone(&mut agent, &mut ended).await;
+    let _ = tokio::time::timeout(FINAL_REPORT_TIMEOUT, wait_for_exit(&mut agent, &mut child_exits))
+        .await;
+    signal_agent(agent, Signal::SIGTERM);
+    wait_for_exit(&mut agent, &mut child_exits).await;
     tracing::info!(stopped = stopped.unwrap_or_default(), "shutdown complete");
     Ok(ExitOutcome::OK)
 }
@@ -104,34 +112,34 @@ pub(super) async fn run(dir: PathBuf, grace: Duration) -> Result<ExitOutcome> {
 /// Called in the agent. Returns a token that is cancelled on SIGUSR1, the supervisor's signal that
 /// this host is going away.
 pub(super) fn drain_on_signal() -> Result<CancellationToken> {
-    let mut told = listen(SignalKind::user_defined1())?;
-    let leave = CancellationToken::new();
-    let cancelled = leave.clone();
+    let mut sigusr1 = listen(SignalKind::user_defined1())?;
+    let drain = CancellationToken::new();
+    let trigger = drain.clone();
     drop(task::spawn("leave", async move {
-        if told.recv().await.is_some() {
-            cancelled.cancel();
+        if sigusr1.recv().await.is_some() {
+            trigger.cancel();
         }
     }));
-    Ok(leave)
+    Ok(drain)
 }
 
 /// Returns the error kind if an exit with `code` is fatal, so that the agent must not be restarted.
 ///
 /// No exit is fatal once an agent has run, because its workers would die with the supervisor. The
 /// failure then comes from a new binary, and the old one may be restored.
-fn fatal_exit_kind(code: i32, has_worked: bool) -> Option<CliErrorKind> {
-    FINAL.into_iter().find(|kind| !has_worked && i32::from(kind.code()) == code)
+fn fatal_exit_kind(code: i32, has_run: bool) -> Option<CliErrorKind> {
+    FATAL_EXIT_KINDS.into_iter().find(|kind| !has_run && i32::from(kind.code()) == code)
 }
 
 /// Waits until the agent, if any, has exited.
 ///
 /// # Cancel safety
 /// `agent` is cleared as soon as the process is reaped, with no await in between.
-async fn gone(agent: &mut Option<Pid>, ended: &mut Signals) {
+async fn wait_for_exit(agent: &mut Option<Pid>, child_exits: &mut Signals) {
     while agent.is_some() {
-        match bury(*agent) {
+        match reap_children(*agent) {
             Some(_) => *agent = None,
-            None => _ = ended.recv().await,
+            None => _ = child_exits.recv().await,
         }
     }
 }
@@ -141,18 +149,18 @@ fn listen(kind: SignalKind) -> Result<Signals> {
 }
 
 /// Spawns the agent with this process's arguments, minus `--supervise`.
-fn start(program: &Path) -> Result<Pid> {
-    let words: Vec<OsString> =
-        std::env::args_os().skip(1).filter(|word| word != "--supervise").collect();
+fn spawn_agent(program: &Path) -> Result<Pid> {
+    let args: Vec<OsString> =
+        std::env::args_os().skip(1).filter(|arg| arg != "--supervise").collect();
     // Use a separate process group: Ctrl-C or `scancel` may signal the supervisor's whole group,
     // and the agent must survive until shutdown is complete.
-    let started = Command::new(program).args(words).process_group(0).spawn();
+    let started = Command::new(program).args(args).process_group(0).spawn();
     let child = started
         .context(CliErrorKind::Failed, || format!("failed to start `{}`", program.display()))?;
     Ok(Pid::from_raw(child.id().cast_signed()))
 }
 
-fn tell(agent: Option<Pid>, signal: Signal) {
+fn signal_agent(agent: Option<Pid>, signal: Signal) {
     if let Some(agent) = agent {
         // The agent has not been reaped, so its PID cannot have been reused.
         let _ = kill(agent, signal);
@@ -161,7 +169,7 @@ fn tell(agent: Option<Pid>, signal: Signal) {
 
 /// Reaps all exited children. If the agent is among them, returns its exit code as a shell would
 /// report it.
-fn bury(agent: Option<Pid>) -> Option<i32> {
+fn reap_children(agent: Option<Pid>) -> Option<i32> {
     let mut code = None;
     loop {
         match waitpid(Pid::from_raw(-1), Some(WaitPidFlag::WNOHANG)) {

@@ -11,23 +11,23 @@ use std::path::Path;
 pub(super) struct SystemdUnit {
     name: String,
     /// Whether the unit belongs to a user's service manager (`systemctl --user`).
-    is_users: bool,
+    is_user_unit: bool,
 }
 
 impl SystemdUnit {
     /// Returns the unit of a running process, if it has one.
     pub(super) fn of(pid: i32) -> Option<Self> {
         // This directory exists only if systemd is the service manager.
-        let is_there = Path::new("/run/systemd/system").exists();
-        let groups = fs_err::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-        Self::parse_proc_cgroup(&groups).filter(|_| is_there)
+        let has_systemd = Path::new("/run/systemd/system").exists();
+        let cgroups = fs_err::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+        if has_systemd { Self::parse_proc_cgroup(&cgroups) } else { None }
     }
 
     /// Parses `/proc/PID/cgroup`, using the cgroup v2 line or systemd's v1 hierarchy.
     fn parse_proc_cgroup(text: &str) -> Option<Self> {
         text.lines().find_map(|line| {
-            let named = || line.split_once(":name=systemd:").map(|(_, path)| path);
-            Self::parse_unit_cgroup_path(line.strip_prefix("0::").or_else(named)?)
+            let v1_path = || line.split_once(":name=systemd:").map(|(_, path)| path);
+            Self::parse_unit_cgroup_path(line.strip_prefix("0::").or_else(v1_path)?)
         })
     }
 
@@ -36,21 +36,26 @@ impl SystemdUnit {
         let name = path.rsplit('/').find(|part| part.ends_with(".service"))?;
         // A user's service manager is also a service, but never the agent's own.
         let is_manager = name.starts_with("user@");
-        (!is_manager).then(|| Self { name: name.to_owned(), is_users: path.contains("/user@") })
+        (!is_manager).then(|| Self { name: name.to_owned(), is_user_unit: path.contains("/user@") })
     }
 
     /// Starts the unit if it is not running.
     pub(super) async fn start(&self) {
         let mut command = tokio::process::Command::new("systemctl");
-        if self.is_users {
+        if self.is_user_unit {
             command.arg("--user");
         }
         command.args(["start", "--no-block", &self.name]);
+
         match command.output().await {
-            Ok(said) if said.status.success() => {}
-            Ok(said) => {
-                let said = String::from_utf8_lossy(&said.stderr).into_owned();
-                tracing::warn!(unit = self.name, said, "systemd failed to start the agent");
+            Ok(output) if output.status.success() => {}
+            Ok(output) => {
+                let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+                tracing::warn!(
+                    unit = self.name,
+                    said = stderr,
+                    "systemd failed to start the agent"
+                );
             }
             Err(error) => tracing::warn!(unit = self.name, %error, "failed to run systemctl"),
         }
@@ -64,7 +69,7 @@ mod tests {
     #[test]
     fn the_unit_of_a_process_is_found_by_its_control_group() {
         let unit = |text: &str| {
-            SystemdUnit::parse_proc_cgroup(text).map(|unit| (unit.name, unit.is_users))
+            SystemdUnit::parse_proc_cgroup(text).map(|unit| (unit.name, unit.is_user_unit))
         };
         let agent = "runyard-agent.service".to_owned();
         assert_eq!(unit("0::/system.slice/runyard-agent.service\n"), Some((agent.clone(), false)));

@@ -44,19 +44,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(args: Args, env: &CommandContext) -> Result<ExitOutcome> {
-    let (dir, order) = (args.dir.resolve()?, args.order);
-    let note = |done, failed| match order {
-        Some(order) => {
-            UpgradeRecord { order, done, failed }.note(&dir).context(CliErrorKind::Failed, || {
+    let dir = args.dir.resolve()?;
+    let order = args.order;
+    let record_outcome = |done, failure| match order {
+        Some(order) => UpgradeRecord { order, done, failed: failure }
+            .note(&dir)
+            .context(CliErrorKind::Failed, || {
                 "failed to record the upgrade result for the cluster".into()
-            })
-        }
+            }),
         None => Ok(()),
     };
-    note(false, String::new())?;
+
+    record_outcome(false, String::new())?;
     let upgraded = upgrade(&dir, args.file, args.expect, Duration::from_secs(args.within)).await;
-    let failed = upgraded.as_ref().err().map(CliError::to_single_line).unwrap_or_default();
-    note(upgraded.is_ok(), failed)?;
+    let failure = upgraded.as_ref().err().map(CliError::to_single_line).unwrap_or_default();
+    record_outcome(upgraded.is_ok(), failure)?;
+
     let UpgradeSummary { from, to, program } = upgraded?;
     if env.printer.is_structured_format() {
         env.printer.answer(&json!({ "from": from, "to": to, "program": program }))?;
@@ -76,46 +79,48 @@ async fn upgrade(
     dir: &Path,
     file: Option<PathBuf>,
     expected: Option<String>,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<UpgradeSummary> {
     let old = AgentProcessInfo::read(dir)?.filter(|agent| agent.process.is_alive()).ok_or_else(|| {
         CliError::new(CliErrorKind::NotFound, format!("no agent is running in `{}`", dir.display()))
             .help("use --dir DIR to choose another directory; to upgrade a stopped agent, start it with the \
                  new binary")
     })?;
-    let _alone = alone(dir)?;
+    let _upgrade_lock = lock_upgrades(dir)?;
+
     let file = match file {
         Some(file) => file,
         None => std::env::current_exe()
             .context(CliErrorKind::Failed, || "failed to locate the runyard binary".into())?,
     };
-    let program = BinaryPaths::new(&old.program);
-    let version = program.bring(&file).await?;
+    let binary = BinaryPaths::new(&old.program);
+    let version = binary.stage(&file).await?;
     if let Some(expected) = expected.filter(|expected| *expected != version) {
-        program.remove_new_binary();
-        let says = format!("`{}` is version {version}, not {expected}", file.display());
-        return Err(
-            CliError::failed(says).help("upload the binary again, or specify its actual version")
-        );
+        binary.remove_new_binary();
+        let message = format!("`{}` is version {version}, not {expected}", file.display());
+        return Err(CliError::failed(message)
+            .help("upload the binary again, or specify its actual version"));
     }
-    program.put()?;
+
+    binary.install()?;
     // Look up the unit while the old process is alive. The rollback needs it, because systemd does
     // not always restart an agent that exited.
     let unit = SystemdUnit::of(old.process.pid);
-    let came = match ask(&old) {
-        Ok(()) => wait(dir, &old, &version, within).await,
-        Err(why) => Err(why),
+    let restarted = match request_reexec(&old) {
+        Ok(()) => wait_for_restart(dir, &old, &version, timeout).await,
+        Err(reason) => Err(reason),
     };
-    if let Err(why) = came {
-        return Err(go_back(dir, &old, &program, unit.as_ref(), &why, within).await);
+    if let Err(reason) = restarted {
+        return Err(roll_back(dir, &old, &binary, unit.as_ref(), &reason, timeout).await);
     }
-    program.remove_old_binary();
+
+    binary.remove_old_binary();
     Ok(UpgradeSummary { from: old.version, to: version, program: old.program })
 }
 
 /// Locks out concurrent upgrades of the same agent, which would each mistake the other's binary for
 /// the old one.
-fn alone(dir: &Path) -> Result<Flock<File>> {
+fn lock_upgrades(dir: &Path) -> Result<Flock<File>> {
     let file = File::options().create(true).append(true).open(dir.join("upgrade.lock"));
     let file = file.context(CliErrorKind::Failed, || {
         format!("cannot upgrade the agent in `{}`", dir.display())
@@ -130,22 +135,24 @@ fn alone(dir: &Path) -> Result<Flock<File>> {
 /// Runs `copy`, a copy of `original`, and returns its version. This also proves that it can run on
 /// this host.
 pub(crate) async fn probe_binary_version(copy: &Path, original: &Path) -> Result<String> {
-    let failed = || format!("failed to run `{}` on this host", original.display());
+    let error_message = || format!("failed to run `{}` on this host", original.display());
     let help = "check that it is a `runyard` binary for this platform, and that the OS is recent enough for it";
     let mut command = tokio::process::Command::new(copy);
     command.args(["version", "--client", "-o", "json"]).kill_on_drop(true);
-    let said = tokio::time::timeout(VERSION_TIMEOUT, command.output())
+
+    let output = tokio::time::timeout(VERSION_TIMEOUT, command.output())
         .await
-        .map_err(|_| CliError::failed(failed()).help(help))?
-        .context(CliErrorKind::Failed, failed)
+        .map_err(|_| CliError::failed(error_message()).help(help))?
+        .context(CliErrorKind::Failed, error_message)
         .map_err(|error| error.help(help))?;
-    let answer: serde_json::Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
-    let version = answer["client"]["version"].as_str();
-    version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(failed()).help(help))
+
+    let document: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let version = document["client"]["version"].as_str();
+    version.map(ToOwned::to_owned).ok_or_else(|| CliError::failed(error_message()).help(help))
 }
 
 /// Sends SIGUSR2 to make an agent re-execute its binary.
-fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
+fn request_reexec(agent: &AgentProcessInfo) -> Result<(), String> {
     let pid = agent.process.pid;
     if !agent.process.is_alive() {
         return Err(format!("process {pid} has exited"));
@@ -155,62 +162,64 @@ fn ask(agent: &AgentProcessInfo) -> Result<(), String> {
 }
 
 /// Waits until the agent has restarted as `version`, and has reconnected if `old` was connected.
-async fn wait(
+async fn wait_for_restart(
     dir: &Path,
     old: &AgentProcessInfo,
     version: &str,
-    within: Duration,
+    timeout: Duration,
 ) -> Result<(), String> {
-    let give_up = Instant::now() + within;
+    let deadline = Instant::now() + timeout;
     loop {
-        let now = AgentProcessInfo::read(dir).ok().flatten();
-        let new = now.filter(|now| now.started_ms != old.started_ms);
+        let current = AgentProcessInfo::read(dir).ok().flatten();
+        let new = current.filter(|current| current.started_ms != old.started_ms);
         match &new {
             Some(new) if new.version == version && (new.connected || !old.connected) => {
                 return Ok(());
             }
-            _ if Instant::now() < give_up => tokio::time::sleep(POLL_INTERVAL).await,
+            _ if Instant::now() < deadline => tokio::time::sleep(POLL_INTERVAL).await,
             Some(_) => {
                 return Err(format!(
                     "it did not connect to a coordinator within {} s",
-                    within.as_secs()
+                    timeout.as_secs()
                 ));
             }
-            None => return Err(format!("it did not start within {} s", within.as_secs())),
+            None => return Err(format!("it did not start within {} s", timeout.as_secs())),
         }
     }
 }
 
 /// Rolls back: restores the old binary and restarts the agent.
-async fn go_back(
+async fn roll_back(
     dir: &Path,
     old: &AgentProcessInfo,
-    program: &BinaryPaths,
+    binary: &BinaryPaths,
     unit: Option<&SystemdUnit>,
-    why: &str,
-    within: Duration,
+    reason: &str,
+    timeout: Duration,
 ) -> CliError {
-    let failed = CliError::failed(format!("failed to upgrade the agent: {why}"));
-    if let Err(error) = program.put_back() {
-        return failed.because(error).help(format!(
+    let failure = CliError::failed(format!("failed to upgrade the agent: {reason}"));
+    if let Err(error) = binary.restore() {
+        return failure.because(error).help(format!(
             "restore the old binary by moving `{}` to `{}`",
-            program.old.display(),
-            program.path.display()
+            binary.old.display(),
+            binary.path.display()
         ));
     }
-    let now = AgentProcessInfo::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
+
+    let current = AgentProcessInfo::read(dir).ok().flatten().unwrap_or_else(|| old.clone());
     // If the new version has exited, the service manager may have given up on it.
-    if ask(&now).is_err()
+    if request_reexec(&current).is_err()
         && let Some(unit) = unit
     {
         unit.start().await;
     }
-    match wait(dir, &now, &old.version, within).await {
-        Ok(()) => failed.help("rolled back to the old version; see the agent's log for details"),
-        Err(_) => failed.help(format!(
+
+    match wait_for_restart(dir, &current, &old.version, timeout).await {
+        Ok(()) => failure.help("rolled back to the old version; see the agent's log for details"),
+        Err(_) => failure.help(format!(
             "`{}` was rolled back to the old version, but the agent is down and must be started; its \
              workers keep running",
-            program.path.display()
+            binary.path.display()
         )),
     }
 }
@@ -232,7 +241,7 @@ impl BinaryPaths {
 
     /// Stages a copy of `file` next to the binary, where execution is allowed, and returns its
     /// version.
-    async fn bring(&self, file: &Path) -> Result<String> {
+    async fn stage(&self, file: &Path) -> Result<String> {
         let copy = || {
             fs_err::copy(file, &self.new)?;
             fs_err::set_permissions(&self.new, std::fs::Permissions::from_mode(0o755))?;
@@ -246,19 +255,19 @@ impl BinaryPaths {
     }
 
     /// Atomically replaces the binary with the staged copy, keeping a backup.
-    fn put(&self) -> Result<()> {
-        let put = || {
+    fn install(&self) -> Result<()> {
+        let install = || {
             let _ = fs_err::remove_file(&self.old);
             fs_err::hard_link(&self.path, &self.old)?;
             fs_err::rename(&self.new, &self.path)
         };
-        put().map_err(|error| {
+        install().map_err(|error| {
             self.remove_new_binary();
             binary_install_error(error)
         })
     }
 
-    fn put_back(&self) -> std::io::Result<()> {
+    fn restore(&self) -> std::io::Result<()> {
         fs_err::rename(&self.old, &self.path)
     }
 

@@ -29,7 +29,7 @@ pub(super) struct DemoContext<'a> {
     pub(super) handle: DevClusterHandle,
     pub(super) client: Client,
     pub(super) narrator: Narrator,
-    pub(super) asker: PredictionClient,
+    pub(super) predictor: PredictionClient,
     /// The example's pipeline file.
     pub(super) file: PathBuf,
     /// `None` if git is not available.
@@ -62,9 +62,10 @@ impl DemoContext<'_> {
             let request = v1::ListRepositoriesRequest { project: project.clone() };
             async move { repositories.list_repositories(request).await }
         });
-        if connected.await?.items.iter().any(|one| one.name == MODEL) {
+        if connected.await?.items.iter().any(|repository| repository.name == MODEL) {
             return Ok(());
         }
+
         let url = repository.origin.display().to_string();
         self.narrator.event("running", &format!("$ runyard repos add {url} --forge none"))?;
         let settings = v1::RepositorySettings { url, forge: "none".into(), ..Default::default() };
@@ -83,7 +84,7 @@ impl DemoContext<'_> {
     /// Asks for polls, as a forge's webhook would, until `commit` has started a run. Returns the
     /// run's name.
     async fn triggered_run(&self, commit: &str) -> Result<String> {
-        let give_up = Instant::now() + TRIGGER_TIMEOUT;
+        let deadline = Instant::now() + TRIGGER_TIMEOUT;
         loop {
             let polled = retry(|| {
                 let mut repositories = self.client.repositories();
@@ -94,11 +95,12 @@ impl DemoContext<'_> {
                 async move { repositories.poll_repository(request).await }
             })
             .await?;
-            let decision = polled.decisions.into_iter().find(|one| one.commit == commit);
+
+            let decision = polled.decisions.into_iter().find(|decision| decision.commit == commit);
             let reason = match (decision, polled.problems.first()) {
                 (Some(decision), _) if !decision.run.is_empty() => return Ok(decision.run),
                 (Some(decision), _) => decision.reason,
-                (None, _) if Instant::now() < give_up => {
+                (None, _) if Instant::now() < deadline => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                     continue;
                 }
@@ -116,10 +118,12 @@ impl DemoContext<'_> {
         let file = self.file.with_file_name(change.pipeline()).display().to_string();
         let mut flags = vec!["demo", "-f", &file];
         flags.extend(params.iter().flat_map(|param| ["-p", param.as_str()]));
-        let shown: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
-        let chosen = change.is_sweep.then(|| format!(" -f {}", change.pipeline()));
-        let chosen = chosen.unwrap_or_default();
-        self.narrator.event("running", &format!("$ runyard run{chosen}{shown}"))?;
+
+        let param_flags: String = flags[3..].iter().map(|flag| format!(" {flag}")).collect();
+        let file_flag = change.is_sweep.then(|| format!(" -f {}", change.pipeline()));
+        let file_flag = file_flag.unwrap_or_default();
+        self.narrator.event("running", &format!("$ runyard run{file_flag}{param_flags}"))?;
+
         let source = DemoSubmitArgs::try_parse_from(&flags)
             .context(CliErrorKind::Internal, || "failed to parse the demo's run arguments".into())?
             .source;
@@ -127,11 +131,12 @@ impl DemoContext<'_> {
         let progress = Progress::new(&self.env.printer);
         let request = submission(&self.client, self.env, &progress, &file, &source).await?;
         progress.clear();
-        let answer = self.client.submit(request).await?;
-        for warning in &answer.warnings {
+
+        let response = self.client.submit(request).await?;
+        for warning in &response.warnings {
             self.narrator.event("warn", &plain(warning))?;
         }
-        Ok(answer.run)
+        Ok(response.run)
     }
 
     pub(super) async fn model(&self) -> Result<v1::Model> {
@@ -172,7 +177,10 @@ impl DemoContext<'_> {
     /// Returns the model version that is being served.
     pub(super) async fn serving(&self) -> Result<u64> {
         let deployment = self.deployment().await?;
-        let serving = deployment.revisions.iter().find(|r| r.number == deployment.serving_revision);
+        let serving = deployment
+            .revisions
+            .iter()
+            .find(|revision| revision.number == deployment.serving_revision);
         serving
             .map(|revision| revision.model_version)
             .ok_or_else(|| failed_expectation("no revision is serving"))
@@ -192,26 +200,26 @@ impl DemoContext<'_> {
         self.narrator.event("running", &format!("$ runyard {}", plain(&args.join(" "))))?;
 
         let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-        let shown = self.handle.try_with(move |cluster| {
+        let output = self.handle.try_with(move |cluster| {
             cluster.verb(&args.iter().map(String::as_str).collect::<Vec<_>>())
         });
-        self.narrator.block(&shown.await?)
+        self.narrator.block(&output.await?)
     }
 
     /// Prints the request statistics.
-    pub(super) fn print_traffic_stats(&self, tally: &TrafficStats) -> Result<()> {
-        let versions: Vec<String> = tally
+    pub(super) fn print_traffic_stats(&self, stats: &TrafficStats) -> Result<()> {
+        let versions: Vec<String> = stats
             .versions
             .iter()
-            .map(|(version, n)| format!("{n} from version {version}"))
+            .map(|(version, count)| format!("{count} from version {version}"))
             .collect();
-        let state = if tally.answered == tally.sent { "ok" } else { "warn" };
+        let state = if stats.succeeded == stats.sent { "ok" } else { "warn" };
         self.narrator.event(
             state,
             &format!(
                 "{} requests sent, {} succeeded ({})",
-                tally.sent,
-                tally.answered,
+                stats.sent,
+                stats.succeeded,
                 versions.join(", ")
             ),
         )
@@ -219,11 +227,11 @@ impl DemoContext<'_> {
 }
 
 /// Builds the error for a demo step with an unexpected outcome.
-pub(super) fn failed_expectation(what: impl Into<String>) -> CliError {
-    CliError::failed(format!("unexpected result in the demo: {}", what.into()))
+pub(super) fn failed_expectation(message: impl Into<String>) -> CliError {
+    CliError::failed(format!("unexpected result in the demo: {}", message.into()))
 }
 
-/// Fails the demo unless `holds` is true.
-pub(super) fn ensure(holds: bool, what: impl FnOnce() -> String) -> Result<()> {
-    if holds { Ok(()) } else { Err(failed_expectation(what())) }
+/// Fails the demo unless `condition` is true.
+pub(super) fn ensure(condition: bool, message: impl FnOnce() -> String) -> Result<()> {
+    if condition { Ok(()) } else { Err(failed_expectation(message())) }
 }

@@ -32,7 +32,7 @@ struct WarmUpSample {
 
 /// Returns the text of one of the example's files.
 pub(super) fn text(name: &str) -> Result<&'static str> {
-    let file = FILES.iter().find(|(known, _)| *known == name);
+    let file = FILES.iter().find(|(file_name, _)| *file_name == name);
     file.map(|(_, text)| *text).ok_or_else(|| {
         CliError::new(CliErrorKind::Internal, format!("the example has no file `{name}`"))
     })

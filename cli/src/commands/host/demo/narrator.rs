@@ -11,7 +11,7 @@ use runyard_output::{Printer, glyph, plain, tone};
 #[derive(Debug, Clone)]
 pub(super) struct Narrator {
     printer: Printer,
-    begun: Arc<Instant>,
+    started_at: Arc<Instant>,
     color: bool,
 }
 
@@ -19,14 +19,14 @@ impl Narrator {
     pub(super) fn new(printer: &Printer) -> Self {
         Self {
             printer: printer.clone(),
-            begun: Arc::new(Instant::now()),
+            started_at: Arc::new(Instant::now()),
             color: printer.look().color,
         }
     }
 
     /// Returns the seconds since the demo started.
     pub(super) fn seconds(&self) -> f64 {
-        self.begun.elapsed().as_secs_f64()
+        self.started_at.elapsed().as_secs_f64()
     }
 
     pub(super) fn heading(&self, text: &str) -> Result<()> {
@@ -42,14 +42,14 @@ impl Narrator {
     /// Prints an event with the elapsed time and the glyph for `state`.
     pub(super) fn event(&self, state: &str, text: &str) -> Result<()> {
         let style = if self.color { tone(state).style() } else { Style::new() };
-        let at = self.dim(&format!("{:6.1} s", self.seconds()));
-        self.raw(&format!("{at}  {style}{}{style:#} {text}\n", glyph(state)))
+        let timestamp = self.dim(&format!("{:6.1} s", self.seconds()));
+        self.raw(&format!("{timestamp}  {style}{}{style:#} {text}\n", glyph(state)))
     }
 
     /// Prints a line of output from a stage or a node.
-    pub(super) fn quote(&self, who: &str, line: &str) -> Result<()> {
-        let at = format!("{:6.1} s", self.seconds());
-        self.raw(&format!("{}\n", self.dim(&format!("{at}    {who} │ {}", plain(line)))))
+    pub(super) fn quote(&self, source: &str, line: &str) -> Result<()> {
+        let timestamp = format!("{:6.1} s", self.seconds());
+        self.raw(&format!("{}\n", self.dim(&format!("{timestamp}    {source} │ {}", plain(line)))))
     }
 
     /// Prints an indented block of text.

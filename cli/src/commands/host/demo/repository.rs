@@ -14,16 +14,19 @@ const ORIGIN: &str = "../digits.git";
 /// A work tree and its `origin`.
 #[derive(Debug)]
 pub(super) struct DemoRepository {
-    work: PathBuf,
+    work_tree: PathBuf,
     /// The absolute path of the bare repository.
     pub(super) origin: PathBuf,
 }
 
 impl DemoRepository {
-    /// Turns the directory `work` into a work tree, with a bare repository beside it. Returns
+    /// Turns the directory `work_tree` into a work tree, with a bare repository beside it. Returns
     /// `None` if git is missing or does not work, because the demo runs without it.
-    pub(super) async fn create(work: &Path) -> Option<Self> {
-        let this = Self { work: work.to_owned(), origin: work.with_file_name("digits.git") };
+    pub(super) async fn create(work_tree: &Path) -> Option<Self> {
+        let repository = Self {
+            work_tree: work_tree.to_owned(),
+            origin: work_tree.with_file_name("digits.git"),
+        };
         for args in [
             &["init", "--template=", "--bare", ORIGIN][..],
             &["--git-dir", ORIGIN, "symbolic-ref", "HEAD", "refs/heads/main"],
@@ -32,12 +35,12 @@ impl DemoRepository {
             &["remote", "add", "origin", ORIGIN],
             &["add", "."],
         ] {
-            if let Err(error) = this.git(args).await {
+            if let Err(error) = repository.git(args).await {
                 tracing::info!(error = error.message(), "running the demo without git");
                 return None;
             }
         }
-        Some(this)
+        Some(repository)
     }
 
     /// Applies `change` to the pipeline file, commits and pushes it, and returns the commit's ID.
@@ -47,22 +50,25 @@ impl DemoRepository {
         change: &Change,
         show: impl Fn(&str) -> Result<()>,
     ) -> Result<String> {
-        let file = self.work.join("runyard.yaml");
-        let failed = || "failed to edit the example's pipeline file".to_owned();
-        let before = fs_err::read_to_string(&file).context(CliErrorKind::Failed, failed)?;
-        match (before.contains(" tune:\n"), change.is_sweep) {
+        let file = self.work_tree.join("runyard.yaml");
+        let error_message = || "failed to edit the example's pipeline file".to_owned();
+        let old_text =
+            fs_err::read_to_string(&file).context(CliErrorKind::Failed, error_message)?;
+        match (old_text.contains(" tune:\n"), change.is_sweep) {
             (false, true) => show("edit runyard.yaml: `train` gets a `tune:` block")?,
             (true, false) => show("edit runyard.yaml: `train` loses its `tune:` block")?,
             _ => {}
         }
+
         let mut text = files::text(change.pipeline())?.to_owned();
         for (param, value) in change.params {
-            if !with_default(&before, param, value).is_ok_and(|edited| edited == before) {
+            if !with_default(&old_text, param, value).is_ok_and(|edited| edited == old_text) {
                 show(&format!("edit runyard.yaml: `{param}` now defaults to `{value}`"))?;
             }
             text = with_default(&text, param, value)?;
         }
-        fs_err::write(&file, text).context(CliErrorKind::Failed, failed)?;
+        fs_err::write(&file, text).context(CliErrorKind::Failed, error_message)?;
+
         show(&format!("$ git commit -am \"{}\"", change.subject))?;
         self.git(&["commit", "-am", change.subject]).await?;
         show("$ git push origin main")?;
@@ -74,11 +80,13 @@ impl DemoRepository {
     async fn git(&self, args: &[&str]) -> Result<String> {
         // Without `HOME` and the `GIT_*` variables, git finds none of the user's configuration,
         // hooks, ignore rules or repositories.
-        let kept = ["PATH", "LD_LIBRARY_PATH", "GIT_EXEC_PATH"];
+        let inherited_vars = ["PATH", "LD_LIBRARY_PATH", "GIT_EXEC_PATH"];
         let output = tokio::process::Command::new("git")
-            .current_dir(&self.work)
+            .current_dir(&self.work_tree)
             .env_clear()
-            .envs(kept.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))))
+            .envs(
+                inherited_vars.into_iter().filter_map(|name| Some((name, std::env::var_os(name)?))),
+            )
             .env("GIT_CONFIG_NOSYSTEM", "1")
             .env("GIT_ATTR_NOSYSTEM", "1")
             .args(["-c", "user.name=Runyard demo", "-c", "user.email=demo@localhost"])
@@ -88,6 +96,7 @@ impl DemoRepository {
             .output()
             .await
             .context(CliErrorKind::Failed, || "failed to run git".into())?;
+
         if !output.status.success() {
             let cause = String::from_utf8_lossy(&output.stderr);
             let command = args.join(" ");

@@ -24,30 +24,30 @@ const RUN_TIMEOUT: Duration = Duration::from_secs(600);
 pub(super) struct RunFollower {
     client: Client,
     narrator: Narrator,
-    follow: RunUpdateStream,
+    updates: RunUpdateStream,
     run: v1::Run,
     /// The summary last printed for each stage, and for each finished trial.
-    told: BTreeMap<String, String>,
-    details: BTreeMap<String, (Instant, String)>,
+    printed_summaries: BTreeMap<String, String>,
+    printed_details: BTreeMap<String, (Instant, String)>,
     /// The log received so far from each worker.
     logs: BTreeMap<String, WorkerLogBuffer>,
     telemetry: tokio::time::Interval,
-    give_up: tokio::time::Instant,
+    deadline: tokio::time::Instant,
 }
 
 /// One worker's log as received.
 #[derive(Debug, Default)]
 struct WorkerLogBuffer {
     bytes: Vec<u8>,
-    shown: usize,
+    printed_bytes: usize,
 }
 
 impl WorkerLogBuffer {
     /// Appends the new part of a record. After a reconnect, the stream restarts from the beginning.
-    fn take(&mut self, record: &v1::LogRecord) {
-        let known = (self.bytes.len() as u64).saturating_sub(record.offset);
-        let known = usize::try_from(known).unwrap_or(usize::MAX);
-        self.bytes.extend_from_slice(record.data.get(known..).unwrap_or_default());
+    fn append(&mut self, record: &v1::LogRecord) {
+        let overlap = (self.bytes.len() as u64).saturating_sub(record.offset);
+        let overlap = usize::try_from(overlap).unwrap_or(usize::MAX);
+        self.bytes.extend_from_slice(record.data.get(overlap..).unwrap_or_default());
     }
 }
 
@@ -56,13 +56,13 @@ impl RunFollower {
         Self {
             client: client.clone(),
             narrator: narrator.clone(),
-            follow: client.follow(run),
+            updates: client.follow(run),
             run: v1::Run { name: run.to_owned(), ..Default::default() },
-            told: BTreeMap::new(),
-            details: BTreeMap::new(),
+            printed_summaries: BTreeMap::new(),
+            printed_details: BTreeMap::new(),
             logs: BTreeMap::new(),
             telemetry: tokio::time::interval(TELEMETRY_INTERVAL),
-            give_up: tokio::time::Instant::now() + RUN_TIMEOUT,
+            deadline: tokio::time::Instant::now() + RUN_TIMEOUT,
         }
     }
 
@@ -87,7 +87,7 @@ impl RunFollower {
         loop {
             tokio::select! {
                 // Cancel-safe: an unreceived update stays in the channel.
-                next = self.follow.next() => match next {
+                next = self.updates.next() => match next {
                     None => return Ok(false),
                     Some(Ok(RunUpdate::Run(run))) => {
                         self.run = *run;
@@ -100,9 +100,9 @@ impl RunFollower {
                 },
                 // Cancel-safe: a tick that is not consumed fires again.
                 _ = self.telemetry.tick() => self.report_devices().await?,
-                () = tokio::time::sleep_until(self.give_up) => {
-                    let told = format!("timed out: {} did not finish within {} s", self.run.name, RUN_TIMEOUT.as_secs());
-                    return Err(CliError::new(CliErrorKind::Failed, told));
+                () = tokio::time::sleep_until(self.deadline) => {
+                    let message = format!("timed out: {} did not finish within {} s", self.run.name, RUN_TIMEOUT.as_secs());
+                    return Err(CliError::new(CliErrorKind::Failed, message));
                 }
             }
         }
@@ -116,18 +116,20 @@ impl RunFollower {
         }
         tracing::info!(error = error.message(), "reconnecting to follow the run");
         tokio::time::sleep(RETRY_INTERVAL).await;
-        self.follow = self.client.follow(&self.run.name);
+        self.updates = self.client.follow(&self.run.name);
         Ok(())
     }
 
     /// Stores a log record, and prints the lines that it completes.
     fn print_log(&mut self, record: &v1::LogRecord) -> Result<()> {
         let log = self.logs.entry(record.worker.clone()).or_default();
-        log.take(record);
-        while let Some(end) = log.bytes[log.shown..].iter().position(|byte| *byte == b'\n') {
-            let line = String::from_utf8_lossy(&log.bytes[log.shown..log.shown + end]);
+        log.append(record);
+        while let Some(end) = log.bytes[log.printed_bytes..].iter().position(|byte| *byte == b'\n')
+        {
+            let line =
+                String::from_utf8_lossy(&log.bytes[log.printed_bytes..log.printed_bytes + end]);
             self.narrator.quote(stage_of(&record.worker), &line)?;
-            log.shown += end + 1;
+            log.printed_bytes += end + 1;
         }
         Ok(())
     }
@@ -135,34 +137,41 @@ impl RunFollower {
     fn report_stages(&mut self) -> Result<()> {
         for stage in &self.run.stages {
             for trial in stage.tasks.iter().filter(|task| task.trial == "complete") {
-                let words = trial_words(stage, trial);
-                if self.told.insert(trial.key.clone(), words.clone()).is_none() {
+                let summary = trial_summary(stage, trial);
+                if self.printed_summaries.insert(trial.key.clone(), summary.clone()).is_none() {
                     let name = trial.key.rsplit('/').next().unwrap_or(&trial.key);
-                    self.narrator.quote(name, &words)?;
+                    self.narrator.quote(name, &summary)?;
                 }
             }
+
             let Some(task) = stage.tasks.first() else { continue };
-            let words = match &stage.sweep {
+            let summary = match &stage.sweep {
                 Some(sweep) if is_final(stage) => {
                     format!("{}: {}", plain(&stage.state), sweep_words(sweep))
                 }
                 Some(sweep) => {
                     format!("{}: a sweep of {} trials", plain(&stage.state), sweep.planned)
                 }
-                None => words(stage, task),
+                None => stage_summary(stage, task),
             };
-            let known = self.told.insert(stage.name.clone(), words.clone());
-            let quiet = matches!(stage.state.as_str(), "waiting" | "queued");
-            if !quiet && known.as_ref() != Some(&words) {
-                self.narrator.event(&stage.state, &format!("{:<8} {words}", plain(&stage.name)))?;
+            let previous = self.printed_summaries.insert(stage.name.clone(), summary.clone());
+            let is_pending = matches!(stage.state.as_str(), "waiting" | "queued");
+            if !is_pending && previous.as_ref() != Some(&summary) {
+                self.narrator
+                    .event(&stage.state, &format!("{:<8} {summary}", plain(&stage.name)))?;
             }
+
             let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
-            if let Some(worker) = worker.filter(|w| !w.detail.is_empty() && task.ended_ms == 0) {
-                let due = self.details.get(&stage.name).is_none_or(|(at, last)| {
-                    at.elapsed() >= DETAIL_INTERVAL && *last != worker.detail
-                });
-                if due {
-                    self.details
+            if let Some(worker) =
+                worker.filter(|worker| !worker.detail.is_empty() && task.ended_ms == 0)
+            {
+                let is_due = self.printed_details.get(&stage.name).is_none_or(
+                    |(printed_at, last_detail)| {
+                        printed_at.elapsed() >= DETAIL_INTERVAL && *last_detail != worker.detail
+                    },
+                );
+                if is_due {
+                    self.printed_details
                         .insert(stage.name.clone(), (Instant::now(), worker.detail.clone()));
                     self.narrator.quote(&stage.name, &worker.detail)?;
                 }
@@ -177,16 +186,18 @@ impl RunFollower {
         if !tasks.clone().any(|task| task.state == "running") {
             return Ok(());
         }
+
         // Skip the telemetry while the coordinator is down.
         let Ok(Ok(nodes)) = tokio::time::timeout(Duration::from_secs(1), nodes(&self.client)).await
         else {
             return Ok(());
         };
-        let held = |device: &&v1::Device| {
+
+        let is_held_by_run = |device: &&v1::Device| {
             device.held_by.rsplit('/').nth(1).is_some_and(|run| run == self.run.name)
         };
         for node in &nodes {
-            for device in node.devices.iter().filter(held).take(1) {
+            for device in node.devices.iter().filter(is_held_by_run).take(1) {
                 let Some(sample) = &device.last else { continue };
                 let mut facts = Vec::new();
                 facts.extend(
@@ -194,9 +205,13 @@ impl RunFollower {
                 );
                 facts.extend(sample.memory_used_bytes.map(bytes));
                 facts.extend(
-                    sample.temperature_celsius.map(|c| format!("{} °C", number(c.round()))),
+                    sample
+                        .temperature_celsius
+                        .map(|celsius| format!("{} °C", number(celsius.round()))),
                 );
-                facts.extend(sample.power_watts.map(|w| format!("{} W", number(w.round()))));
+                facts
+                    .extend(sample.power_watts.map(|watts| format!("{} W", number(watts.round()))));
+
                 let label = if device.simulated { " (simulated)" } else { "" };
                 let text = format!("GPU {}{label}: {}", device.index, facts.join(", "));
                 self.narrator.quote(&node.name, &text)?;
@@ -211,29 +226,31 @@ fn is_final(stage: &v1::Stage) -> bool {
 }
 
 /// Summarizes a stage in one line, without a running timer.
-fn words(stage: &v1::Stage, task: &v1::Task) -> String {
-    let mut words = plain(&stage.state);
+fn stage_summary(stage: &v1::Stage, task: &v1::Task) -> String {
+    let mut summary = plain(&stage.state);
     if task.cached {
-        words.push_str(&format!(", restored from the cache: {}", plain(&task.cache_reason)));
-        return words;
+        summary.push_str(&format!(", restored from the cache: {}", plain(&task.cache_reason)));
+        return summary;
     }
+
     if task.ended_ms > 0 {
         if task.started_ms > 0 {
-            let took = duration(task.ended_ms, task.started_ms, task.ended_ms);
-            words.push_str(&format!(" in {took}"));
+            let elapsed = duration(task.ended_ms, task.started_ms, task.ended_ms);
+            summary.push_str(&format!(" in {elapsed}"));
         }
     } else if let Some(worker) = task.attempts.last().and_then(|attempt| attempt.workers.first()) {
-        words.push_str(&format!(" on {}", plain(&worker.node)));
+        summary.push_str(&format!(" on {}", plain(&worker.node)));
     }
+
     let reason = if stage.reason.is_empty() { &task.reason } else { &stage.reason };
     if !reason.is_empty() {
-        words.push_str(&format!(": {}", join_lines(reason)));
+        summary.push_str(&format!(": {}", join_lines(reason)));
     }
-    words
+    summary
 }
 
 /// Summarizes a trial's values and score: `c=2.5 gamma=0.1: cv_accuracy 0.9878`.
-fn trial_words(stage: &v1::Stage, trial: &v1::Task) -> String {
+fn trial_summary(stage: &v1::Stage, trial: &v1::Task) -> String {
     let values = trial.label.replace(',', " ");
     match stage.sweep.as_ref().and_then(|sweep| trial.metrics.get_key_value(&sweep.metric)) {
         Some((metric, score)) => format!("{values}: {metric} {score:.4}"),
@@ -260,7 +277,7 @@ mod tests {
         };
         let mut log = WorkerLogBuffer::default();
         for (offset, data) in [(0, "abc"), (3, "def"), (0, "ab"), (2, "cdefgh")] {
-            log.take(&record(offset, data));
+            log.append(&record(offset, data));
         }
         assert_eq!(log.bytes, b"abcdefgh");
     }

@@ -11,7 +11,7 @@ use super::context::{DemoContext, MODEL, ensure, failed_expectation};
 use super::crash;
 use super::files::Change;
 use super::run_follower::RunFollower;
-use super::traffic::{RATE, TrafficGenerator, TrafficStats};
+use super::traffic::{REQUESTS_PER_SECOND, TrafficGenerator, TrafficStats};
 
 /// How long a rollback may take to become visible after the run has finished.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -30,151 +30,167 @@ const FAULTY_CHANGE: Change = Change {
 /// A step's row in the final summary table.
 #[derive(Debug)]
 pub(super) struct StepSummary {
-    pub(super) what: &'static str,
-    pub(super) came: String,
+    pub(super) title: &'static str,
+    pub(super) result: String,
 }
 
 /// Step 1: trains, gates and deploys a first model.
-pub(super) async fn first(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 1 of 5: Train and deploy a first model")?;
-    scene.narrator.say(
+pub(super) async fn deploy_first_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
+    demo.narrator.heading("Step 1 of 5: Train and deploy a first model")?;
+    demo.narrator.say(
         "The pipeline trains a logistic regression on half of scikit-learn's digits dataset and \
          evaluates\nit on the other half. A gate then decides whether the model becomes the champion: the \
          version\nthat is deployed. With no champion to compare against yet, the gate checks only that \
          accuracy\nis above 0.85, using the lower bound of the confidence interval.",
     )?;
-    let run = scene
+
+    let run = demo
         .start_run(&Change { subject: "Add digits classifier", is_sweep: false, params: &[] })
         .await?;
-    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
+    let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
     while follower.next().await? {
-        show_gate(scene, &follower, &mut gate).await?;
+        show_gate(demo, &follower, &mut gate).await?;
     }
-    let gate = decided(gate)?;
-    succeeded(follower.run())?;
+
+    let gate = require_gate(gate)?;
+    ensure_succeeded(follower.run())?;
     ensure(gate.decision == "promoted", || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
-    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
+    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
     ensure((champion, serving) == (1, 1), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 1"
         )
     })?;
-    let answer = scene.asker.ask().await?;
-    scene.narrator.event(
+
+    let prediction = demo.predictor.predict().await?;
+    demo.narrator.event(
         "ok",
         &format!(
             "POST {} → predicted digits {:?} (model version {})",
-            scene.asker.uri(),
-            answer.digits,
-            answer.version
+            demo.predictor.uri(),
+            prediction.digits,
+            prediction.version
         ),
     )?;
-    ensure(answer.version == "1" && answer.digits == super::files::DIGITS, || {
+    ensure(prediction.version == "1" && prediction.digits == super::files::DIGITS, || {
         format!(
             "version {} predicted {:?}, expected {:?}",
-            answer.version,
-            answer.digits,
+            prediction.version,
+            prediction.digits,
             super::files::DIGITS
         )
     })?;
+
     Ok(StepSummary {
-        what: "first model",
-        came: "passed the gate; version 1 became the champion and was deployed".into(),
+        title: "first model",
+        result: "passed the gate; version 1 became the champion and was deployed".into(),
     })
 }
 
 /// Step 2: tunes and rolls out a better model, killing the coordinator during the sweep.
-pub(super) async fn better(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 2 of 5: Tune a better model, and survive a crash")?;
-    scene.narrator.say(&format!(
+pub(super) async fn tune_better_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
+    demo.narrator.heading("Step 2 of 5: Tune a better model, and survive a crash")?;
+    demo.narrator.say(&format!(
         "This run is a hyperparameter sweep: each trial is a task with its own GPU. Unchanged stages \
          are\nrestored from the cache. Partway through, the demo kills the coordinator (the server that \
          schedules\nthe work) to show that the trials keep running. The gate then compares the best \
          trial's model with\nthe champion on the same 899 examples, and it takes over under a load of \
-         {RATE} requests/s."
+         {REQUESTS_PER_SECOND} requests/s."
     ))?;
+
     let change = Change { subject: "Search for a better model", is_sweep: true, params: &[] };
-    let run = scene.start_run(&change).await?;
-    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
-    let (mut crash, mut gate, mut is_sweep_shown) = (None, None, false);
+    let run = demo.start_run(&change).await?;
+    let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
+    let mut crash = None;
+    let mut gate = None;
+    let mut is_sweep_shown = false;
     let mut traffic: Option<TrafficGenerator> = None;
     while follower.next().await? {
-        if let Some(sweep) = crash::sweep_under_way(follower.run()).filter(|_| crash.is_none()) {
-            crash = Some(crash::crash(scene, sweep).await?);
+        if let Some(sweep) = crash::sweep_under_way(follower.run())
+            && crash.is_none()
+        {
+            crash = Some(crash::crash(demo, sweep).await?);
         }
         if !is_sweep_shown && follower.is_decided("train") {
-            scene.show_command(&["sweep", "show", &run]).await?;
+            demo.show_command(&["sweep", "show", &run]).await?;
             is_sweep_shown = true;
         }
-        if traffic.is_none() && begun(&follower, "serve") {
-            scene.narrator.event(
+        if traffic.is_none() && has_started(&follower, "serve") {
+            demo.narrator.event(
                 "running",
-                &format!("sending {RATE} requests per second to the deployment"),
+                &format!("sending {REQUESTS_PER_SECOND} requests per second to the deployment"),
             )?;
-            traffic = Some(scene.asker.stream());
+            traffic = Some(demo.predictor.start_traffic());
         }
-        show_gate(scene, &follower, &mut gate).await?;
+        show_gate(demo, &follower, &mut gate).await?;
     }
-    let gate = decided(gate)?;
-    succeeded(follower.run())?;
+
+    let gate = require_gate(gate)?;
+    ensure_succeeded(follower.run())?;
     ensure(gate.decision == "promoted", || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
+
     let traffic = traffic.ok_or_else(|| failed_expectation("the new model was not rolled out"))?;
     tokio::time::sleep(TRAILING_TRAFFIC).await;
-    let tally = traffic.finish().await;
-    scene.print_traffic_stats(&tally)?;
-    ensure(tally.answered == tally.sent, || unanswered(&tally))?;
-    ensure(tally.versions.contains_key("1") && tally.versions.contains_key("2"), || {
-        format!("responses came from versions {:?}, expected both 1 and 2", tally.versions.keys())
+    let stats = traffic.finish().await;
+    demo.print_traffic_stats(&stats)?;
+    ensure(stats.succeeded == stats.sent, || describe_traffic(&stats))?;
+    ensure(stats.versions.contains_key("1") && stats.versions.contains_key("2"), || {
+        format!("responses came from versions {:?}, expected both 1 and 2", stats.versions.keys())
     })?;
-    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
+
+    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
     ensure((champion, serving) == (2, 2), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 2"
         )
     })?;
+
     let crash = crash.ok_or_else(|| {
         failed_expectation("the sweep finished before the coordinator could be killed")
     })?;
-    let trials = crash::check_trials(scene, &follower).await?;
-    scene.narrator.event(
+    let trials = crash::check_trials(demo, &follower).await?;
+    demo.narrator.event(
         "ok",
         &format!(
             "the coordinator was down for {:.1} s; each of the {trials} trials ran once, and no log \
              line was lost",
-            crash.away.as_secs_f64()
+            crash.downtime.as_secs_f64()
         ),
     )?;
+
     Ok(StepSummary {
-        what: "sweep, coordinator killed",
-        came: format!(
+        title: "sweep, coordinator killed",
+        result: format!(
             "no trial lost; version 2 rolled out: {} requests, {} succeeded",
-            tally.sent, tally.answered
+            stats.sent, stats.succeeded
         ),
     })
 }
 
 /// Step 3: trains a worse model, which the gate rejects.
-pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 3 of 5: Reject a worse model")?;
-    scene.narrator.say(
+pub(super) async fn reject_worse_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
+    demo.narrator.heading("Step 3 of 5: Reject a worse model")?;
+    demo.narrator.say(
         "This model is trained on only 2% of the training data. The gate should catch the drop \
              in\naccuracy, explain it, and fail the run before anything is deployed.",
     )?;
-    let before = scene.deployment().await?.revisions.len();
+
+    let revisions_before = demo.deployment().await?.revisions.len();
     let change =
         Change { subject: "Train on less data", is_sweep: false, params: &[("model", "starved")] };
-    let run = scene.start_run(&change).await?;
-    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
+    let run = demo.start_run(&change).await?;
+    let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
     while follower.next().await? {
-        show_gate(scene, &follower, &mut gate).await?;
+        show_gate(demo, &follower, &mut gate).await?;
     }
-    let gate = decided(gate)?;
+
+    let gate = require_gate(gate)?;
     ensure(follower.run().state == "failed", || {
         format!("the run's state is {}, expected failed", follower.run().state)
     })?;
@@ -184,121 +200,131 @@ pub(super) async fn worse(scene: &DemoContext<'_>) -> Result<StepSummary> {
             gate.verdict, gate.decision
         )
     })?;
-    check_nothing_released(scene, before).await?;
+    check_nothing_released(demo, revisions_before).await?;
+
     Ok(StepSummary {
-        what: "worse model",
-        came: "rejected by the gate; nothing was deployed".into(),
+        title: "worse model",
+        result: "rejected by the gate; nothing was deployed".into(),
     })
 }
 
 /// Step 4: deploys a model that fails under live traffic and is rolled back.
-pub(super) async fn broken(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 4 of 5: Roll back a model that fails in production")?;
-    scene.narrator.say(
+pub(super) async fn roll_back_faulty_model(demo: &DemoContext<'_>) -> Result<StepSummary> {
+    demo.narrator.heading("Step 4 of 5: Roll back a model that fails in production")?;
+    demo.narrator.say(
         "This model evaluates as well as the champion, so it passes the gate. But its server returns \
          HTTP\n500 for every fifth request, which only live traffic can reveal. The gateway sends it 20% of \
          the\ntraffic as a canary, watches the error rate, and should roll it back automatically.",
     )?;
-    let run = scene.start_run(&FAULTY_CHANGE).await?;
-    let mut follower = RunFollower::new(&scene.client, &scene.narrator, &run);
+
+    let run = demo.start_run(&FAULTY_CHANGE).await?;
+    let mut follower = RunFollower::new(&demo.client, &demo.narrator, &run);
     let mut gate = None;
     let mut traffic: Option<TrafficGenerator> = None;
     while follower.next().await? {
-        if traffic.is_none() && begun(&follower, "serve") {
-            scene.narrator.event(
+        if traffic.is_none() && has_started(&follower, "serve") {
+            demo.narrator.event(
                 "running",
-                &format!("sending {RATE} requests per second to the deployment"),
+                &format!("sending {REQUESTS_PER_SECOND} requests per second to the deployment"),
             )?;
-            traffic = Some(scene.asker.stream());
+            traffic = Some(demo.predictor.start_traffic());
         }
-        show_gate(scene, &follower, &mut gate).await?;
+        show_gate(demo, &follower, &mut gate).await?;
     }
-    let gate = decided(gate)?;
+
+    let gate = require_gate(gate)?;
     ensure(gate.decision == "promoted", || {
         format!("the gate's decision is {}, expected promoted", gate.decision)
     })?;
+
     let traffic = traffic.ok_or_else(|| failed_expectation("the model was not rolled out"))?;
-    let revision = rolled_back(scene).await?;
-    let before = traffic.now();
+    let revision = wait_for_rollback(demo).await?;
+    let stats_at_rollback = traffic.stats();
     tokio::time::sleep(TRAILING_TRAFFIC).await;
-    let tally = traffic.finish().await;
-    scene.narrator.event(
+    let stats = traffic.finish().await;
+    demo.narrator.event(
         "rolled_back",
         &format!("revision {} was rolled back: {}", revision.number, plain(&revision.reason)),
     )?;
-    scene.print_traffic_stats(&tally)?;
-    let window = tally
-        .error_first
-        .zip(tally.error_last)
+    demo.print_traffic_stats(&stats)?;
+
+    let window = stats
+        .first_error_at
+        .zip(stats.last_error_at)
         .map_or(Duration::ZERO, |(first, last): (Instant, Instant)| last - first);
-    let affected = tally.errors;
-    scene.narrator.event(
+    let failed_requests = stats.errors;
+    demo.narrator.event(
         "ok",
         &format!(
-            "{affected} of {} requests failed in a {:.1} s window; none failed after the rollback",
-            tally.sent,
+            "{failed_requests} of {} requests failed in a {:.1} s window; none failed after the rollback",
+            stats.sent,
             window.as_secs_f64()
         ),
     )?;
-    ensure(tally.lost == 0 && affected > 0, || unanswered(&tally))?;
-    ensure(tally.errors == before.errors, || {
-        format!("{} requests failed after the rollback", tally.errors - before.errors)
+
+    ensure(stats.lost == 0 && failed_requests > 0, || describe_traffic(&stats))?;
+    ensure(stats.errors == stats_at_rollback.errors, || {
+        format!("{} requests failed after the rollback", stats.errors - stats_at_rollback.errors)
     })?;
     ensure(window <= ROLLBACK_MAX, || format!("the rollback took {:.1} s", window.as_secs_f64()))?;
-    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
+    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
     ensure((champion, serving) == (2, 2), || {
         format!(
             "the champion is version {champion} and version {serving} is serving; both should be 2"
         )
     })?;
+
     Ok(StepSummary {
-        what: "model that fails in production",
-        came: format!("rolled back automatically; {affected} of {} requests failed", tally.sent),
+        title: "model that fails in production",
+        result: format!(
+            "rolled back automatically; {failed_requests} of {} requests failed",
+            stats.sent
+        ),
     })
 }
 
 /// Step 5: pushes an unrelated commit, which must not bring the faulty model back.
-pub(super) async fn unrelated(scene: &DemoContext<'_>) -> Result<StepSummary> {
-    scene.narrator.heading("Step 5 of 5: Keep the faulty model out")?;
-    scene.narrator.say(
+pub(super) async fn keep_faulty_model_out(demo: &DemoContext<'_>) -> Result<StepSummary> {
+    demo.narrator.heading("Step 5 of 5: Keep the faulty model out")?;
+    demo.narrator.say(
         "The faulty change has not been reverted, and a colleague edits the README. That run puts \
          the same\nmodel and server forward, and they pass the checks again. But nothing that was \
          rolled back has\nchanged, so the release should wait for an operator.",
     )?;
-    let revisions_before = scene.deployment().await?.revisions.len();
+    let revisions_before = demo.deployment().await?.revisions.len();
 
-    scene.narrator.event("running", "edit README.md")?;
-    super::files::write_readme(&scene.file, "# Digits\n\nClassifies handwritten digits.\n")?;
-    let run = scene.start_run(&Change { subject: "Describe the project", ..FAULTY_CHANGE }).await?;
-    let gate = waiting_gate(scene, &run).await?;
+    demo.narrator.event("running", "edit README.md")?;
+    super::files::write_readme(&demo.file, "# Digits\n\nClassifies handwritten digits.\n")?;
+    let run = demo.start_run(&Change { subject: "Describe the project", ..FAULTY_CHANGE }).await?;
+    let gate = follow_until_gate_waits(demo, &run).await?;
     ensure(gate.verdict == "pass" && !gate.objections.is_empty(), || {
         format!("the gate waits, but not because of the rollback: {}", gate.reason)
     })?;
 
-    let traffic = scene.asker.stream();
+    let traffic = demo.predictor.start_traffic();
     tokio::time::sleep(TRAILING_TRAFFIC).await;
-    let tally = traffic.finish().await;
-    scene.print_traffic_stats(&tally)?;
-    ensure(tally.answered == tally.sent, || unanswered(&tally))?;
-    check_nothing_released(scene, revisions_before).await?;
+    let stats = traffic.finish().await;
+    demo.print_traffic_stats(&stats)?;
+    ensure(stats.succeeded == stats.sent, || describe_traffic(&stats))?;
+    check_nothing_released(demo, revisions_before).await?;
 
-    scene.show_command(&["releases", MODEL]).await?;
+    demo.show_command(&["releases", MODEL]).await?;
     Ok(StepSummary {
-        what: "unrelated commit",
-        came: "the rollback held; the faulty model stayed out".into(),
+        title: "unrelated commit",
+        result: "the rollback held; the faulty model stayed out".into(),
     })
 }
 
 /// Follows a run until its gate waits for an approver.
-async fn waiting_gate(scene: &DemoContext<'_>, run: &str) -> Result<v1::GateView> {
-    let mut follower = RunFollower::new(&scene.client, &scene.narrator, run);
+async fn follow_until_gate_waits(demo: &DemoContext<'_>, run: &str) -> Result<v1::GateView> {
+    let mut follower = RunFollower::new(&demo.client, &demo.narrator, run);
     while follower.next().await? {
-        if !begun(&follower, "gate") {
+        if !has_started(&follower, "gate") {
             continue;
         }
 
         // Once the reasons match, the follower has printed why the gate waits.
-        let gate = scene.client.gate(&format!("{run}/gate")).await?;
+        let gate = demo.client.gate(&format!("{run}/gate")).await?;
         let task = follower.stage("gate").and_then(|stage| stage.tasks.first());
         if gate.decision == "waiting" && task.is_some_and(|task| task.reason == gate.reason) {
             return Ok(gate);
@@ -308,9 +334,9 @@ async fn waiting_gate(scene: &DemoContext<'_>, run: &str) -> Result<v1::GateView
 }
 
 /// Checks that version 2 is still the champion and serves, and that no revision was added.
-async fn check_nothing_released(scene: &DemoContext<'_>, revisions_before: usize) -> Result<()> {
-    let (champion, serving) = (scene.champion().await?, scene.serving().await?);
-    let revisions = scene.deployment().await?.revisions.len();
+async fn check_nothing_released(demo: &DemoContext<'_>, revisions_before: usize) -> Result<()> {
+    let (champion, serving) = (demo.champion().await?, demo.serving().await?);
+    let revisions = demo.deployment().await?.revisions.len();
     ensure((champion, serving, revisions) == (2, 2, revisions_before), || {
         format!(
             "expected no change, but the champion is version {champion}, version {serving} is serving, and \
@@ -318,22 +344,23 @@ async fn check_nothing_released(scene: &DemoContext<'_>, revisions_before: usize
         )
     })?;
 
-    scene.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")
+    demo.narrator.event("ok", "digits@champion is still version 2, and nothing was deployed")
 }
 
 /// Waits until the latest revision is rolled back and the `champion` alias is restored, and returns
 /// that revision.
-async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
-    let give_up = Instant::now() + SETTLE_TIMEOUT;
+async fn wait_for_rollback(demo: &DemoContext<'_>) -> Result<v1::Revision> {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        let deployment = scene.deployment().await?;
+        let deployment = demo.deployment().await?;
         let latest = deployment.revisions.into_iter().max_by_key(|revision| revision.number);
-        let state = latest.as_ref().map_or_else(|| "absent".to_owned(), |r| r.state.clone());
+        let state =
+            latest.as_ref().map_or_else(|| "absent".to_owned(), |revision| revision.state.clone());
         match latest {
-            Some(revision) if revision.state == "rolled_back" && scene.champion().await? == 2 => {
+            Some(revision) if revision.state == "rolled_back" && demo.champion().await? == 2 => {
                 return Ok(revision);
             }
-            _ if Instant::now() >= give_up => {
+            _ if Instant::now() >= deadline => {
                 return Err(failed_expectation(format!(
                     "the faulty revision's state is {state}, expected rolled_back"
                 )));
@@ -345,35 +372,35 @@ async fn rolled_back(scene: &DemoContext<'_>) -> Result<v1::Revision> {
 
 /// Prints the gate's report once, after it has decided.
 async fn show_gate(
-    scene: &DemoContext<'_>,
+    demo: &DemoContext<'_>,
     follower: &RunFollower,
     shown: &mut Option<v1::GateView>,
 ) -> Result<()> {
     if shown.is_none() && follower.is_decided("gate") {
-        *shown = Some(scene.show_gate(&follower.run().name).await?);
+        *shown = Some(demo.show_gate(&follower.run().name).await?);
     }
     Ok(())
 }
 
-fn decided(gate: Option<v1::GateView>) -> Result<v1::GateView> {
+fn require_gate(gate: Option<v1::GateView>) -> Result<v1::GateView> {
     gate.ok_or_else(|| failed_expectation("the run did not reach the gate; see the output above"))
 }
 
-fn begun(follower: &RunFollower, stage: &str) -> bool {
+fn has_started(follower: &RunFollower, stage: &str) -> bool {
     follower
         .stage(stage)
-        .is_some_and(|s| !matches!(s.state.as_str(), "waiting" | "queued" | "skipped"))
+        .is_some_and(|stage| !matches!(stage.state.as_str(), "waiting" | "queued" | "skipped"))
 }
 
-fn succeeded(run: &v1::Run) -> Result<()> {
+fn ensure_succeeded(run: &v1::Run) -> Result<()> {
     ensure(run.state == "succeeded", || {
         format!("{} finished in state {}: {}", run.name, run.state, run.reason)
     })
 }
 
-fn unanswered(tally: &TrafficStats) -> String {
+fn describe_traffic(stats: &TrafficStats) -> String {
     format!(
         "of {} requests, {} succeeded, {} returned an HTTP error, and {} got no response or a wrong one ({})",
-        tally.sent, tally.answered, tally.errors, tally.lost, tally.note
+        stats.sent, stats.succeeded, stats.errors, stats.lost, stats.last_loss
     )
 }

@@ -11,13 +11,14 @@ use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use runyard_errors::{CliError, CliErrorKind, ErrorContext as _, Result};
+use runyard_support::error_chain;
 use runyard_transport::task;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 /// Requests per second.
-pub(super) const RATE: u32 = 50;
+pub(super) const REQUESTS_PER_SECOND: u32 = 50;
 /// A request that takes longer counts as lost.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -42,18 +43,18 @@ pub(super) struct PredictionClient {
 pub(super) struct TrafficStats {
     pub(super) sent: u64,
     /// Successful responses with the correct digits.
-    pub(super) answered: u64,
+    pub(super) succeeded: u64,
     /// Responses with an error status.
     pub(super) errors: u64,
     /// Requests with no response or a wrong one.
     pub(super) lost: u64,
     /// Correct responses by model version.
     pub(super) versions: BTreeMap<String, u64>,
-    /// When the first error status arrived. `error_last` is the latest.
-    pub(super) error_first: Option<Instant>,
-    pub(super) error_last: Option<Instant>,
+    /// When the first error status arrived. `last_error_at` is the latest.
+    pub(super) first_error_at: Option<Instant>,
+    pub(super) last_error_at: Option<Instant>,
     /// A description of the most recent lost request.
-    pub(super) note: String,
+    pub(super) last_loss: String,
 }
 
 /// Sends a steady stream of requests until it is finished or dropped.
@@ -61,12 +62,12 @@ pub(super) struct TrafficStats {
 pub(super) struct TrafficGenerator {
     stop: CancellationToken,
     tracker: TaskTracker,
-    tally: Arc<Mutex<TrafficStats>>,
+    stats: Arc<Mutex<TrafficStats>>,
 }
 
 enum RequestOutcome {
-    Good(Prediction),
-    Status(u16),
+    Success(Prediction),
+    ErrorStatus(u16),
     Lost(String),
 }
 
@@ -83,82 +84,90 @@ impl PredictionClient {
     }
 
     /// Requests one prediction.
-    pub(super) async fn ask(&self) -> Result<Prediction> {
-        match self.outcome().await {
-            RequestOutcome::Good(prediction) => Ok(prediction),
-            RequestOutcome::Status(status) => {
+    pub(super) async fn predict(&self) -> Result<Prediction> {
+        match self.send_request().await {
+            RequestOutcome::Success(prediction) => Ok(prediction),
+            RequestOutcome::ErrorStatus(status) => {
                 Err(CliError::failed(format!("POST {} returned HTTP {status}", self.uri)))
             }
-            RequestOutcome::Lost(why) => {
-                Err(CliError::failed(format!("POST {} failed: {why}", self.uri)))
+            RequestOutcome::Lost(reason) => {
+                Err(CliError::failed(format!("POST {} failed: {reason}", self.uri)))
             }
         }
     }
 
-    async fn outcome(&self) -> RequestOutcome {
+    async fn send_request(&self) -> RequestOutcome {
         let mut request = http::Request::new(Full::new(self.body.clone()));
         *request.method_mut() = http::Method::POST;
         *request.uri_mut() = self.uri.clone();
         let json = http::HeaderValue::from_static("application/json");
         request.headers_mut().insert(http::header::CONTENT_TYPE, json);
+
         let exchange = async {
-            let answer = self.client.request(request).await.map_err(|error| chain(&error))?;
-            let status = answer.status();
-            let body =
-                answer.into_body().collect().await.map_err(|error| chain(&error))?.to_bytes();
+            let response =
+                self.client.request(request).await.map_err(|error| error_chain(&error))?;
+            let status = response.status();
+            let body = response
+                .into_body()
+                .collect()
+                .await
+                .map_err(|error| error_chain(&error))?
+                .to_bytes();
             Ok::<_, String>((status, body))
         };
         match tokio::time::timeout(REQUEST_TIMEOUT, exchange).await {
             Err(_) => {
                 RequestOutcome::Lost(format!("timed out after {} s", REQUEST_TIMEOUT.as_secs()))
             }
-            Ok(Err(why)) => RequestOutcome::Lost(why),
+            Ok(Err(reason)) => RequestOutcome::Lost(reason),
             Ok(Ok((status, body))) if status.is_success() => match serde_json::from_slice(&body) {
-                Ok(prediction) => RequestOutcome::Good(prediction),
+                Ok(prediction) => RequestOutcome::Success(prediction),
                 Err(error) => RequestOutcome::Lost(format!("invalid response: {error}")),
             },
-            Ok(Ok((status, _))) => RequestOutcome::Status(status.as_u16()),
+            Ok(Ok((status, _))) => RequestOutcome::ErrorStatus(status.as_u16()),
         }
     }
 
-    /// Starts sending `RATE` requests per second.
-    pub(super) fn stream(&self) -> TrafficGenerator {
+    /// Starts sending `REQUESTS_PER_SECOND` requests per second.
+    pub(super) fn start_traffic(&self) -> TrafficGenerator {
         let traffic = TrafficGenerator {
             stop: CancellationToken::new(),
             tracker: TaskTracker::new(),
-            tally: Arc::default(),
+            stats: Arc::default(),
         };
-        let (asker, stop) = (self.clone(), traffic.stop.clone());
-        let (tally, tracker) = (Arc::clone(&traffic.tally), traffic.tracker.clone());
-        let stream = async move {
-            let mut beat = tokio::time::interval(Duration::from_secs(1) / RATE);
+
+        let (predictor, stop) = (self.clone(), traffic.stop.clone());
+        let (stats, tracker) = (Arc::clone(&traffic.stats), traffic.tracker.clone());
+        let send_loop = async move {
+            let mut ticker = tokio::time::interval(Duration::from_secs(1) / REQUESTS_PER_SECOND);
             loop {
                 // Cancel-safe: a tick that is not consumed is not lost, and none is needed after
                 // the stop.
                 tokio::select! {
-                    _ = beat.tick() => {}
+                    _ = ticker.tick() => {}
                     () = stop.cancelled() => return,
                 }
-                lock(&tally).sent += 1;
-                let (asker, tally) = (asker.clone(), Arc::clone(&tally));
+
+                lock(&stats).sent += 1;
+                let (predictor, stats) = (predictor.clone(), Arc::clone(&stats));
                 drop(task::spawn(
                     "request",
                     tracker.track_future(async move {
-                        let outcome = asker.outcome().await;
-                        lock(&tally).add(outcome);
+                        let outcome = predictor.send_request().await;
+                        lock(&stats).add(outcome);
                     }),
                 ));
             }
         };
-        drop(task::spawn("traffic", traffic.tracker.track_future(stream)));
+        drop(task::spawn("traffic", traffic.tracker.track_future(send_loop)));
         traffic
     }
 }
 
 impl TrafficGenerator {
     /// Returns the statistics so far.
-    pub(super) fn now(&self) -> TrafficStats {
-        lock(&self.tally).clone()
+    pub(super) fn stats(&self) -> TrafficStats {
+        lock(&self.stats).clone()
     }
 
     /// Stops sending, waits for the outstanding responses and returns the statistics.
@@ -166,7 +175,7 @@ impl TrafficGenerator {
         self.stop.cancel();
         self.tracker.close();
         self.tracker.wait().await;
-        lock(&self.tally).clone()
+        lock(&self.stats).clone()
     }
 }
 
@@ -179,39 +188,29 @@ impl Drop for TrafficGenerator {
 impl TrafficStats {
     fn add(&mut self, outcome: RequestOutcome) {
         match outcome {
-            RequestOutcome::Good(prediction) if prediction.digits == super::files::DIGITS => {
-                self.answered += 1;
+            RequestOutcome::Success(prediction) if prediction.digits == super::files::DIGITS => {
+                self.succeeded += 1;
                 *self.versions.entry(prediction.version).or_default() += 1;
             }
-            RequestOutcome::Good(prediction) => {
+            RequestOutcome::Success(prediction) => {
                 self.lost += 1;
-                self.note =
+                self.last_loss =
                     format!("version {} predicted {:?}", prediction.version, prediction.digits);
             }
-            RequestOutcome::Status(_) => {
+            RequestOutcome::ErrorStatus(_) => {
                 self.errors += 1;
                 let now = Instant::now();
-                self.error_first.get_or_insert(now);
-                self.error_last = Some(now);
+                self.first_error_at.get_or_insert(now);
+                self.last_error_at = Some(now);
             }
-            RequestOutcome::Lost(why) => {
+            RequestOutcome::Lost(reason) => {
                 self.lost += 1;
-                self.note = why;
+                self.last_loss = reason;
             }
         }
     }
 }
 
-fn lock(tally: &Mutex<TrafficStats>) -> std::sync::MutexGuard<'_, TrafficStats> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text += &format!(": {error}");
-        cause = error.source();
-    }
-    text
+fn lock(stats: &Mutex<TrafficStats>) -> std::sync::MutexGuard<'_, TrafficStats> {
+    stats.lock().unwrap_or_else(PoisonError::into_inner)
 }

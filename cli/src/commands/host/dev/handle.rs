@@ -7,6 +7,7 @@ use runyard_devcluster::{Cluster, ClusterError, ClusterOptions};
 use runyard_errors::{CliError, CliErrorKind, Result};
 use runyard_proto::v1;
 use runyard_transport::CredentialsFile;
+use runyard_transport::task::{BlockingError, blocking};
 
 /// A shared handle that serializes access to a local cluster.
 #[derive(Debug, Clone)]
@@ -15,8 +16,8 @@ pub(crate) struct DevClusterHandle(Arc<Mutex<Cluster>>);
 impl DevClusterHandle {
     /// See [`Cluster::open`].
     pub(crate) async fn open(options: ClusterOptions) -> Result<Self> {
-        let opened = tokio::task::spawn_blocking(move || Cluster::open(options)).await;
-        Ok(Self(Arc::new(Mutex::new(opened.map_err(lost)?.map_err(cluster_error)?))))
+        let opened = blocking(move || Cluster::open(options)).await;
+        Ok(Self(Arc::new(Mutex::new(opened.map_err(blocking_error)?.map_err(cluster_error)?))))
     }
 
     /// Runs `work` on a blocking thread. Calls are serialized.
@@ -25,13 +26,13 @@ impl DevClusterHandle {
         work: impl FnOnce(&mut Cluster) -> T + Send + 'static,
     ) -> Result<T> {
         let cluster = Arc::clone(&self.0);
-        tokio::task::spawn_blocking(move || {
+        blocking(move || {
             // Ignore poisoning: an earlier panic does not affect the processes, which are the only
             // state that matters.
             work(&mut cluster.lock().unwrap_or_else(PoisonError::into_inner))
         })
         .await
-        .map_err(lost)
+        .map_err(blocking_error)
     }
 
     /// Like [`DevClusterHandle::with`], for an operation that can fail.
@@ -61,31 +62,33 @@ impl DevClusterHandle {
 
 /// Lists all nodes.
 pub(crate) async fn nodes(client: &Client) -> Result<Vec<v1::Node>> {
-    let answer = retry(|| {
+    let response = retry(|| {
         let mut fleet = client.fleet();
         async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
     });
-    Ok(answer.await?.items)
+    Ok(response.await?.items)
 }
 
-/// Waits until `wanted` nodes are ready, and returns all nodes. Fails after the timeout `patience`.
+/// Waits until `count` nodes are ready, and returns all nodes. Fails after `timeout`.
 pub(crate) async fn wait_for_ready_nodes(
     client: &Client,
-    wanted: usize,
-    patience: std::time::Duration,
+    count: usize,
+    timeout: std::time::Duration,
 ) -> Result<Vec<v1::Node>> {
-    let give_up = tokio::time::Instant::now() + patience;
+    let deadline = tokio::time::Instant::now() + timeout;
     loop {
         let nodes = nodes(client).await?;
-        if nodes.iter().filter(|node| node.liveness == "ready").count() >= wanted {
+        if nodes.iter().filter(|node| node.liveness == "ready").count() >= count {
             return Ok(nodes);
         }
-        if tokio::time::Instant::now() >= give_up {
-            let seen: Vec<String> =
+
+        if tokio::time::Instant::now() >= deadline {
+            let states: Vec<String> =
                 nodes.iter().map(|node| format!("{} is {}", node.name, node.liveness)).collect();
-            let seen = if seen.is_empty() { "none has joined".to_owned() } else { seen.join(", ") };
+            let states =
+                if states.is_empty() { "none has joined".to_owned() } else { states.join(", ") };
             return Err(CliError::failed(format!(
-                "timed out waiting for {wanted} agents to become ready: {seen}"
+                "timed out waiting for {count} agents to become ready: {states}"
             ))
             .help("their logs are under `logs` in the cluster's directory"));
         }
@@ -93,7 +96,7 @@ pub(crate) async fn wait_for_ready_nodes(
     }
 }
 
-fn lost(error: tokio::task::JoinError) -> CliError {
+fn blocking_error(error: BlockingError) -> CliError {
     CliError::new(CliErrorKind::Internal, "a dev cluster operation panicked or was cancelled")
         .because(error)
 }
@@ -116,6 +119,7 @@ pub(crate) fn cluster_error(error: ClusterError) -> CliError {
         }
         ClusterError::Verb { .. } | ClusterError::Damaged { .. } => (CliErrorKind::Failed, ""),
     };
-    let shown = CliError::new(kind, error.to_string()).because(error);
-    if help.is_empty() { shown } else { shown.help(help) }
+
+    let cli_error = CliError::new(kind, error.to_string()).because(error);
+    if help.is_empty() { cli_error } else { cli_error.help(help) }
 }

@@ -11,18 +11,19 @@ use runyard_types::Name;
 use super::handle::DevClusterHandle;
 
 /// The first line of a config file that `runyard dev` wrote and may therefore replace.
-const OURS: &str = "# Written by `runyard dev`.";
+const GENERATED_HEADER: &str = "# Written by `runyard dev`.";
 
 /// Writes the configuration that makes commands in and below the working directory use the dev
 /// cluster.
 pub(super) async fn write(handle: &DevClusterHandle, env: &CommandContext) -> Result<()> {
     let credentials = handle.with(|cluster| cluster.layout().credentials()).await?;
     write_folder_config(Path::new(""), &credentials, env)?;
+
     let name =
         Name::new("dev").context(CliErrorKind::Internal, || "invalid context name".into())?;
-    let context =
+    let saved =
         ContextStore::at(&env.paths.config).save(&name, &CredentialsFile::load(&credentials)?);
-    if let Err(error) = context {
+    if let Err(error) = saved {
         // Not fatal: with a read-only home directory, the local config file still works.
         env.printer.warn(&format!("warning: failed to save context `dev`: {error}"));
     }
@@ -36,28 +37,30 @@ pub(crate) fn write_folder_config(
     env: &CommandContext,
 ) -> Result<()> {
     let folder = &dir.join(".runyard");
-    let failed = || "failed to write `.runyard/config.toml`".to_owned();
-    fs_err::create_dir_all(folder).context(CliErrorKind::Failed, failed)?;
+    let error_message = || "failed to write `.runyard/config.toml`".to_owned();
+    fs_err::create_dir_all(folder).context(CliErrorKind::Failed, error_message)?;
+
     // Nothing under `.runyard` should be committed.
     let ignore = folder.join(".gitignore");
     if !ignore.exists() {
-        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, failed)?;
+        fs_err::write(&ignore, "*\n").context(CliErrorKind::Failed, error_message)?;
     }
+
     let config = folder.join("config.toml");
     let text = toml::to_string(&toml::Table::from_iter([(
         "credentials".to_owned(),
         toml::Value::String(credentials.display().to_string()),
     )]))
-    .context(CliErrorKind::Internal, failed)?;
+    .context(CliErrorKind::Internal, error_message)?;
     match fs_err::read_to_string(&config) {
-        Ok(there) if !there.starts_with(OURS) => {
+        Ok(existing) if !existing.starts_with(GENERATED_HEADER) => {
             env.printer.warn(
                 "`.runyard/config.toml` was not written by `runyard dev` and was left unchanged; use \
                  `--context dev` to connect to this cluster",
             );
         }
-        _ => fs_err::write(&config, format!("{OURS}\n{text}"))
-            .context(CliErrorKind::Failed, failed)?,
+        _ => fs_err::write(&config, format!("{GENERATED_HEADER}\n{text}"))
+            .context(CliErrorKind::Failed, error_message)?,
     }
     Ok(())
 }

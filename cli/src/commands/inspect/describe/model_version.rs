@@ -45,17 +45,18 @@ impl Printable for ModelVersionView {
         self.0.names()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        self.0.table(look)
+    fn table(&self, options: &RenderOptions) -> Table {
+        self.0.table(options)
     }
 
-    fn text(&self, _look: &RenderOptions) -> Option<String> {
+    fn text(&self, _options: &RenderOptions) -> Option<String> {
         let ModelView(model, _) = &self.0;
         let version = model.versions.first()?;
         let aliases = model.aliases.iter().filter(|alias| alias.version == version.version);
         let aliases = aliases.map(|alias| format!("{}{}", alias.name, pending_mark(alias)));
         let size = (version.files > 0)
             .then(|| format!("{}, {}", count(version.files, "file"), bytes(version.bytes)));
+
         Some(fields(&[
             ("model", format!("{}@{}", model.name, version.version)),
             ("aliases", aliases.collect::<Vec<_>>().join(",")),

@@ -17,56 +17,57 @@ use crate::commands::admin::nodes::{held_thousandths, node_label_strings};
 pub(crate) struct NodeView(pub(crate) v1::Node);
 
 /// Formats the age and result of a device's last self-test.
-fn checked(check: &v1::DeviceCheck, look: &RenderOptions) -> String {
-    let ago = age(look.now_ms, check.at_ms);
+fn describe_self_test(check: &v1::DeviceCheck, options: &RenderOptions) -> String {
+    let ago = age(options.now_ms, check.at_ms);
     match (check.passed, check.copied_bytes_per_second) {
-        (Some(true), Some(copied)) => format!("{ago} ago, copy {}/s", bytes(copied)),
+        (Some(true), Some(copy_rate)) => format!("{ago} ago, copy {}/s", bytes(copy_rate)),
         _ => format!("{ago} ago: {}", check.found),
     }
 }
 
 /// Returns a device's model name, marked if the device is simulated.
-fn model(device: &v1::Device) -> String {
-    let is_plain = device.simulated && !device.model.contains("simulated");
-    format!("{}{}", device.model, if is_plain { " (simulated)" } else { "" })
+fn model_label(device: &v1::Device) -> String {
+    let needs_label = device.simulated && !device.model.contains("simulated");
+    format!("{}{}", device.model, if needs_label { " (simulated)" } else { "" })
 }
 
 /// Summarizes the devices as count, model and memory if they are all identical.
-fn alike(devices: &[v1::Device]) -> Option<String> {
+fn summarize_identical(devices: &[v1::Device]) -> Option<String> {
     let first = devices.first()?;
     let is_same = |other: &v1::Device| {
         (&other.model, other.memory_bytes) == (&first.model, first.memory_bytes)
     };
-    let memory = memory(first).map(|memory| format!(", {memory}")).unwrap_or_default();
-    let is_alike = devices.iter().all(is_same);
-    is_alike.then(|| format!("{} × {}{memory}", devices.len(), model(first)))
+    let memory = total_memory(first).map(|memory| format!(", {memory}")).unwrap_or_default();
+    let all_identical = devices.iter().all(is_same);
+    all_identical.then(|| format!("{} × {}{memory}", devices.len(), model_label(first)))
 }
 
 /// Formats the link from a device to each other device, as `nvidia-smi topo` does. `NV` means
 /// NVLink, directly or through a switch.
-fn ways(device: &v1::Device, all: &[v1::Device]) -> String {
-    let is_switch = |peer: &String| all.iter().all(|one| one.pci != *peer);
-    let links = |other: &v1::Device| {
+fn describe_links(device: &v1::Device, devices: &[v1::Device]) -> String {
+    let is_switch = |peer: &String| devices.iter().all(|other| other.pci != *peer);
+    let has_nvlink_to = |other: &v1::Device| {
         device.nvlink_peers.iter().any(|peer| {
             *peer == other.pci || (is_switch(peer) && other.nvlink_peers.contains(peer))
         })
     };
-    let way = |(index, way): (&u32, &String)| {
-        let is_linked = all.iter().find(|other| other.index == *index).is_some_and(links);
-        format!("{index}:{}", if is_linked { "NV" } else { way.as_str() })
+    let describe_link = |(index, link): (&u32, &String)| {
+        let is_linked =
+            devices.iter().find(|other| other.index == *index).is_some_and(has_nvlink_to);
+        format!("{index}:{}", if is_linked { "NV" } else { link.as_str() })
     };
-    device.topology.iter().map(way).collect::<Vec<_>>().join(" ")
+    device.topology.iter().map(describe_link).collect::<Vec<_>>().join(" ")
 }
 
 /// Summarizes how much of a shared device is allocated. The shares are listed below the table.
-fn shared(device: &v1::Device, busy: &str) -> String {
+fn summarize_shares(device: &v1::Device, busy: &str) -> String {
     let shares = runyard_output::count(device.shares.len() as u64, "share");
     let busy = if busy.is_empty() { String::new() } else { format!(", busy ({busy})") };
     format!("{} in {shares}{busy}", gpu_amount(held_thousandths(device)))
 }
 
 /// Describes each share of a device: its worker, its size and its memory use.
-fn shares(device: &v1::Device) -> impl Iterator<Item = String> {
+fn describe_shares(device: &v1::Device) -> impl Iterator<Item = String> {
     device.shares.iter().map(|share| {
         let used = share.memory_used_bytes.map(|used| format!(", uses {}", bytes(used)));
         format!(
@@ -81,7 +82,7 @@ fn shares(device: &v1::Device) -> impl Iterator<Item = String> {
 }
 
 /// Formats a device's total memory, if its driver reports it.
-fn memory(device: &v1::Device) -> Option<String> {
+fn total_memory(device: &v1::Device) -> Option<String> {
     (device.memory_bytes > 0).then(|| bytes(device.memory_bytes))
 }
 
@@ -94,11 +95,11 @@ impl Printable for NodeView {
         vec![self.0.name.clone()]
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("GPU"),
             // If all devices are identical, the header shows the model once.
-            Column::wide_if("MODEL", alike(&self.0.devices).is_some()),
+            Column::wide_if("MODEL", summarize_identical(&self.0.devices).is_some()),
             Column::new("MEMORY"),
             Column::new("BUSY"),
             Column::new("TEMP"),
@@ -109,150 +110,183 @@ impl Printable for NodeView {
             Column::wide("TO OTHERS"),
             Column::wide("UUID"),
         ];
+
         let mut table = Table::new(columns, "");
         for device in &self.0.devices {
-            let last = device.last.clone().unwrap_or_default();
-            let memory: Vec<String> =
-                last.memory_used_bytes.map(bytes).into_iter().chain(memory(device)).collect();
+            let sample = device.last.clone().unwrap_or_default();
+            let memory: Vec<String> = sample
+                .memory_used_bytes
+                .map(bytes)
+                .into_iter()
+                .chain(total_memory(device))
+                .collect();
             table.row([
                 Cell::new(device.index),
-                Cell::new(model(device)),
+                Cell::new(model_label(device)),
                 Cell::new(memory.join(" / ")),
-                Cell::new(last.utilization_ratio.map(percent).unwrap_or_default()),
+                Cell::new(sample.utilization_ratio.map(percent).unwrap_or_default()),
                 Cell::new(
-                    last.temperature_celsius.map(|t| format!("{t:.0} °C")).unwrap_or_default(),
+                    sample
+                        .temperature_celsius
+                        .map(|celsius| format!("{celsius:.0} °C"))
+                        .unwrap_or_default(),
                 ),
-                Cell::new(last.power_watts.map(|p| format!("{p:.0} W")).unwrap_or_default()),
+                Cell::new(
+                    sample.power_watts.map(|watts| format!("{watts:.0} W")).unwrap_or_default(),
+                ),
                 // The cause and the remedy are listed below the table.
                 match (device.health.as_str(), device.warning.as_str()) {
                     ("" | "ok", "") => Cell::state("ok"),
                     ("" | "ok", warning) => {
                         Cell::with_raw("! warn", warning).with_tone(Tone::Waiting)
                     }
-                    (ill, _) => Cell::with_raw("✗ bad", ill).with_tone(Tone::Bad),
+                    (problem, _) => Cell::with_raw("✗ bad", problem).with_tone(Tone::Bad),
                 },
                 match (device.held_by.as_str(), device.busy.as_str()) {
                     ("", "") => Cell::new(""),
                     ("", busy) => Cell::new(format!("busy ({busy})")),
                     (worker, _) if device.shares.is_empty() => Cell::new(worker),
-                    (_, busy) => Cell::new(shared(device, busy)),
+                    (_, busy) => Cell::new(summarize_shares(device, busy)),
                 },
-                Cell::new(device.check.as_ref().map(|one| checked(one, look)).unwrap_or_default()),
-                Cell::new(ways(device, &self.0.devices)),
+                Cell::new(
+                    device
+                        .check
+                        .as_ref()
+                        .map(|check| describe_self_test(check, options))
+                        .unwrap_or_default(),
+                ),
+                Cell::new(describe_links(device, &self.0.devices)),
                 Cell::new(&device.uuid),
             ]);
         }
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let node = &self.0;
-        let eligibility = match node.reason.is_empty() {
-            true => node.eligibility.clone(),
-            false => format!("{} ({})", node.eligibility, node.reason),
-        };
-        let head = fields(&[
-            ("node", node.name.clone()),
-            ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
-            ("eligibility", eligibility),
-            (
-                "evicts in",
-                match node.empty_in_ms.filter(|_| node.eligibility != "drained") {
-                    None => String::new(),
-                    Some(0) => "now: the remaining workers are being evicted".to_owned(),
-                    Some(ms) => DurationMs(ms).to_string(),
-                },
-            ),
-            ("health", node.health.clone()),
-            ("seen", format!("{} ago", age(look.now_ms, node.last_seen_ms))),
-            ("CPUs", format!("{} of {} in use", cpus(node.cpu_milli_used), cpus(node.cpu_milli))),
-            (
-                "memory",
-                format!("{} of {} in use", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
-            ),
-            (
-                "shutdown",
-                match node.until_ms.saturating_sub(look.now_ms) {
-                    _ if node.until_ms == 0 => String::new(),
-                    left => format!("in {} min", left / 60_000),
-                },
-            ),
-            (
-                "maintenance",
-                // For a window in progress, the node's eligibility shows the end time.
-                match node.maintenance_ms {
-                    at if at > look.now_ms => {
-                        format!("in {}, {}", DurationMs(at - look.now_ms), minute(at))
-                    }
-                    _ => String::new(),
-                },
-            ),
-            ("taints", node.taints.join(" ")),
-            ("GPUs", alike(&node.devices).unwrap_or_default()),
-            ("isolation", node.isolation.clone()),
-            (
-                "networks",
-                match node.networks.is_empty() {
-                    true if node.behind_nat => {
-                        "only the one behind its NAT (declare a shared one with `runyard agent --network NAME`)"
-                            .to_owned()
-                    }
-                    true => "default (shared by nodes that declare no network)".to_owned(),
-                    false => node.networks.join(", "),
-                },
-            ),
-            (
-                "bandwidth",
-                match node.link_bytes_per_second {
-                    0 => String::new(),
-                    speed => format!("{}/s to other nodes, at the last probe", bytes(speed)),
-                },
-            ),
-            ("labels", node_label_strings(node).join(" ")),
-            ("address", node.address.clone()),
-            ("gateway", node.gateway.clone()),
-            ("version", node.version.clone()),
-            ("boot", node.boot_id.clone()),
-        ]);
-        let list = |title: &str, items: &[String]| match items.is_empty() {
-            true => String::new(),
-            false => {
-                let room = look.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 4);
-                let line = |item: &String| wrap_text(&plain(item), room).join("\n    ");
-                let lines: String =
-                    items.iter().map(|item| format!("  {}\n", line(item))).collect();
-                format!("\n{title}\n{lines}")
-            }
-        };
-        // Explain why a worker is still present: it cannot be killed, or a drain is waiting for it.
-        let why = |key: &String| {
-            let wedged = node.wedged.iter().find(|one| one.key == *key);
-            let wedged =
-                wedged.map(|one| format!("unkillable since {}: {}", minute(one.since_ms), one.why));
-            let awaited = || node.awaited.iter().find(|one| one.key == *key);
-            wedged.or_else(|| awaited().map(|one| one.why.clone()))
-        };
-        let workers: Vec<String> = node
-            .workers
-            .iter()
-            .map(|key| why(key).map_or_else(|| key.clone(), |why| format!("{key}: {why}")))
-            .collect();
-        let wrong = node.devices.iter().filter_map(|device| {
-            let ill = Some(&device.health).filter(|health| !matches!(health.as_str(), "" | "ok"));
-            let why = ill.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
-            Some(format!("GPU {}: {why}", device.index))
-        });
-        let apart = node.apart.iter().map(|why| format!("excluded from multi-node gangs: {why}"));
-        let own = [&node.link_slow, &node.warning].into_iter().filter(|why| !why.is_empty());
-        let wrong: Vec<String> = wrong.chain(apart).chain(own.cloned()).collect();
-        let devices = self.table(look).render(look);
+        let header = header(node, options);
+        let devices = self.table(options).render(options);
         let gap = if devices.is_empty() { "" } else { "\n" };
+
+        let shares: Vec<String> = node.devices.iter().flat_map(describe_shares).collect();
+        let workers: Vec<String> =
+            node.workers.iter().map(|key| describe_worker(node, key)).collect();
         Some(format!(
-            "{head}{gap}{devices}{}{}{}{}",
-            list("shares", &node.devices.iter().flat_map(shares).collect::<Vec<_>>()),
-            list("problems", &wrong),
-            list("workers", &workers),
-            list("orphans (kept until you stop them)", &node.orphans)
+            "{header}{gap}{devices}{}{}{}{}",
+            section("shares", &shares, options),
+            section("problems", &problems(node), options),
+            section("workers", &workers, options),
+            section("orphans (kept until you stop them)", &node.orphans, options)
         ))
     }
+}
+
+/// Formats the `key: value` lines above the table of devices.
+fn header(node: &v1::Node, options: &RenderOptions) -> String {
+    let eligibility = if node.reason.is_empty() {
+        node.eligibility.clone()
+    } else {
+        format!("{} ({})", node.eligibility, node.reason)
+    };
+
+    let networks = if !node.networks.is_empty() {
+        node.networks.join(", ")
+    } else if node.behind_nat {
+        "only the one behind its NAT (declare a shared one with `runyard agent --network NAME`)"
+            .to_owned()
+    } else {
+        "default (shared by nodes that declare no network)".to_owned()
+    };
+
+    fields(&[
+        ("node", node.name.clone()),
+        ("liveness", format!("{} {}", glyph(&node.liveness), node.liveness)),
+        ("eligibility", eligibility),
+        (
+            "evicts in",
+            match node.empty_in_ms {
+                None => String::new(),
+                Some(_) if node.eligibility == "drained" => String::new(),
+                Some(0) => "now: the remaining workers are being evicted".to_owned(),
+                Some(ms) => DurationMs(ms).to_string(),
+            },
+        ),
+        ("health", node.health.clone()),
+        ("seen", format!("{} ago", age(options.now_ms, node.last_seen_ms))),
+        ("CPUs", format!("{} of {} in use", cpus(node.cpu_milli_used), cpus(node.cpu_milli))),
+        (
+            "memory",
+            format!("{} of {} in use", bytes(node.memory_bytes_used), bytes(node.memory_bytes)),
+        ),
+        (
+            "shutdown",
+            match node.until_ms.saturating_sub(options.now_ms) {
+                _ if node.until_ms == 0 => String::new(),
+                remaining_ms => format!("in {} min", remaining_ms / 60_000),
+            },
+        ),
+        (
+            "maintenance",
+            // For a window in progress, the node's eligibility shows the end time.
+            match node.maintenance_ms {
+                start_ms if start_ms > options.now_ms => {
+                    format!("in {}, {}", DurationMs(start_ms - options.now_ms), minute(start_ms))
+                }
+                _ => String::new(),
+            },
+        ),
+        ("taints", node.taints.join(" ")),
+        ("GPUs", summarize_identical(&node.devices).unwrap_or_default()),
+        ("isolation", node.isolation.clone()),
+        ("networks", networks),
+        (
+            "bandwidth",
+            match node.link_bytes_per_second {
+                0 => String::new(),
+                speed => format!("{}/s to other nodes, at the last probe", bytes(speed)),
+            },
+        ),
+        ("labels", node_label_strings(node).join(" ")),
+        ("address", node.address.clone()),
+        ("gateway", node.gateway.clone()),
+        ("version", node.version.clone()),
+        ("boot", node.boot_id.clone()),
+    ])
+}
+
+/// Formats a titled list. Empty if there are no items.
+fn section(title: &str, items: &[String], options: &RenderOptions) -> String {
+    if items.is_empty() {
+        return String::new();
+    }
+
+    let text_width = options.width.map_or(usize::MAX, |width| usize::from(width).max(40) - 4);
+    let wrap = |item: &String| wrap_text(&plain(item), text_width).join("\n    ");
+    let lines: String = items.iter().map(|item| format!("  {}\n", wrap(item))).collect();
+    format!("\n{title}\n{lines}")
+}
+
+/// Names a worker, and says why it is still present if it cannot be killed or a drain waits for it.
+fn describe_worker(node: &v1::Node, key: &str) -> String {
+    if let Some(wedged) = node.wedged.iter().find(|worker| worker.key == key) {
+        format!("{key}: unkillable since {}: {}", minute(wedged.since_ms), wedged.why)
+    } else if let Some(awaited) = node.awaited.iter().find(|worker| worker.key == key) {
+        format!("{key}: {}", awaited.why)
+    } else {
+        key.to_owned()
+    }
+}
+
+fn problems(node: &v1::Node) -> Vec<String> {
+    let device_problems = node.devices.iter().filter_map(|device| {
+        let fault = Some(&device.health).filter(|health| !matches!(health.as_str(), "" | "ok"));
+        let problem = fault.or(Some(&device.warning).filter(|warning| !warning.is_empty()))?;
+        Some(format!("GPU {}: {problem}", device.index))
+    });
+    let gang_exclusions =
+        node.apart.iter().map(|reason| format!("excluded from multi-node gangs: {reason}"));
+    let node_warnings =
+        [&node.link_slow, &node.warning].into_iter().filter(|warning| !warning.is_empty());
+
+    device_problems.chain(gang_exclusions).chain(node_warnings.cloned()).collect()
 }

@@ -7,7 +7,9 @@ use runyard_types::DurationMs;
 pub(super) fn status(rollout: &v1::Rollout) -> String {
     match rollout.hold_left_ms {
         0 => rollout.status.clone(),
-        left => format!("{}; {} of its hold left", rollout.status, DurationMs(left)),
+        remaining_ms => {
+            format!("{}; {} of its hold left", rollout.status, DurationMs(remaining_ms))
+        }
     }
 }
 
@@ -28,12 +30,13 @@ pub(super) fn steps(rollout: &v1::Rollout) -> String {
             parts.push(format!("{}'s approval", step.approval));
         }
     }
+
     if parts.is_empty() { String::new() } else { format!("{} → 100%", parts.join(" → ")) }
 }
 
-pub(super) fn alarm(deployment: &v1::Deployment, look: &RenderOptions) -> Option<String> {
+pub(super) fn alarm(deployment: &v1::Deployment, options: &RenderOptions) -> Option<String> {
     let alarm = revision(deployment, deployment.serving_revision)?.alarm.as_ref()?;
-    Some(format!("{}; {} ({})", alarm.reason, alarm.action, age(look.now_ms, alarm.at_ms)))
+    Some(format!("{}; {} ({})", alarm.reason, alarm.action, age(options.now_ms, alarm.at_ms)))
 }
 
 pub(super) fn autoscaling(deployment: &v1::Deployment) -> Option<String> {
@@ -46,10 +49,11 @@ pub(super) fn autoscaling(deployment: &v1::Deployment) -> Option<String> {
 }
 
 /// Renders the tests of the revision that is rolling out, or else of the serving one.
-pub(super) fn signals(deployment: &v1::Deployment, look: &RenderOptions) -> Option<String> {
-    let rolling = deployment.rollout.as_ref().map(|rollout| rollout.revision);
-    let watched = revision(deployment, rolling.unwrap_or(deployment.serving_revision))
+pub(super) fn signals(deployment: &v1::Deployment, options: &RenderOptions) -> Option<String> {
+    let rollout_revision = deployment.rollout.as_ref().map(|rollout| rollout.revision);
+    let watched = revision(deployment, rollout_revision.unwrap_or(deployment.serving_revision))
         .filter(|watched| !watched.signals.is_empty())?;
+
     let mut table = Table::new(["SIGNAL", "SAMPLES", "EVIDENCE", "DETAIL"].map(Column::new), "");
     for signal in &watched.signals {
         table.row([
@@ -59,7 +63,7 @@ pub(super) fn signals(deployment: &v1::Deployment, look: &RenderOptions) -> Opti
             Cell::new(&signal.detail),
         ]);
     }
-    Some(format!("\nwatch of revision {}\n{}", watched.number, table.render(look)))
+    Some(format!("\nwatch of revision {}\n{}", watched.number, table.render(options)))
 }
 
 fn revision(deployment: &v1::Deployment, number: u32) -> Option<&v1::Revision> {

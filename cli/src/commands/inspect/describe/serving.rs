@@ -38,10 +38,14 @@ impl Printable for ModelView {
     }
 
     fn names(&self) -> Vec<String> {
-        self.0.versions.iter().map(|v| format!("{}@{}", self.0.name, v.version)).collect()
+        self.0
+            .versions
+            .iter()
+            .map(|version| format!("{}@{}", self.0.name, version.version))
+            .collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("VERSION"),
             Column::new("ALIASES"),
@@ -51,12 +55,13 @@ impl Printable for ModelView {
             Column::new("AGE"),
             Column::wide("ROOT"),
             Column::wide("GATE RECORD"),
-            Column::wide_if("TAGS", self.0.versions.iter().all(|it| it.tags.is_empty())),
+            Column::wide_if("TAGS", self.0.versions.iter().all(|version| version.tags.is_empty())),
             Column::wide_if(
                 "DESCRIPTION",
-                self.0.versions.iter().all(|it| it.description.is_empty()),
+                self.0.versions.iter().all(|version| version.description.is_empty()),
             ),
         ];
+
         let mut table = Table::new(columns, format!("`{}` has no versions.", self.0.name));
         for version in &self.0.versions {
             let aliases: Vec<&str> = self
@@ -74,7 +79,7 @@ impl Printable for ModelView {
                     .with_tone(tone(status)),
                 Cell::new(&version.run),
                 Cell::new(version.commit.chars().take(8).collect::<String>()),
-                Cell::age(look, version.created_ms),
+                Cell::age(options, version.created_ms),
                 Cell::new(&version.root),
                 Cell::new(&version.gate_record),
                 Cell::new(key_values(&version.tags)),
@@ -87,16 +92,16 @@ impl Printable for ModelView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let aliases: Vec<String> =
-            self.0.aliases.iter().map(|it| describe_alias(it, look)).collect();
-        let head = fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
-        Some(format!("{head}\n{}", self.table(look).render(look)))
+            self.0.aliases.iter().map(|alias| describe_alias(alias, options)).collect();
+        let header = fields(&[("model", self.0.name.clone()), ("aliases", aliases.join("; "))]);
+        Some(format!("{header}\n{}", self.table(options).render(options)))
     }
 }
 
-fn describe_alias(alias: &v1::Alias, look: &RenderOptions) -> String {
-    let mut facts = vec![age(look.now_ms, alias.moved_ms)];
+fn describe_alias(alias: &v1::Alias, options: &RenderOptions) -> String {
+    let mut facts = vec![age(options.now_ms, alias.moved_ms)];
     facts.extend(alias.pending.then(|| "pending until it reaches production".to_owned()));
     facts.extend(alias.protected.then(|| "protected".to_owned()));
     facts.extend((!alias.owner.is_empty()).then(|| format!("owned by pipeline {}", alias.owner)));
@@ -108,19 +113,22 @@ fn describe_alias(alias: &v1::Alias, look: &RenderOptions) -> String {
 pub(crate) fn describe_failed_rollout(deployment: &v1::Deployment) -> Option<String> {
     let has_failed = |revision: &v1::Revision| matches!(&*revision.state, "rolled_back" | "failed");
     let is_restart = |revision: &v1::Revision| {
-        let mut earlier = deployment.revisions.iter().take_while(|it| it.number < revision.number);
+        let mut earlier =
+            deployment.revisions.iter().take_while(|previous| previous.number < revision.number);
         revision.run.is_empty()
-            && earlier.any(|it| it.model_version == revision.model_version && !has_failed(it))
+            && earlier.any(|previous| {
+                previous.model_version == revision.model_version && !has_failed(previous)
+            })
     };
 
     let mut newest_first = deployment.revisions.iter().rev();
     let newest = newest_first.find(|revision| has_failed(revision) || !is_restart(revision))?;
-    let word = match newest.state.as_str() {
+    let outcome = match newest.state.as_str() {
         "rolled_back" => "was rolled back",
         "failed" => "failed",
         _ => return None,
     };
-    Some(format!("revision {} {word}", newest.number))
+    Some(format!("revision {} {outcome}", newest.number))
 }
 
 /// Printable details of a deployment and its revisions.
@@ -136,7 +144,7 @@ impl Printable for DeploymentView {
         vec![self.0.name.clone()]
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("REVISION"),
             Column::new("STATE"),
@@ -151,8 +159,12 @@ impl Printable for DeploymentView {
             Column::wide("RUN"),
             Column::wide("IMAGE"),
             Column::wide("GIT"),
-            Column::wide_if("REJECTED", self.0.revisions.iter().all(|it| it.rejected == 0)),
+            Column::wide_if(
+                "REJECTED",
+                self.0.revisions.iter().all(|revision| revision.rejected == 0),
+            ),
         ];
+
         let mut table = Table::new(columns, format!("`{}` has no revisions.", self.0.name));
         for revision in &self.0.revisions {
             let ready = revision.replicas.iter().filter(|replica| replica.ready).count();
@@ -169,7 +181,7 @@ impl Printable for DeploymentView {
                 Cell::new(format!("{ready}/{}", revision.replicas.len())),
                 Cell::new(revision.requests),
                 Cell::new(revision.errors),
-                Cell::age(look, revision.created_ms),
+                Cell::age(options, revision.created_ms),
                 Cell::new(&revision.reason),
                 Cell::new(runyard_output::number(revision.e_value)),
                 Cell::new(&revision.run),
@@ -181,7 +193,7 @@ impl Printable for DeploymentView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let deployment = &self.0;
         let alias = if deployment.alias.is_empty() {
             String::new()
@@ -189,7 +201,8 @@ impl Printable for DeploymentView {
             format!("{}@{}", deployment.model, deployment.alias)
         };
         let waiting = deployment.waiting_release.as_ref().map(|release| release.status.clone());
-        let head = fields(&[
+
+        let header = fields(&[
             ("deployment", deployment.name.clone()),
             ("state", format!("{} {}", glyph(&deployment.state), deployment.state)),
             ("follows", alias),
@@ -204,30 +217,35 @@ impl Printable for DeploymentView {
             ("last rollout", describe_failed_rollout(deployment).unwrap_or_default()),
             ("rollout", deployment.rollout.as_ref().map(rollout::status).unwrap_or_default()),
             ("steps", deployment.rollout.as_ref().map(rollout::steps).unwrap_or_default()),
-            ("alarm", rollout::alarm(deployment, look).unwrap_or_default()),
+            ("alarm", rollout::alarm(deployment, options).unwrap_or_default()),
             ("autoscaling", rollout::autoscaling(deployment).unwrap_or_default()),
             ("addresses", deployment.addresses.join(", ")),
             ("hosts", deployment.hosts.join(", ")),
             ("API key", if deployment.requires_key { "required" } else { "" }.to_owned()),
         ]);
+
         let mut replicas = String::new();
         for replica in deployment.revisions.iter().flat_map(|revision| &revision.replicas) {
-            let word = if replica.ready { "ready" } else { replica.state.as_str() };
-            let place = match replica.node.as_str() {
+            let state = if replica.ready { "ready" } else { replica.state.as_str() };
+            let location = match replica.node.as_str() {
                 "" => String::new(),
                 node => format!(" on {node} {}", replica.address),
             };
             replicas.push_str(&format!(
                 "  {} {}{} ({})\n",
-                glyph(word),
+                glyph(state),
                 plain(&replica.task),
-                plain(place.trim_end()),
-                plain(word)
+                plain(location.trim_end()),
+                plain(state)
             ));
         }
-        let gap = if replicas.is_empty() { "" } else { "\nreplicas\n" };
-        let watch = rollout::signals(deployment, look).unwrap_or_default();
-        Some(format!("{head}\n{}{watch}{gap}{replicas}", self.table(look).render(look)))
+
+        let replicas_title = if replicas.is_empty() { "" } else { "\nreplicas\n" };
+        let watch = rollout::signals(deployment, options).unwrap_or_default();
+        Some(format!(
+            "{header}\n{}{watch}{replicas_title}{replicas}",
+            self.table(options).render(options)
+        ))
     }
 }
 
@@ -256,8 +274,8 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(describe_failed_rollout(&shown).as_deref(), Some("revision 2 failed"));
-        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
-        let text = DeploymentView(shown.clone()).text(&look).expect("text");
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = DeploymentView(shown.clone()).text(&options).expect("text");
         assert!(text.contains("serving:      revision 3"), "{text}");
         shown.revisions.push(revision(4, "serving", "shop-3"));
         assert_eq!(describe_failed_rollout(&shown), None);
@@ -269,7 +287,7 @@ mod tests {
         assert_eq!(describe_failed_rollout(&shown), None);
 
         shown.serving_revision = 0;
-        let text = DeploymentView(shown).text(&look).expect("text");
+        let text = DeploymentView(shown).text(&options).expect("text");
         assert!(text.contains("nothing"), "{text}");
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn listed_tasks<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'
     let (started_ms, ended_ms) = stage_span(stage);
     let progress = if stage.tasks.is_empty() { String::new() } else { sweep_words(sweep) };
     let cached = !stage.tasks.is_empty() && stage.tasks.iter().all(|task| task.cached);
+
     vec![Cow::Owned(v1::Task {
         key: format!("{}/{}", run.name, stage.name),
         state: stage.state.clone(),
@@ -31,15 +32,18 @@ pub(crate) fn listed_tasks<'a>(run: &v1::Run, stage: &'a v1::Stage) -> Vec<Cow<'
 
 /// Formats the best trial of a sweep that has started, and the command that shows the others.
 pub(super) fn sweep_details(run: &v1::Run, stage: &v1::Stage) -> String {
-    let Some(sweep) = stage.sweep.as_ref().filter(|_| !stage.tasks.is_empty()) else {
+    let Some(sweep) = &stage.sweep else { return String::new() };
+    if stage.tasks.is_empty() {
         return String::new();
-    };
+    }
+
     let name = plain(&format!("{}/{}", run.name, stage.name));
     let mut facts = best_trial_facts(sweep);
     if let Some(task) = stage.tasks.iter().find(|task| !task.warning.is_empty()) {
         facts.push(("warning", format!("{}: {}", task.key, task.warning)));
     }
     facts.push(("trials", format!("`runyard sweep show {name}` lists them")));
+
     let lines: String = fields(&facts).lines().map(|line| format!("  {line}\n")).collect();
     format!("\n{name}\n{lines}")
 }

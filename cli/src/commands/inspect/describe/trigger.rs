@@ -4,15 +4,16 @@ use runyard_output::describe_approval;
 use runyard_proto::v1;
 
 /// Returns a ref as people name it: `main`, `tag v1` or `#12`.
-pub(crate) fn short_ref(full: &str) -> String {
-    let pull =
-        full.strip_prefix("refs/pull/").or_else(|| full.strip_prefix("refs/merge-requests/"));
+pub(crate) fn short_ref(full_ref: &str) -> String {
+    let pull = full_ref
+        .strip_prefix("refs/pull/")
+        .or_else(|| full_ref.strip_prefix("refs/merge-requests/"));
     if let Some(number) = pull.and_then(|rest| rest.strip_suffix("/head")) {
         return format!("#{number}");
     }
-    match full.strip_prefix("refs/tags/") {
+    match full_ref.strip_prefix("refs/tags/") {
         Some(tag) => format!("tag {tag}"),
-        None => full.strip_prefix("refs/heads/").unwrap_or(full).to_owned(),
+        None => full_ref.strip_prefix("refs/heads/").unwrap_or(full_ref).to_owned(),
     }
 }
 
@@ -26,8 +27,9 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
     facts.extend(
         run.stages.iter().filter_map(|stage| Some(("approval", describe_approval(run, stage)?))),
     );
+
     if let Some(trigger) = &run.trigger {
-        facts.push(("trigger", event(trigger)));
+        facts.push(("trigger", describe_event(trigger)));
         facts.extend(trigger.warnings.iter().map(|warning| ("warning", warning.clone())));
         if !trigger.changed_gates.is_empty() {
             let mut gates = trigger.changed_gates.join(", ");
@@ -40,36 +42,41 @@ pub(crate) fn trigger_facts(run: &v1::Run) -> Vec<(&'static str, String)> {
             facts.push(("changed gates", gates));
         }
         if !trigger.withheld_secrets.is_empty() {
-            let why = match trigger.fork {
-                true => "a fork's run gets no secrets",
-                false => "not listed with `--branch-secret` for the repository",
+            let reason = if trigger.fork {
+                "a fork's run gets no secrets"
+            } else {
+                "not listed with `--branch-secret` for the repository"
             };
             facts.push((
                 "withheld secrets",
-                format!("{} ({why})", trigger.withheld_secrets.join(", ")),
+                format!("{} ({reason})", trigger.withheld_secrets.join(", ")),
             ));
         }
     }
+
     if !run.pinned.is_empty() {
-        let pin = |(source, number): (&String, &u64)| match source.ends_with(&format!("@{number}"))
-        {
-            true => source.clone(),
-            false => format!("{source} = version {number}"),
+        let describe_pin = |(source, number): (&String, &u64)| {
+            if source.ends_with(&format!("@{number}")) {
+                source.clone()
+            } else {
+                format!("{source} = version {number}")
+            }
         };
-        facts.push(("reads", run.pinned.iter().map(pin).collect::<Vec<_>>().join(", ")));
+        facts.push(("reads", run.pinned.iter().map(describe_pin).collect::<Vec<_>>().join(", ")));
     }
     facts.extend(
         run.registered.iter().map(|(output, outcome)| ("output", format!("{output}: {outcome}"))),
     );
     facts.extend(run.alias_warnings.iter().map(|warning| ("warning", warning.clone())));
-    let releases = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
-    if !run.no_promote.is_empty() && run.stages.iter().any(releases) {
+
+    let is_release_stage = |stage: &v1::Stage| matches!(stage.kind.as_str(), "gate" | "deploy");
+    if !run.no_promote.is_empty() && run.stages.iter().any(is_release_stage) {
         facts.push(("promotion", format!("skipped: {}", run.no_promote)));
     }
     facts
 }
 
-fn event(trigger: &v1::Trigger) -> String {
+fn describe_event(trigger: &v1::Trigger) -> String {
     let event = match trigger.kind.as_str() {
         "pull_request" => {
             let origin = match (trigger.fork, trigger.approver.as_str()) {
@@ -81,15 +88,17 @@ fn event(trigger: &v1::Trigger) -> String {
         }
         "push" => format!("push of {}", short_ref(&trigger.r#ref)),
         "dataset" | "model" => {
-            let causes = match trigger.causes.is_empty() {
-                true => String::new(),
-                false => format!(", after {}", trigger.causes.join(" → ")),
+            let causes = if trigger.causes.is_empty() {
+                String::new()
+            } else {
+                format!(", after {}", trigger.causes.join(" → "))
             };
             format!("version {} of {}{causes}", trigger.data_version, trigger.data)
         }
         "alarm" => format!("{}, revision {}", trigger.data, trigger.data_version),
         kind => format!("{kind} on {}", short_ref(&trigger.r#ref)),
     };
+
     if trigger.repository.is_empty() {
         return event;
     }

@@ -11,17 +11,19 @@ use runyard_proto::v1::{self, HostCheck};
 use crate::commands::admin::cluster::{ends, troubles};
 
 /// Clock offset in milliseconds above which displayed times become misleading.
-const CLOCK_MS_MAX: u64 = 2_000;
+const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// Response time above which the coordinator is reported as slow.
-const SLOW: Duration = Duration::from_millis(500);
+const SLOW_RESPONSE: Duration = Duration::from_millis(500);
 
 /// Runs all checks in order. Cluster checks are skipped if no coordinator responds.
-pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
+pub(super) async fn run_all(env: &CommandContext) -> Vec<HostCheck> {
     // `dev` and `demo` need Python on this host.
-    let mut checks = vec![git().await, diagnostics::python().await, diagnostics::open_files()];
+    let mut checks =
+        vec![check_git().await, diagnostics::python().await, diagnostics::open_files()];
     if let Some(dir) = crate::commands::host::agent::find_local_agent_dir() {
         checks.extend(diagnostics::look(&dir).await);
     }
+
     let connection = match env.connection() {
         Ok(connection) => connection,
         Err(error) => {
@@ -41,7 +43,8 @@ pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
         "cluster",
         format!("{} ({})", connection.addresses.join(", "), connection.origin),
     ));
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     let client = match Client::connect(&connection, &env.project).await {
         Ok(client) => client,
         Err(error) => {
@@ -51,24 +54,28 @@ pub(super) async fn all(env: &CommandContext) -> Vec<HostCheck> {
             return checks;
         }
     };
-    checks.push(HostCheck::ok("connection", format!("TLS, connected in {:.0?}", begun.elapsed())));
-    coordinator(env, &client, &mut checks).await;
+    checks.push(HostCheck::ok(
+        "connection",
+        format!("TLS, connected in {:.0?}", started_at.elapsed()),
+    ));
+    check_coordinator(env, &client, &mut checks).await;
     checks
 }
 
-async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<HostCheck>) {
-    let mut begun = Instant::now();
-    let mut asked = once(client.fleet().status(v1::StatusRequest {})).await;
-    if asked.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable) {
+async fn check_coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<HostCheck>) {
+    let mut started_at = Instant::now();
+    let mut result = once(client.fleet().status(v1::StatusRequest {})).await;
+    if result.as_ref().is_err_and(|error| error.kind == CliErrorKind::Unreachable) {
         // Without a leader, a stale read still reports the coordinators' status. Restart the timer
         // so that the wait for a leader does not count as latency.
-        let again = Instant::now();
-        let old = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
-        if old.is_ok() {
-            (asked, begun) = (old, again);
+        let retried_at = Instant::now();
+        let stale_result = once(client.clone().stale().fleet().status(v1::StatusRequest {})).await;
+        if stale_result.is_ok() {
+            (result, started_at) = (stale_result, retried_at);
         }
     }
-    let status = match asked {
+
+    let status = match result {
         Ok(status) => status,
         Err(error) if error.kind == CliErrorKind::Auth => {
             let remedy = "log in again: `runyard login HOST:PORT --pin SHA256`";
@@ -84,37 +91,46 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
             return;
         }
     };
-    let took = begun.elapsed();
+    let latency = started_at.elapsed();
     let now_ms = env.printer.look().now_ms;
+
     checks.push(HostCheck::ok("token", format!("authenticated as {}", status.principal)));
-    let answer =
-        format!("{} for {}, responded in {took:.0?}", status.role, age(now_ms, status.started_ms));
-    checks.push(match took > SLOW {
-        true => {
-            HostCheck::warn("coordinator", answer, "the network or the coordinator's disk is slow")
-        }
-        false => HostCheck::ok("coordinator", answer),
+    let finding = format!(
+        "{} for {}, responded in {latency:.0?}",
+        status.role,
+        age(now_ms, status.started_ms)
+    );
+    checks.push(if latency > SLOW_RESPONSE {
+        HostCheck::warn("coordinator", finding, "the network or the coordinator's disk is slow")
+    } else {
+        HostCheck::ok("coordinator", finding)
     });
-    checks.push(group(&status));
-    let here = runyard_server::VERSION;
-    checks.push(match status.version == here {
-        true => HostCheck::ok("version", here),
-        false => HostCheck::warn(
+    checks.push(check_members(&status));
+
+    let client_version = runyard_server::VERSION;
+    checks.push(if status.version == client_version {
+        HostCheck::ok("version", client_version)
+    } else {
+        HostCheck::warn(
             "version",
-            format!("the client is {here}, the coordinator is {}", status.version),
+            format!("the client is {client_version}, the coordinator is {}", status.version),
             "a skew of one version is supported; install the same version everywhere",
-        ),
+        )
     });
+
     // Assume that the response took half of the round-trip time to arrive.
-    let offset = now_ms.abs_diff(status.now_ms + u64::try_from(took.as_millis() / 2).unwrap_or(0));
-    checks.push(match offset > CLOCK_MS_MAX {
-        true => HostCheck::warn(
+    let offset =
+        now_ms.abs_diff(status.now_ms + u64::try_from(latency.as_millis() / 2).unwrap_or(0));
+    checks.push(if offset > CLOCK_OFFSET_MS_MAX {
+        HostCheck::warn(
             "clock",
             format!("{} offset from the coordinator", duration(0, 1, offset + 1)),
             "synchronize both clocks with NTP or chrony",
-        ),
-        false => HostCheck::ok("clock", format!("{offset} ms offset from the coordinator")),
+        )
+    } else {
+        HostCheck::ok("clock", format!("{offset} ms offset from the coordinator"))
     });
+
     checks.push(match status.disk.as_str() {
         "" | "ok" => HostCheck::ok("log disk", "enough free space for the coordinator's log"),
         state => HostCheck::fail(
@@ -123,47 +139,46 @@ async fn coordinator(env: &CommandContext, client: &Client, checks: &mut Vec<Hos
             "free up disk space in its data directory",
         ),
     });
-    match status.blobs_disk {
-        None => {}
-        Some(room) if !room.bucket.is_empty() => checks.push(match room.state.as_str() {
-            "ok" => {
-                HostCheck::ok("blobs bucket", format!("the coordinator can use {}", room.bucket))
-            }
-            _ => HostCheck::fail(
-                "blobs bucket",
-                format!(
-                    "the coordinator cannot write to {}: new code and results are blocked",
-                    room.bucket
-                ),
-                room.trouble,
-            ),
-        }),
-        Some(room) if room.state == "ok" => {
-            let free = format!("{} free for code and results", bytes(room.free_bytes));
-            checks.push(HostCheck::ok("blobs disk", free));
+    checks.extend(status.blobs_disk.map(check_blob_store));
+    checks.push(check_certificates(&status.ending, status.now_ms));
+    checks.extend(status.backups.map(|backups| check_backups(&backups, now_ms)));
+    check_nodes(client, checks).await;
+}
+
+/// Checks that the coordinator can write to its blob directory or bucket.
+fn check_blob_store(store: v1::DiskRoom) -> HostCheck {
+    match (store.bucket.as_str(), store.state.as_str()) {
+        ("", "ok") => {
+            let free = format!("{} free for code and results", bytes(store.free_bytes));
+            HostCheck::ok("blobs disk", free)
         }
-        Some(room) if room.state == "away" => checks.push(HostCheck::fail(
+        ("", "away") => HostCheck::fail(
             "blobs disk",
             "the coordinator cannot access its blob directory: code, logs and results are blocked",
             "remount the directory; the coordinator resumes automatically",
-        )),
-        Some(room) => checks.push(HostCheck::fail(
+        ),
+        ("", _) => HostCheck::fail(
             "blobs disk",
-            format!("{} free: new code and results are blocked", bytes(room.free_bytes)),
+            format!("{} free: new code and results are blocked", bytes(store.free_bytes)),
             "free up disk space, or move the blobs to a larger disk; see docs/guide/recover.md",
-        )),
+        ),
+        (bucket, "ok") => {
+            HostCheck::ok("blobs bucket", format!("the coordinator can use {bucket}"))
+        }
+        (bucket, _) => HostCheck::fail(
+            "blobs bucket",
+            format!("the coordinator cannot write to {bucket}: new code and results are blocked"),
+            store.trouble,
+        ),
     }
-    checks.push(certificates(&status.ending, status.now_ms));
-    checks.extend(status.backups.map(|backups| self::backups(&backups, now_ms)));
-    nodes(client, checks).await;
 }
 
 /// Checks that all of the cluster's coordinators are reachable and healthy.
-fn group(status: &v1::StatusResponse) -> HostCheck {
-    let staying = status.peers.iter().filter(|peer| peer.role != "removed").count();
+fn check_members(status: &v1::StatusResponse) -> HostCheck {
+    let members = status.peers.iter().filter(|peer| peer.role != "removed").count();
     match troubles(status).as_slice() {
-        [] if staying < 2 => HostCheck::ok("group", "one coordinator"),
-        [] => HostCheck::ok("group", format!("{staying} coordinators, all reachable")),
+        [] if members < 2 => HostCheck::ok("group", "one coordinator"),
+        [] => HostCheck::ok("group", format!("{members} coordinators, all reachable")),
         troubles => HostCheck::fail(
             "group",
             troubles.join("; "),
@@ -173,23 +188,23 @@ fn group(status: &v1::StatusResponse) -> HostCheck {
 }
 
 /// Warns about certificates that expire soon and are not renewed automatically.
-fn certificates(ending: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
-    let remedies: Vec<&str> = ending.iter().map(|one| one.remedy.as_str()).collect();
-    match ending {
+fn check_certificates(expiring: &[v1::EndingCertificate], now_ms: u64) -> HostCheck {
+    let remedies: Vec<&str> = expiring.iter().map(|cert| cert.remedy.as_str()).collect();
+    match expiring {
         [] => HostCheck::ok("certificates", "none expires soon"),
         _ => HostCheck::warn(
             "certificates",
-            ending.iter().map(|one| ends(one, now_ms)).collect::<Vec<_>>().join("; "),
+            expiring.iter().map(|cert| ends(cert, now_ms)).collect::<Vec<_>>().join("; "),
             remedies.join("; "),
         ),
     }
 }
 
 /// Checks that backups are scheduled and that nothing is blocking them.
-fn backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
+fn check_backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
     let newest = match backups.saved_ms {
         0 => "none yet".to_owned(),
-        at => format!("the latest is {} old", age(now_ms, at)),
+        saved_ms => format!("the latest is {} old", age(now_ms, saved_ms)),
     };
     match (backups.trouble.as_str(), backups.every_ms) {
         ("", Some(_)) => HostCheck::ok("backups", newest),
@@ -198,17 +213,17 @@ fn backups(backups: &v1::BackupSchedule, now_ms: u64) -> HostCheck {
             format!("not scheduled; {newest}"),
             "run `runyard backup schedule --every 6h`, unless you back up the state another way",
         ),
-        (trouble, _) => HostCheck::warn(
+        (problem, _) => HostCheck::warn(
             "backups",
-            format!("{newest}; {trouble}"),
+            format!("{newest}; {problem}"),
             "`runyard backup ls` lists the existing backups",
         ),
     }
 }
 
-async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
+async fn check_nodes(client: &Client, checks: &mut Vec<HostCheck>) {
     let nodes = match once(client.fleet().list_nodes(v1::ListNodesRequest {})).await {
-        Ok(answer) => answer.items,
+        Ok(response) => response.items,
         Err(error) => {
             let remedy = match error.kind {
                 CliErrorKind::Unreachable => "check the coordinators with `runyard cluster status`",
@@ -218,34 +233,39 @@ async fn nodes(client: &Client, checks: &mut Vec<HostCheck>) {
             return;
         }
     };
-    let away: Vec<&str> =
-        nodes.iter().filter(|n| n.liveness != "ready").map(|n| n.name.as_str()).collect();
-    let sick: Vec<String> = nodes
+
+    let not_ready: Vec<&str> = nodes
+        .iter()
+        .filter(|node| node.liveness != "ready")
+        .map(|node| node.name.as_str())
+        .collect();
+    let unhealthy_devices: Vec<String> = nodes
         .iter()
         .flat_map(|node| node.devices.iter().map(move |device| (node, device)))
         .filter(|(_, device)| !matches!(device.health.as_str(), "" | "ok"))
         .map(|(node, device)| format!("{}/{} {}", node.name, device.index, device.health))
         .collect();
+
     let remedy = "run `runyard nodes get NAME` for details";
-    checks.push(match (nodes.len(), away.len()) {
+    checks.push(match (nodes.len(), not_ready.len()) {
         (0, _) => HostCheck::warn(
             "nodes",
             "none",
             "`runyard token create agent`, then `runyard agent --join …` on a host",
         ),
-        (all, 0) => HostCheck::ok("nodes", format!("all {all} ready")),
-        (all, count) => HostCheck::warn(
+        (total, 0) => HostCheck::ok("nodes", format!("all {total} ready")),
+        (total, count) => HostCheck::warn(
             "nodes",
-            format!("{count} of {all} not ready: {}", away.join(", ")),
+            format!("{count} of {total} not ready: {}", not_ready.join(", ")),
             remedy,
         ),
     });
-    if !sick.is_empty() {
-        checks.push(HostCheck::fail("devices", sick.join("; "), remedy));
+    if !unhealthy_devices.is_empty() {
+        checks.push(HostCheck::fail("devices", unhealthy_devices.join("; "), remedy));
     }
 }
 
-async fn git() -> HostCheck {
+async fn check_git() -> HostCheck {
     match diagnostics::first_line("git", &["--version"]).await {
         Some(version) => HostCheck::ok("git", version),
         None => HostCheck::warn("git", "not found", "install git so that runs record their commit"),
@@ -264,13 +284,14 @@ mod tests {
             trouble: trouble.into(),
             ..Default::default()
         };
-        let group = |peers| group(&v1::StatusResponse { peers, ..Default::default() });
-        let well = group(vec![peer("leader", ""), peer("voter", ""), peer("removed", "")]);
+        let check_members =
+            |peers| check_members(&v1::StatusResponse { peers, ..Default::default() });
+        let well = check_members(vec![peer("leader", ""), peer("voter", ""), peer("removed", "")]);
         assert_eq!(
             (well.state.as_str(), well.found.as_str()),
             ("ok", "2 coordinators, all reachable")
         );
-        let ill = group(vec![peer("leader", ""), peer("voter", "unreachable for 9 s")]);
+        let ill = check_members(vec![peer("leader", ""), peer("voter", "unreachable for 9 s")]);
         assert_eq!((ill.state.as_str(), ill.remedy.is_empty()), ("fail", false));
         assert!(ill.found.contains("voter: unreachable"), "{}", ill.found);
     }

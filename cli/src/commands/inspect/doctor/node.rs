@@ -8,13 +8,13 @@ use runyard_proto::v1::{self, HostCheck};
 
 /// Asks the node's agent to run its host checks. If the agent is unavailable, falls back to its
 /// last report.
-pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostCheck>> {
+pub(super) async fn host_checks(client: &Client, node: &v1::Node) -> Result<Vec<HostCheck>> {
     let request = v1::CheckNodeRequest { name: node.name.clone() };
     match once(client.fleet().check_node(request)).await {
-        Ok(answer) => Ok(answer.items),
+        Ok(response) => Ok(response.items),
         Err(error) if error.kind == CliErrorKind::Conflict => {
-            let mut checks = vec![isolation(node)];
-            checks.extend(devices(node));
+            let mut checks = vec![check_isolation(node)];
+            checks.extend(check_devices(node));
             let remedy = format!("run `runyard doctor` on {} itself to check the host", node.name);
             checks.push(HostCheck::warn("host", error.message(), remedy));
             Ok(checks)
@@ -24,17 +24,22 @@ pub(super) async fn host(client: &Client, node: &v1::Node) -> Result<Vec<HostChe
 }
 
 /// Returns the checks that need only the coordinator's view of the node.
-pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<HostCheck> {
+pub(super) fn coordinator_checks(
+    node: &v1::Node,
+    coordinator_version: &str,
+    now_ms: u64,
+) -> Vec<HostCheck> {
     let name = &node.name;
-    let mut checks = vec![liveness(node, now_ms), eligibility(node)];
+    let mut checks = vec![check_liveness(node, now_ms), check_eligibility(node)];
     checks.push(match node.version.as_str() {
-        same if same == coordinator => HostCheck::ok("version", same),
-        other => HostCheck::warn(
+        version if version == coordinator_version => HostCheck::ok("version", version),
+        version => HostCheck::warn(
             "version",
-            format!("the agent is {other}, the coordinator is {coordinator}"),
+            format!("the agent is {version}, the coordinator is {coordinator_version}"),
             "a skew of one version is supported; install the same version everywhere",
         ),
     });
+
     checks.push(match (node.orphans.len(), node.orphans.first()) {
         (0, _) => HostCheck::ok("orphans", "no orphaned workers"),
         (orphans, first) => HostCheck::warn(
@@ -47,51 +52,58 @@ pub(super) fn checks(node: &v1::Node, coordinator: &str, now_ms: u64) -> Vec<Hos
             format!("`runyard nodes get {name}` lists them; `runyard nodes stop-orphan {name} WORKER` stops one"),
         ),
     });
-    checks.push(match node.address.is_empty() {
-        false if node.behind_nat && node.networks.is_empty() => HostCheck::warn(
+
+    checks.push(check_address(node));
+    checks.extend(check_connectivity(node));
+    checks
+}
+
+fn check_address(node: &v1::Node) -> HostCheck {
+    if node.address.is_empty() {
+        HostCheck::warn(
+            "address",
+            "no address advertised, so it cannot join multi-node gangs",
+            "start its agent with --advertise HOST",
+        )
+    } else if node.behind_nat && node.networks.is_empty() {
+        HostCheck::warn(
             "address",
             format!(
                 "{}, behind NAT: it can form gangs only with nodes behind the same NAT",
                 node.address
             ),
             "start its agent with --network NAME, using the same name on all nodes that can reach each other",
-        ),
-        false => HostCheck::ok("address", node.address.clone()),
-        true => HostCheck::warn(
-            "address",
-            "no address advertised, so it cannot join multi-node gangs",
-            "start its agent with --advertise HOST",
-        ),
-    });
-    checks.extend(neighbours(node));
-    checks
+        )
+    } else {
+        HostCheck::ok("address", node.address.clone())
+    }
 }
 
 /// Checks whether gangs can span this node and others, based on the agents' connectivity probes.
 /// Returns `None` if there is no result yet.
-fn neighbours(node: &v1::Node) -> Option<HostCheck> {
+fn check_connectivity(node: &v1::Node) -> Option<HostCheck> {
     const NAME: &str = "other nodes";
     let speed = node.link_bytes_per_second;
     match (node.apart.first(), node.link_slow.as_str()) {
-        (Some(why), _) => Some(HostCheck::warn(
+        (Some(reason), _) => Some(HostCheck::warn(
             NAME,
-            format!("excluded from multi-node gangs: {why}"),
+            format!("excluded from multi-node gangs: {reason}"),
             "allow all ports between the nodes, or start each agent with a --network shared only by nodes \
              that can reach each other",
         )),
         (None, "") => (speed > 0).then(|| HostCheck::ok(NAME, format!("{}/s", bytes(speed)))),
-        (None, slow) => Some(HostCheck::warn(
+        (None, slow_link) => Some(HostCheck::warn(
             NAME,
-            slow,
+            slow_link,
             "check cables, ports and switches; `ethtool` shows a port's negotiated speed",
         )),
     }
 }
 
-fn liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
+fn check_liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
     let seen = match node.last_seen_ms {
         0 => "never seen".to_owned(),
-        at => format!("last seen {} ago", age(now_ms, at)),
+        seen_ms => format!("last seen {} ago", age(now_ms, seen_ms)),
     };
     match node.liveness.as_str() {
         "ready" => HostCheck::ok("liveness", seen),
@@ -104,7 +116,7 @@ fn liveness(node: &v1::Node, now_ms: u64) -> HostCheck {
     }
 }
 
-fn eligibility(node: &v1::Node) -> HostCheck {
+fn check_eligibility(node: &v1::Node) -> HostCheck {
     let reason = if node.reason.is_empty() { String::new() } else { format!(" ({})", node.reason) };
     match node.eligibility.as_str() {
         "open" => HostCheck::ok("eligibility", "open"),
@@ -116,7 +128,7 @@ fn eligibility(node: &v1::Node) -> HostCheck {
     }
 }
 
-fn isolation(node: &v1::Node) -> HostCheck {
+fn check_isolation(node: &v1::Node) -> HostCheck {
     // The agent includes `WEAKER` in its report when its isolation guarantees are reduced.
     match (node.isolation.is_empty(), !node.isolation.contains("WEAKER")) {
         (true, _) => {
@@ -131,7 +143,7 @@ fn isolation(node: &v1::Node) -> HostCheck {
     }
 }
 
-fn devices(node: &v1::Node) -> Vec<HostCheck> {
+fn check_devices(node: &v1::Node) -> Vec<HostCheck> {
     let simulated = node.devices.iter().filter(|device| device.simulated).count();
     let mut checks = Vec::new();
     for device in &node.devices {
@@ -143,6 +155,7 @@ fn devices(node: &v1::Node) -> Vec<HostCheck> {
             ));
         }
     }
+
     if checks.is_empty() {
         checks.push(match (node.devices.len(), simulated) {
             (0, _) => HostCheck::warn(
@@ -166,8 +179,9 @@ mod tests {
     use super::*;
 
     fn wrong(node: &v1::Node) -> Vec<String> {
-        let all = checks(node, "1.0", 20_000).into_iter().chain([isolation(node)]);
-        let bad = all.chain(devices(node)).filter(|check| check.state != "ok");
+        let all =
+            coordinator_checks(node, "1.0", 20_000).into_iter().chain([check_isolation(node)]);
+        let bad = all.chain(check_devices(node)).filter(|check| check.state != "ok");
         bad.map(|check| check.name).collect()
     }
 
@@ -191,7 +205,8 @@ mod tests {
         node.orphans = vec!["d-1/train.1:0".into()];
         node.devices[0].health = "XID 79".into();
         assert_eq!(wrong(&node), ["liveness", "eligibility", "orphans", "isolation", "device"]);
-        let found = |node: &v1::Node| neighbours(node).map(|check| (check.state, check.found));
+        let found =
+            |node: &v1::Node| check_connectivity(node).map(|check| (check.state, check.found));
         assert_eq!(found(&node), None, "nobody has tried");
         node.link_bytes_per_second = 118_000_000;
         assert_eq!(found(&node).expect("tried").0, "ok");

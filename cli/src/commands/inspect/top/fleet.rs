@@ -16,11 +16,11 @@ use crate::commands::admin::nodes::held_thousandths;
 use crate::commands::models::deploy;
 
 /// Number of devices per table row; a node with more continues on the next row.
-const DEVICES_A_ROW: usize = 8;
+const DEVICES_PER_ROW: usize = 8;
 /// Utilization ratio below which an allocated device is shown as idle.
-const IDLE: f64 = 0.05;
+const IDLE_UTILIZATION: f64 = 0.05;
 /// Minimum terminal width, in columns, at which host CPU and memory are shown.
-const WIDE: u16 = 110;
+const WIDE_TERMINAL_COLUMNS: u16 = 110;
 
 /// The cluster's nodes, runs and deployments at one point in time.
 #[derive(Debug)]
@@ -42,7 +42,7 @@ struct WorkloadUsage<'a> {
     nodes: BTreeSet<&'a str>,
     gpu_thousandths: u64,
     /// Utilization ratios of the devices that report one.
-    busy: Vec<f64>,
+    utilizations: Vec<f64>,
 }
 
 impl FleetSnapshot {
@@ -52,99 +52,112 @@ impl FleetSnapshot {
             async move { fleet.list_nodes(v1::ListNodesRequest {}).await }
         });
         let (nodes, runs) = tokio::try_join!(nodes, client.list(false, 0))?;
-        let serves =
+
+        let has_replicas =
             nodes.items.iter().any(|node| node.workers.iter().any(|key| key.contains('@')));
-        let deployments = if serves { deploy::list(client).await?.items } else { Vec::new() };
+        let deployments = if has_replicas { deploy::list(client).await?.items } else { Vec::new() };
         Ok(Self { deployments, ..Self::new(nodes.index, now_ms(), nodes.items, runs.1) })
     }
 
     fn new(index: u64, read_ms: u64, mut nodes: Vec<v1::Node>, runs: Vec<v1::Run>) -> Self {
-        nodes.sort_by_key(is_well);
+        nodes.sort_by_key(is_healthy_and_open);
         Self { index, read_ms, nodes, runs, deployments: Vec::new() }
     }
 
     /// Summarizes nodes, GPUs and runs in one line.
     fn summary(&self) -> String {
         let devices = || self.nodes.iter().flat_map(|node| &node.devices);
-        let held = gpu_amount(devices().map(held_thousandths).sum());
-        let ill = devices().filter(|device| is_ill(device)).count();
-        let away = self.nodes.iter().filter(|node| node.liveness != "ready").count();
-        let mut said = vec![count(self.nodes.len() as u64, "node")];
-        said.extend((away > 0).then(|| format!("{away} not ready")));
-        said.push(format!("{held} of {} in use", count(devices().count() as u64, "GPU")));
-        said.extend((ill > 0).then(|| format!("{ill} unhealthy")));
-        said.push(count(self.runs.len() as u64, "run"));
-        said.join(", ")
+        let allocated = gpu_amount(devices().map(held_thousandths).sum());
+        let unhealthy = devices().filter(|device| is_unhealthy(device)).count();
+        let not_ready = self.nodes.iter().filter(|node| node.liveness != "ready").count();
+
+        let mut facts = vec![count(self.nodes.len() as u64, "node")];
+        facts.extend((not_ready > 0).then(|| format!("{not_ready} not ready")));
+        facts.push(format!("{allocated} of {} in use", count(devices().count() as u64, "GPU")));
+        facts.extend((unhealthy > 0).then(|| format!("{unhealthy} unhealthy")));
+        facts.push(count(self.runs.len() as u64, "run"));
+        facts.join(", ")
     }
 
-    fn fleet(&self, look: &RenderOptions) -> Table {
-        let most = self.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
-        let across = most.clamp(1, DEVICES_A_ROW);
-        let is_narrow = look.width.is_some_and(|width| width < WIDE);
-        const DEVICES: [&str; DEVICES_A_ROW] = ["GPU 0", "1", "2", "3", "4", "5", "6", "7"];
+    fn nodes_table(&self, options: &RenderOptions) -> Table {
+        let max_devices = self.nodes.iter().map(|node| node.devices.len()).max().unwrap_or(0);
+        let device_columns = max_devices.clamp(1, DEVICES_PER_ROW);
+        let is_narrow = options.width.is_some_and(|width| width < WIDE_TERMINAL_COLUMNS);
+        const DEVICE_TITLES: [&str; DEVICES_PER_ROW] = ["GPU 0", "1", "2", "3", "4", "5", "6", "7"];
         let mut columns = vec![Column::new("NODE")];
-        columns.extend(DEVICES[..across].iter().copied().map(Column::new));
+        columns.extend(DEVICE_TITLES[..device_columns].iter().copied().map(Column::new));
         columns.extend([
             Column::wide_if("CPUS", is_narrow),
             Column::wide_if("MEMORY", is_narrow),
             Column::wide_if("STATE", self.nodes.iter().all(is_fully_schedulable)),
         ]);
+
         let mut table = Table::new(
             columns,
             "No nodes yet; add one with `runyard agent --join TOKEN@HOST:PORT`.",
         );
         for node in &self.nodes {
-            let rows = node.devices.chunks(across);
+            let rows = node.devices.chunks(device_columns);
             let rows: Vec<&[v1::Device]> =
                 if rows.len() == 0 { vec![Default::default()] } else { rows.collect() };
             for (number, devices) in rows.into_iter().enumerate() {
-                let first = number == 0;
-                let own = |text: String| Cell::new(if first { text } else { String::new() });
-                let mut cells = vec![own(node.name.clone())];
-                cells.extend(devices.iter().map(|one| device(node, one)));
-                cells.resize_with(across + 1, Cell::default);
-                cells.push(own(format!("{}/{}", cpus(node.cpu_milli_used), cpus(node.cpu_milli))));
+                let is_first_row = number == 0;
+                let node_cell =
+                    |text: String| Cell::new(if is_first_row { text } else { String::new() });
+                let mut cells = vec![node_cell(node.name.clone())];
+                cells.extend(devices.iter().map(|device| device_cell(node, device)));
+                cells.resize_with(device_columns + 1, Cell::default);
+                cells.push(node_cell(format!(
+                    "{}/{}",
+                    cpus(node.cpu_milli_used),
+                    cpus(node.cpu_milli)
+                )));
                 let memory = (node.memory_bytes_used, node.memory_bytes);
-                cells.push(own(format!("{} / {}", bytes(memory.0), bytes(memory.1))));
-                cells.push(if first { state(node) } else { Cell::default() });
+                cells.push(node_cell(format!("{} / {}", bytes(memory.0), bytes(memory.1))));
+                cells.push(if is_first_row { state_cell(node) } else { Cell::default() });
                 table.row(cells);
             }
         }
         table
     }
 
-    fn works(&self) -> BTreeMap<&str, WorkloadUsage<'_>> {
-        let mut works: BTreeMap<&str, WorkloadUsage<'_>> = BTreeMap::new();
+    fn workloads(&self) -> BTreeMap<&str, WorkloadUsage<'_>> {
+        let mut workloads: BTreeMap<&str, WorkloadUsage<'_>> = BTreeMap::new();
         for node in &self.nodes {
             for key in &node.workers {
-                let work = works.entry(stage_of(key)).or_default();
-                work.workers += 1;
-                work.nodes.insert(&node.name);
+                let workload = workloads.entry(stage_of(key)).or_default();
+                workload.workers += 1;
+                workload.nodes.insert(&node.name);
                 for device in &node.devices {
-                    work.gpu_thousandths +=
-                        match device.shares.iter().find(|own| own.worker == *key) {
+                    workload.gpu_thousandths +=
+                        match device.shares.iter().find(|share| share.worker == *key) {
                             Some(share) => u64::from(share.thousandths),
                             None if device.held_by == *key => 1_000,
                             None => continue,
                         };
-                    let last = device.last.as_ref().filter(|_| node.liveness == "ready");
-                    work.busy.extend(last.and_then(|last| last.utilization_ratio));
+                    if node.liveness == "ready"
+                        && let Some(sample) = &device.last
+                    {
+                        workload.utilizations.extend(sample.utilization_ratio);
+                    }
                 }
             }
         }
-        works
+        workloads
     }
 
     /// Returns the revision that a name such as `churn@3/replica` belongs to.
-    fn revision(&self, work: &str) -> Option<&v1::Revision> {
-        let (name, rest) = work.split_once('@')?;
+    fn revision(&self, workload: &str) -> Option<&v1::Revision> {
+        let (name, rest) = workload.split_once('@')?;
         let number = rest.split('/').next()?.parse::<u32>().ok()?;
-        let is_it = |one: &&v1::Deployment| in_project(&one.project, &one.name) == name;
-        let deployment = self.deployments.iter().find(is_it)?;
+        let has_name = |deployment: &&v1::Deployment| {
+            in_project(&deployment.project, &deployment.name) == name
+        };
+        let deployment = self.deployments.iter().find(has_name)?;
         deployment.revisions.iter().find(|revision| revision.number == number)
     }
 
-    fn working(&self, look: &RenderOptions) -> Table {
+    fn running_table(&self, options: &RenderOptions) -> Table {
         let columns = [
             Column::new("RUNNING"),
             Column::new("WORKERS"),
@@ -155,49 +168,60 @@ impl FleetSnapshot {
             Column::new("NODES"),
         ];
         let mut table = Table::new(columns, "");
-        let mut works: Vec<(&str, WorkloadUsage<'_>)> = self.works().into_iter().collect();
-        works.sort_by_key(|(_, work)| std::cmp::Reverse((work.gpu_thousandths, work.workers)));
-        for (name, work) in works {
+
+        let mut workloads: Vec<(&str, WorkloadUsage<'_>)> = self.workloads().into_iter().collect();
+        workloads.sort_by_key(|(_, workload)| {
+            std::cmp::Reverse((workload.gpu_thousandths, workload.workers))
+        });
+        for (name, workload) in workloads {
             let run = name.rsplit_once('/').map(|(run, _)| run);
-            let run = self.runs.iter().find(|one| run == Some(name_of(one).as_str()));
-            let busy = work.busy.iter().sum::<f64>() / work.busy.len().max(1) as f64;
+            let run = self
+                .runs
+                .iter()
+                .find(|candidate| run == Some(qualified_run_name(candidate).as_str()));
+            let utilization = workload.utilizations.iter().sum::<f64>()
+                / workload.utilizations.len().max(1) as f64;
             // A replica is attributed to the run that deployed it.
-            let (since, by) = match (run, self.revision(name)) {
+            let (started_ms, owner) = match (run, self.revision(name)) {
                 (Some(run), _) => (run.started_ms, run.principal.as_str()),
                 (None, Some(revision)) => (revision.created_ms, revision.run.as_str()),
                 (None, None) => (0, ""),
             };
-            let nodes: Vec<&str> = work.nodes.into_iter().collect();
+            let nodes: Vec<&str> = workload.nodes.into_iter().collect();
+
             table.row([
                 Cell::new(name),
-                Cell::new(work.workers),
-                Cell::new(gpu_amount(work.gpu_thousandths)),
-                match work.busy.is_empty() {
-                    true => Cell::default(),
-                    false if busy < IDLE => Cell::new(percent(busy)).with_tone(Tone::Waiting),
-                    false => Cell::new(percent(busy)).with_tone(Tone::Active),
+                Cell::new(workload.workers),
+                Cell::new(gpu_amount(workload.gpu_thousandths)),
+                if workload.utilizations.is_empty() {
+                    Cell::default()
+                } else if utilization < IDLE_UTILIZATION {
+                    Cell::new(percent(utilization)).with_tone(Tone::Waiting)
+                } else {
+                    Cell::new(percent(utilization)).with_tone(Tone::Active)
                 },
-                Cell::duration(look, since, 0),
-                Cell::new(by),
+                Cell::duration(options, started_ms, 0),
+                Cell::new(owner),
                 Cell::new(nodes.join(",")),
             ]);
         }
         table
     }
 
-    fn waiting(&self, look: &RenderOptions) -> Table {
+    fn waiting_table(&self, options: &RenderOptions) -> Table {
         let columns =
             [Column::new("WAITS"), Column::new("TASKS"), Column::new("FOR"), Column::new("BY")];
         let mut table = Table::new(columns, "");
         // List the oldest run first, since it is usually scheduled next.
         for run in self.runs.iter().rev() {
             // A running stage may also have waiting tasks; its reason then gives their number.
-            let waits = |stage: &&v1::Stage| stage.state == "queued" || !stage.reason.is_empty();
-            for stage in run.stages.iter().filter(waits) {
+            let has_waiting_tasks =
+                |stage: &&v1::Stage| stage.state == "queued" || !stage.reason.is_empty();
+            for stage in run.stages.iter().filter(has_waiting_tasks) {
                 table.row([
-                    Cell::new(format!("{}/{}", name_of(run), stage.name)),
+                    Cell::new(format!("{}/{}", qualified_run_name(run), stage.name)),
                     Cell::new(&stage.reason),
-                    Cell::age(look, run.created_ms),
+                    Cell::age(options, run.created_ms),
                     Cell::new(&run.principal),
                 ]);
             }
@@ -206,56 +230,62 @@ impl FleetSnapshot {
     }
 
     /// Renders the snapshot for a terminal with `rows` lines.
-    pub(super) fn screen(&self, look: &RenderOptions, rows: usize, note: &str) -> String {
-        let parts = [self.fleet(look), self.working(look), self.waiting(look)];
-        let parts = parts.map(|part| part.render(look));
+    pub(super) fn screen(&self, options: &RenderOptions, rows: usize, note: &str) -> String {
+        let parts =
+            [self.nodes_table(options), self.running_table(options), self.waiting_table(options)];
+        let parts = parts.map(|part| part.render(options));
         // Reserve one line for the summary and a blank line before each table.
-        let room = rows.saturating_sub(1 + parts.len());
-        let shares = share(parts.each_ref().map(|part| part.lines().count()), room);
-        let parts = parts.iter().zip(shares).map(|(part, share)| cut(part, share));
-        let head = format!("{}  ({note})", self.summary());
-        let width = look.width.map_or(usize::MAX, usize::from);
-        let head: String = head.chars().take(width).collect();
-        format!("{head}\n{}", parts.collect::<String>())
+        let available_lines = rows.saturating_sub(1 + parts.len());
+        let shares =
+            divide_lines(parts.each_ref().map(|part| part.lines().count()), available_lines);
+        let parts = parts.iter().zip(shares).map(|(part, share)| truncate_table(part, share));
+
+        let header = format!("{}  ({note})", self.summary());
+        let width = options.width.map_or(usize::MAX, usize::from);
+        let header: String = header.chars().take(width).collect();
+        format!("{header}\n{}", parts.collect::<String>())
     }
 }
 
-/// Divides `room` lines fairly among the parts. Each gets the number it wants if the others leave
-/// enough.
-fn share<const N: usize>(wanted: [usize; N], room: usize) -> [usize; N] {
-    let mut given = [0; N];
-    for _ in 0..room {
-        let short = (0..N).filter(|part| given[*part] < wanted[*part]);
-        let Some(least) = short.min_by_key(|part| given[*part]) else { break };
-        given[least] += 1;
+/// Divides `available_lines` fairly among the parts. Each gets the number it wants if the others
+/// leave enough.
+fn divide_lines<const N: usize>(requested: [usize; N], available_lines: usize) -> [usize; N] {
+    let mut allotted = [0; N];
+    for _ in 0..available_lines {
+        let unsatisfied = (0..N).filter(|part| allotted[*part] < requested[*part]);
+        let Some(smallest) = unsatisfied.min_by_key(|part| allotted[*part]) else { break };
+        allotted[smallest] += 1;
     }
-    given
+    allotted
 }
 
 /// Returns a blank line followed by `part`, truncated to `lines` lines. If it is truncated, the
 /// last line gives the number of omitted rows.
-fn cut(part: &str, lines: usize) -> String {
-    let all = part.lines().count();
-    let shown = if all > lines { lines.saturating_sub(1) } else { all };
+fn truncate_table(part: &str, lines: usize) -> String {
+    let total = part.lines().count();
+    let shown = if total > lines { lines.saturating_sub(1) } else { total };
     // Do not show a header without rows.
     if shown < 2 {
         return String::new();
     }
+
     let rows: String = part.lines().take(shown).map(|line| format!("{line}\n")).collect();
-    let more = if all > lines { format!("… and {} more\n", all - shown) } else { String::new() };
-    format!("\n{rows}{more}")
+    let omitted_note =
+        if total > lines { format!("… and {} more\n", total - shown) } else { String::new() };
+    format!("\n{rows}{omitted_note}")
 }
 
 /// Returns a run's name as it appears in worker keys: prefixed with its project, unless that is the
 /// default project.
-fn name_of(run: &v1::Run) -> String {
+fn qualified_run_name(run: &v1::Run) -> String {
     in_project(&run.project, &run.name)
 }
 
 fn in_project(project: &str, name: &str) -> String {
-    match project == ProjectName::default_project().as_str() {
-        true => name.to_owned(),
-        false => format!("{project}/{name}"),
+    if project == ProjectName::default_project().as_str() {
+        name.to_owned()
+    } else {
+        format!("{project}/{name}")
     }
 }
 
@@ -265,22 +295,22 @@ fn stage_of(worker: &str) -> &str {
     task.split_once('[').map_or(task, |(stage, _)| stage)
 }
 
-fn is_ill(device: &v1::Device) -> bool {
+fn is_unhealthy(device: &v1::Device) -> bool {
     !matches!(device.health.as_str(), "" | "ok")
 }
 
-fn is_well(node: &v1::Node) -> bool {
+fn is_healthy_and_open(node: &v1::Node) -> bool {
     let state = (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str());
     matches!(state, ("ready", "open", "" | "ok"))
 }
 
 /// Returns `true` if the node is healthy and schedulable, with no taints or warnings.
 fn is_fully_schedulable(node: &v1::Node) -> bool {
-    is_well(node) && node.taints.is_empty() && node.warning.is_empty()
+    is_healthy_and_open(node) && node.taints.is_empty() && node.warning.is_empty()
 }
 
 /// Returns a cell with the node's most important status.
-fn state(node: &v1::Node) -> Cell {
+fn state_cell(node: &v1::Node) -> Cell {
     match (node.liveness.as_str(), node.eligibility.as_str(), node.health.as_str()) {
         ("ready", "open", "" | "ok") if !node.warning.is_empty() => {
             Cell::new(format!("! {}", node.warning)).with_tone(Tone::Waiting)
@@ -289,7 +319,7 @@ fn state(node: &v1::Node) -> Cell {
             Cell::state_with_details("tainted", &node.taints.join(", "))
         }
         ("ready", "open", "" | "ok") => Cell::state("ready"),
-        ("ready", "open", ill) => Cell::new(format!("✗ {ill}")).with_tone(Tone::Bad),
+        ("ready", "open", problem) => Cell::new(format!("✗ {problem}")).with_tone(Tone::Bad),
         ("ready", eligibility, _) => Cell::state_with_details(eligibility, &node.reason),
         (liveness, ..) => Cell::state(liveness),
     }
@@ -297,21 +327,26 @@ fn state(node: &v1::Node) -> Cell {
 
 /// Returns a short cell for a device: its utilization if it is allocated, followed by the allocated
 /// part if that is not all of it, or otherwise its status.
-fn device(node: &v1::Node, device: &v1::Device) -> Cell {
-    let busy = device.last.as_ref().and_then(|last| last.utilization_ratio);
-    if is_ill(device) {
+fn device_cell(node: &v1::Node, device: &v1::Device) -> Cell {
+    if is_unhealthy(device) {
         return Cell::new("✗ bad").with_tone(Tone::Bad);
     }
+
     // The last sample of an unreachable node is stale.
-    let busy = busy.filter(|_| node.liveness == "ready");
-    let held = |word: &str| match held_thousandths(device) {
-        part @ ..1_000 => Cell::new(format!("{word} ({})", gpu_amount(part))),
-        _ => Cell::new(word),
+    let sample = if node.liveness == "ready" { device.last.as_ref() } else { None };
+    let utilization = sample.and_then(|sample| sample.utilization_ratio);
+    let allocated_cell = |label: &str| match held_thousandths(device) {
+        thousandths @ ..1_000 => Cell::new(format!("{label} ({})", gpu_amount(thousandths))),
+        _ => Cell::new(label),
     };
-    match (device.held_by.is_empty(), device.busy.is_empty(), busy) {
-        (false, _, Some(busy)) if busy < IDLE => held(&percent(busy)).with_tone(Tone::Waiting),
-        (false, _, Some(busy)) => held(&percent(busy)).with_tone(Tone::Active),
-        (false, _, None) => held("held").with_tone(Tone::Muted),
+    match (device.held_by.is_empty(), device.busy.is_empty(), utilization) {
+        (false, _, Some(utilization)) if utilization < IDLE_UTILIZATION => {
+            allocated_cell(&percent(utilization)).with_tone(Tone::Waiting)
+        }
+        (false, _, Some(utilization)) => {
+            allocated_cell(&percent(utilization)).with_tone(Tone::Active)
+        }
+        (false, _, None) => allocated_cell("held").with_tone(Tone::Muted),
         (true, false, _) => Cell::new("other").with_tone(Tone::Held),
         // Other reasons that keep work off the node appear in the `STATE` column.
         (true, true, _) if node.liveness == "ready" && node.eligibility == "open" => {
@@ -331,16 +366,17 @@ impl Printable for FleetSnapshot {
     }
 
     fn names(&self) -> Vec<String> {
-        self.works().into_keys().map(str::to_owned).collect()
+        self.workloads().into_keys().map(str::to_owned).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        self.fleet(look)
+    fn table(&self, options: &RenderOptions) -> Table {
+        self.nodes_table(options)
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let parts = [self.fleet(look), self.working(look), self.waiting(look)];
-        let parts = parts.map(|part| cut(&part.render(look), usize::MAX));
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let parts =
+            [self.nodes_table(options), self.running_table(options), self.waiting_table(options)];
+        let parts = parts.map(|part| truncate_table(&part.render(options), usize::MAX));
         Some(format!("{}\n{}", self.summary(), parts.concat()))
     }
 }

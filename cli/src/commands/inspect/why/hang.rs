@@ -13,6 +13,7 @@ pub(super) fn describe(hang: &v1::Hang, width: usize) -> String {
         "resumed" => "hung, and then continued",
         _ => "hung",
     };
+
     let mut out = format!("\n{} {verb}\n{}", plain(&hang.attempt), paragraph(&hang.summary));
     for group in &hang.stacks {
         out.push_str(&format!("  {}:\n", plain(&group.ranks)));

@@ -22,12 +22,12 @@ impl Printable for LineageView {
         vec![format!("{}@{}", self.0.model, self.0.version)]
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
+    fn table(&self, options: &RenderOptions) -> Table {
         let columns = [Column::whole("WHEN"), Column::new("WHAT"), Column::new("ABOUT")];
         let mut table = Table::new(columns, "No recorded events.");
         for event in &self.0.events {
             table.row([
-                Cell::time(look, event.at_ms),
+                Cell::time(options, event.at_ms),
                 Cell::new(if event.message.is_empty() { &event.kind } else { &event.message }),
                 Cell::new(&event.subject),
             ]);
@@ -35,61 +35,65 @@ impl Printable for LineageView {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let l = &self.0;
-        let git = l.git.clone().unwrap_or_default();
-        let mut params: Vec<String> = l.params.iter().map(|(k, v)| format!("{k}={v}")).collect();
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let lineage = &self.0;
+        let git = lineage.git.clone().unwrap_or_default();
+        let mut params: Vec<String> =
+            lineage.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
         params.sort();
-        let rows = match l.evaluation_rows {
+        let rows = match lineage.evaluation_rows {
             0 => String::new(),
-            rows => format!("{} ({})", count(rows, "row"), short(&l.evaluation_root)),
+            rows => format!("{} ({})", count(rows, "row"), short_digest(&lineage.evaluation_root)),
         };
+
         let mut out = fields(&[
-            ("model", format!("{} version {}", l.model, l.version)),
-            ("aliases", l.aliases.join(", ")),
-            ("status", l.status.clone()),
-            ("run", l.run.clone()),
+            ("model", format!("{} version {}", lineage.model, lineage.version)),
+            ("aliases", lineage.aliases.join(", ")),
+            ("status", lineage.status.clone()),
+            ("run", lineage.run.clone()),
             ("commit", git_line(&git)),
             ("params", params.join(" ")),
-            ("by", l.principal.clone()),
-            ("code", short(&l.code_root)),
+            ("by", lineage.principal.clone()),
+            ("code", short_digest(&lineage.code_root)),
             ("evaluation", rows),
-            ("gate", l.gate_task.clone()),
-            ("approver", l.approver.clone()),
-            ("record", short(&l.gate_record)),
+            ("gate", lineage.gate_task.clone()),
+            ("approver", lineage.approver.clone()),
+            ("record", short_digest(&lineage.gate_record)),
         ]);
-        if !l.data.is_empty() {
+
+        if !lineage.data.is_empty() {
             out.push_str("\ndata\n");
-            for data in &l.data {
+            for data in &lineage.data {
                 out.push_str(&format!(
                     "  {}.{}  {}  {}\n",
                     plain(&data.stage),
                     plain(&data.name),
                     plain(&data.source),
-                    short(&data.root)
+                    short_digest(&data.root)
                 ));
             }
         }
-        let checks = checks(&l.gate_json);
+
+        let checks = format_checks(&lineage.gate_json);
         if !checks.is_empty() {
             out.push_str("\ngate checks\n");
-            checks.lines().for_each(|line| out.push_str(&fitted(line, look.width)));
+            checks.lines().for_each(|line| out.push_str(&fitted(line, options.width)));
         }
-        if !l.events.is_empty() {
-            out.push_str(&format!("\nhistory\n{}", self.table(look).render(look)));
+        if !lineage.events.is_empty() {
+            out.push_str(&format!("\nhistory\n{}", self.table(options).render(options)));
         }
         Some(out)
     }
 }
 
 /// Abbreviates a digest to 12 characters.
-fn short(digest: &str) -> String {
+fn short_digest(digest: &str) -> String {
     plain(&digest.chars().take(12).collect::<String>())
 }
 
 /// Formats the names and figures of the checks in a gate's decision record. Falls back to generic
 /// JSON for other versions of the record.
-fn checks(record: &str) -> String {
+fn format_checks(record: &str) -> String {
     if let Ok(record) = DecisionRecord::from_bytes(record.as_bytes()) {
         let lines = record.checks.iter().flat_map(|check| {
             let name = plain(&check.name);
@@ -100,25 +104,26 @@ fn checks(record: &str) -> String {
         });
         return lines.collect();
     }
+
     let Ok(record) = serde_json::from_str::<Value>(record) else { return String::new() };
-    let named: Vec<(String, &Value)> = match record.get("checks") {
-        Some(Value::Object(map)) => map.iter().map(|(k, v)| (k.clone(), v)).collect(),
+    let named_checks: Vec<(String, &Value)> = match record.get("checks") {
+        Some(Value::Object(map)) => map.iter().map(|(name, check)| (name.clone(), check)).collect(),
         Some(Value::Array(items)) => items
             .iter()
             .map(|item| (item["name"].as_str().unwrap_or_default().to_owned(), item))
             .collect(),
         _ => return String::new(),
     };
-    named
+    named_checks
         .into_iter()
-        .map(|(name, check)| format!("  {}: {}\n", plain(&name), figures(check)))
+        .map(|(name, check)| format!("  {}: {}\n", plain(&name), format_figures(check)))
         .collect()
 }
 
 /// Formats a check's scalar values and numeric intervals, skipping nested and missing values.
-fn figures(check: &Value) -> String {
+fn format_figures(check: &Value) -> String {
     let Some(map) = check.as_object() else { return String::new() };
-    let shown = map.iter().filter(|(key, _)| *key != "name").filter_map(|(key, value)| {
+    let entries = map.iter().filter(|(key, _)| *key != "name").filter_map(|(key, value)| {
         let value = match value {
             Value::Number(value) => number(value.as_f64()?),
             Value::String(text) if !text.is_empty() => plain(text),
@@ -131,5 +136,5 @@ fn figures(check: &Value) -> String {
         };
         Some(format!("{key} {value}"))
     });
-    shown.collect::<Vec<_>>().join(", ")
+    entries.collect::<Vec<_>>().join(", ")
 }

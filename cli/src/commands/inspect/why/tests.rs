@@ -14,7 +14,7 @@ fn why_shows_node_count_per_reason() {
         examples: vec!["gpu-01".into()],
         holders: if holder.is_empty() { Vec::new() } else { vec![holder.into()] },
     };
-    let answer = v1::WhyResponse {
+    let response = v1::WhyResponse {
         task: "digits-1/train".into(),
         state: "queued".into(),
         sentence: "0 of 9 nodes can take it".into(),
@@ -27,7 +27,11 @@ fn why_shows_node_count_per_reason() {
         cheapest_change: "2 GPUs in place of 4".into(),
         ..Default::default()
     };
-    let why = ExplanationList(vec![TaskExplanation { answer, last_lines: Vec::new(), alike: 57 }]);
+    let why = ExplanationList(vec![TaskExplanation {
+        response,
+        last_lines: Vec::new(),
+        similar_tasks: 57,
+    }]);
     insta::assert_snapshot!(why.text(&look()).expect("text"));
 }
 
@@ -58,14 +62,17 @@ fn why_queries_one_task_per_group_of_similar_tasks() {
     tasks.extend((2..60).map(|index| task(index, "queued", "")));
     let stage = v1::Stage { name: "train".into(), tasks, ..Default::default() };
     let run = v1::Run { name: "d-1".into(), stages: vec![stage], ..Default::default() };
-    let asked = |index: usize, alike| WhyQuery { key: format!("d-1/train[{index}]"), alike };
+    let query = |index: usize, similar_tasks| WhyQuery {
+        key: format!("d-1/train[{index}]"),
+        similar_tasks,
+    };
     let target = RunTarget { run: "d-1".into(), rest: String::new() };
-    assert_eq!(alike(&run, &target), [asked(1, 0), asked(2, 57)]);
+    assert_eq!(group_waiting_tasks(&run, &target), [query(1, 0), query(2, 57)]);
 }
 
 #[test]
 fn a_failure_shows_its_exit_and_its_last_lines() {
-    let answer = v1::WhyResponse {
+    let response = v1::WhyResponse {
         task: "digits-1/train".into(),
         state: "failed".into(),
         sentence: "it failed: exit code 3\nits one attempt, on gpu-01: exit code 3 after 12s"
@@ -76,7 +83,7 @@ fn a_failure_shows_its_exit_and_its_last_lines() {
         ..Default::default()
     };
     let last_lines = vec!["Traceback".into(), "ValueError: \u{1b}[31mbad".into()];
-    let whys = ExplanationList(vec![TaskExplanation { answer, last_lines, alike: 0 }]);
+    let whys = ExplanationList(vec![TaskExplanation { response, last_lines, similar_tasks: 0 }]);
     insta::assert_snapshot!(whys.text(&look()).expect("text"));
     let json = whys.json().expect("json");
     assert_eq!(json["items"][0]["last_lines"][0], "Traceback");

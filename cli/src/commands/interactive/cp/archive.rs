@@ -8,15 +8,16 @@ use runyard_errors::{CliError, CliErrorKind, ErrorContext, Result};
 use tar::{Archive, Builder, EntryType};
 
 /// Name of the top-level entry in an archive sent to a worker, which renames it.
-const SENT: &str = "x";
+const TOP_ENTRY_NAME: &str = "x";
 
 /// Writes an archive of a file or a directory tree. Symlinks are not followed.
-pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
-    let mut archive = Builder::new(to);
+pub(super) fn write(writer: impl Write, from: &Path) -> Result<()> {
+    let mut archive = Builder::new(writer);
     archive.follow_symlinks(false);
-    let written = match from.is_dir() {
-        true => archive.append_dir_all(SENT, from),
-        false => archive.append_path_with_name(from, SENT),
+    let written = if from.is_dir() {
+        archive.append_dir_all(TOP_ENTRY_NAME, from)
+    } else {
+        archive.append_path_with_name(from, TOP_ENTRY_NAME)
     };
     written
         .and_then(|()| archive.into_inner()?.flush())
@@ -24,7 +25,7 @@ pub(super) fn write(to: impl Write, from: &Path) -> Result<()> {
 }
 
 /// An archive unpacked into a temporary directory next to its destination. The directory is removed
-/// on drop, along with anything that `place` has not moved out.
+/// on drop, along with anything that `move_to` has not moved out.
 #[derive(Debug)]
 pub(super) struct UnpackedArchive {
     folder: PathBuf,
@@ -33,27 +34,28 @@ pub(super) struct UnpackedArchive {
 }
 
 impl UnpackedArchive {
-    /// Unpacks an archive of `name` next to the destination `copy`. Fails if any entry lies outside
-    /// `name`.
-    pub(super) fn read(from: impl Read, name: &str, copy: &Path) -> Result<Self> {
-        let beside = copy.parent().filter(|parent| !parent.as_os_str().is_empty());
-        let folder = beside
+    /// Unpacks an archive of `name` next to `destination`. Fails if any entry lies outside `name`.
+    pub(super) fn read(reader: impl Read, name: &str, destination: &Path) -> Result<Self> {
+        let parent_dir = destination.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let folder = parent_dir
             .unwrap_or(Path::new("."))
             .join(format!(".runyard-cp-{}", ulid::Ulid::generate()));
-        let failed = || format!("failed to write to {}", folder.display());
-        fs_err::create_dir(&folder).context(CliErrorKind::Failed, failed)?;
+        let error_message = || format!("failed to write to {}", folder.display());
+        fs_err::create_dir(&folder).context(CliErrorKind::Failed, error_message)?;
         let top = if name == "." { folder.clone() } else { folder.join(name) };
         let unpacked = Self { top, folder: folder.clone() };
-        let mut archive = Archive::new(from);
-        for entry in archive.entries().context(CliErrorKind::Failed, failed)? {
-            let mut entry = entry.context(CliErrorKind::Failed, failed)?;
-            let path = entry.path().context(CliErrorKind::Failed, failed)?.into_owned();
+
+        let mut archive = Archive::new(reader);
+        for entry in archive.entries().context(CliErrorKind::Failed, error_message)? {
+            let mut entry = entry.context(CliErrorKind::Failed, error_message)?;
+            let path = entry.path().context(CliErrorKind::Failed, error_message)?.into_owned();
             let kind = entry.header().entry_type();
             if !is_below(&path, name) {
                 return Err(CliError::failed(format!(
                     "the worker sent {path:?}, which is outside the requested path; nothing was copied"
                 )));
             }
+
             // Skip devices, FIFOs and other special files.
             let is_copied = matches!(
                 kind,
@@ -75,13 +77,13 @@ impl UnpackedArchive {
     }
 
     /// Returns `true` if the archive contained the requested name.
-    pub(super) fn is_there(&self) -> bool {
+    pub(super) fn has_top_entry(&self) -> bool {
         self.top.symlink_metadata().is_ok()
     }
 
-    /// Moves the unpacked file or directory to `copy`.
-    pub(super) fn place(self, copy: &Path) -> Result<()> {
-        fs_err::rename(&self.top, copy)
+    /// Moves the unpacked file or directory to `destination`.
+    pub(super) fn move_to(self, destination: &Path) -> Result<()> {
+        fs_err::rename(&self.top, destination)
             .context(CliErrorKind::Failed, || "failed to move the copied files into place".into())
     }
 }
@@ -96,13 +98,14 @@ impl Drop for UnpackedArchive {
 /// Returns `true` if `path` is `name` or lies inside it, and is relative with no `..` components.
 fn is_below(path: &Path, name: &str) -> bool {
     let parts = path.components().filter(|part| *part != Component::CurDir);
-    let plain: Option<Vec<_>> = parts
+    let normal_parts: Option<Vec<_>> = parts
         .map(|part| match part {
             Component::Normal(part) => Some(part),
             _ => None,
         })
         .collect();
-    plain.is_some_and(|parts| name == "." || parts.first().is_some_and(|first| *first == name))
+    normal_parts
+        .is_some_and(|parts| name == "." || parts.first().is_some_and(|first| *first == name))
 }
 
 #[cfg(test)]
@@ -143,7 +146,10 @@ mod tests {
         let mut bytes = Vec::new();
         write(&mut bytes, &from).expect("packed");
         let to = here.path().join("to");
-        UnpackedArchive::read(&bytes[..], SENT, &to).expect("unpacked").place(&to).expect("placed");
+        UnpackedArchive::read(&bytes[..], TOP_ENTRY_NAME, &to)
+            .expect("unpacked")
+            .move_to(&to)
+            .expect("placed");
         assert_eq!(fs_err::read_to_string(to.join("link")).expect("there"), "text");
         assert!(to.join("link").is_symlink());
         let left = fs_err::read_dir(here.path()).expect("listed").count();
@@ -164,7 +170,7 @@ mod tests {
             ("out/disk", EntryType::Block, ""),
         ]);
         let unpacked = UnpackedArchive::read(&bytes[..], "out", &copy).expect("unpacked");
-        unpacked.place(&copy).expect("placed");
+        unpacked.move_to(&copy).expect("placed");
         let mut names: Vec<_> = fs_err::read_dir(&copy)
             .expect("listed")
             .map(|entry| entry.expect("read").file_name().to_string_lossy().into_owned())
@@ -216,7 +222,7 @@ mod tests {
         let bytes = outer.into_inner().expect("whole");
         UnpackedArchive::read(&bytes[..], "out", &copy)
             .expect("unpacked")
-            .place(&copy)
+            .move_to(&copy)
             .expect("placed");
         assert!(!copy.join("evil").exists());
         assert_eq!(fs_err::read(copy.join("inner.tar")).expect("there"), inner);

@@ -5,26 +5,24 @@ use std::path::PathBuf;
 /// A local path, or a path in a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CopyEndpoint {
-    Here(PathBuf),
-    There { target: String, path: String },
+    Local(PathBuf),
+    Remote { target: String, path: String },
 }
 
 impl CopyEndpoint {
     /// Parses a `cp` argument. `digits-42/train:out` is remote, as is `digits-42/train.2:0:out`,
     /// which names a specific worker. `./a:b` is local.
     pub(super) fn parse(text: &str) -> Self {
-        let split = match text.starts_with(['/', '.']) {
-            true => None,
-            false => text.split_once(':'),
-        };
-        let Some((target, path)) = split else { return Self::Here(text.into()) };
+        let split = if text.starts_with(['/', '.']) { None } else { text.split_once(':') };
+        let Some((target, path)) = split else { return Self::Local(text.into()) };
+
         let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
         let has_attempt = target.rsplit_once('.').is_some_and(|(_, number)| is_number(number));
         match path.split_once(':') {
             Some((rank, path)) if has_attempt && is_number(rank) => {
-                Self::There { target: format!("{target}:{rank}"), path: path.to_owned() }
+                Self::Remote { target: format!("{target}:{rank}"), path: path.to_owned() }
             }
-            _ => Self::There { target: target.to_owned(), path: path.to_owned() },
+            _ => Self::Remote { target: target.to_owned(), path: path.to_owned() },
         }
     }
 }
@@ -50,7 +48,7 @@ mod tests {
 
     #[test]
     fn cp_argument_with_colon_is_a_worker_path() {
-        let there = |target: &str, path: &str| CopyEndpoint::There {
+        let there = |target: &str, path: &str| CopyEndpoint::Remote {
             target: target.into(),
             path: path.into(),
         };
@@ -60,9 +58,9 @@ mod tests {
             ("digits-42/train.2:0:out", there("digits-42/train.2:0", "out")),
             ("digits-42/train.2:0", there("digits-42/train.2", "0")),
             ("digits@2:", there("digits@2", "")),
-            ("out/model.pt", CopyEndpoint::Here("out/model.pt".into())),
-            ("./a:b", CopyEndpoint::Here("./a:b".into())),
-            ("/a:b", CopyEndpoint::Here("/a:b".into())),
+            ("out/model.pt", CopyEndpoint::Local("out/model.pt".into())),
+            ("./a:b", CopyEndpoint::Local("./a:b".into())),
+            ("/a:b", CopyEndpoint::Local("/a:b".into())),
         ] {
             assert_eq!(CopyEndpoint::parse(text), side, "{text}");
         }

@@ -56,20 +56,24 @@ pub(super) async fn run(env: &CommandContext, client: &Client, command: KeysComm
         KeysCommand::Ls { deployment } => {
             let request = &v1::ApiKeysRequest { project, deployment };
             client
-                .read(|it| async move { it.models().list_api_keys(request.clone()).await })
+                .read(|client| async move { client.models().list_api_keys(request.clone()).await })
                 .await?
         }
         KeysCommand::Rm { deployment, name } => {
             let request = &v1::RemoveApiKeyRequest { project, deployment, name };
             client
-                .write(|it| async move { it.models().remove_api_key(request.clone()).await })
+                .write(
+                    |client| async move { client.models().remove_api_key(request.clone()).await },
+                )
                 .await?
         }
         KeysCommand::Disable { deployment } => {
             env.confirm(&format!("remove all keys of {deployment} and let anyone call it?"))?;
             let request = &v1::ApiKeysRequest { project, deployment };
             client
-                .write(|it| async move { it.models().disable_api_keys(request.clone()).await })
+                .write(
+                    |client| async move { client.models().disable_api_keys(request.clone()).await },
+                )
                 .await?
         }
     };
@@ -88,7 +92,10 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
         rate,
         before_deploy,
     };
-    client.write(|it| async move { it.models().add_api_key(request.clone()).await }).await?;
+    client
+        .write(|client| async move { client.models().add_api_key(request.clone()).await })
+        .await?;
+
     if env.printer.is_structured_format() {
         env.printer.answer(&json!({ "deployment": deployment, "name": name, "key": key }))?;
     } else {
@@ -103,13 +110,16 @@ async fn add(env: &CommandContext, client: &Client, new: NewKey) -> Result<()> {
 fn parse_rate(text: &str) -> std::result::Result<v1::RateLimit, String> {
     let rate = text.split_once('/').and_then(|(count, unit)| {
         let requests = count.parse().ok().filter(|count| *count > 0)?;
-        Some(v1::RateLimit { requests, period_ms: PERIODS.iter().find(|it| it.0 == unit)?.1 })
+        Some(v1::RateLimit {
+            requests,
+            period_ms: PERIODS.iter().find(|(name, _)| *name == unit)?.1,
+        })
     });
     rate.ok_or_else(|| "expected a positive number per s, m, h or d, such as 100/s".to_owned())
 }
 
 fn describe_rate(rate: v1::RateLimit) -> String {
-    match PERIODS.iter().find(|it| it.1 == rate.period_ms) {
+    match PERIODS.iter().find(|(_, period_ms)| *period_ms == rate.period_ms) {
         Some((unit, _)) => format!("{}/{unit}", rate.requests),
         None => format!("{} per {}", rate.requests, DurationMs(rate.period_ms)),
     }
@@ -126,20 +136,21 @@ impl Printable for KeyList {
         self.0.items.iter().map(|key| key.name.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let empty = match self.0.required {
-            true => {
-                "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
-            }
-            false => "No keys; the deployment is open to every client.",
+    fn table(&self, options: &RenderOptions) -> Table {
+        let empty_message = if self.0.required {
+            "No keys, so every request is refused; add one, or use `runyard deploy keys disable`."
+        } else {
+            "No keys; the deployment is open to every client."
         };
-        let mut table = Table::new(["NAME", "RATE", "CREATED BY", "AGE"].map(Column::new), empty);
+
+        let mut table =
+            Table::new(["NAME", "RATE", "CREATED BY", "AGE"].map(Column::new), empty_message);
         for key in &self.0.items {
             table.row([
                 Cell::new(&key.name),
                 Cell::new(key.rate.map_or("unlimited".to_owned(), describe_rate)),
                 Cell::new(&key.principal),
-                Cell::age(look, key.created_ms),
+                Cell::age(options, key.created_ms),
             ]);
         }
         table

@@ -34,7 +34,7 @@ pub(super) async fn control(
 ) -> Result<()> {
     // Without a rollout, the only request that succeeds is the approval of a waiting release.
     let v1::Deployment { waiting_release, rollout, model, .. } = super::get(client, &name).await?;
-    let approved = waiting_release.filter(|_| rollout.is_none());
+    let approved = if rollout.is_none() { waiting_release } else { None };
     let model_version =
         model_version.map(u64::from).or(approved.as_ref().map(|release| release.model_version));
 

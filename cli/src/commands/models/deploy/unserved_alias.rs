@@ -15,8 +15,8 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
     let serving = revisions.iter().find(|revision| revision.number == *serving_revision)?;
     let served = serving.model_version;
     let registered = registry::page(client, model, alias, 0).await.ok()?;
-    let target = registered.aliases.iter().find(|it| it.name == *alias && !it.pending)?;
-    let version = registered.versions.iter().find(|it| it.version == target.version)?;
+    let target = registered.aliases.iter().find(|entry| entry.name == *alias && !entry.pending)?;
+    let version = registered.versions.iter().find(|version| version.version == target.version)?;
     if version.root == serving.model_root {
         return None;
     }
@@ -28,10 +28,10 @@ pub(super) async fn describe(client: &Client, deployment: &v1::Deployment) -> Op
         ));
     }
 
-    let is_on_its_way = releases::of_model(client, model).await.iter().any(|release| {
+    let has_pending_release = releases::of_model(client, model).await.iter().any(|release| {
         release.model_root == version.root && matches!(&*release.state, "waiting" | "pending")
     });
-    (!is_on_its_way).then(|| {
+    (!has_pending_release).then(|| {
         format!(
             "warning: {model}@{alias} is version {}, but {name} serves version {served} and no \
              rollout is under way; see `runyard releases {model}`",

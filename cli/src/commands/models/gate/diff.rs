@@ -38,53 +38,66 @@ pub(super) struct Args {
 /// Runs `runyard gate diff`.
 pub(super) async fn run(args: Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let gate = client.gate(&client.target(&args.name).await?.key()).await?;
-    let record = record(&gate)?;
-    let checks = checks(&record, args.check.as_deref())?;
-    let (role, baseline) = baseline(&gate.task, &record, args.anchor)?;
+    let record = decision_record(&gate)?;
+    let checks = select_checks(&record, args.check.as_deref())?;
+    let (role, baseline) = select_baseline(&gate.task, &record, args.anchor)?;
     let sources = record.sources.as_ref().ok_or_else(|| {
         CliError::not_found(format!("the decision of {} does not name its results", gate.task))
             .help("an earlier version decided this gate; run the pipeline again")
     })?;
-    let baseline_sources = if args.anchor { &sources.anchor } else { &sources.champion };
-    let ours = read(client, env, &record.candidate, &sources.candidate, &sources.options).await?;
-    let theirs = read(client, env, baseline, baseline_sources, &sources.options).await?;
 
-    let (check, diff) = Diff::first_of(&ours, &theirs, &checks).map_err(|problem| {
-        CliError::failed(format!(
-            "cannot compare {} with the {role}: {problem}",
-            record.candidate.label
-        ))
-        .help(format!("`runyard gate show {}` has the details", gate.task))
-    })?;
-    let known = diff.columns();
-    let columns = chosen_columns(&known, &args.columns)?;
+    let baseline_sources = if args.anchor { &sources.anchor } else { &sources.champion };
+    let candidate_rows =
+        read_results(client, env, &record.candidate, &sources.candidate, &sources.options).await?;
+    let baseline_rows =
+        read_results(client, env, baseline, baseline_sources, &sources.options).await?;
+
+    let (check, diff) =
+        Diff::first_of(&candidate_rows, &baseline_rows, &checks).map_err(|problem| {
+            CliError::failed(format!(
+                "cannot compare {} with the {role}: {problem}",
+                record.candidate.label
+            ))
+            .help(format!("`runyard gate show {}` has the details", gate.task))
+        })?;
+
+    let available = diff.columns();
+    let columns = chosen_columns(&available, &args.columns)?;
     let limit = if args.limit == 0 { usize::MAX } else { args.limit };
-    let (is_chosen, mut slices) = (!args.columns.is_empty(), diff.slices(usize::MAX));
+    let has_explicit_columns = !args.columns.is_empty();
+    let mut slices = diff.slices(usize::MAX);
     slices.retain(|slice| columns.contains(&slice.column));
-    let named = record.spec.show.iter().chain(&check.by);
-    let named: Vec<&str> = named.filter_map(|name| find_column(&known, name)).collect();
-    let shown: Vec<&str> =
-        record.spec.show.iter().filter_map(|name| find_column(&known, name)).collect();
+
+    let slice_columns = record.spec.show.iter().chain(&check.by);
+    let slice_columns: Vec<&str> =
+        slice_columns.filter_map(|name| find_column(&available, name)).collect();
+    let example_columns: Vec<&str> =
+        record.spec.show.iter().filter_map(|name| find_column(&available, name)).collect();
     let publishable = |names: &[&str]| -> Vec<String> {
-        columns.iter().filter(|c| is_chosen || names.contains(&c.as_str())).cloned().collect()
+        columns
+            .iter()
+            .filter(|column| has_explicit_columns || names.contains(&column.as_str()))
+            .cloned()
+            .collect()
     };
+
     env.printer.show(&DiffView {
         task: &gate.task,
         role,
         labels: [&baseline.label, &record.candidate.label],
-        tables: [&theirs, &ours],
+        tables: [&baseline_rows, &candidate_rows],
         check,
         diff,
         limit,
         slices,
-        markdown_columns: publishable(&shown),
-        markdown_slice_columns: publishable(&named),
+        markdown_columns: publishable(&example_columns),
+        markdown_slice_columns: publishable(&slice_columns),
         columns,
     })?;
     Ok(ExitOutcome::OK)
 }
 
-fn record(gate: &v1::GateView) -> Result<DecisionRecord> {
+fn decision_record(gate: &v1::GateView) -> Result<DecisionRecord> {
     if gate.record_json.is_empty() {
         return Err(CliError::not_found(format!("{} has no decision record", gate.task))
             .help(format!("`runyard gate show {}` shows its state", gate.task)));
@@ -94,27 +107,29 @@ fn record(gate: &v1::GateView) -> Result<DecisionRecord> {
 }
 
 /// Returns the named check, or else all checks with the most important first.
-fn checks<'a>(record: &'a DecisionRecord, name: Option<&str>) -> Result<Vec<&'a CheckSpec>> {
+fn select_checks<'a>(record: &'a DecisionRecord, name: Option<&str>) -> Result<Vec<&'a CheckSpec>> {
     record.checks_to_diff(name).ok_or_else(|| {
         let name = name.unwrap_or_default();
-        let known: Vec<&str> = record.spec.checks.iter().map(|check| check.name.as_str()).collect();
+        let available: Vec<&str> =
+            record.spec.checks.iter().map(|check| check.name.as_str()).collect();
         CliError::not_found(format!("the gate has no check `{name}`"))
-            .help(format!("available checks: {}", known.join(", ")))
+            .help(format!("available checks: {}", available.join(", ")))
     })
 }
 
 /// Returns the role and the record of the model that the candidate is compared with.
-fn baseline<'a>(
+fn select_baseline<'a>(
     task: &str,
     record: &'a DecisionRecord,
     is_anchor: bool,
 ) -> Result<(&'static str, &'a SideRecord)> {
-    let (role, side, broken) = match is_anchor {
-        true => ("anchor", &record.anchor, &record.anchor_broken),
-        false => ("champion", &record.champion, &record.champion_broken),
+    let (role, side, failure) = if is_anchor {
+        ("anchor", &record.anchor, &record.anchor_broken)
+    } else {
+        ("champion", &record.champion, &record.champion_broken)
     };
     side.as_ref().map(|side| (role, side)).ok_or_else(|| {
-        CliError::not_found(match broken {
+        CliError::not_found(match failure {
             Some(reason) => format!("the {role} could not be evaluated: {}", join_lines(reason)),
             None => format!("{task} had no {role} to compare with"),
         })
@@ -123,19 +138,20 @@ fn baseline<'a>(
 }
 
 /// Downloads a model's results and parses them as the gate did.
-async fn read(
+async fn read_results(
     client: &Client,
     env: &CommandContext,
     side: &SideRecord,
     sources: &[ResultsSource],
     options: &ResultsOptions,
 ) -> Result<Table> {
-    let (mut trees, mut bytes_left) = (Vec::new(), BYTES_MAX);
+    let mut trees = Vec::new();
+    let mut bytes_left = BYTES_MAX;
     for source in sources {
-        let what = format!("the results of {}", source.task);
-        let mut files = match client.read_tree(&source.root, &what, bytes_left).await {
+        let description = format!("the results of {}", source.task);
+        let mut files = match client.read_tree(&source.root, &description, bytes_left).await {
             Ok(files) => files,
-            Err(error) => return Err(expiry(client, source).await.unwrap_or(error)),
+            Err(error) => return Err(expiry_error(client, source).await.unwrap_or(error)),
         };
         for (name, bytes) in &mut files {
             name.insert_str(0, &source.prefix);
@@ -143,6 +159,7 @@ async fn read(
         }
         trees.push(files);
     }
+
     let files: Vec<Vec<(&str, &[u8])>> = trees
         .iter()
         .map(|files| files.iter().map(|(name, bytes)| (name.as_str(), bytes.as_slice())).collect())
@@ -157,6 +174,7 @@ async fn read(
         return Err(CliError::failed(format!("{label} has no per-example rows"))
             .help("write one row per example, with its ID, to the stage's `results`"));
     };
+
     if table.digest().to_string() != side.results_digest {
         env.printer.warn(&format!(
             "this version reads the results of {} differently than the gate did, so figures may differ",
@@ -167,7 +185,7 @@ async fn read(
 }
 
 /// Returns the error for results that could not be read because they have expired, if they have.
-async fn expiry(client: &Client, source: &ResultsSource) -> Option<CliError> {
+async fn expiry_error(client: &Client, source: &ResultsSource) -> Option<CliError> {
     let run = client.run(source.task.split_once('/')?.0).await.ok()?;
     let mut outputs =
         run.stages.iter().flat_map(|stage| &stage.tasks).flat_map(|task| &task.outputs);
@@ -176,16 +194,16 @@ async fn expiry(client: &Client, source: &ResultsSource) -> Option<CliError> {
     Some(error.help("`runyard gate show` still has the decision"))
 }
 
-/// Returns the `wanted` columns as the results spell them, or all if none is wanted.
-fn chosen_columns(known: &[String], wanted: &[String]) -> Result<Vec<String>> {
-    if wanted.is_empty() {
-        return Ok(known.to_vec());
+/// Returns the `requested` columns as the results spell them, or all if none is requested.
+fn chosen_columns(available: &[String], requested: &[String]) -> Result<Vec<String>> {
+    if requested.is_empty() {
+        return Ok(available.to_vec());
     }
     let find = |name: &String| {
-        find_column(known, name).map(str::to_owned).ok_or_else(|| {
+        find_column(available, name).map(str::to_owned).ok_or_else(|| {
             CliError::not_found(format!("the results have no column `{name}`"))
-                .help(format!("available columns: {}", plain(&known.join(", "))))
+                .help(format!("available columns: {}", plain(&available.join(", "))))
         })
     };
-    wanted.iter().map(find).collect()
+    requested.iter().map(find).collect()
 }

@@ -54,7 +54,7 @@ impl DiffView<'_> {
     /// Describes an example's columns, one per line, with both values where the models differ.
     fn describe(&self, change: &ExampleChange, columns: &[String], is_wide: bool) -> String {
         let [before, after] = self.cells(change, columns);
-        let short = |text: &str| match text {
+        let abbreviate = |text: &str| match text {
             "" => "–".to_owned(),
             text => plain(&shorten(text, if is_wide { usize::MAX } else { VALUE_CHARS_MAX })),
         };
@@ -63,13 +63,14 @@ impl DiffView<'_> {
                 [&before, &after].map(|cells| cells.get(column).map_or("", String::as_str));
             let text = match values {
                 ["", ""] => return None,
-                [before, after] if before == after => short(after),
-                [before, after] => format!("{} → {}", short(before), short(after)),
+                [before, after] if before == after => abbreviate(after),
+                [before, after] => format!("{} → {}", abbreviate(before), abbreviate(after)),
             };
             Some(format!("{}: {text}", plain(column)))
         };
-        let others = columns.iter().filter(|column| *column != self.diff.score());
-        others.filter_map(line).collect::<Vec<_>>().join("\n")
+
+        let non_score_columns = columns.iter().filter(|column| *column != self.diff.score());
+        non_score_columns.filter_map(line).collect::<Vec<_>>().join("\n")
     }
 
     fn baseline_column(&self) -> Column {
@@ -84,8 +85,12 @@ impl DiffView<'_> {
             Column::whole("CANDIDATE"),
             Column::whole("DIFFERENCE"),
         ];
-        let (mut table, is_share) = (Table::new(titles, ""), self.diff.is_share());
-        for slice in self.slices.iter().filter(|s| columns.contains(&s.column)).take(self.limit) {
+
+        let mut table = Table::new(titles, "");
+        let is_share = self.diff.is_share();
+        for slice in
+            self.slices.iter().filter(|slice| columns.contains(&slice.column)).take(self.limit)
+        {
             let name = format!("{} = {}", slice.column, shorten(&slice.value, VALUE_CHARS_MAX));
             let [before, after, difference] = slice.figures(is_share);
             table.row([name, slice.examples.to_string(), before, after, difference].map(Cell::new));
@@ -94,9 +99,15 @@ impl DiffView<'_> {
     }
 
     /// Returns the tables of the worse examples, the better ones and the slices, unless empty.
-    fn sections(&self, columns: &[String], sliced: &[String], look: &RenderOptions) -> Vec<Table> {
-        let examples = |(change, list): (&str, Vec<ExampleChange>)| {
-            let lines: Vec<_> = list.iter().map(|e| self.describe(e, columns, look.wide)).collect();
+    fn sections(
+        &self,
+        columns: &[String],
+        slice_columns: &[String],
+        options: &RenderOptions,
+    ) -> Vec<Table> {
+        let example_table = |(change, list): (&str, Vec<ExampleChange>)| {
+            let lines: Vec<_> =
+                list.iter().map(|example| self.describe(example, columns, options.wide)).collect();
             let titles = [
                 Column::whole(if change == "worse" { "GOT WORSE" } else { "GOT BETTER" }),
                 self.baseline_column(),
@@ -110,7 +121,9 @@ impl DiffView<'_> {
             }
             table
         };
-        let tables = self.lists().map(examples).into_iter().chain([self.slice_table(sliced)]);
+
+        let tables =
+            self.lists().map(example_table).into_iter().chain([self.slice_table(slice_columns)]);
         tables.filter(|table| !table.is_empty()).collect()
     }
 
@@ -119,7 +132,7 @@ impl DiffView<'_> {
     }
 
     /// Returns a line that names the models and the check, and a line with the counts.
-    fn head(&self) -> [String; 2] {
+    fn header(&self) -> [String; 2] {
         let ([baseline, candidate], diff) = (self.labels, &self.diff);
         let counts = diff.counts();
         let mut sentence =
@@ -143,7 +156,7 @@ impl Printable for DiffView<'_> {
         self.diff.worse(self.limit).iter().map(|example| self.id(example).to_owned()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let titles = ["ID", "CHANGE", "BASELINE", "CANDIDATE", "COLUMNS"].map(Column::new);
         let mut table = Table::new(titles, "No example changed.");
         let score = |score: Option<f64>| score.map(Cell::new).unwrap_or_default();
@@ -161,17 +174,17 @@ impl Printable for DiffView<'_> {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let head = self.head().map(|line| fitted(&plain(&line), look.width)).concat();
-        let tables = self.sections(&self.columns, &self.columns, look);
-        let parts = std::iter::once(head).chain(tables.iter().map(|table| table.render(look)));
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let header = self.header().map(|line| fitted(&plain(&line), options.width)).concat();
+        let tables = self.sections(&self.columns, &self.columns, options);
+        let parts = std::iter::once(header).chain(tables.iter().map(|table| table.render(options)));
         Some(parts.collect::<Vec<_>>().join("\n"))
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
-        let head = self.head().map(|line| format!("{}\n", escape_markdown(&line)));
-        let tables = self.sections(&self.markdown_columns, &self.markdown_slice_columns, look);
-        let parts = head.into_iter().chain(tables.iter().map(|table| table.markdown(look)));
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
+        let header = self.header().map(|line| format!("{}\n", escape_markdown(&line)));
+        let tables = self.sections(&self.markdown_columns, &self.markdown_slice_columns, options);
+        let parts = header.into_iter().chain(tables.iter().map(|table| table.markdown(options)));
         Some(parts.collect::<Vec<_>>().join("\n"))
     }
 }

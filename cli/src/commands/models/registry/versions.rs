@@ -79,7 +79,9 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
         });
         sent.await
     };
+
     send(String::new(), "", true).await?;
+
     let progress = Progress::new(&env.printer);
     let data = source.prepare(env, &progress).await?;
     let register = async |root| send(root, &data.origin, false).await;
@@ -103,7 +105,8 @@ pub(super) async fn add(args: AddArgs, env: &CommandContext) -> Result<()> {
 }
 
 pub(super) async fn update(args: UpdateArgs, env: &CommandContext) -> Result<()> {
-    let (client, name) = (env.client().await?, &args.name.name);
+    let client = env.client().await?;
+    let name = &args.name.name;
     let updated = client.write(|client| {
         let mut models = client.models();
         let request = v1::UpdateModelRequest {
@@ -117,6 +120,7 @@ pub(super) async fn update(args: UpdateArgs, env: &CommandContext) -> Result<()>
         async move { models.update_model(request).await }
     });
     let version = updated.await?;
+
     env.printer.note(&format!("updated {name}@{}", version.version));
     let mut document = json_of("ModelVersion", &version)?;
     document["name"] = json!(name.as_str());

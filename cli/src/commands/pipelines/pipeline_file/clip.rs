@@ -5,7 +5,7 @@ use std::ops::Range;
 use miette::{MietteError, MietteSpanContents, SourceCode, SourceSpan, SpanContents};
 
 /// Columns of context kept before the span when the start of a line is clipped.
-const LEAD: usize = 16;
+const LEADING_CONTEXT: usize = 16;
 
 /// Source text with its long lines clipped for display.
 #[derive(Debug)]
@@ -22,62 +22,77 @@ impl ClippedSource {
     /// Clips each line of `text` to at most `columns` characters, keeping its first span visible.
     pub(super) fn new(name: &str, text: &str, spans: &[Range<usize>], columns: usize) -> Self {
         let mut out = String::with_capacity(text.len().min(1 << 20));
-        let mut moved = spans.to_vec();
-        let mut start = 0;
+        let mut clipped_spans = spans.to_vec();
+        let mut line_start = 0;
+
         for line in text.split_inclusive('\n') {
-            let own: Vec<usize> = (0..spans.len())
-                .filter(|&n| spans[n].start >= start && spans[n].start < start + line.len().max(1))
+            let line_spans: Vec<usize> = (0..spans.len())
+                .filter(|&i| {
+                    spans[i].start >= line_start && spans[i].start < line_start + line.len().max(1)
+                })
                 .collect();
             let body = line.strip_suffix('\n').unwrap_or(line);
-            let first = own.iter().map(|&n| spans[n].start - start).min().unwrap_or(0);
-            let window = window(body, first, columns);
-            let lead = if window.start > 0 { "…" } else { "" };
-            let base = out.len() + lead.len();
+            let first_offset =
+                line_spans.iter().map(|&i| spans[i].start - line_start).min().unwrap_or(0);
+            let window = visible_range(body, first_offset, columns);
+            let ellipsis = if window.start > 0 { "…" } else { "" };
+            let base = out.len() + ellipsis.len();
+
             // Clamp offsets outside the visible window to its nearest edge.
-            let place = |at: usize| base + at.clamp(window.start, window.end) - window.start;
-            for n in own {
-                let (from, to) = (spans[n].start - start, spans[n].end.max(spans[n].start) - start);
+            let clipped_offset =
+                |offset: usize| base + offset.clamp(window.start, window.end) - window.start;
+            for i in line_spans {
+                let (from, to) =
+                    (spans[i].start - line_start, spans[i].end.max(spans[i].start) - line_start);
                 // A multi-line span is shortened to its first line, which is enough to locate it;
                 // later lines may be clipped.
-                moved[n] = place(from)..place(to.min(body.len()));
+                clipped_spans[i] = clipped_offset(from)..clipped_offset(to.min(body.len()));
             }
-            out.push_str(lead);
+
+            out.push_str(ellipsis);
             out.push_str(&body[window.clone()]);
             if window.end < body.len() {
                 out.push('…');
             }
             out.push_str(&line[body.len()..]);
-            start += line.len();
+            line_start += line.len();
         }
-        for (n, span) in spans.iter().enumerate() {
+
+        for (i, span) in spans.iter().enumerate() {
             // The span starts after the last newline.
             if span.start >= text.len() {
-                moved[n] = out.len()..out.len();
+                clipped_spans[i] = out.len()..out.len();
             }
         }
+
         let column = spans.first().map_or(0, |span| {
             let before = text.get(..span.start).unwrap_or(text);
             before.rsplit('\n').next().unwrap_or_default().chars().count()
         });
-        Self { name: name.to_owned(), text: out, spans: moved, column }
+        Self { name: name.to_owned(), text: out, spans: clipped_spans, column }
     }
 }
 
 /// Returns the byte range of `line` to show: all of it, or about `columns` characters that include
-/// offset `at`.
-fn window(line: &str, at: usize, columns: usize) -> Range<usize> {
-    let ends: Vec<usize> = line.char_indices().map(|(n, _)| n).chain([line.len()]).collect();
-    let count = ends.len() - 1;
-    if count <= columns {
+/// `offset`.
+fn visible_range(line: &str, offset: usize, columns: usize) -> Range<usize> {
+    let boundaries: Vec<usize> = line.char_indices().map(|(i, _)| i).chain([line.len()]).collect();
+    let char_count = boundaries.len() - 1;
+    if char_count <= columns {
         return 0..line.len();
     }
-    let place = ends.partition_point(|&end| end < at).min(count);
+
+    let span_column = boundaries.partition_point(|&boundary| boundary < offset).min(char_count);
     // Start at the beginning of the line if the span and some context after it fit, and otherwise
     // shortly before the span.
-    let shown = columns.saturating_sub(2).max(1);
-    let first = if place + LEAD < shown { 0 } else { place.saturating_sub(LEAD) };
-    let first = first.min(count.saturating_sub(shown));
-    ends[first]..ends[(first + shown).min(count)]
+    let visible_chars = columns.saturating_sub(2).max(1);
+    let first_column = if span_column + LEADING_CONTEXT < visible_chars {
+        0
+    } else {
+        span_column.saturating_sub(LEADING_CONTEXT)
+    };
+    let first_column = first_column.min(char_count.saturating_sub(visible_chars));
+    boundaries[first_column]..boundaries[(first_column + visible_chars).min(char_count)]
 }
 
 impl SourceCode for ClippedSource {
@@ -87,21 +102,23 @@ impl SourceCode for ClippedSource {
         before: usize,
         after: usize,
     ) -> Result<Box<dyn SpanContents<'a> + 'a>, MietteError> {
-        let found = self.text.read_span(span, before, after)?;
-        let first = self.spans.first().is_some_and(|first| first.start == span.offset());
+        let contents = self.text.read_span(span, before, after)?;
+        let is_first_span = self.spans.first().is_some_and(|first| first.start == span.offset());
         // A request without context lines is only used to print the location, so report the column
         // in the original file.
-        let column = match first && before == 0 && after == 0 {
-            true => self.column,
-            false => found.column(),
+        let column = if is_first_span && before == 0 && after == 0 {
+            self.column
+        } else {
+            contents.column()
         };
+
         Ok(Box::new(MietteSpanContents::new_named(
             self.name.clone(),
-            found.data(),
-            *found.span(),
-            found.line(),
+            contents.data(),
+            *contents.span(),
+            contents.line(),
             column,
-            found.line_count(),
+            contents.line_count(),
         )))
     }
 }

@@ -29,32 +29,39 @@ pub(super) fn print(
     format: DiagnosticFormat,
     name: &str,
     text: &str,
-    found: &[Diagnostic],
+    diagnostics: &[Diagnostic],
 ) -> Result<()> {
     match format {
         DiagnosticFormat::Human => {
-            for diagnostic in found {
+            for diagnostic in diagnostics {
                 let printer = &env.printer;
                 let width = usize::from(printer.stderr_width.unwrap_or(WIDTH)).max(WIDTH_MIN);
-                printer.warn(human(name, text, diagnostic, printer.stderr_color, width).trim_end());
+                printer.warn(
+                    render_annotated(name, text, diagnostic, printer.stderr_color, width)
+                        .trim_end(),
+                );
             }
             Ok(())
         }
-        DiagnosticFormat::Json => env.printer.data(format!("{:#}\n", json_list(found)).as_bytes()),
+        DiagnosticFormat::Json => {
+            env.printer.data(format!("{:#}\n", json_list(diagnostics)).as_bytes())
+        }
         DiagnosticFormat::Github => {
-            let lines: String =
-                found.iter().map(|diagnostic| format_github_annotation(name, diagnostic)).collect();
+            let lines: String = diagnostics
+                .iter()
+                .map(|diagnostic| format_github_annotation(name, diagnostic))
+                .collect();
             env.printer.data(lines.as_bytes())
         }
         DiagnosticFormat::Sarif => {
-            env.printer.data(format!("{:#}\n", build_sarif_report(name, found)).as_bytes())
+            env.printer.data(format!("{:#}\n", build_sarif_report(name, diagnostics)).as_bytes())
         }
     }
 }
 
 /// Returns the JSON document that lists diagnostics.
-pub(crate) fn json_list(found: &[Diagnostic]) -> Value {
-    json!({ "api_version": "runyard.v1", "index": 0, "items": found })
+pub(crate) fn json_list(diagnostics: &[Diagnostic]) -> Value {
+    json!({ "api_version": "runyard.v1", "index": 0, "items": diagnostics })
 }
 
 /// Report width in columns when stderr is not a terminal. `WIDTH_MIN` is the minimum width.
@@ -62,15 +69,22 @@ const WIDTH: u16 = 100;
 const WIDTH_MIN: usize = 40;
 
 /// Renders a diagnostic with its source location underlined, `width` columns wide.
-fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: usize) -> String {
+fn render_annotated(
+    name: &str,
+    text: &str,
+    diagnostic: &Diagnostic,
+    color: bool,
+    width: usize,
+) -> String {
     if !diagnostic.shows_source() {
         return diagnostic.render(text);
     }
+
     let spans: Vec<_> = diagnostic.labels.iter().map(|label| label.span.clone()).collect();
     let lines = diagnostic.labels.iter().map(|label| label.line + 1).max().unwrap_or(1);
     // Leave space for the gutter: the line number, a vertical rule and padding.
     let columns = width.saturating_sub(lines.to_string().len() + 6);
-    let source = ClippedSource::new(&plain(name), &harmless(text), &spans, columns);
+    let source = ClippedSource::new(&plain(name), &mask_control_chars(text), &spans, columns);
     let labels: Vec<LabeledSpan> = diagnostic
         .labels
         .iter()
@@ -80,7 +94,8 @@ fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: us
             LabeledSpan::new(text, span.start, span.len())
         })
         .collect();
-    let mut shown = MietteDiagnostic::new(plain(&diagnostic.message))
+
+    let mut annotated = MietteDiagnostic::new(plain(&diagnostic.message))
         .with_code(diagnostic.code.to_string())
         .with_severity(match diagnostic.severity {
             Severity::Error => miette::Severity::Error,
@@ -88,13 +103,11 @@ fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: us
         })
         .with_labels(labels);
     if let Some(help) = &diagnostic.help {
-        shown = shown.with_help(plain(help));
+        annotated = annotated.with_help(plain(help));
     }
-    let report = Report::new(shown).with_source_code(source);
-    let theme = match color {
-        true => GraphicalTheme::unicode(),
-        false => GraphicalTheme::unicode_nocolor(),
-    };
+    let report = Report::new(annotated).with_source_code(source);
+
+    let theme = if color { GraphicalTheme::unicode() } else { GraphicalTheme::unicode_nocolor() };
     let mut out = String::new();
     let handler = GraphicalReportHandler::new_themed(theme)
         .with_links(false)
@@ -110,13 +123,13 @@ fn human(name: &str, text: &str, diagnostic: &Diagnostic, color: bool, width: us
 
 /// Replaces terminal control characters in the source with `?`. Byte offsets are preserved, so
 /// spans stay valid.
-fn harmless(text: &str) -> String {
+fn mask_control_chars(text: &str) -> String {
     text.chars()
         .flat_map(|c| {
-            let harmful =
+            let is_control =
                 c != '\n' && c != '\t' && !plain(c.encode_utf8(&mut [0; 4])).starts_with(c);
-            let width = if harmful { c.len_utf8() } else { 1 };
-            std::iter::repeat_n(if harmful { '?' } else { c }, width)
+            let width = if is_control { c.len_utf8() } else { 1 };
+            std::iter::repeat_n(if is_control { '?' } else { c }, width)
         })
         .collect()
 }
@@ -128,11 +141,12 @@ fn format_github_annotation(name: &str, diagnostic: &Diagnostic) -> String {
         Severity::Error => "error",
         Severity::Warning => "warning",
     };
-    let (line, column) = place(diagnostic);
+    let (line, column) = line_and_column(diagnostic);
     let message = match &diagnostic.help {
         Some(help) => format!("{}. {help}", diagnostic.message),
         None => diagnostic.message.clone(),
     };
+
     let escaped = |text: &str| text.replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
     let property = |text: &str| escaped(text).replace(':', "%3A").replace(',', "%2C");
     format!(
@@ -143,15 +157,15 @@ fn format_github_annotation(name: &str, diagnostic: &Diagnostic) -> String {
     )
 }
 
-fn place(diagnostic: &Diagnostic) -> (u32, u32) {
+fn line_and_column(diagnostic: &Diagnostic) -> (u32, u32) {
     diagnostic.labels.first().map_or((1, 1), |label| (label.line, label.column))
 }
 
-fn build_sarif_report(name: &str, found: &[Diagnostic]) -> Value {
-    let results: Vec<Value> = found
+fn build_sarif_report(name: &str, diagnostics: &[Diagnostic]) -> Value {
+    let results: Vec<Value> = diagnostics
         .iter()
         .map(|diagnostic| {
-            let (line, column) = place(diagnostic);
+            let (line, column) = line_and_column(diagnostic);
             json!({
                 "ruleId": diagnostic.code.to_string(),
                 "level": match diagnostic.severity {
@@ -166,6 +180,7 @@ fn build_sarif_report(name: &str, found: &[Diagnostic]) -> Value {
             })
         })
         .collect();
+
     json!({
         "$schema": "https://json.schemastore.org/sarif-2.1.0.json",
         "version": "2.1.0",

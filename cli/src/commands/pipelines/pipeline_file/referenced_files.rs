@@ -7,23 +7,30 @@ use runyard_pipeline::{Code, Diagnostic, PythonSource, Severity, Source, Stage, 
 use super::PipelineFile;
 
 /// Returns a diagnostic for each missing file that the stages in `only` need (all stages if it is
-/// empty). `data` is the severity of a missing input file: a fresh clone has no data, yet its
-/// pipeline may be valid.
-pub(super) fn missing(file: &PipelineFile, only: &[String], data: Severity) -> Vec<Diagnostic> {
+/// empty). `input_severity` is the severity of a missing input file: a fresh clone has no data, yet
+/// its pipeline may be valid.
+pub(super) fn missing(
+    file: &PipelineFile,
+    only: &[String],
+    input_severity: Severity,
+) -> Vec<Diagnostic> {
     let folder = file.folder();
-    let mut found: Vec<Diagnostic> = Vec::new();
-    let chosen =
+    let mut diagnostics: Vec<Diagnostic> = Vec::new();
+    let is_selected =
         |stage: &&Stage| only.is_empty() || only.iter().any(|name| *name == stage.name.as_str());
-    for stage in file.pipeline.stages.iter().filter(chosen) {
-        for (path, what, severity) in named(stage, data) {
-            if !is_absent(&folder, path) || found.iter().any(|known| is_at(known, file, path)) {
+
+    for stage in file.pipeline.stages.iter().filter(is_selected) {
+        for (path, purpose, severity) in referenced_files(stage, input_severity) {
+            if !is_absent(&folder, path)
+                || diagnostics.iter().any(|diagnostic| points_at(diagnostic, file, path))
+            {
                 continue;
             }
-            found.push(Diagnostic {
+            diagnostics.push(Diagnostic {
                 code: Code::MissingFile,
                 severity,
                 message: format!(
-                    "stage `{}` needs `{path}` {what}, but it does not exist",
+                    "stage `{}` needs `{path}` {purpose}, but it does not exist",
                     stage.name
                 ),
                 labels: file.files.get(path).cloned().into_iter().collect(),
@@ -35,41 +42,43 @@ pub(super) fn missing(file: &PipelineFile, only: &[String], data: Severity) -> V
             });
         }
     }
-    found
+    diagnostics
 }
 
 /// Returns the files that a stage references, each with its purpose and its severity if missing.
-fn named(stage: &Stage, data: Severity) -> Vec<(&str, String, Severity)> {
-    let mut named = Vec::new();
+fn referenced_files(stage: &Stage, input_severity: Severity) -> Vec<(&str, String, Severity)> {
+    let mut references = Vec::new();
     for (name, input) in &stage.inputs {
         if let Source::File(path) = &input.source {
-            named.push((path.as_str(), format!("as its input `{name}`"), data));
+            references.push((path.as_str(), format!("as its input `{name}`"), input_severity));
         }
     }
+
     if let Some(python) = &stage.python
         && let PythonSource::Requirements(path)
         | PythonSource::Project(path)
         | PythonSource::Lock(path)
         | PythonSource::Conda(path) = &python.source
     {
-        named.push((path, "for its Python environment".into(), Severity::Error));
+        references.push((path, "for its Python environment".into(), Severity::Error));
     }
+
     if let StageKind::Deploy(deploy) = &stage.kind
         && let Some(path) = &deploy.ready.warm_up
     {
-        named.push((path, "for its warm-up requests".into(), Severity::Error));
+        references.push((path, "for its warm-up requests".into(), Severity::Error));
     }
-    named
+    references
 }
 
 fn is_absent(folder: &Path, path: &str) -> bool {
     !folder.join(path).exists()
 }
 
-/// Returns `true` if `known` already points at the reference to `path`, so that a file named in
-/// `defaults:` is reported only once.
-fn is_at(known: &Diagnostic, file: &PipelineFile, path: &str) -> bool {
-    known.labels.first().is_some_and(|label| file.files.get(path) == Some(label))
+/// Returns `true` if `diagnostic` already points at the reference to `path`, so that a file named
+/// in `defaults:` is reported only once.
+fn points_at(diagnostic: &Diagnostic, file: &PipelineFile, path: &str) -> bool {
+    diagnostic.labels.first().is_some_and(|label| file.files.get(path) == Some(label))
 }
 
 #[cfg(test)]

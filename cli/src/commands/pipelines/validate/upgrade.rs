@@ -29,14 +29,15 @@ pub(super) fn load(
         return Err(CliError::usage("--upgrade can only rewrite a regular file")
             .help("save the pipeline to a file, and pass its path with -f"));
     }
+
     let (path, text) = pipeline_file::read(env, path)?;
     let name = path.display().to_string();
     match runyard_pipeline::upgrade(&name, &text) {
         Ok(UpgradedFile { from_version, text, parsed, changes }) => {
             Ok((PipelineFile::new(path, text, parsed), PendingUpgrade { from_version, changes }))
         }
-        Err(found) => {
-            let errors = pipeline_file::print_errors(env, format, &name, &text, &found)?;
+        Err(diagnostics) => {
+            let errors = pipeline_file::print_errors(env, format, &name, &text, &diagnostics)?;
             Err(CliError::usage(format!("`{name}` was not changed: as version 2, it has {errors}"))
                 .help("correct the file, then upgrade it again"))
         }
@@ -54,18 +55,22 @@ impl PendingUpgrade {
         if !self.rewrites(file) {
             return Ok(());
         }
-        let failed = || format!("failed to rewrite `{}`", file.name());
-        let target = fs_err::canonicalize(&file.path).context(CliErrorKind::Failed, failed)?;
-        let before = fs_err::metadata(&target).context(CliErrorKind::Failed, failed)?;
-        if before.permissions().readonly() {
+
+        let error_message = || format!("failed to rewrite `{}`", file.name());
+        let target =
+            fs_err::canonicalize(&file.path).context(CliErrorKind::Failed, error_message)?;
+        let original = fs_err::metadata(&target).context(CliErrorKind::Failed, error_message)?;
+        if original.permissions().readonly() {
             return Err(CliError::failed(format!("`{}` is read-only", file.name()))
                 .help("make it writable, then upgrade it again"));
         }
-        files::write_file_atomically(&target, &file.text, before.permissions().mode() & 0o777)?;
+
+        files::write_file_atomically(&target, &file.text, original.permissions().mode() & 0o777)?;
         // Only root may give a file away. Other users become its owner, as they do with an editor.
-        let _ = std::os::unix::fs::chown(&target, Some(before.uid()), Some(before.gid()));
+        let _ = std::os::unix::fs::chown(&target, Some(original.uid()), Some(original.gid()));
         // The umask applied when the new file was created.
-        fs_err::set_permissions(&target, before.permissions()).context(CliErrorKind::Failed, failed)
+        fs_err::set_permissions(&target, original.permissions())
+            .context(CliErrorKind::Failed, error_message)
     }
 
     pub(super) fn json(&self, file: &PipelineFile) -> Value {
@@ -84,6 +89,7 @@ impl PendingUpgrade {
         if !self.rewrites(file) {
             return format!("{name} already has version {version}\n");
         }
+
         let mut text = format!(
             "{name} now has version {version}. Results that were cached under version {} are not \
              reused.\n",

@@ -27,23 +27,24 @@ const DOTS: [[u8; 2]; 4] = [[0x01, 0x08], [0x02, 0x10], [0x04, 0x20], [0x40, 0x8
 
 /// Draws up to [`CURVES_MAX`] labelled curves by step, with axes and a legend. Returns `None` if no
 /// value is finite. The labels must be safe to print.
-pub(super) fn draw(curves: &[(String, &MetricCurve)], look: &RenderOptions) -> Option<String> {
+pub(super) fn draw(curves: &[(String, &MetricCurve)], options: &RenderOptions) -> Option<String> {
     let curves = &curves[..curves.len().min(CURVES_MAX)];
-    let values = || curves.iter().flat_map(|(_, curve)| &curve.values).filter(|it| it.is_finite());
+    let values =
+        || curves.iter().flat_map(|(_, curve)| &curve.values).filter(|value| value.is_finite());
     let steps = || curves.iter().flat_map(|(_, curve)| &curve.steps).copied();
     let (low, high) = (values().copied().reduce(f64::min)?, values().copied().reduce(f64::max)?);
-    let (first, last) = (steps().min()?, steps().max()?);
+    let (first_step, last_step) = (steps().min()?, steps().max()?);
 
     let (top, bottom) = (number(high), number(low));
     let margin = top.len().max(bottom.len());
-    let width = look.width.map_or(WIDTH_DEFAULT, usize::from).min(WIDTH_MAX);
+    let width = options.width.map_or(WIDTH_DEFAULT, usize::from).min(WIDTH_MAX);
     let columns = width.saturating_sub(margin + 2).max(COLUMNS_MIN);
     let mut canvas = DotCanvas { columns, cells: vec![(0, 0); columns * ROWS] };
     for (index, (_, curve)) in curves.iter().enumerate() {
         let mut previous = None;
         for (step, value) in curve.steps.iter().zip(&curve.values) {
             let dot = value.is_finite().then(|| {
-                let x = scaled(*step as f64, first as f64, last as f64, 2 * columns);
+                let x = scaled(*step as f64, first_step as f64, last_step as f64, 2 * columns);
                 (x, scaled(*value, high, low, 4 * ROWS))
             });
             if let Some(dot) = dot {
@@ -53,10 +54,10 @@ pub(super) fn draw(curves: &[(String, &MetricCurve)], look: &RenderOptions) -> O
         }
     }
 
-    let is_braille = look.color || curves.len() == 1;
+    let is_braille = options.color || curves.len() == 1;
     let paint = |index: usize, dots: u8| {
         let braille = char::from_u32(0x2800 + u32::from(dots)).unwrap_or('?');
-        let style = if look.color {
+        let style = if options.color {
             Style::new().fg_color(Some(COLORS[index].into()))
         } else {
             Style::new()
@@ -66,6 +67,7 @@ pub(super) fn draw(curves: &[(String, &MetricCurve)], look: &RenderOptions) -> O
             _ => format!("{style}{}{style:#}", if is_braille { braille } else { MARKERS[index] }),
         }
     };
+
     let mut lines = Vec::new();
     for (row, cells) in canvas.cells.chunks(columns).enumerate() {
         let (label, axis) = match row {
@@ -76,10 +78,11 @@ pub(super) fn draw(curves: &[(String, &MetricCurve)], look: &RenderOptions) -> O
         let cells: String = cells.iter().map(|(dots, index)| paint(*index, *dots)).collect();
         lines.push(format!("{label:>margin$} {axis}{}", cells.trim_end()));
     }
-    let (first, last) = (format!("step {first}"), last.to_string());
-    let rest = columns.saturating_sub(first.len() + 1);
+
+    let (first_step, last_step) = (format!("step {first_step}"), last_step.to_string());
+    let remaining_width = columns.saturating_sub(first_step.len() + 1);
     lines.push(format!("{:margin$} └{}", "", "─".repeat(columns)));
-    lines.push(format!("{:margin$}  {first} {last:>rest$}", ""));
+    lines.push(format!("{:margin$}  {first_step} {last_step:>remaining_width$}", ""));
     for (index, (label, _)) in curves.iter().enumerate() {
         lines.push(format!("{:margin$}  {} {label}", "", paint(index, 0x36)));
     }
@@ -103,14 +106,14 @@ struct DotCanvas {
 impl DotCanvas {
     fn line(&mut self, from: (usize, usize), to: (usize, usize), curve: usize) {
         let length = from.0.abs_diff(to.0).max(from.1.abs_diff(to.1)).max(1);
-        for at in 0..=length {
-            let between =
-                |from: usize, to: usize| (from * (length - at) + to * at + length / 2) / length;
-            let (x, y) = (between(from.0, to.0), between(from.1, to.1));
+        for i in 0..=length {
+            let interpolate =
+                |from: usize, to: usize| (from * (length - i) + to * i + length / 2) / length;
+            let (x, y) = (interpolate(from.0, to.0), interpolate(from.1, to.1));
             let cell = &mut self.cells[y / 4 * self.columns + x / 2];
             // A character has one colour, so it shows one curve.
-            let kept = if cell.1 == curve { cell.0 } else { 0 };
-            *cell = (kept | DOTS[y % 4][x % 2], curve);
+            let existing_dots = if cell.1 == curve { cell.0 } else { 0 };
+            *cell = (existing_dots | DOTS[y % 4][x % 2], curve);
         }
     }
 }

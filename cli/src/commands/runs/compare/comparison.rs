@@ -6,7 +6,7 @@ use runyard_proto::v1::{CompareRunsResponse, ComparedRun, MetricCurve, Point};
 
 /// The answer to `runyard compare`.
 pub(super) struct RunComparison {
-    pub(super) answer: CompareRunsResponse,
+    pub(super) response: CompareRunsResponse,
     /// Whether the user named the metrics, so that each gets a chart.
     pub(super) has_chosen_metrics: bool,
 }
@@ -30,27 +30,28 @@ impl RunCurve<'_> {
 impl RunComparison {
     /// Returns each run's name. An MLflow run has its label, unless another run has the same.
     pub(super) fn labels(&self) -> Vec<String> {
-        let summaries = || self.answer.items.iter().map(|item| item.summary.as_ref());
+        let summaries = || self.response.items.iter().map(|item| item.summary.as_ref());
         let labels = summaries().map(|summary| {
-            let Some(own) = summary else { return String::new() };
-            let same = summaries().flatten().filter(|other| other.label == own.label).count();
-            let has_name = own.mlflow.is_some() && !own.label.is_empty() && same == 1;
-            if has_name { own.label.clone() } else { own.target.clone() }
+            let Some(run) = summary else { return String::new() };
+            let label_uses = summaries().flatten().filter(|other| other.label == run.label).count();
+            let has_name = run.mlflow.is_some() && !run.label.is_empty() && label_uses == 1;
+            if has_name { run.label.clone() } else { run.target.clone() }
         });
         labels.collect()
     }
 
-    /// Returns each parameter's value in each run. Without `all`, returns only the parameters that
-    /// differ, unless there is just one run.
-    pub(super) fn params(&self, all: bool) -> Vec<(&str, Vec<Option<&str>>)> {
-        let items = &self.answer.items;
+    /// Returns each parameter's value in each run. Without `include_equal`, returns only the
+    /// parameters that differ, unless there is just one run.
+    pub(super) fn params(&self, include_equal: bool) -> Vec<(&str, Vec<Option<&str>>)> {
+        let items = &self.response.items;
         let names = items.iter().flat_map(|item| &item.summary).flat_map(|run| run.params.keys());
         let rows = BTreeSet::from_iter(names).into_iter().map(|name| {
             let values = items.iter().map(|item| item.summary.as_ref()?.params.get(name));
             (name.as_str(), values.map(|value| value.map(String::as_str)).collect::<Vec<_>>())
         });
-        let differs = |values: &[Option<&str>]| values.windows(2).any(|it| !is_same(it[0], it[1]));
-        rows.filter(|(_, values)| all || items.len() == 1 || differs(values)).collect()
+        let differs =
+            |values: &[Option<&str>]| values.windows(2).any(|pair| !is_same(pair[0], pair[1]));
+        rows.filter(|(_, values)| include_equal || items.len() == 1 || differs(values)).collect()
     }
 
     /// Groups the curves of all runs by `group`, which returns their key or their name.
@@ -59,7 +60,7 @@ impl RunComparison {
         group: fn(&MetricCurve) -> &str,
     ) -> BTreeMap<&str, Vec<RunCurve<'_>>> {
         let mut groups: BTreeMap<&str, Vec<RunCurve<'_>>> = BTreeMap::new();
-        for (index, ComparedRun { summary, curves, .. }) in self.answer.items.iter().enumerate() {
+        for (index, ComparedRun { summary, curves, .. }) in self.response.items.iter().enumerate() {
             for curve in curves {
                 let last = summary.as_ref().and_then(|run| run.metrics.get(&curve.key)).copied();
                 groups.entry(group(curve)).or_default().push(RunCurve { index, curve, last });
@@ -84,6 +85,9 @@ fn is_same(a: Option<&str>, b: Option<&str>) -> bool {
 /// Returns whether `name`, such as `loss`, `train:loss` or `train[2]:loss`, means `curve`.
 pub(super) fn is_named(curve: &MetricCurve, name: &str) -> bool {
     let task = curve.task.split_once('/').map_or("", |(_, task)| task);
-    let is_own = |own: &str| own == task || Some(own) == task.split('[').next();
-    name == curve.name || name.split_once(':').is_some_and(|it| is_own(it.0) && it.1 == curve.name)
+    let names_task = |prefix: &str| prefix == task || Some(prefix) == task.split('[').next();
+    name == curve.name
+        || name
+            .split_once(':')
+            .is_some_and(|(prefix, metric)| names_task(prefix) && metric == curve.name)
 }

@@ -34,7 +34,7 @@ fn compared(name: &str, params: &[(&str, &str)], losses: &[f64]) -> v1::Compared
 }
 
 fn comparison(items: Vec<v1::ComparedRun>) -> RunComparison {
-    RunComparison { answer: v1::CompareRunsResponse { items }, has_chosen_metrics: false }
+    RunComparison { response: v1::CompareRunsResponse { items }, has_chosen_metrics: false }
 }
 
 fn two_runs() -> RunComparison {
@@ -90,9 +90,9 @@ fn chart_takes_any_values_and_any_width() {
 
 #[test]
 fn metric_that_no_run_has_is_an_error() {
-    let mut answer = two_runs().answer;
-    keep_named_metrics(&mut answer, &["train:loss".into()]).expect("it is known");
-    assert_eq!(answer.items[0].curves.len(), 1);
-    let error = keep_named_metrics(&mut answer, &["eval:loss".into()]).expect_err("it is not");
+    let mut response = two_runs().response;
+    keep_named_metrics(&mut response, &["train:loss".into()]).expect("it is known");
+    assert_eq!(response.items[0].curves.len(), 1);
+    let error = keep_named_metrics(&mut response, &["eval:loss".into()]).expect_err("it is not");
     assert_eq!(error.message(), "none of these runs has the metric `eval:loss`");
 }

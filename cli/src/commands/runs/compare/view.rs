@@ -16,31 +16,37 @@ const RUN_COLUMNS_MAX: usize = 4;
 
 impl Printable for RunComparison {
     fn json(&self) -> Result<Value> {
-        json_of("CompareRunsResponse", &self.answer)
+        json_of("CompareRunsResponse", &self.response)
     }
 
     fn names(&self) -> Vec<String> {
-        let summaries = self.answer.items.iter().flat_map(|item| &item.summary);
+        let summaries = self.response.items.iter().flat_map(|item| &item.summary);
         summaries.map(|run| run.target.clone()).collect()
     }
 
     /// Returns one row per run, for CSV.
-    fn table(&self, _look: &RenderOptions) -> Table {
-        let (params, metrics) = (self.params(true), self.curves_by(|curve| &curve.key));
+    fn table(&self, _options: &RenderOptions) -> Table {
+        let params = self.params(true);
+        let metrics = self.curves_by(|curve| &curve.key);
         let titles = ["run", "label", "state"].into_iter().map(str::to_owned);
         let titles = titles.chain(params.iter().map(|(name, _)| format!("params.{name}")));
-        let of_metric = |key| ["last", "min", "max"].map(|part| format!("metrics.{key}.{part}"));
-        let titles = titles.chain(metrics.keys().flat_map(of_metric));
-        let mut table = Table::new(Vec::from_iter(titles.map(|it| Column::named(&it, &it))), "");
-        for (index, item) in self.answer.items.iter().enumerate() {
+        let metric_titles =
+            |key| ["last", "min", "max"].map(|part| format!("metrics.{key}.{part}"));
+        let titles = titles.chain(metrics.keys().flat_map(metric_titles));
+
+        let mut table =
+            Table::new(Vec::from_iter(titles.map(|title| Column::named(&title, &title))), "");
+        for (index, item) in self.response.items.iter().enumerate() {
             let Some(run) = &item.summary else { continue };
             let mut cells =
                 vec![Cell::new(&run.target), Cell::new(&run.label), Cell::state(&run.state)];
             cells.extend(params.iter().map(|(_, values)| Cell::new(values[index].unwrap_or(""))));
             for curves in metrics.values() {
-                let own = curves.iter().find(|own| own.index == index);
-                let extremes = own.map_or([None; 2], |own| [own.curve.lowest, own.curve.highest]);
-                cells.push(number_cell(own.and_then(|own| own.last)));
+                let run_curve = curves.iter().find(|run_curve| run_curve.index == index);
+                let extremes = run_curve.map_or([None; 2], |run_curve| {
+                    [run_curve.curve.lowest, run_curve.curve.highest]
+                });
+                cells.push(number_cell(run_curve.and_then(|run_curve| run_curve.last)));
                 cells.extend(extremes.map(|point| number_cell(point.map(|point| point.value))));
             }
             table.row(cells);
@@ -48,51 +54,53 @@ impl Printable for RunComparison {
         table
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut parts = self.tables(look, Table::render);
-        parts.extend(self.charts(look));
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut parts = self.tables(options, Table::render);
+        parts.extend(self.charts(options));
         Some(parts.join("\n"))
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
-        Some(self.tables(look, Table::markdown).join("\n"))
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
+        Some(self.tables(options, Table::markdown).join("\n"))
     }
 }
 
 impl RunComparison {
     fn tables(
         &self,
-        look: &RenderOptions,
+        options: &RenderOptions,
         render: fn(&Table, &RenderOptions) -> String,
     ) -> Vec<String> {
-        let mut parts = vec![render(&self.params_table(look), look)];
-        if self.answer.items.len() > 1 && self.params(false).is_empty() {
+        let mut parts = vec![render(&self.params_table(options), options)];
+        if self.response.items.len() > 1 && self.params(false).is_empty() {
             parts.push("No parameter differs.\n".into());
         }
         let metrics = self.metrics_table();
         parts.push(if metrics.is_empty() {
             "No metrics.\n".into()
         } else {
-            render(&metrics, look)
+            render(&metrics, options)
         });
         parts
     }
 
     /// Returns the runs' states and the parameters that differ, or with `-o wide` all of them.
-    fn params_table(&self, look: &RenderOptions) -> Table {
-        let (labels, params) = (self.labels(), self.params(look.wide));
+    fn params_table(&self, options: &RenderOptions) -> Table {
+        let labels = self.labels();
+        let params = self.params(options.wide);
         let state = |index: usize| {
-            let summary = self.answer.items[index].summary.as_ref();
+            let summary = self.response.items[index].summary.as_ref();
             match summary.and_then(|summary| summary.run.as_ref()) {
                 Some(run) => Cell::run_state(run),
                 None => Cell::state(summary.map_or("", |run| &run.state)),
             }
         };
         let value = |value: Option<&str>| Cell::new(value.unwrap_or("–"));
-        let named = |title: &str| Column::named(title, title);
+        let named_column = |title: &str| Column::named(title, title);
+
         if labels.len() > RUN_COLUMNS_MAX.max(params.len()) {
             let columns = [Column::whole("RUN"), Column::new("STATE")].into_iter();
-            let columns = columns.chain(params.iter().map(|(name, _)| named(name)));
+            let columns = columns.chain(params.iter().map(|(name, _)| named_column(name)));
             let mut table = Table::new(Vec::from_iter(columns), "");
             for (index, label) in labels.iter().enumerate() {
                 let values = params.iter().map(|(_, values)| value(values[index]));
@@ -102,7 +110,10 @@ impl RunComparison {
             }
             return table;
         }
-        let columns = [Column::whole("RUN")].into_iter().chain(labels.iter().map(|it| named(it)));
+
+        let columns = [Column::whole("RUN")]
+            .into_iter()
+            .chain(labels.iter().map(|label| named_column(label)));
         let mut table = Table::new(Vec::from_iter(columns), "");
         let states = (0..labels.len()).map(state);
         table.row(Vec::from_iter([Cell::new("state")].into_iter().chain(states)));
@@ -115,9 +126,10 @@ impl RunComparison {
     }
 
     fn metrics_table(&self) -> Table {
-        let (labels, metrics) = (self.labels(), self.curves_by(|curve| &curve.key));
+        let labels = self.labels();
+        let metrics = self.curves_by(|curve| &curve.key);
         let has_direction =
-            metrics.values().flatten().all(|own| own.curve.lower_is_better.is_some());
+            metrics.values().flatten().all(|run_curve| run_curve.curve.lower_is_better.is_some());
         let columns = [
             Column::new("METRIC"),
             Column::whole("RUN"),
@@ -128,39 +140,43 @@ impl RunComparison {
             Column::wide_if("MAX", has_direction),
             Column::new("POINTS"),
         ];
+
         let mut table = Table::new(columns, "");
-        for (key, own) in
-            metrics.iter().flat_map(|(key, all)| all.iter().map(move |own| (key, own)))
+        for (key, run_curve) in metrics
+            .iter()
+            .flat_map(|(key, curves)| curves.iter().map(move |run_curve| (key, run_curve)))
         {
             table.row([
                 Cell::new(key),
-                Cell::new(&labels[own.index]),
-                number_cell(own.last),
-                number_cell(own.best().map(|best| best.value)),
-                Cell::new(own.best().map(|best| best.step.to_string()).unwrap_or_default()),
-                number_cell(own.curve.lowest.map(|point| point.value)),
-                number_cell(own.curve.highest.map(|point| point.value)),
-                Cell::new(own.curve.count),
+                Cell::new(&labels[run_curve.index]),
+                number_cell(run_curve.last),
+                number_cell(run_curve.best().map(|best| best.value)),
+                Cell::new(run_curve.best().map(|best| best.step.to_string()).unwrap_or_default()),
+                number_cell(run_curve.curve.lowest.map(|point| point.value)),
+                number_cell(run_curve.curve.highest.map(|point| point.value)),
+                Cell::new(run_curve.curve.count),
             ]);
         }
         table
     }
 
     /// Returns a chart per metric that has a curve, first those with a known direction.
-    fn charts(&self, look: &RenderOptions) -> Vec<String> {
+    fn charts(&self, options: &RenderOptions) -> Vec<String> {
         let labels = self.labels();
         let mut metrics = Vec::from_iter(self.curves_by(|curve| &curve.name));
-        metrics.retain(|(_, curves)| curves.iter().any(|own| own.curve.steps.len() > 1));
+        metrics
+            .retain(|(_, curves)| curves.iter().any(|run_curve| run_curve.curve.steps.len() > 1));
         metrics.sort_by_key(|(_, curves)| curves[0].curve.lower_is_better.is_none());
-        let shown = if self.has_chosen_metrics { metrics.len() } else { CHARTS_MAX };
+
+        let chart_limit = if self.has_chosen_metrics { metrics.len() } else { CHARTS_MAX };
         let mut parts: Vec<String> = metrics
             .iter()
-            .take(shown)
-            .filter_map(|(name, curves)| titled_chart(name, curves, &labels, look))
+            .take(chart_limit)
+            .filter_map(|(name, curves)| titled_chart(name, curves, &labels, options))
             .collect();
-        if metrics.len() > shown {
-            let more = count((metrics.len() - shown) as u64, "more metric");
-            parts.push(format!("Choose from {more} with --metric NAME.\n"));
+        if metrics.len() > chart_limit {
+            let omitted = count((metrics.len() - chart_limit) as u64, "more metric");
+            parts.push(format!("Choose from {omitted} with --metric NAME.\n"));
         }
         parts
     }
@@ -170,26 +186,35 @@ fn titled_chart(
     name: &str,
     curves: &[RunCurve<'_>],
     labels: &[String],
-    look: &RenderOptions,
+    options: &RenderOptions,
 ) -> Option<String> {
-    let label = |own: &RunCurve<'_>| {
-        let task = own.curve.key.strip_suffix(&own.curve.name).unwrap_or("").trim_end_matches(':');
-        let mut words = vec![labels[own.index].clone(), task.to_owned(), own.curve.label.clone()];
+    let label = |run_curve: &RunCurve<'_>| {
+        let task = run_curve
+            .curve
+            .key
+            .strip_suffix(&run_curve.curve.name)
+            .unwrap_or("")
+            .trim_end_matches(':');
+        let mut words =
+            vec![labels[run_curve.index].clone(), task.to_owned(), run_curve.curve.label.clone()];
         words.retain(|word| !word.is_empty());
-        let steps: Vec<String> = own.curve.resumed_at.iter().map(ToString::to_string).collect();
+        let steps: Vec<String> =
+            run_curve.curve.resumed_at.iter().map(ToString::to_string).collect();
         words.extend((!steps.is_empty()).then(|| format!("(resumed at {})", steps.join(", "))));
-        let mut points = own.curve.steps.iter().zip(&own.curve.values);
-        let broken = points.find(|(_, value)| !value.is_finite());
-        words.extend(broken.map(|(step, value)| format!("({value} at step {step})")));
+        let mut points = run_curve.curve.steps.iter().zip(&run_curve.curve.values);
+        let first_non_finite = points.find(|(_, value)| !value.is_finite());
+        words.extend(first_non_finite.map(|(step, value)| format!("({value} at step {step})")));
         plain(&words.join(" "))
     };
-    let drawn = curves.iter().filter(|own| !own.curve.steps.is_empty());
-    let drawn: Vec<_> = drawn.map(|own| (label(own), own.curve)).collect();
-    let part = match drawn.len() > chart::CURVES_MAX {
-        true => format!(" (the first {} of {} curves)", chart::CURVES_MAX, drawn.len()),
-        false => String::new(),
+
+    let drawn = curves.iter().filter(|run_curve| !run_curve.curve.steps.is_empty());
+    let drawn: Vec<_> = drawn.map(|run_curve| (label(run_curve), run_curve.curve)).collect();
+    let limit_note = if drawn.len() > chart::CURVES_MAX {
+        format!(" (the first {} of {} curves)", chart::CURVES_MAX, drawn.len())
+    } else {
+        String::new()
     };
-    Some(format!("{}{part}\n{}", plain(name), chart::draw(&drawn, look)?))
+    Some(format!("{}{limit_note}\n{}", plain(name), chart::draw(&drawn, options)?))
 }
 
 fn number_cell(value: Option<f64>) -> Cell {

@@ -31,10 +31,10 @@ pub(crate) struct LogFormatter {
     /// Width in columns of the longest known label. Shorter labels are padded to it.
     width: usize,
     /// Print only complete lines, because a live display below would overwrite a partial one.
-    whole: bool,
+    whole_lines: bool,
     /// Reset colours before each prefix. Set when the stages' own escape sequences reach the
     /// terminal.
-    reset: bool,
+    resets_colors: bool,
 }
 
 /// One worker's buffered, incomplete line.
@@ -56,22 +56,24 @@ impl LogFormatter {
             workers: BTreeMap::new(),
             mid_line: false,
             width: 0,
-            whole: false,
-            reset: printer.stdout_tty && printer.raw,
+            whole_lines: false,
+            resets_colors: printer.stdout_tty && printer.raw,
         }
     }
+
     /// Chooses the prefix mode and label width for a run or a part of it, before the first line is
     /// printed. Call it again as more of the run becomes known; the width only grows.
     pub(crate) fn expect(&mut self, run: &v1::Run, part: Option<&RunTarget>) {
-        let whole = part.is_none_or(|target| target.rest.is_empty());
+        let is_whole_run = part.is_none_or(|target| target.rest.is_empty());
         let tasks = run
             .stages
             .iter()
             .flat_map(|stage| &stage.tasks)
             .filter(|task| part.is_none_or(|target| target.covers(&task.key)));
-        let mut count = 0;
+
+        let mut task_count = 0;
         for task in tasks {
-            count += 1;
+            task_count += 1;
             let newest = task.attempts.last().map(|attempt| attempt.workers.as_slice());
             let workers = newest.unwrap_or_default();
             let labels = workers.iter().map(|worker| label(&worker.key));
@@ -81,26 +83,33 @@ impl LogFormatter {
                 self.prefix = PrefixMode::Always;
             }
         }
+
         // Count stages too: those without tasks will get some later, and so will a sweep.
         let is_sweep = |stage: &v1::Stage| {
-            stage.sweep.is_some() && (whole || part.is_some_and(|part| part.rest == stage.name))
+            stage.sweep.is_some()
+                && (is_whole_run || part.is_some_and(|part| part.rest == stage.name))
         };
-        if count > 1 || whole && run.stages.len() > 1 || run.stages.iter().any(is_sweep) {
+        if task_count > 1 || is_whole_run && run.stages.len() > 1 || run.stages.iter().any(is_sweep)
+        {
             self.prefix = PrefixMode::Always;
         }
     }
+
     /// Sets whether each line starts with a timestamp.
     pub(crate) fn timestamps(self, timestamps: bool) -> Self {
         Self { timestamps, ..self }
     }
+
     /// Sets whether output is buffered until a line is complete.
-    pub(crate) fn whole(self, whole: bool) -> Self {
-        Self { whole, ..self }
+    pub(crate) fn whole(self, whole_lines: bool) -> Self {
+        Self { whole_lines, ..self }
     }
+
     /// Prefixes every line with its worker from now on.
     pub(crate) fn named(&mut self) {
         self.prefix = PrefixMode::Always;
     }
+
     /// Keeps only lines that contain `needle`, if it is given.
     pub(crate) fn containing(self, needle: Option<String>) -> Self {
         Self { needle, ..self }
@@ -109,11 +118,12 @@ impl LogFormatter {
     /// Processes a record and returns the bytes that are ready to print.
     pub(crate) fn push(&mut self, record: &v1::LogRecord) -> Vec<u8> {
         let mut out = Vec::new();
-        let new = !self.workers.contains_key(&record.worker);
-        if new && self.workers.len() == 1 && !self.framed() {
+        let is_new_worker = !self.workers.contains_key(&record.worker);
+        if is_new_worker && self.workers.len() == 1 && !self.needs_whole_lines() {
             // Lines are prefixed from here on, so first end the first worker's partial line.
             self.end_mid_line(&mut out);
         }
+
         let sanitise = self.sanitise;
         let line = self.workers.entry(record.worker.clone()).or_default();
         if line.pending.is_empty() {
@@ -129,12 +139,14 @@ impl LogFormatter {
         } else {
             line.pending.extend_from_slice(&record.data);
         }
+
         if record.cut_bytes > 0 {
             self.end_mid_line(&mut out);
             self.end_line(&record.worker, &mut out);
             let note = format!("… {} of log output dropped here …\n", bytes(record.cut_bytes));
             self.write(&record.worker, note.as_bytes(), record.at_ms, true, &mut out);
         }
+
         self.take_lines(&record.worker, record.at_ms, &mut out);
         if record.end {
             self.end_line(&record.worker, &mut out);
@@ -150,8 +162,8 @@ impl LogFormatter {
     }
 
     /// Returns `true` if lines must be complete before they are printed.
-    fn framed(&self) -> bool {
-        self.whole
+    fn needs_whole_lines(&self) -> bool {
+        self.whole_lines
             || self.prefix == PrefixMode::Always
             || self.timestamps
             || self.needle.is_some()
@@ -183,9 +195,9 @@ impl LogFormatter {
     }
 
     fn take_lines(&mut self, worker: &str, at_ms: u64, out: &mut Vec<u8>) {
-        let framed = self.framed();
+        let needs_whole_lines = self.needs_whole_lines();
         let Some(line) = self.workers.get_mut(worker) else { return };
-        if !framed {
+        if !needs_whole_lines {
             // With a single worker and no prefix, pass bytes through unbuffered.
             if let Some(last) = line.pending.last() {
                 self.mid_line = *last != b'\n';
@@ -193,36 +205,40 @@ impl LogFormatter {
             out.append(&mut line.pending);
             return;
         }
-        let begun = line.at_ms;
+
+        let line_start_ms = line.at_ms;
         let end = match line.pending.iter().rposition(|b| *b == b'\n') {
             Some(end) => end + 1,
             None if line.pending.len() > LINE_MAX => line.pending.len(),
             None => return,
         };
         let rest = line.pending.split_off(end);
-        let mut whole = std::mem::replace(&mut line.pending, rest);
+        let mut complete = std::mem::replace(&mut line.pending, rest);
         line.at_ms = at_ms;
-        if !whole.ends_with(b"\n") {
-            whole.push(b'\n');
+        if !complete.ends_with(b"\n") {
+            complete.push(b'\n');
         }
-        for (index, part) in whole.split_inclusive(|b| *b == b'\n').enumerate() {
-            let at_ms = if index == 0 { begun } else { at_ms };
+
+        for (index, part) in complete.split_inclusive(|b| *b == b'\n').enumerate() {
+            let at_ms = if index == 0 { line_start_ms } else { at_ms };
             self.write(worker, part, at_ms, false, out);
         }
     }
 
-    fn write(&self, worker: &str, line: &[u8], at_ms: u64, always: bool, out: &mut Vec<u8>) {
-        if let (Some(needle), false) = (&self.needle, always)
+    fn write(&self, worker: &str, line: &[u8], at_ms: u64, bypass_filter: bool, out: &mut Vec<u8>) {
+        if !bypass_filter
+            && let Some(needle) = &self.needle
             && !String::from_utf8_lossy(line).contains(needle.as_str())
         {
             return;
         }
+
         if self.timestamps {
             out.extend_from_slice(time(at_ms).as_bytes());
             out.push(b' ');
         }
         if self.prefix == PrefixMode::Always || self.workers.len() > 1 {
-            let reset = if self.reset { "\u{1b}[0m" } else { "" };
+            let reset = if self.resets_colors { "\u{1b}[0m" } else { "" };
             let (label, width) = (label(worker), self.width);
             out.extend_from_slice(format!("{reset}{label:width$} │ ").as_bytes());
         }
@@ -233,16 +249,17 @@ impl LogFormatter {
 /// Returns a worker's line prefix: `train[3].2:1` for `digits-42/train[3].2:1`. Attempt 1 and rank
 /// 0 are always omitted, so a label never depends on which other workers were seen.
 fn label(worker: &str) -> String {
-    let number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
+    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let (head, rank) = match worker.rsplit_once(':') {
-        Some((head, rank)) if number(rank) => (head, rank),
+        Some((head, rank)) if is_number(rank) => (head, rank),
         _ => (worker, ""),
     };
     let (task, attempt) = match head.rsplit_once('.') {
         // A stage name may contain a dot, but a worker key always has an attempt number.
-        Some((task, attempt)) if number(attempt) && !rank.is_empty() => (task, attempt),
+        Some((task, attempt)) if is_number(attempt) && !rank.is_empty() => (task, attempt),
         _ => (head, ""),
     };
+
     let mut label = match task.split_once('/') {
         Some((deployment, replica)) if deployment.contains('@') => {
             format!("{deployment}/{replica}")

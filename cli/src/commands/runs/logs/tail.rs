@@ -10,7 +10,7 @@ use runyard_proto::v1::LogRecord;
 #[derive(Debug)]
 pub(crate) struct TailFilter {
     lines: usize,
-    kept: BTreeMap<String, WorkerTail>,
+    tails: BTreeMap<String, WorkerTail>,
 }
 
 /// The buffered tail of one worker's log.
@@ -19,7 +19,7 @@ struct WorkerTail {
     /// The last records as they arrived. Once the log has redraws, only the last one.
     records: VecDeque<LogRecord>,
     /// Number of newlines in `records`.
-    ends: usize,
+    newlines: usize,
     /// The last lines after all redraws, each with the offset, time and stream of its record.
     screen: TailScreen<(u64, u64, bool)>,
     /// The offset and size of the last gap in the log.
@@ -29,91 +29,99 @@ struct WorkerTail {
 impl TailFilter {
     /// Creates a filter that keeps the last `lines` lines of each worker.
     pub(crate) fn new(lines: u64) -> Self {
-        Self { lines: usize::try_from(lines).unwrap_or(usize::MAX), kept: BTreeMap::new() }
+        Self { lines: usize::try_from(lines).unwrap_or(usize::MAX), tails: BTreeMap::new() }
     }
 
     /// Returns `true` if no record has been buffered.
     pub(crate) fn is_empty(&self) -> bool {
-        self.kept.is_empty()
+        self.tails.is_empty()
     }
 
     /// Buffers a backlog record.
     pub(crate) fn push(&mut self, record: LogRecord) {
-        let kept = self.kept.entry(record.worker.clone()).or_insert_with(|| WorkerTail {
+        let tail = self.tails.entry(record.worker.clone()).or_insert_with(|| WorkerTail {
             records: VecDeque::new(),
-            ends: 0,
+            newlines: 0,
             screen: TailScreen::new(self.lines, usize::MAX),
             gap: None,
         });
-        kept.screen.push(&record.data, &(record.offset, record.at_ms, record.stderr));
+
+        tail.screen.push(&record.data, &(record.offset, record.at_ms, record.stderr));
         if record.cut_bytes > 0 {
-            kept.gap = Some((record.offset, record.cut_bytes));
+            tail.gap = Some((record.offset, record.cut_bytes));
         }
-        if kept.screen.has_redraws() {
-            kept.records.clear();
-            kept.ends = 0;
+        if tail.screen.has_redraws() {
+            tail.records.clear();
+            tail.newlines = 0;
         }
-        kept.ends += ends(&record);
-        kept.records.push_back(record);
+        tail.newlines += count_newlines(&record);
+        tail.records.push_back(record);
+
         // Drop the oldest record once the later ones hold enough lines, not counting a partial
         // line.
-        while let Some(first) = kept.records.front()
-            && kept.records.len() > 1
-            && kept.ends - ends(first) > self.lines
+        while let Some(first) = tail.records.front()
+            && tail.records.len() > 1
+            && tail.newlines - count_newlines(first) > self.lines
         {
-            kept.ends -= ends(first);
-            kept.records.pop_front();
+            tail.newlines -= count_newlines(first);
+            tail.records.pop_front();
         }
     }
 
     /// Removes and returns the last lines of every worker, ordered by worker key.
     pub(crate) fn take(&mut self) -> Vec<LogRecord> {
         let lines = self.lines;
-        std::mem::take(&mut self.kept).into_values().flat_map(|kept| kept.cut(lines)).collect()
+        std::mem::take(&mut self.tails)
+            .into_values()
+            .flat_map(|tail| tail.last_lines(lines))
+            .collect()
     }
 }
 
 impl WorkerTail {
     /// Returns one record for each line of the screen.
-    fn redrawn(mut self) -> VecDeque<LogRecord> {
+    fn screen_records(mut self) -> VecDeque<LogRecord> {
         let last = self.records.pop_back().unwrap_or_default();
-        let blank = LogRecord { data: Default::default(), cut_bytes: 0, ..last };
+        let template = LogRecord { data: Default::default(), cut_bytes: 0, ..last };
         let record = |data: Vec<u8>, (offset, at_ms, stderr): (u64, u64, bool)| LogRecord {
             data: data.into(),
             offset,
             at_ms,
             stderr,
             end: false,
-            ..blank.clone()
+            ..template.clone()
         };
+
         let lines = self.screen.finish().into_iter();
         let mut records: VecDeque<_> = lines.map(|line| record(line.bytes, line.tag)).collect();
         if let Some((offset, bytes)) = self.gap
-            && let Some(after @ 1..) = records.iter().position(|line| line.offset >= offset)
+            && let Some(after_gap @ 1..) = records.iter().position(|line| line.offset >= offset)
         {
-            records[after].cut_bytes = bytes;
+            records[after_gap].cut_bytes = bytes;
         }
+
         match records.back_mut() {
-            Some(line) => line.end = blank.end,
-            None => records.push_back(blank),
+            Some(line) => line.end = template.end,
+            None => records.push_back(template),
         }
         records
     }
 
-    fn cut(mut self, lines: usize) -> VecDeque<LogRecord> {
+    fn last_lines(mut self, lines: usize) -> VecDeque<LogRecord> {
         if self.screen.has_redraws() {
-            return self.redrawn();
+            return self.screen_records();
         }
+
         // A final line without a newline counts as a line.
         let last = self.records.iter().rev().find_map(|record| record.data.last());
         let unfinished = usize::from(last.is_some_and(|last| *last != b'\n'));
-        let mut surplus = (self.ends + unfinished).saturating_sub(lines);
+        let mut surplus = (self.newlines + unfinished).saturating_sub(lines);
         while surplus > 0 {
             let Some(first) = self.records.front_mut() else { break };
             match first.data.iter().position(|b| *b == b'\n') {
-                Some(at) => {
-                    first.data = first.data.slice(at + 1..);
-                    first.offset += at as u64 + 1;
+                Some(newline) => {
+                    first.data = first.data.slice(newline + 1..);
+                    first.offset += newline as u64 + 1;
                     surplus -= 1;
                 }
                 // A record without a newline is dropped along with the rest of its line, unless it
@@ -126,7 +134,7 @@ impl WorkerTail {
     }
 }
 
-fn ends(record: &LogRecord) -> usize {
+fn count_newlines(record: &LogRecord) -> usize {
     record.data.iter().filter(|b| **b == b'\n').count()
 }
 
@@ -176,6 +184,6 @@ mod tests {
             let data = bytes::Bytes::from_static(b"line\n");
             tail.push(LogRecord { worker: "w".into(), data, ..Default::default() });
         }
-        assert!(tail.kept["w"].records.len() <= 4);
+        assert!(tail.tails["w"].records.len() <= 4);
     }
 }

@@ -8,7 +8,7 @@ use runyard_output::{Cell, Column, Printable, RenderOptions, Table, number};
 use runyard_proto::v1;
 use serde_json::{Value, json};
 
-use super::asked;
+use super::fetch_metrics;
 
 /// Points requested per series. Only the last is used, and downsampling always keeps it.
 const POINTS: u32 = 2;
@@ -30,12 +30,13 @@ pub(super) struct Args {
 pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> Result<ExitOutcome> {
     let (a, b) = (client.target(&args.a).await?, client.target(&args.b).await?);
     let (key_a, key_b) = (a.key(), b.key());
-    let (of_a, of_b) = tokio::try_join!(
-        asked(client, &key_a, &args.names, POINTS),
-        asked(client, &key_b, &args.names, POINTS)
+    let (metrics_a, metrics_b) = tokio::try_join!(
+        fetch_metrics(client, &key_a, &args.names, POINTS),
+        fetch_metrics(client, &key_b, &args.names, POINTS)
     )?;
+
     let diff = MetricsDiff {
-        rows: rows(last(&of_a.series, &a), last(&of_b.series, &b)),
+        rows: rows(last_values(&metrics_a.series, &a), last_values(&metrics_b.series, &b)),
         a: key_a,
         b: key_b,
     };
@@ -46,6 +47,7 @@ pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> R
         ))
         .help(format!("`runyard metrics {}` lists the available metrics", diff.a)));
     }
+
     env.printer.show(&diff)?;
     Ok(ExitOutcome::OK)
 }
@@ -53,17 +55,17 @@ pub(super) async fn run(args: &Args, client: &Client, env: &CommandContext) -> R
 /// Identifies a series by its task, without the run's name, and its metric name.
 type SeriesKey = (String, String);
 
-fn last(series: &[v1::Series], target: &RunTarget) -> BTreeMap<SeriesKey, f64> {
+fn last_values(series: &[v1::Series], target: &RunTarget) -> BTreeMap<SeriesKey, f64> {
     // Strip the target's key, so that stages or tasks with different names can be compared.
-    let named = target.key();
-    let place = |task: &str| match task.strip_prefix(&named) {
+    let target_key = target.key();
+    let relative_task = |task: &str| match task.strip_prefix(&target_key) {
         Some(rest) => rest.trim_start_matches('/').to_owned(),
         None => task.to_owned(),
     };
-    let last = series
-        .iter()
-        .filter_map(|one| Some(((place(&one.task), one.name.clone()), one.points.last()?.value)));
-    last.collect()
+    let values = series.iter().filter_map(|series| {
+        Some(((relative_task(&series.task), series.name.clone()), series.points.last()?.value))
+    });
+    values.collect()
 }
 
 #[derive(Debug, PartialEq)]
@@ -84,7 +86,7 @@ fn rows(a: BTreeMap<SeriesKey, f64>, mut b: BTreeMap<SeriesKey, f64>) -> Vec<Dif
     let mut rows: Vec<DiffRow> =
         a.into_iter().map(|(key, a)| DiffRow { b: b.remove(&key), a: Some(a), key }).collect();
     rows.extend(b.into_iter().map(|(key, b)| DiffRow { key, a: None, b: Some(b) }));
-    rows.sort_by(|one, other| one.key.cmp(&other.key));
+    rows.sort_by(|a, b| a.key.cmp(&b.key));
     rows
 }
 
@@ -108,7 +110,7 @@ impl Printable for MetricsDiff {
     fn json(&self) -> Result<Value> {
         let items = self.rows.iter().map(|row| {
             let (task, metric) = &row.key;
-            let [a, b, change] = [row.a, row.b, row.change()].map(|it| it.map(json_number));
+            let [a, b, change] = [row.a, row.b, row.change()].map(|value| value.map(json_number));
             json!({ "task": task, "metric": metric, "a": a, "b": b, "change": change })
         });
         let items: Vec<Value> = items.collect();
@@ -121,7 +123,7 @@ impl Printable for MetricsDiff {
         self.rows.iter().map(|row| row.key.1.clone()).collect()
     }
 
-    fn table(&self, _look: &RenderOptions) -> Table {
+    fn table(&self, _options: &RenderOptions) -> Table {
         let columns = [
             Column::new("TASK"),
             Column::new("METRIC"),
@@ -129,11 +131,12 @@ impl Printable for MetricsDiff {
             Column::new("B"),
             Column::new("CHANGE"),
         ];
+
         let mut table = Table::new(columns, "No metrics.");
-        let shown = |value: Option<f64>| {
+        let value_cell = |value: Option<f64>| {
             Cell::with_raw(
                 value.map(number).unwrap_or_default(),
-                value.map(|v| v.to_string()).unwrap_or_default(),
+                value.map(|value| value.to_string()).unwrap_or_default(),
             )
         };
         for row in &self.rows {
@@ -143,8 +146,8 @@ impl Printable for MetricsDiff {
             table.row([
                 Cell::new(&row.key.0),
                 Cell::new(&row.key.1),
-                shown(row.a),
-                shown(row.b),
+                value_cell(row.a),
+                value_cell(row.b),
                 Cell::with_raw(change.unwrap_or_default(), raw.unwrap_or_default()),
             ]);
         }
@@ -167,7 +170,7 @@ mod tests {
         let target = |run: &str, rest: &str| RunTarget { run: run.into(), rest: rest.into() };
         let a = [series("d-1/train", "loss", &[2.0, 0.5]), series("d-1/train", "old", &[1.0])];
         let b = [series("d-2/train", "loss", &[0.25]), series("d-2/eval", "acc", &[0.9])];
-        let whole = rows(last(&a, &target("d-1", "")), last(&b, &target("d-2", "")));
+        let whole = rows(last_values(&a, &target("d-1", "")), last_values(&b, &target("d-2", "")));
         let found: Vec<_> = whole
             .iter()
             .map(|row| (row.key.0.as_str(), row.key.1.as_str(), row.change()))
@@ -177,16 +180,19 @@ mod tests {
             [("eval", "acc", None), ("train", "loss", Some(-0.25)), ("train", "old", None)]
         );
         let b = [series("d-2/tune", "loss", &[1.0])];
-        let parts = rows(last(&a[..1], &target("d-1", "train")), last(&b, &target("d-2", "tune")));
+        let parts = rows(
+            last_values(&a[..1], &target("d-1", "train")),
+            last_values(&b, &target("d-2", "tune")),
+        );
         assert_eq!(
             parts[0].change(),
             Some(0.5),
             "two stages are compared whatever they are called"
         );
         let diff = MetricsDiff { a: "d-1".into(), b: "d-2".into(), rows: whole };
-        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
         assert_eq!(
-            diff.table(&look).csv(),
+            diff.table(&options).csv(),
             "task,metric,a,b,change\neval,acc,,0.9,\ntrain,loss,0.5,0.25,-0.25\ntrain,old,1,,\n"
         );
         let row = DiffRow { key: ("train".into(), "loss".into()), a: Some(f64::NAN), b: None };

@@ -11,17 +11,19 @@ pub(super) fn line(values: &[f64]) -> String {
     let (Some(low), Some(high)) = (finite().reduce(f64::min), finite().reduce(f64::max)) else {
         return String::new();
     };
+
     let width = values.len().min(WIDTH);
     (0..width)
         .map(|index| {
-            let part = &values[index * values.len() / width..(index + 1) * values.len() / width];
-            let (sum, count) = part
+            let bucket = &values[index * values.len() / width..(index + 1) * values.len() / width];
+            let (sum, count) = bucket
                 .iter()
                 .filter(|value| value.is_finite())
                 .fold((0.0, 0.0), |(sum, count), value| (sum + value, count + 1.0));
             if count == 0.0 {
                 return ' ';
             }
+
             // Halve the values so that the range between two extremes does not overflow.
             let span = high / 2.0 - low / 2.0;
             let ratio = if span > 0.0 { (sum / count / 2.0 - low / 2.0) / span } else { 0.5 };

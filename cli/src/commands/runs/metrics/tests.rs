@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn answer() -> v1::MetricsResponse {
+fn response() -> v1::MetricsResponse {
     let point = |step: i64, value: f64| v1::Point { step, at_ms: 1_000 + step as u64, value };
     let sample = |at_ms, busy| v1::DeviceSample {
         at_ms,
@@ -47,13 +47,13 @@ fn look() -> RenderOptions {
 
 #[test]
 fn metrics_table_has_one_row_per_series_with_trend() {
-    let table = MetricsView { answer: answer(), csv: false }.table(&look());
+    let table = MetricsView { response: response(), csv: false }.table(&look());
     insta::assert_snapshot!(table.render(&look()));
 }
 
 #[test]
 fn metrics_csv_has_one_row_per_point() {
-    let table = MetricsView { answer: answer(), csv: true }.table(&look());
+    let table = MetricsView { response: response(), csv: true }.table(&look());
     assert_eq!(
         table.csv(),
         "task,metric,step,at_ms,value\ndigits-1/train,loss,0,1000,2\n\
@@ -63,11 +63,12 @@ fn metrics_csv_has_one_row_per_point() {
 
 #[test]
 fn matrix_tasks_and_trials_are_labelled_with_their_values() {
-    let mut answer = answer();
-    answer.series[0].label = "lr=0.1,seed=2".into();
-    let table = MetricsView { answer: answer.clone(), csv: false }.table(&look()).render(&look());
+    let mut response = response();
+    response.series[0].label = "lr=0.1,seed=2".into();
+    let table =
+        MetricsView { response: response.clone(), csv: false }.table(&look()).render(&look());
     assert!(table.contains("digits-1/train lr=0.1,seed=2  loss"), "{table}");
-    let csv = MetricsView { answer, csv: true }.table(&look()).csv();
+    let csv = MetricsView { response, csv: true }.table(&look()).csv();
     let start =
         "task,metric,step,at_ms,value,label\ndigits-1/train,loss,0,1000,2,\"lr=0.1,seed=2\"\n";
     assert!(csv.starts_with(start), "{csv}");
@@ -75,24 +76,24 @@ fn matrix_tasks_and_trials_are_labelled_with_their_values() {
 
 #[test]
 fn device_metrics_show_driver_readings() {
-    let devices = DeviceMetricsView { answer: answer(), csv: false };
+    let devices = DeviceMetricsView { response: response(), csv: false };
     insta::assert_snapshot!(devices.table(&look()).render(&look()));
-    let csv = DeviceMetricsView { answer: answer(), csv: true }.table(&look()).csv();
+    let csv = DeviceMetricsView { response: response(), csv: true }.table(&look()).csv();
     assert_eq!(csv.lines().count(), 3, "{csv}");
 }
 
 #[test]
 fn device_metrics_show_unsampled_time() {
-    let mut answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
-    answer.used[0].unread_ms = 300_000;
-    let table = DeviceMetricsView { answer, csv: false }.table(&look()).render(&look());
+    let mut response = v1::MetricsResponse { devices: Vec::new(), ..response() };
+    response.used[0].unread_ms = 300_000;
+    let table = DeviceMetricsView { response, csv: false }.table(&look()).render(&look());
     assert!(table.contains(" 1h00m, 5m00s missed "), "{table}");
 }
 
 #[test]
 fn finished_run_shows_gpu_utilization_summary() {
-    let answer = v1::MetricsResponse { devices: Vec::new(), ..answer() };
+    let response = v1::MetricsResponse { devices: Vec::new(), ..response() };
     insta::assert_snapshot!(
-        DeviceMetricsView { answer, csv: false }.table(&look()).render(&look())
+        DeviceMetricsView { response, csv: false }.table(&look()).render(&look())
     );
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::run_table;
 
-const PAGE: u32 = 1_000;
+const PAGE_SIZE: u32 = 1_000;
 
 /// The flags of `runyard ps` that search.
 #[derive(Debug, clap::Args)]
@@ -49,33 +49,35 @@ impl SearchArgs {
         let mut request = v1::SearchRunsRequest {
             project: client.project.clone(),
             filter: self.filters.join(" and "),
-            order_by: fields(&self.sort),
-            columns: fields(&self.columns),
+            order_by: split_fields(&self.sort),
+            columns: split_fields(&self.columns),
             text: self.search.clone().unwrap_or_default(),
             active_only: self.active || !all && !self.implies_all(),
             mlflow: self.mlflow,
             ..v1::SearchRunsRequest::default()
         };
+
         let mut items = Vec::new();
         loop {
-            let left = limit.saturating_sub(items.len() as u32);
-            request.limit = if limit == 0 { PAGE } else { left.min(PAGE) };
+            let remaining = limit.saturating_sub(items.len() as u32);
+            request.limit = if limit == 0 { PAGE_SIZE } else { remaining.min(PAGE_SIZE) };
             let read = client.read(|client| {
                 let (mut experiments, request) = (client.experiments(), request.clone());
                 async move { experiments.search_runs(request).await }
             });
             let mut page = read.await?;
             items.append(&mut page.items);
+
             if page.next_page_token.is_empty() || limit > 0 && items.len() >= limit as usize {
-                let empty =
+                let empty_message =
                     match (self.filters.is_empty() && self.search.is_none(), request.active_only) {
                         (true, true) => "No active runs; `runyard ps -a` shows finished ones.",
                         (true, false) => "No runs yet.",
                         (false, _) => "No run matches.",
                     };
                 let (is_mlflow, has_chosen_columns) = (self.mlflow, !self.columns.is_empty());
-                let answer = v1::SearchRunsResponse { items, ..page };
-                return Ok(FoundRuns { answer, is_mlflow, has_chosen_columns, empty });
+                let response = v1::SearchRunsResponse { items, ..page };
+                return Ok(FoundRuns { response, is_mlflow, has_chosen_columns, empty_message });
             }
             request.page_token = page.next_page_token;
         }
@@ -83,16 +85,16 @@ impl SearchArgs {
 }
 
 /// Splits lists of fields at their commas, except within quotes, as in `metrics."acc,none"`.
-fn fields(lists: &[String]) -> Vec<String> {
+fn split_fields(lists: &[String]) -> Vec<String> {
     let split = |list: &String| {
         let mut quote = None;
-        let is_separator = move |next: char| {
+        let is_separator = move |c: char| {
             match quote {
-                Some(open) if open == next => quote = None,
-                None if matches!(next, '"' | '\'' | '`') => quote = Some(next),
+                Some(open) if open == c => quote = None,
+                None if matches!(c, '"' | '\'' | '`') => quote = Some(c),
                 _ => {}
             }
-            next == ',' && quote.is_none()
+            c == ',' && quote.is_none()
         };
         list.split(is_separator).map(str::to_owned).collect::<Vec<_>>()
     };
@@ -101,55 +103,63 @@ fn fields(lists: &[String]) -> Vec<String> {
 
 /// The printable result of a search.
 pub(super) struct FoundRuns {
-    pub(super) answer: v1::SearchRunsResponse,
+    pub(super) response: v1::SearchRunsResponse,
     is_mlflow: bool,
-    /// Whether the answer's columns replace the usual ones.
+    /// Whether the response's columns replace the default ones.
     has_chosen_columns: bool,
-    empty: &'static str,
+    empty_message: &'static str,
 }
 
 impl Printable for FoundRuns {
     fn json(&self) -> Result<Value> {
         let item = |item: &v1::ExperimentRun| {
-            let mut found = json_of("ExperimentRun", item)?;
+            let mut document = json_of("ExperimentRun", item)?;
             // A pipeline run keeps the fields that it has in any other list.
-            let Some(mut run) = found.get_mut("run").map(Value::take) else { return Ok(found) };
+            let Some(mut run) = document.get_mut("run").map(Value::take) else {
+                return Ok(document);
+            };
             for field in ["params", "metrics", "columns"] {
-                run[field] = found[field].take();
+                run[field] = document[field].take();
             }
             Ok(run)
         };
-        let items: Vec<Value> = self.answer.items.iter().map(item).collect::<Result<_>>()?;
-        Ok(json!({ "index": self.answer.index, "items": items, "total": self.answer.total }))
+
+        let items: Vec<Value> = self.response.items.iter().map(item).collect::<Result<_>>()?;
+        Ok(json!({ "index": self.response.index, "items": items, "total": self.response.total }))
     }
 
     fn names(&self) -> Vec<String> {
-        self.answer.items.iter().map(|item| item.target.clone()).collect()
+        self.response.items.iter().map(|item| item.target.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        let (items, fields) = (&self.answer.items, &self.answer.columns);
+    fn table(&self, options: &RenderOptions) -> Table {
+        let (items, fields) = (&self.response.items, &self.response.columns);
         if fields.is_empty() && !self.is_mlflow {
-            return run_table(items.iter().flat_map(|item| &item.run), self.empty, look);
+            return run_table(items.iter().flat_map(|item| &item.run), self.empty_message, options);
         }
+
         let mut columns = vec![Column::whole(if self.is_mlflow { "ID" } else { "NAME" })];
-        let usual: &[&'static str] = match (self.has_chosen_columns, self.is_mlflow) {
+        let default_titles: &[&'static str] = match (self.has_chosen_columns, self.is_mlflow) {
             (true, _) => &[],
             (false, true) => &["NAME", "EXPERIMENT", "STATE", "AGE", "TOOK", "BY"],
             (false, false) => &["STATE", "AGE", "TOOK", "BRANCH"],
         };
-        columns.extend(usual.iter().map(|title| Column::new(title)));
-        columns.extend(fields.iter().map(|field| match field.contains('.') {
-            true => Column::named(field, field),
-            false => Column::named(&field.to_uppercase(), field),
+        columns.extend(default_titles.iter().map(|title| Column::new(title)));
+        columns.extend(fields.iter().map(|field| {
+            if field.contains('.') {
+                Column::named(field, field)
+            } else {
+                Column::named(&field.to_uppercase(), field)
+            }
         }));
-        let mut table = Table::new(columns, self.empty);
+
+        let mut table = Table::new(columns, self.empty_message);
         for item in items {
             let mut cells = vec![Cell::new(&item.target)];
-            cells.extend(usual.iter().map(|title| usual_cell(title, item, look)));
+            cells.extend(default_titles.iter().map(|title| default_cell(title, item, options)));
             cells.extend(fields.iter().map(|field| match field.as_str() {
-                "state" => usual_cell("STATE", item, look),
-                _ => field_cell(field, item.columns.get(field).map_or("", String::as_str), look),
+                "state" => default_cell("STATE", item, options),
+                _ => field_cell(field, item.columns.get(field).map_or("", String::as_str), options),
             }));
             table.row(cells);
         }
@@ -157,26 +167,28 @@ impl Printable for FoundRuns {
     }
 }
 
-fn usual_cell(title: &str, item: &v1::ExperimentRun, look: &RenderOptions) -> Cell {
+fn default_cell(title: &str, item: &v1::ExperimentRun, options: &RenderOptions) -> Cell {
     let (run, mlflow) = (item.run.as_ref(), item.mlflow.as_ref());
     match title {
         "NAME" => Cell::new(&item.label),
         "EXPERIMENT" => Cell::new(mlflow.map_or("", |info| &info.experiment)),
         "STATE" => run.map_or_else(|| Cell::state(&item.state), Cell::run_state),
-        "AGE" => Cell::age(look, item.created_ms),
-        "TOOK" => {
-            Cell::duration(look, run.map_or(item.created_ms, |run| run.started_ms), item.ended_ms)
-        }
+        "AGE" => Cell::age(options, item.created_ms),
+        "TOOK" => Cell::duration(
+            options,
+            run.map_or(item.created_ms, |run| run.started_ms),
+            item.ended_ms,
+        ),
         "BY" => Cell::new(mlflow.map_or("", |info| &info.user)),
         _ => Cell::new(run.and_then(|run| run.git.as_ref()).map_or("", |git| &git.branch)),
     }
 }
 
 /// Formats the coordinator's text for a field.
-fn field_cell(field: &str, text: &str, look: &RenderOptions) -> Cell {
+fn field_cell(field: &str, text: &str, options: &RenderOptions) -> Cell {
     match (field, text.parse::<u64>()) {
         ("commit", _) => Cell::with_raw(text.get(..8).unwrap_or(text), text),
-        ("created", Ok(ms)) => Cell::time(look, ms),
+        ("created", Ok(ms)) => Cell::time(options, ms),
         ("age" | "duration", Ok(ms)) => Cell::with_raw(duration(0, 1, ms.saturating_add(1)), ms),
         _ if field.starts_with("metrics.") => {
             let numbers: Vec<String> = text.split(", ").flat_map(str::parse).map(number).collect();
@@ -205,17 +217,17 @@ mod tests {
             ..Default::default()
         };
         let columns = columns.map(|(field, _)| field.into()).into();
-        let answer = v1::SearchRunsResponse { items: vec![item], columns, ..Default::default() };
-        FoundRuns { answer, is_mlflow: false, has_chosen_columns, empty: "" }
+        let response = v1::SearchRunsResponse { items: vec![item], columns, ..Default::default() };
+        FoundRuns { response, is_mlflow: false, has_chosen_columns, empty_message: "" }
     }
 
     #[test]
     fn columns_are_rounded_in_tables_and_exact_in_csv() {
-        let look = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
-        let text = found(false).table(&look).render(&look);
+        let options = RenderOptions { now_ms: 0, wide: false, width: None, color: false };
+        let text = found(false).table(&options).render(&options);
         assert!(text.contains("✗ failed") && text.contains("0.1235, 2"), "{text}");
         assert!(!text.contains('\u{1b}'), "{text}");
-        let csv = found(true).table(&look).csv();
+        let csv = found(true).table(&options).csv();
         assert!(csv.starts_with("name,duration,params.note,metrics.loss\nt-1,90000,"), "{csv}");
         assert!(csv.ends_with("\"0.123456, 2\"\n"), "{csv}");
     }
@@ -229,6 +241,6 @@ mod tests {
     #[test]
     fn lists_of_fields_are_split_outside_quotes() {
         let lists = ["state,metrics.\"acc,none\"".to_owned(), "-age".to_owned()];
-        assert_eq!(fields(&lists), ["state", "metrics.\"acc,none\"", "-age"]);
+        assert_eq!(split_fields(&lists), ["state", "metrics.\"acc,none\"", "-age"]);
     }
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use runyard_errors::{CliError, Result};
 use runyard_pipeline::Pipeline;
+use runyard_text::shell_quote;
 use serde_json::{Value, json};
 
 use super::RunSourceArgs;
@@ -15,8 +16,10 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
         Some(name) => name.clone(),
         None => pipeline_name_for_dir(folder),
     };
+
     let mut stage = serde_json::Map::new();
     stage.insert("run".into(), json!(shell_line(&source.command)));
+
     let mut resources = serde_json::Map::new();
     for (key, value) in [("gpu", &source.gpus), ("cpu", &source.cpus), ("memory", &source.memory)] {
         if let Some(value) = value {
@@ -26,6 +29,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if !resources.is_empty() {
         stage.insert("resources".into(), Value::Object(resources));
     }
+
     if let Some(nodes) = source.nodes {
         stage.insert("nodes".into(), json!(nodes));
     }
@@ -35,6 +39,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if let Some(python) = &source.python {
         stage.insert("python".into(), json!(python.display().to_string()));
     }
+
     let mut outputs = serde_json::Map::new();
     for output in &source.outputs {
         let (name, path) = output.split_once('=').ok_or_else(|| {
@@ -45,6 +50,7 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if !outputs.is_empty() {
         stage.insert("outputs".into(), Value::Object(outputs));
     }
+
     // An ad hoc command should always run, so disable the cache.
     stage.insert("cache".into(), json!(false));
     let version = source.pipeline_version.unwrap_or(1);
@@ -52,14 +58,15 @@ pub(super) fn pipeline(source: &RunSourceArgs, folder: &Path) -> Result<String> 
     if source.is_own_script && version >= 2 {
         stage.insert("shell".into(), json!("sh"));
     }
+
     let file = json!({ "version": version, "name": name, "stages": { "main": stage } });
     Ok(format!("{file:#}\n"))
 }
 
 /// Parses the value of `--pipeline-version`.
 pub(super) fn parse_pipeline_version(text: &str) -> Result<u32, String> {
-    let known = 1..=Pipeline::LATEST_VERSION;
-    let version = text.parse().ok().filter(|version| known.contains(version));
+    let supported = 1..=Pipeline::LATEST_VERSION;
+    let version = text.parse().ok().filter(|version| supported.contains(version));
     version.ok_or_else(|| "this release supports versions 1 and 2".to_owned())
 }
 
@@ -74,13 +81,13 @@ fn scalar(text: &str) -> Value {
 /// Derives a valid pipeline name from a directory's name.
 pub(crate) fn pipeline_name_for_dir(folder: &Path) -> String {
     let name = folder.file_name().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
-    let tame: String = name
+    let sanitized: String = name
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() || c == '_' { c } else { '-' })
         .take(40)
         .collect();
-    let tame = tame.trim_matches(['-', '_']);
-    if tame.is_empty() { "run".into() } else { tame.to_owned() }
+    let sanitized = sanitized.trim_matches(['-', '_']);
+    if sanitized.is_empty() { "run".into() } else { sanitized.to_owned() }
 }
 
 /// Joins arguments into an `sh` command line, quoted so that each reaches the command unchanged.
@@ -89,11 +96,15 @@ pub(crate) fn shell_line(arguments: &[String]) -> String {
     if let [line] = arguments {
         return line.clone();
     }
+
+    // Unlike `shell_quote_if_needed`, this quotes non-ASCII letters: the line is part of the
+    // submitted pipeline, whose text must not change between releases.
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
     let quoted = arguments.iter().map(|argument| {
-        let tame = |c: char| c.is_ascii_alphanumeric() || "_-./:=@%+,".contains(c);
-        match !argument.is_empty() && argument.chars().all(tame) {
-            true => argument.clone(),
-            false => format!("'{}'", argument.replace('\'', r"'\''")),
+        if !argument.is_empty() && argument.chars().all(is_plain) {
+            argument.clone()
+        } else {
+            shell_quote(argument)
         }
     });
     quoted.collect::<Vec<_>>().join(" ")

@@ -17,91 +17,101 @@ pub(crate) enum AttachOutcome {
     Detached(ExitOutcome),
 }
 
-/// Follows a run until it finishes, the user presses Ctrl-C, or the timeout `limit` expires.
+/// Follows a run until it finishes, the user presses Ctrl-C, or `timeout` expires.
 pub(super) async fn attach(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
     run: &str,
-    logs: bool,
-    limit: Option<Duration>,
+    shows_logs: bool,
+    timeout: Option<Duration>,
 ) -> Result<AttachOutcome> {
-    attached(env, progress, run, limit, Box::pin(stay(client, env, progress, run, logs))).await
+    attached(
+        env,
+        progress,
+        run,
+        timeout,
+        Box::pin(follow_run(client, env, progress, run, shows_logs)),
+    )
+    .await
 }
 
-/// Awaits `following`, Ctrl-C or the timeout `limit`, whichever comes first. None of them stops the
-/// run.
+/// Awaits `following`, Ctrl-C or `timeout`, whichever comes first. None of them stops the run.
 pub(crate) async fn attached(
     env: &CommandContext,
     progress: &Progress,
     run: &str,
-    limit: Option<Duration>,
+    timeout: Option<Duration>,
     following: impl Future<Output = Result<v1::Run>>,
 ) -> Result<AttachOutcome> {
     // A timeout of one year is effectively none.
-    let limit = limit.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
-    let ended = tokio::select! {
+    let timeout = timeout.unwrap_or(Duration::MAX).min(Duration::from_secs(86_400 * 365));
+    let outcome = tokio::select! {
         // All branches are cancel-safe: following a run is read-only.
-        over = Box::pin(following) => over.map(|run| AttachOutcome::Over(Box::new(run))),
+        result = Box::pin(following) => result.map(|run| AttachOutcome::Over(Box::new(run))),
         _ = tokio::signal::ctrl_c() => Ok(AttachOutcome::Detached(ExitOutcome::of(CliErrorKind::Interrupted))),
-        () = tokio::time::sleep(limit) => {
-            let waited = humantime::format_duration(limit);
+        () = tokio::time::sleep(timeout) => {
+            let waited = humantime::format_duration(timeout);
             let error = CliError::new(CliErrorKind::Pending, format!("timed out after {waited} waiting for {run}"));
             Err(error.help(format!("the run continues; use `runyard watch {run}` to keep waiting")))
         }
     };
+
     progress.clear();
-    if let Ok(AttachOutcome::Detached(_)) = ended {
-        env.printer.warn(&detached(run));
+    if let Ok(AttachOutcome::Detached(_)) = outcome {
+        env.printer.warn(&detach_message(run));
     }
-    ended
+    outcome
 }
 
-async fn stay(
+async fn follow_run(
     client: &Client,
     env: &CommandContext,
     progress: &Progress,
     run: &str,
-    logs: bool,
+    shows_logs: bool,
 ) -> Result<v1::Run> {
     let mut stages = progress.stages();
-    let mut lines = LogFormatter::new(&env.printer).whole(progress.is_live());
+    let mut formatter = LogFormatter::new(&env.printer).whole(progress.is_live());
+
     // Settle the prefixes before the first line, so that all lines have the same layout.
-    let first = client.run(run).await?;
-    lines.expect(&first, None);
-    for stage in first.stages.iter().filter(|stage| logs && stage.sweep.is_some()) {
+    let initial = client.run(run).await?;
+    formatter.expect(&initial, None);
+    for stage in initial.stages.iter().filter(|stage| shows_logs && stage.sweep.is_some()) {
         let (run, stage) = (plain(run), plain(&stage.name));
         progress.line(&format!(
             "  {stage} is a sweep; `runyard logs {run}/{stage}` shows its trials' logs"
         ));
     }
-    let mut last = None;
-    let mut follow = if logs { client.follow(run) } else { client.follow_state(run) };
-    while let Some(happening) = stages.until(follow.next()).await {
-        match happening? {
-            RunUpdate::Run(now) => {
-                lines.expect(&now, None);
-                stages.update(&now);
-                last = Some(*now);
+
+    let mut latest = None;
+    let mut updates = if shows_logs { client.follow(run) } else { client.follow_state(run) };
+    while let Some(update) = stages.until(updates.next()).await {
+        match update? {
+            RunUpdate::Run(current) => {
+                formatter.expect(&current, None);
+                stages.update(&current);
+                latest = Some(*current);
             }
-            RunUpdate::Waits(why) => stages.waits(&why),
+            RunUpdate::Waits(explanation) => stages.waits(&explanation),
             RunUpdate::Log(record) => {
-                let text = lines.push(&record);
+                let text = formatter.push(&record);
                 if !text.is_empty() {
                     progress.data(&text)?;
                 }
             }
         }
     }
-    progress.data(&lines.finish())?;
-    match last {
+
+    progress.data(&formatter.finish())?;
+    match latest {
         Some(run) if is_finished(&run.state) => Ok(run),
         _ => client.wait(run, None).await,
     }
 }
 
 /// Returns the message printed after detaching with Ctrl-C.
-fn detached(run: &str) -> String {
+fn detach_message(run: &str) -> String {
     format!(
         "\ndetached: {run} keeps running\n→ runyard logs {run}     to reattach\n→ runyard cancel {run}   to \
          stop it"

@@ -30,24 +30,27 @@ pub(super) struct FailureLogTail {
 /// Fetches the log tails of failed tasks, in stage order. A log that cannot be read is skipped,
 /// because the run's result does not depend on it.
 pub(super) async fn collect(client: &Client, run: &v1::Run) -> Vec<FailureLogTail> {
-    let tasks = run.stages.iter().flat_map(|stage| failed_tasks(stage).map(move |t| (stage, t)));
+    let tasks =
+        run.stages.iter().flat_map(|stage| failed_tasks(stage).map(move |task| (stage, task)));
     // A deploy stage has no attempts; its log is that of the replicas it started.
-    let wrong = tasks.filter(|(stage, task)| !task.attempts.is_empty() || stage.kind == "deploy");
-    let mut ends = Vec::new();
-    for (_, task) in wrong.take(TASKS_MAX) {
-        let first = task.first_failure.as_ref();
-        let (heading, text) = match first.and_then(first_error) {
-            Some((heading, lines)) => (heading, shortened(&lines.join("\n"))),
+    let tasks_with_logs =
+        tasks.filter(|(stage, task)| !task.attempts.is_empty() || stage.kind == "deploy");
+
+    let mut tails = Vec::new();
+    for (_, task) in tasks_with_logs.take(TASKS_MAX) {
+        let first_failure = task.first_failure.as_ref();
+        let (heading, text) = match first_failure.and_then(first_error) {
+            Some((heading, lines)) => (heading, truncate_start(&lines.join("\n"))),
             None => {
-                let target = first.map_or(&task.key, |first| &first.worker);
+                let target = first_failure.map_or(&task.key, |first_failure| &first_failure.worker);
                 let fetch =
                     tokio::time::timeout(FETCH_TIMEOUT, fetch_task_log_tail(client, target));
                 (format!("last log lines of {target}"), fetch.await.ok().flatten())
             }
         };
-        ends.extend(text.map(|text| FailureLogTail { task: task.key.clone(), heading, text }));
+        tails.extend(text.map(|text| FailureLogTail { task: task.key.clone(), heading, text }));
     }
-    ends
+    tails
 }
 
 /// Returns a heading and the sanitized lines of the first failing rank's error, if it is known.
@@ -81,21 +84,23 @@ async fn fetch_task_log_tail(client: &Client, task: &str) -> Option<String> {
     while let Ok(Some(record)) = logs.next().await {
         tail.push(record);
     }
+
     let mut sanitiser = Sanitiser::default();
     let mut text: String = tail.take().iter().map(|record| sanitiser.push(&record.data)).collect();
     text.push_str(&sanitiser.finish());
-    shortened(text.trim_end())
+    truncate_start(text.trim_end())
 }
 
 /// Truncates `text` to its last `BYTES_MAX` bytes, at a character boundary. Returns `None` if it is
 /// empty.
-fn shortened(text: &str) -> Option<String> {
+fn truncate_start(text: &str) -> Option<String> {
     if text.len() <= BYTES_MAX {
         return (!text.is_empty()).then(|| text.to_owned());
     }
-    let from = text.len() - BYTES_MAX;
-    let begin = (from..text.len()).find(|at| text.is_char_boundary(*at))?;
-    Some(format!("… {}", &text[begin..]))
+
+    let earliest = text.len() - BYTES_MAX;
+    let start = (earliest..text.len()).find(|offset| text.is_char_boundary(*offset))?;
+    Some(format!("… {}", &text[start..]))
 }
 
 impl FailureLogTail {
@@ -184,7 +189,7 @@ mod tests {
 
     #[test]
     fn overlong_failure_log_line_keeps_its_end() {
-        let text = shortened(&"ü".repeat(BYTES_MAX)).expect("not empty");
+        let text = truncate_start(&"ü".repeat(BYTES_MAX)).expect("not empty");
         assert!(text.starts_with("… ü") && text.len() <= BYTES_MAX + "… ".len());
     }
 }

@@ -8,28 +8,35 @@ use runyard_blobs::files::{FileOrigin, ScanLimits, scan_code, scan_user_path};
 use crate::commands::pipelines::pipeline_file::PipelineFile;
 
 /// Returns the warnings about the code snapshot for the stages in `only` (all if it is empty).
-/// `upgrade` is the command or flag that selects version 2. Needs no cluster and hashes nothing.
+/// `upgrade_hint` is the command or flag that selects version 2. Needs no cluster and hashes
+/// nothing.
 ///
 /// Files that cannot be listed give no warning, because the upload fails with the cause.
 pub(crate) fn snapshot_warnings(
     file: &PipelineFile,
     only: &[String],
-    upgrade: &str,
+    upgrade_hint: &str,
 ) -> Vec<String> {
     let Ok(folder) = fs_err::canonicalize(file.folder()) else { return Vec::new() };
     let Ok(listing) = scan_code(&folder, ScanLimits::default()) else { return Vec::new() };
     let paths = listing.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
+
     let mut warnings = listing.gap_warnings("the code snapshot", FileOrigin::WorkTree);
-    warnings.extend(runyard_pipeline::snapshot_warnings(&file.pipeline, only, &paths, upgrade));
+    warnings.extend(runyard_pipeline::snapshot_warnings(
+        &file.pipeline,
+        only,
+        &paths,
+        upgrade_hint,
+    ));
     warnings
 }
 
 /// Returns the warnings about the `file:` inputs at `paths`.
 pub(super) fn input_warnings(file: &PipelineFile, paths: &BTreeSet<String>) -> Vec<String> {
-    let of_input = |path: &String| {
+    let warnings_for = |path: &String| {
         let listing = scan_user_path(&file.folder().join(path), ScanLimits::default()).ok()?;
         Some(listing.gap_warnings(&format!("`file:{path}`"), FileOrigin::WorkTree))
     };
-    paths.iter().filter_map(of_input).flatten().collect()
+    paths.iter().filter_map(warnings_for).flatten().collect()
 }

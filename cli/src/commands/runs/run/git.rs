@@ -19,7 +19,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) enum NoGitState {
     /// It is outside a repository, or the repository has no commit yet.
     NoCommit,
-    /// Git failed with these words, as it does in a repository of another owner.
+    /// Git failed with this message, as it does in a repository of another owner.
     Refused(String),
 }
 
@@ -30,19 +30,23 @@ pub(super) async fn state(folder: &Path) -> Result<v1::Git, NoGitState> {
         Err(refusal) if is_in_repository(folder) => return Err(refusal),
         _ => return Err(NoGitState::NoCommit),
     };
+
     let log = ["log", "-1", "--no-show-signature", "--format=%an <%ae>%x00%s"];
     let log = git(folder, &log).await?;
     let (author, subject) = log.split_once('\0').unwrap_or_default();
     let (author, subject) = (author.to_owned(), subject.to_owned());
+
     let job = CiJob::read(|name| std::env::var(name).ok());
     // With `--short`, git answers `heads/main` if there is also a tag `main`.
     let head = git(folder, &["symbolic-ref", "-q", "HEAD"]).await?;
     let branch = job.branch(head.strip_prefix("refs/heads/").map(str::to_owned), &commit);
+
     // A work tree that could not be compared is not known to be clean.
     let changes = ["status", "--porcelain", "--untracked-files=normal", "--", "."];
     let dirty = !git(folder, &changes).await.is_ok_and(|changes| changes.is_empty());
     let remote = git(folder, &["remote", "get-url", "origin"]).await.unwrap_or_default();
     let tag = tag(folder).await?.unwrap_or(job.tag);
+
     Ok(v1::Git {
         commit,
         branch,
@@ -70,7 +74,7 @@ pub(super) async fn commit_log(folder: &Path) -> Option<v1::CommitLog> {
 
 fn is_in_repository(folder: &Path) -> bool {
     let folder = fs_err::canonicalize(folder).unwrap_or_default();
-    folder.ancestors().any(|above| above.join(".git").exists())
+    folder.ancestors().any(|ancestor| ancestor.join(".git").exists())
 }
 
 /// Returns the tag of the checked-out commit. If there are several, returns the newest, with ties
@@ -99,11 +103,12 @@ async fn git(folder: &Path, arguments: &[&str]) -> Result<String, NoGitState> {
         .await
         .map_err(|_| NoGitState::Refused(format!("timed out after {COMMAND_TIMEOUT:?}")))?
         .map_err(|error| NoGitState::Refused(format!("cannot run git: {error}")))?;
+
     if output.status.success() || output.status.code() == Some(1) && arguments.contains(&"-q") {
         return Ok(String::from_utf8_lossy(&output.stdout).trim_end_matches('\n').to_owned());
     }
-    let words = String::from_utf8_lossy(&output.stderr);
-    Err(NoGitState::Refused(words.split_whitespace().collect::<Vec<_>>().join(" ")))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(NoGitState::Refused(stderr.split_whitespace().collect::<Vec<_>>().join(" ")))
 }
 
 /// Strips the user name, password and query from a remote's URL.
@@ -116,6 +121,7 @@ pub(super) fn without_credentials(url: &str) -> String {
             _ => url.to_owned(),
         };
     };
+
     let rest = rest.split(['?', '#']).next().unwrap_or_default();
     let (authority, path) = match rest.find('/') {
         Some(slash) => rest.split_at(slash),

@@ -22,32 +22,36 @@ pub(super) async fn check(
         async move { fleet.list_quotas(v1::ListQuotasRequest {}).await }
     })
     .await?;
-    let own = quotas.items.into_iter().find(|quota| quota.name == client.project);
-    let Some((has, most)) = own.and_then(|own| Some((own.stored_bytes_used, own.stored_bytes?)))
+    let quota = quotas.items.into_iter().find(|quota| quota.name == client.project);
+    let Some((used, limit)) =
+        quota.and_then(|quota| Some((quota.stored_bytes_used, quota.stored_bytes?)))
     else {
         return Ok(());
     };
+
     // If the quota is already used up, let the coordinator reject the upload: its error says whom
     // to ask.
-    if has >= most || source_size(folder, inputs)? <= most - has {
+    if used >= limit || source_size(folder, inputs)? <= limit - used {
         return Ok(());
     }
+
     // Only the compressed size of new data counts, and measuring it requires reading the files.
     // Data shared by code and inputs is uploaded once, so only the largest part is a certain lower
     // bound. The store itself rejects any excess.
-    let mut new = client.measure_code(folder, &env.paths, progress).await?.packed_bytes;
+    let mut needed = client.measure_code(folder, &env.paths, progress).await?.packed_bytes;
     for path in inputs {
         let input = client.measure_input(folder, path, &env.paths, progress).await?;
-        new = new.max(input.packed_bytes);
+        needed = needed.max(input.packed_bytes);
     }
-    if new <= most - has {
+    if needed <= limit - used {
         return Ok(());
     }
+
     let project = &client.project;
-    let (new, has, most) = (bytes(new), bytes(has), bytes(most));
+    let (needed, used, limit) = (bytes(needed), bytes(used), bytes(limit));
     Err(CliError::failed(format!(
-        "storage quota exceeded: project {project} uses {has} of its {most} in the blob store and needs \
-         {new} more for new code and inputs; nothing was uploaded"
+        "storage quota exceeded: project {project} uses {used} of its {limit} in the blob store and needs \
+         {needed} more for new code and inputs; nothing was uploaded"
     ))
     .help(format!(
         "ask an admin to raise the quota with `runyard quota set {project} --stored SIZE`, or find large \

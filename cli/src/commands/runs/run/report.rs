@@ -20,7 +20,7 @@ pub(super) struct RunReport {
     run: v1::Run,
     gates: Vec<v1::GateView>,
     /// The last log lines of failed tasks.
-    ends: Vec<FailureLogTail>,
+    log_tails: Vec<FailureLogTail>,
 }
 
 impl RunReport {
@@ -36,8 +36,9 @@ impl RunReport {
                 Err(error) => return Err(error),
             }
         }
-        let ends = failure_logs::collect(client, &run).await;
-        Ok(Self { run, gates, ends })
+
+        let log_tails = failure_logs::collect(client, &run).await;
+        Ok(Self { run, gates, log_tails })
     }
 
     fn trigger(&self) -> String {
@@ -56,6 +57,7 @@ impl RunReport {
                 1 => format!(": {}", escape(&gate.reason)),
                 _ => gate.reason.lines().map(|line| format!("\n- {}", escape(line))).collect(),
             };
+
             out.push_str(&format!(
                 "\n### {} {} {}{reason}\n",
                 glyph(decision),
@@ -84,24 +86,28 @@ impl RunReport {
         out
     }
 
-    fn stages(&self, look: &RenderOptions) -> String {
+    fn stages(&self, options: &RenderOptions) -> String {
         let mut out = "\n| Stage | Result | Took | Metrics |\n|---|---|---|---|\n".to_owned();
         for (stage, task) in self.tasks() {
-            let mut metrics: Vec<String> =
-                task.metrics.iter().map(|(k, v)| format!("{k} {}", number(*v))).collect();
+            let mut metrics: Vec<String> = task
+                .metrics
+                .iter()
+                .map(|(name, value)| format!("{name} {}", number(*value)))
+                .collect();
             metrics.sort();
             metrics.truncate(6);
             let name = task.key.split_once('/').map_or(stage.name.as_str(), |(_, rest)| rest);
             let label =
                 if task.label.is_empty() { String::new() } else { format!(" {}", task.label) };
             let cached = if task.cached { ", from the cache" } else { "" };
+
             out.push_str(&format!(
                 "| {}{} | {} {}{cached} | {} | {} |\n",
                 escape(name),
                 escape(&label),
                 glyph(&task.state),
                 escape(&task.state),
-                duration(look.now_ms, task.started_ms, task.ended_ms),
+                duration(options.now_ms, task.started_ms, task.ended_ms),
                 escape(&metrics.join(", "))
             ));
         }
@@ -117,8 +123,8 @@ impl RunReport {
                 out.push_str(&format!("\n- **{}**: {reason}", escape(&task.key)));
                 let trial = stage.sweep.as_ref().and(failure_logs::failed_tasks(stage).next());
                 let key = trial.map_or(&task.key, |trial| &trial.key);
-                let end = self.ends.iter().find(|end| end.task == *key);
-                out.push_str(&end.map(FailureLogTail::markdown).unwrap_or_default());
+                let log_tail = self.log_tails.iter().find(|log_tail| log_tail.task == *key);
+                out.push_str(&log_tail.map(FailureLogTail::markdown).unwrap_or_default());
             }
         }
         if out.is_empty() { out } else { format!("\n**Failures**\n{out}\n") }
@@ -135,6 +141,7 @@ impl RunReport {
             duration(0, 1, run.cpu_ms + 1),
             duration(run.ended_ms, super::attach::began(run), run.ended_ms)
         );
+
         if !cached.is_empty() {
             out.push_str("\n**From the cache**:\n\n");
             for (_, task) in cached {
@@ -147,33 +154,37 @@ impl RunReport {
     fn lineage(&self) -> String {
         let run = &self.run;
         let git = run.git.clone().unwrap_or_default();
-        let short = |digest: &str| digest.chars().take(12).collect::<String>();
+        let abbreviate = |digest: &str| digest.chars().take(12).collect::<String>();
+
         let mut facts = vec![format!("run {}", escape(&run.name))];
         if !git.commit.is_empty() {
             let branch = format!("commit {} on {}", commit(&git), git.branch);
             facts.push(format!("{} ({})", escape(&branch), escape(&git.subject)));
         }
         if !run.code_root.is_empty() {
-            facts.push(format!("code {}", short(&run.code_root)));
+            facts.push(format!("code {}", abbreviate(&run.code_root)));
         }
-        let mut params: Vec<String> = run.params.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        let mut params: Vec<String> =
+            run.params.iter().map(|(name, value)| format!("{name}={value}")).collect();
         params.sort();
         if !params.is_empty() {
             facts.push(format!("parameters {}", escape(&params.join(" "))));
         }
+
         for (_, task) in self.tasks() {
             for output in &task.outputs {
                 facts.push(format!(
                     "{} {} ({})",
                     escape(&format!("{}:{}", task.key, output.name)),
-                    short(&output.root),
+                    abbreviate(&output.root),
                     bytes(output.bytes)
                 ));
             }
         }
         for gate in self.gates.iter().filter(|gate| !gate.record.is_empty()) {
-            facts.push(format!("decision record {}", short(&gate.record)));
+            facts.push(format!("decision record {}", abbreviate(&gate.record)));
         }
+
         let lines: String = facts.iter().map(|fact| format!("- {fact}\n")).collect();
         format!("\n<details><summary>Lineage</summary>\n\n{lines}\n</details>\n")
     }
@@ -200,26 +211,26 @@ impl Printable for RunReport {
         vec![self.run.name.clone()]
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        RunView::new(self.run.clone()).table(look)
+    fn table(&self, options: &RenderOptions) -> Table {
+        RunView::new(self.run.clone()).table(options)
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
-        let mut text = RunView::new(self.run.clone()).text(look)?;
+    fn text(&self, options: &RenderOptions) -> Option<String> {
+        let mut text = RunView::new(self.run.clone()).text(options)?;
         for gate in &self.gates {
             let mut gate = gate.clone();
             if gate.approver.is_empty() {
                 // The table of stages has the gate's summary.
                 gate.reason.clear();
             }
-            let shown = crate::commands::models::gate::GateOutput(gate).text(look)?;
-            text.push_str(&format!("\n{shown}"));
+            let gate_text = crate::commands::models::gate::GateOutput(gate).text(options)?;
+            text.push_str(&format!("\n{gate_text}"));
         }
-        text.extend(self.ends.iter().map(FailureLogTail::text));
+        text.extend(self.log_tails.iter().map(FailureLogTail::text));
         Some(text)
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
         let run = &self.run;
         let reason = if run.reason.is_empty() {
             String::new()
@@ -235,7 +246,7 @@ impl Printable for RunReport {
             self.verdicts(),
             self.failures(),
             self.sweeps(),
-            self.stages(look),
+            self.stages(options),
             self.cost(),
             self.lineage()
         ))

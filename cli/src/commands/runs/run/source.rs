@@ -109,9 +109,13 @@ pub(crate) struct RunSourceArgs {
 impl RunSourceArgs {
     /// Creates a source that runs `script` in its own stage with the given resources and the
     /// current directory's code.
-    pub(crate) fn for_adhoc_script(name: &str, room: AdhocResourceArgs, script: String) -> Self {
+    pub(crate) fn for_adhoc_script(
+        name: &str,
+        resources: AdhocResourceArgs,
+        script: String,
+    ) -> Self {
         let AdhocResourceArgs { gpus, cpus, memory, python, timeout: limit, pipeline_version } =
-            room;
+            resources;
         let (name, command) = (Some(name.to_owned()), vec![script]);
         Self {
             name,
@@ -131,12 +135,15 @@ impl RunSourceArgs {
     /// files it references exist.
     pub(crate) fn load(&self, env: &CommandContext) -> Result<PipelineFile> {
         let human = DiagnosticFormat::Human;
-        let file = match self.command.is_empty() {
-            true => pipeline_file::load(env, self.file.as_deref(), human)?,
-            false => self.of_command(env)?,
+        let file = if self.command.is_empty() {
+            pipeline_file::load(env, self.file.as_deref(), human)?
+        } else {
+            self.pipeline_for_command(env)?
         };
+
         let only = submission::select(&file.pipeline, self)?;
         file.report(env, human, &file.findings(&only, Severity::Error))?;
+
         if self.command.is_empty() {
             let upgrade = file.next("validate --upgrade");
             file.print_version_1_warnings(env, &format!("switch to version 2 with `{upgrade}`"));
@@ -146,7 +153,7 @@ impl RunSourceArgs {
         Ok(file)
     }
 
-    fn of_command(&self, env: &CommandContext) -> Result<PipelineFile> {
+    fn pipeline_for_command(&self, env: &CommandContext) -> Result<PipelineFile> {
         let folder = std::env::current_dir().map_err(|error| {
             CliError::failed("failed to get the current directory").because(error)
         })?;

@@ -25,21 +25,23 @@ pub(crate) async fn submission(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<v1::SubmitRequest> {
-    let (mut request, wanted) = build_request_without_files(client, env, file, source).await?;
+    let (mut request, input_paths) = build_request_without_files(client, env, file, source).await?;
     let folder = file.folder();
-    quota_check::check(client, env, progress, &folder, &wanted).await?;
+    quota_check::check(client, env, progress, &folder, &input_paths).await?;
+
     let snapshot = client.upload_code_snapshot(&folder, &env.paths, progress).await?;
-    let mut sent = snapshot.sent_bytes;
-    for path in wanted {
+    let mut sent_bytes = snapshot.sent_bytes;
+    for path in input_paths {
         let input = client.send_input(&folder, &path, &env.paths, progress).await?;
-        sent += input.sent_bytes;
+        sent_bytes += input.sent_bytes;
         request.files.insert(path, input.root);
     }
+
     progress.line(&format!(
         "● {} of code ({}), {} uploaded",
         count(snapshot.files, "file"),
         bytes(snapshot.bytes),
-        bytes(sent)
+        bytes(sent_bytes)
     ));
     request.code_root = snapshot.root;
     Ok(request)
@@ -61,16 +63,18 @@ pub(crate) async fn planned(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, UploadEstimate)> {
-    let (mut request, wanted) = build_request_without_files(client, env, file, source).await?;
+    let (mut request, input_paths) = build_request_without_files(client, env, file, source).await?;
     let folder = file.folder();
     let code = client.measure_code(&folder, &env.paths, progress).await?;
+
     let mut estimate = UploadEstimate::default();
     estimate.parts.push(("the code".into(), code.bytes, code.missing_bytes));
-    for path in wanted {
+    for path in input_paths {
         let input = client.measure_input(&folder, &path, &env.paths, progress).await?;
         estimate.parts.push((format!("file:{path}"), input.bytes, input.missing_bytes));
         request.files.insert(path, input.root.to_string());
     }
+
     request.code_root = code.root.to_string();
     request.code_files = code
         .files
@@ -81,6 +85,7 @@ pub(crate) async fn planned(
             chunks: file.chunks.iter().map(ToString::to_string).collect(),
         })
         .collect();
+
     if request.encoded_len() > MESSAGE_BYTES_MAX {
         // The pipeline itself is far smaller than the limit, so it is the file list that does not
         // fit.
@@ -102,31 +107,38 @@ async fn build_request_without_files(
     file: &PipelineFile,
     source: &RunSourceArgs,
 ) -> Result<(v1::SubmitRequest, BTreeSet<String>)> {
-    let params = params(&file.pipeline, &source.params)?;
+    let params = parse_params(&file.pipeline, &source.params)?;
     let only_stages = select(&file.pipeline, source)?;
     if source.no_promote {
         let status = retry(|| async { client.fleet().status(v1::StatusRequest {}).await }).await?;
         check_no_promote_supported(status.state_version)?;
     }
+
     let folder = file.folder();
-    let wanted = inputs(&file.pipeline, &with_cached_upstream_stages(&file.pipeline, &only_stages));
-    let upgrade = match source.command.is_empty() {
-        true => file.next("validate --upgrade"),
-        false => "--pipeline-version 2".to_owned(),
+    let input_paths = file_input_paths(
+        &file.pipeline,
+        &with_cached_upstream_stages(&file.pipeline, &only_stages),
+    );
+    let upgrade_hint = if source.command.is_empty() {
+        file.next("validate --upgrade")
+    } else {
+        "--pipeline-version 2".to_owned()
     };
-    let mut warnings = snapshot_warnings(file, &only_stages, &upgrade);
-    warnings.extend(file_warnings::input_warnings(file, &wanted));
+
+    let mut warnings = snapshot_warnings(file, &only_stages, &upgrade_hint);
+    warnings.extend(file_warnings::input_warnings(file, &input_paths));
     warnings.extend(ungated_deploy_warnings(&file.pipeline, &only_stages));
     let git = match git::state(&folder).await {
         Ok(git) => git,
-        Err(why) => {
-            warnings.extend(missing_git_warning(&file.pipeline, &why)?);
+        Err(reason) => {
+            warnings.extend(missing_git_warning(&file.pipeline, &reason)?);
             v1::Git::default()
         }
     };
     for warning in warnings {
         env.printer.warn(&format!("warning: {}", plain(&warning)));
     }
+
     let request = v1::SubmitRequest {
         project: client.project.clone(),
         idempotency_key: new_key(),
@@ -142,26 +154,26 @@ async fn build_request_without_files(
         priority: source.priority,
         ..Default::default()
     };
-    Ok((request, wanted))
+    Ok((request, input_paths))
 }
 
 /// Returns the warning for a run without Git metadata, if it needs one.
 ///
 /// # Errors
 /// From version 2, fails if git refused and the pipeline's expressions depend on its answer.
-fn missing_git_warning(pipeline: &Pipeline, why: &git::NoGitState) -> Result<Option<String>> {
-    match (why, uses_git(pipeline)) {
+fn missing_git_warning(pipeline: &Pipeline, reason: &git::NoGitState) -> Result<Option<String>> {
+    match (reason, uses_git(pipeline)) {
         (git::NoGitState::NoCommit, false) => Ok(None),
         (git::NoGitState::NoCommit, true) => Ok(Some(
             "`git.*` is empty in the pipeline's expressions, because its directory has no git commit"
                 .to_owned(),
         )),
-        (git::NoGitState::Refused(words), true) if pipeline.version >= 2 => {
-            Err(CliError::failed(format!("the pipeline uses `git.*`, but git failed: {words}"))
+        (git::NoGitState::Refused(stderr), true) if pipeline.version >= 2 => {
+            Err(CliError::failed(format!("the pipeline uses `git.*`, but git failed: {stderr}"))
                 .help("make `git status` work in the pipeline's directory; nothing was submitted"))
         }
-        (git::NoGitState::Refused(words), _) => Ok(Some(format!(
-            "the run records no commit and `git.*` is empty, because git failed: {words}"
+        (git::NoGitState::Refused(stderr), _) => Ok(Some(format!(
+            "the run records no commit and `git.*` is empty, because git failed: {stderr}"
         ))),
     }
 }
@@ -181,6 +193,7 @@ fn check_no_promote_supported(state_version: u32) -> Result<()> {
     if state_version >= NO_PROMOTE_STATE_VERSION {
         return Ok(());
     }
+
     let message = format!(
         "--no-promote needs state version {NO_PROMOTE_STATE_VERSION}, and the cluster has \
          {state_version}; nothing was submitted"
@@ -191,9 +204,9 @@ fn check_no_promote_supported(state_version: u32) -> Result<()> {
 
 /// Returns the paths of the `file:` inputs as written in the pipeline, for the stages in `only`
 /// (all stages if it is empty).
-fn inputs(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
-    let chosen = |name: &str| only.is_empty() || only.iter().any(|stage| stage == name);
-    let stages = pipeline.stages.iter().filter(|stage| chosen(stage.name.as_str()));
+fn file_input_paths(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
+    let is_selected = |name: &str| only.is_empty() || only.iter().any(|stage| stage == name);
+    let stages = pipeline.stages.iter().filter(|stage| is_selected(stage.name.as_str()));
     let sources = stages.flat_map(|stage| stage.inputs.values()).map(|input| &input.source);
     let files = sources.filter_map(|source| match source {
         runyard_pipeline::Source::File(path) => Some(path.clone()),
@@ -205,27 +218,29 @@ fn inputs(pipeline: &Pipeline, only: &[String]) -> BTreeSet<String> {
 /// Returns the selected stages plus the upstream stages whose cached results they use. Looking up
 /// those results requires the upstream stages' inputs.
 fn with_cached_upstream_stages(pipeline: &Pipeline, only: &[String]) -> Vec<String> {
-    let chosen = pipeline.stages.iter().map(|stage| &stage.name);
-    let chosen = chosen.filter(|name| only.iter().any(|stage| stage == name.as_str())).cloned();
-    let lenders = pipeline.lenders(&chosen.collect());
-    only.iter().cloned().chain(lenders.iter().map(ToString::to_string)).collect()
+    let selected = pipeline.stages.iter().map(|stage| &stage.name);
+    let selected = selected.filter(|name| only.iter().any(|stage| stage == name.as_str())).cloned();
+    let cached_upstream = pipeline.lenders(&selected.collect());
+    only.iter().cloned().chain(cached_upstream.iter().map(ToString::to_string)).collect()
 }
 
 /// Parses `-p NAME=VALUE` arguments and validates them against the pipeline's declarations.
-fn params(pipeline: &Pipeline, given: &[String]) -> Result<BTreeMap<String, String>> {
+fn parse_params(pipeline: &Pipeline, assignments: &[String]) -> Result<BTreeMap<String, String>> {
     let mut pairs = Vec::new();
-    for text in given {
+    for text in assignments {
         let pair = text.split_once('=').ok_or_else(|| {
             CliError::usage(format!("-p {text} has no value")).help("write -p NAME=VALUE")
         })?;
         pairs.push(pair);
     }
+
     pipeline.resolve_params(pairs.iter().copied()).map_err(|errors| {
         let sentences: Vec<String> = errors.iter().map(ParamError::to_string).collect();
         let declared: Vec<&str> = pipeline.params.keys().map(|name| name.as_str()).collect();
-        let help = match declared.is_empty() {
-            true => "the file declares no parameters".to_owned(),
-            false => format!("the file declares {}", declared.join(", ")),
+        let help = if declared.is_empty() {
+            "the file declares no parameters".to_owned()
+        } else {
+            format!("the file declares {}", declared.join(", "))
         };
         CliError::usage(sentences.join("; ")).help(help)
     })?;
@@ -242,6 +257,7 @@ pub(super) fn select(pipeline: &Pipeline, source: &RunSourceArgs) -> Result<Vec<
     if selection == Selection::default() {
         return Ok(Vec::new());
     }
+
     let stages = pipeline.select(&selection).map_err(|error| {
         let names: Vec<&str> = pipeline.stages.iter().map(|stage| stage.name.as_str()).collect();
         CliError::usage(error.to_string()).help(format!("available stages: {}", names.join(", ")))
@@ -284,7 +300,7 @@ mod tests {
 
     #[test]
     fn parameters_are_checked_before_anything_is_sent() {
-        let given = |text: &str| params(&pipeline(), &[text.to_owned()]);
+        let given = |text: &str| parse_params(&pipeline(), &[text.to_owned()]);
         assert_eq!(given("lr=1e-3").expect("is right")["lr"], "1e-3");
         for wrong in ["lr", "lr=fast", "lr=-1", "rate=1"] {
             let error = given(wrong).expect_err(wrong);

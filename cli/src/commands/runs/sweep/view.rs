@@ -32,7 +32,8 @@ pub(crate) struct SweepView {
 impl SweepView {
     /// Creates a view of a sweep with its `limit` best trials, or all of them.
     pub(crate) fn new(mut sweep: v1::Sweep, limit: Option<usize>) -> Self {
-        let starts = sweep.trials.iter().map(|trial| trial.started_ms).filter(|at| *at > 0);
+        let starts =
+            sweep.trials.iter().map(|trial| trial.started_ms).filter(|started_ms| *started_ms > 0);
         let (trials, started_ms) = (sweep.trials.len(), starts.min().unwrap_or(0));
         sweep.trials.truncate(limit.unwrap_or(trials));
         Self { progress: sweep.progress.clone().unwrap_or_default(), sweep, trials, started_ms }
@@ -65,7 +66,9 @@ impl SweepView {
             (abandoned, "abandoned"),
         ];
         let counts = counts.iter().filter(|(trials, _)| *trials > 0);
-        let counts: Vec<String> = counts.map(|(trials, what)| format!("{trials} {what}")).collect();
+        let counts: Vec<String> =
+            counts.map(|(trials, status)| format!("{trials} {status}")).collect();
+
         let mut text = format!("{finished} of {planned} finished");
         if !counts.is_empty() {
             text.push_str(&format!(" ({})", counts.join(", ")));
@@ -86,37 +89,45 @@ impl SweepView {
                 ("trial time", time(sweep.run_ms), time(sweep.run_ms_saved))
             }
             (used, budget) => {
-                let of = |budget| format!("{} of {}", hours(used), gpu_hours(budget));
+                let with_budget = |budget| format!("{} of {}", hours(used), gpu_hours(budget));
                 (
                     "GPU time",
-                    budget.map_or_else(|| gpu_hours(used), of),
+                    budget.map_or_else(|| gpu_hours(used), with_budget),
                     gpu_hours(sweep.gpu_ms_saved),
                 )
             }
         };
+
         match sweep.run_ms_saved.max(sweep.gpu_ms_saved) {
             0 => (label, format!("{used} used")),
             _ => (label, format!("{used} used; early stopping saved about {saved}")),
         }
     }
 
-    fn cut_note(&self) -> Option<String> {
-        let more = self.trials - self.sweep.trials.len();
-        (more > 0).then(|| format!("… and {more} more; --all shows every trial"))
+    fn omitted_note(&self) -> Option<String> {
+        let omitted = self.trials - self.sweep.trials.len();
+        (omitted > 0).then(|| format!("… and {omitted} more; --all shows every trial"))
     }
 
     /// Lists the trials that were the best when they finished. Of many, it picks evenly from the
     /// first to the last.
-    fn history(&self, look: &RenderOptions) -> Table {
+    fn history(&self, options: &RenderOptions) -> Table {
         let score = Column::named(&self.progress.metric, "value");
         let columns = [Column::new("AFTER TRIALS"), Column::new("TIME"), score, Column::new("BY")];
         let mut table = Table::new(columns, "");
-        let all = &self.sweep.history;
-        let rows = if look.wide { all.len() } else { all.len().min(IMPROVEMENTS_SHOWN) };
-        for best in (0..rows).map(|row| &all[row * (all.len() - 1) / (rows - 1).max(1)]) {
+
+        let improvements = &self.sweep.history;
+        let rows = if options.wide {
+            improvements.len()
+        } else {
+            improvements.len().min(IMPROVEMENTS_SHOWN)
+        };
+        for best in
+            (0..rows).map(|row| &improvements[row * (improvements.len() - 1) / (rows - 1).max(1)])
+        {
             table.row([
                 Cell::new(best.trials),
-                Cell::duration(look, self.started_ms, best.at_ms),
+                Cell::duration(options, self.started_ms, best.at_ms),
                 Cell::new(number(best.value)),
                 Cell::new(without_run(&best.task)),
             ]);
@@ -139,16 +150,21 @@ impl SweepView {
     }
 
     /// Returns the titled tables that follow the trials, unless they are empty.
-    fn sections(&self, look: &RenderOptions) -> impl Iterator<Item = (&'static str, Table)> {
-        let all = [
-            ("Confirmation runs", self.trial_table(&self.sweep.confirmations, &[], look)),
-            ("Best so far", self.history(look)),
+    fn sections(&self, options: &RenderOptions) -> impl Iterator<Item = (&'static str, Table)> {
+        let sections = [
+            ("Confirmation runs", self.trial_table(&self.sweep.confirmations, &[], options)),
+            ("Best so far", self.history(options)),
             ("Parameter importance", self.importance()),
         ];
-        all.into_iter().filter(|(_, table)| !table.is_empty())
+        sections.into_iter().filter(|(_, table)| !table.is_empty())
     }
 
-    fn trial_table(&self, trials: &[v1::Trial], params: &[String], look: &RenderOptions) -> Table {
+    fn trial_table(
+        &self,
+        trials: &[v1::Trial],
+        params: &[String],
+        options: &RenderOptions,
+    ) -> Table {
         let score = Column::named(&self.progress.metric, "value");
         let mut columns = vec![Column::whole("TRIAL"), Column::whole("STATUS"), score];
         columns.extend(params.iter().map(|name| Column::named(name, &format!("params.{name}"))));
@@ -158,6 +174,7 @@ impl SweepView {
             Column::wide("STOPPED STEP"),
             Column::wide_if("REASON", trials.iter().all(|trial| reason(trial).is_empty())),
         ]);
+
         let mut table = Table::new(columns, "No trials yet.");
         for trial in trials {
             let step = trial.stopped_step.map(|step| step.to_string()).unwrap_or_default();
@@ -166,6 +183,7 @@ impl SweepView {
                 None if trial.cached => "cached".to_owned(),
                 None => String::new(),
             };
+
             let mut cells = vec![
                 Cell::with_raw(without_run(&trial.task), &trial.task),
                 Cell::state_with_details(&trial.status, &details),
@@ -174,7 +192,7 @@ impl SweepView {
             let value = |name: &String| trial.params.get(name).map(Cell::new).unwrap_or_default();
             cells.extend(params.iter().map(value));
             cells.extend([
-                Cell::duration(look, trial.started_ms, trial.ended_ms),
+                Cell::duration(options, trial.started_ms, trial.ended_ms),
                 Cell::with_raw(hours(trial.gpu_ms), trial.gpu_ms as f64 / HOUR_MS),
                 Cell::new(step),
                 Cell::lines(reason(trial)),
@@ -194,32 +212,32 @@ impl Printable for SweepView {
         self.sweep.trials.iter().map(|trial| trial.task.clone()).collect()
     }
 
-    fn table(&self, look: &RenderOptions) -> Table {
-        self.trial_table(&self.sweep.trials, &self.sweep.parameters, look)
+    fn table(&self, options: &RenderOptions) -> Table {
+        self.trial_table(&self.sweep.trials, &self.sweep.parameters, options)
     }
 
-    fn text(&self, look: &RenderOptions) -> Option<String> {
+    fn text(&self, options: &RenderOptions) -> Option<String> {
         let mut text = fields(&self.facts());
         if self.trials > 0 {
-            text.push_str(&format!("\n{}", self.table(look).render(look)));
+            text.push_str(&format!("\n{}", self.table(options).render(options)));
         }
-        text.extend(self.cut_note().map(|note| format!("{note}\n")));
-        for (title, table) in self.sections(look) {
-            text.push_str(&format!("\n{title}:\n{}", table.render(look)));
+        text.extend(self.omitted_note().map(|note| format!("{note}\n")));
+        for (title, table) in self.sections(options) {
+            text.push_str(&format!("\n{title}:\n{}", table.render(options)));
         }
         Some(text)
     }
 
-    fn markdown(&self, look: &RenderOptions) -> Option<String> {
+    fn markdown(&self, options: &RenderOptions) -> Option<String> {
         let fact =
             |(label, text): &(&str, String)| format!("- **{label}**: {}\n", escape_markdown(text));
         let mut text: String = self.facts().iter().map(fact).collect();
         if !self.sweep.trials.is_empty() {
-            text.push_str(&format!("\n{}", self.table(look).markdown(look)));
+            text.push_str(&format!("\n{}", self.table(options).markdown(options)));
         }
-        text.extend(self.cut_note().map(|note| format!("\n{note}\n")));
-        for (title, table) in self.sections(look) {
-            text.push_str(&format!("\n**{title}**\n\n{}", table.markdown(look)));
+        text.extend(self.omitted_note().map(|note| format!("\n{note}\n")));
+        for (title, table) in self.sections(options) {
+            text.push_str(&format!("\n**{title}**\n\n{}", table.markdown(options)));
         }
         Some(text)
     }

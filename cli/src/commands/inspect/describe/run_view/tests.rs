@@ -143,10 +143,10 @@ fn attempt_shows_resume_checkpoint_and_lost_work() {
         ..Default::default()
     };
     assert_eq!(
-        checkpoints(&attempt),
+        describe_checkpoints(&attempt),
         "resumed from step-5 of d-1/train.1, last checkpoint step-9 at 1970-01-01T00:00:01.000Z, 1m35s of work lost"
     );
     let none = v1::Attempt { lost_ms: Some(5_000), ..Default::default() };
-    assert_eq!(checkpoints(&none), "saved no checkpoint, 5s of work lost");
-    assert_eq!(checkpoints(&v1::Attempt::default()), "");
+    assert_eq!(describe_checkpoints(&none), "saved no checkpoint, 5s of work lost");
+    assert_eq!(describe_checkpoints(&v1::Attempt::default()), "");
 }

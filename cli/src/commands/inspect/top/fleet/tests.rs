@@ -61,7 +61,7 @@ fn shares_count_in_proportion_for_each_of_their_workers() {
     };
     shared.devices[0].shares = shared.workers.iter().zip([500, 250]).map(share).collect();
     let fleet = FleetSnapshot::new(1, 10_000_000, vec![shared], Vec::new());
-    let held: Vec<u64> = fleet.works().values().map(|work| work.gpu_thousandths).collect();
+    let held: Vec<u64> = fleet.workloads().values().map(|work| work.gpu_thousandths).collect();
     assert_eq!(held, [500, 250]);
     let text = fleet.text(&look(None)).expect("it has a text");
     assert!(text.contains("0.75 of 2 GPUs in use") && text.contains("% (0.75)"), "{text}");

@@ -11,7 +11,7 @@ fn found() -> Vec<Diagnostic> {
 
 #[test]
 fn human_diagnostic_shows_file_location_and_underlined_span() {
-    insta::assert_snapshot!(human("dir/runyard.yaml", SOURCE, &found()[0], false, 100));
+    insta::assert_snapshot!(render_annotated("dir/runyard.yaml", SOURCE, &found()[0], false, 100));
 }
 
 #[test]
@@ -22,7 +22,7 @@ fn diagnostic_clips_long_line_to_terminal_width() {
     );
     let found = runyard_pipeline::parse("runyard.yaml", &text).expect_err("`gpu` is no key");
     for width in [60, 100] {
-        let shown = human("runyard.yaml", &text, &found[0], false, width);
+        let shown = render_annotated("runyard.yaml", &text, &found[0], false, width);
         let widest = shown.lines().map(|line| line.chars().count()).max().unwrap_or(0);
         assert!(widest <= width, "{widest} columns of {width}:\n{shown}");
         // The span is visible and underlined, and its location has the column in the original file.
@@ -52,7 +52,7 @@ fn sarif_output_has_diagnostic_location() {
 #[test]
 fn a35_diagnostic_source_is_sanitised_without_shifting_spans() {
     let text = "a: \u{1b}]52;c;x\u{7}\u{202e}\nb: é\n";
-    let shown = harmless(text);
+    let shown = mask_control_chars(text);
     assert_eq!(shown.len(), text.len());
     assert!(!shown.contains(['\u{1b}', '\u{7}', '\u{202e}']));
     assert_eq!(shown.find('é'), text.find('é'));

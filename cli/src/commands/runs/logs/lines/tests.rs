@@ -11,8 +11,8 @@ fn lines() -> LogFormatter {
         workers: BTreeMap::new(),
         mid_line: false,
         width: 0,
-        whole: false,
-        reset: false,
+        whole_lines: false,
+        resets_colors: false,
     }
 }
 
@@ -108,7 +108,7 @@ fn log_prefix_format_is_stable_from_first_line() {
 #[test]
 fn a_colour_that_a_stage_left_on_does_not_reach_the_next_prefix() {
     let mut raw = lines().timestamps(false);
-    (raw.prefix, raw.reset) = (PrefixMode::Always, true);
+    (raw.prefix, raw.resets_colors) = (PrefixMode::Always, true);
     let records = [record("d-1/a.1:0", b"\x1b[31mred\n"), record("d-1/b.1:0", b"plain\n")];
     assert_eq!(all(raw, &records), "\x1b[0ma │ \x1b[31mred\n\x1b[0mb │ plain\n");
 }

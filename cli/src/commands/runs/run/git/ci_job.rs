@@ -32,6 +32,7 @@ impl CiJob {
             let head_commit = text("/pull_request/head/sha");
             return Self { branch, fork, head_commit, ..Self::default() };
         }
+
         let name = get("GITHUB_REF_NAME").or_else(|| get("CI_COMMIT_REF_NAME")).unwrap_or_default();
         if get("GITHUB_REF_TYPE").as_deref() == Some("tag") {
             return Self { tag: name, ..Self::default() };
@@ -39,6 +40,7 @@ impl CiJob {
         if let Some(tag) = get("CI_COMMIT_TAG") {
             return Self { tag, ..Self::default() };
         }
+
         let fork = get("CI_MERGE_REQUEST_SOURCE_PROJECT_PATH")
             .and_then(|source| fork_owner(&source, get("CI_MERGE_REQUEST_PROJECT_PATH")));
         Self { branch: name, fork, ..Self::default() }

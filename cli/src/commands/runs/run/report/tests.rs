@@ -74,7 +74,7 @@ fn report() -> RunReport {
         text: "accuracy: fail".into(),
         ..Default::default()
     };
-    RunReport { run: run(), gates: vec![gate], ends: Vec::new() }
+    RunReport { run: run(), gates: vec![gate], log_tails: Vec::new() }
 }
 
 #[test]
