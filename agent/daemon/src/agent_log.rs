@@ -11,7 +11,7 @@ use runyard_runtime::clock;
 use tokio::sync::watch;
 
 /// Buffer capacity in bytes. The oldest lines are dropped first.
-const KEPT_BYTES: usize = 1 << 20;
+const CAPACITY_BYTES: usize = 1 << 20;
 /// Longer events are truncated to this many bytes.
 const EVENT_BYTES_MAX: usize = 16 << 10;
 
@@ -21,7 +21,7 @@ pub struct AgentLogBuffer(Arc<LogBufferShared>);
 
 #[derive(Debug)]
 struct LogBufferShared {
-    kept: Mutex<BufferedLines>,
+    lines: Mutex<BufferedLines>,
     /// Notified on each event.
     written: watch::Sender<()>,
 }
@@ -30,7 +30,7 @@ struct LogBufferShared {
 struct BufferedLines {
     parts: VecDeque<LogPart>,
     bytes: usize,
-    end: u64,
+    end_offset: u64,
 }
 
 impl Default for AgentLogBuffer {
@@ -38,18 +38,18 @@ impl Default for AgentLogBuffer {
         // A reader that follows across a restart accepts only offsets beyond its position. Deriving
         // the first offset from the clock puts it past anything the old process reached, provided
         // that it logged under 1 MB/s.
-        let end = clock::utc_ms().saturating_mul(1_000);
-        let kept = Mutex::new(BufferedLines { parts: VecDeque::new(), bytes: 0, end });
-        Self(Arc::new(LogBufferShared { kept, written: watch::Sender::new(()) }))
+        let end_offset = clock::utc_ms().saturating_mul(1_000);
+        let lines = Mutex::new(BufferedLines { parts: VecDeque::new(), bytes: 0, end_offset });
+        Self(Arc::new(LogBufferShared { lines, written: watch::Sender::new(()) }))
     }
 }
 
 impl AgentLogBuffer {
     /// Returns the buffered events at or after `offset`.
     pub(crate) fn from(&self, offset: u64) -> Vec<LogPart> {
-        let kept = self.kept();
-        let begin = kept.parts.partition_point(|part| part.offset < offset);
-        kept.parts.range(begin..).cloned().collect()
+        let lines = self.lines();
+        let first_index = lines.parts.partition_point(|part| part.offset < offset);
+        lines.parts.range(first_index..).cloned().collect()
     }
 
     /// Returns a receiver that is notified on each event.
@@ -57,8 +57,8 @@ impl AgentLogBuffer {
         self.0.written.subscribe()
     }
 
-    fn kept(&self) -> MutexGuard<'_, BufferedLines> {
-        self.0.kept.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lines(&self) -> MutexGuard<'_, BufferedLines> {
+        self.0.lines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -68,24 +68,27 @@ impl io::Write for AgentLogBuffer {
         if data.len() < event.len() {
             data.extend_from_slice("…\n".as_bytes());
         }
-        let mut kept = self.kept();
-        let (offset, len) = (kept.end, data.len());
+
+        let mut lines = self.lines();
+        let (offset, len) = (lines.end_offset, data.len());
         let data = Bytes::from(data);
-        kept.parts.push_back(LogPart {
+        lines.parts.push_back(LogPart {
             offset,
             at_ms: clock::utc_ms(),
             stderr: true,
             data,
             cut_bytes: 0,
         });
-        kept.end += len as u64;
-        kept.bytes += len;
-        while kept.bytes > KEPT_BYTES
-            && let Some(oldest) = kept.parts.pop_front()
+        lines.end_offset += len as u64;
+        lines.bytes += len;
+
+        while lines.bytes > CAPACITY_BYTES
+            && let Some(oldest) = lines.parts.pop_front()
         {
-            kept.bytes -= oldest.data.len();
+            lines.bytes -= oldest.data.len();
         }
-        drop(kept);
+        drop(lines);
+
         self.0.written.send_replace(());
         Ok(event.len())
     }
@@ -130,7 +133,7 @@ mod tests {
         }
         let kept = log.from(0);
         let bytes: usize = kept.iter().map(|part| part.data.len()).sum();
-        assert!(bytes <= KEPT_BYTES && bytes > KEPT_BYTES / 2, "{bytes}");
+        assert!(bytes <= CAPACITY_BYTES && bytes > CAPACITY_BYTES / 2, "{bytes}");
         assert!(text(&kept).ends_with("19999\n"));
     }
 }

@@ -43,16 +43,19 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             "cannot read the stage ({error}); run `runyard nodes upgrade`"
         ))
     })?;
+
     let (source, include) = (&preparation.input.source, &preparation.input.include);
     let client = RemoteClient::new(|name| std::env::var(name).ok());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().enable_all().build().map_err(host_error)?;
-    let done = match preparation.step {
+
+    let summary = match preparation.step {
         PreparationStep::Pin => {
             let Source::Remote(remote) = source else {
                 return Err(WorkerFailure::error(format!("{source} cannot be pinned")));
             };
             let manifest = runtime.block_on(client.pin(remote, include)).map_err(remote_error)?;
+
             let folder = Path::new(Preparation::MANIFEST);
             fs_err::create_dir(folder).map_err(host_error)?;
             fs_err::write(folder.join(RemoteManifest::FILE_NAME), manifest.to_bytes())
@@ -61,44 +64,53 @@ fn run(definition: &Path) -> Result<(), WorkerFailure> {
             format!("pinned at {}", manifest.pin())
         }
         PreparationStep::Verify => {
-            runtime.block_on(client.verify(&manifest()?, include)).map_err(remote_error)?;
+            runtime.block_on(client.verify(&read_manifest()?, include)).map_err(remote_error)?;
             format!("{source} is unchanged")
         }
         PreparationStep::Fetch => {
-            let (manifest, received) = (manifest()?, AtomicU64::new(0));
+            let manifest = read_manifest()?;
+            let received = AtomicU64::new(0);
             let progress = |bytes| {
-                let before = received.fetch_add(bytes, Ordering::Relaxed);
-                if before / PROGRESS_INTERVAL_BYTES != (before + bytes) / PROGRESS_INTERVAL_BYTES {
-                    log(&format!("{} so far", ByteSize(before + bytes)));
+                let previous_total = received.fetch_add(bytes, Ordering::Relaxed);
+                if previous_total / PROGRESS_INTERVAL_BYTES
+                    != (previous_total + bytes) / PROGRESS_INTERVAL_BYTES
+                {
+                    log(&format!("{} so far", ByteSize(previous_total + bytes)));
                 }
             };
+
             let fetch = client.fetch(&manifest, include, Path::new(Preparation::FILES), progress);
             runtime.block_on(fetch).map_err(remote_error)?;
             format!("fetched {}", ByteSize(received.load(Ordering::Relaxed)))
         }
         PreparationStep::Check => return check(&preparation),
     };
-    log(&done);
+
+    log(&summary);
     Ok(())
 }
 
 fn check(preparation: &Preparation) -> Result<(), WorkerFailure> {
     let files =
-        input(Preparation::FILES).ok_or_else(|| WorkerFailure::error("no files to check"))?;
+        input_path(Preparation::FILES).ok_or_else(|| WorkerFailure::error("no files to check"))?;
     let report = runyard_tables::run_checks(&files, &preparation.input.checks);
     report.passed.iter().for_each(|line| log(&format!("passed: {line}")));
-    match report.failures.is_empty() {
-        true => Ok(()),
-        false => Err(WorkerFailure::failure(report.failures.join("; "))),
+
+    if report.failures.is_empty() {
+        Ok(())
+    } else {
+        Err(WorkerFailure::failure(report.failures.join("; ")))
     }
 }
 
 /// Reads the stage's manifest. For mounted data, it then refers to the path that the agent allowed.
-fn manifest() -> Result<RemoteManifest, WorkerFailure> {
-    let folder = input(Preparation::MANIFEST).ok_or_else(|| WorkerFailure::error("no manifest"))?;
+fn read_manifest() -> Result<RemoteManifest, WorkerFailure> {
+    let folder =
+        input_path(Preparation::MANIFEST).ok_or_else(|| WorkerFailure::error("no manifest"))?;
     let bytes = fs_err::read(folder.join(RemoteManifest::FILE_NAME)).map_err(host_error)?;
     let mut manifest = RemoteManifest::from_bytes(&bytes).map_err(remote_error)?;
-    match input(Preparation::FILES) {
+
+    match input_path(Preparation::FILES) {
         Some(mount) => manifest.source = format!("mount:{}", mount.display()),
         None if manifest.source.starts_with("mount:") => {
             return Err(WorkerFailure::failure(
@@ -110,7 +122,7 @@ fn manifest() -> Result<RemoteManifest, WorkerFailure> {
     Ok(manifest)
 }
 
-fn input(name: &str) -> Option<PathBuf> {
+fn input_path(name: &str) -> Option<PathBuf> {
     std::env::var_os(format!("RUNYARD_INPUT_{}", variable_suffix(name))).map(PathBuf::from)
 }
 

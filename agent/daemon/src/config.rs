@@ -29,11 +29,11 @@ pub enum AgentPhase {
 }
 
 /// Default interval between health checks of a GPU.
-const GPU_CHECKS: Duration = Duration::from_secs(3_600);
+const DEFAULT_GPU_CHECK_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// Default time after which an unused cache entry is evicted. Long enough for quarterly jobs to hit
 /// the cache.
-const CACHE_AGE: Duration = Duration::from_secs(90 * 24 * 3_600);
+const DEFAULT_CACHE_AGE: Duration = Duration::from_secs(90 * 24 * 3_600);
 
 /// The configuration that an agent starts with.
 #[derive(Debug, Clone)]
@@ -133,12 +133,12 @@ impl AgentConfig {
             gateway_certificate: None,
             gateway_url: None,
             metrics: None,
-            gpu_checks: Some(GPU_CHECKS),
+            gpu_checks: Some(DEFAULT_GPU_CHECK_INTERVAL),
             stage_users: StageUsers::default(),
             until_ms: 0,
             mounts: Vec::new(),
             cache_bytes: 20 << 30,
-            cache_age: Some(CACHE_AGE),
+            cache_age: Some(DEFAULT_CACHE_AGE),
             environments: None,
             workers_cgroup: None,
             leave: CancellationToken::new(),

@@ -14,6 +14,8 @@ use runyard_runtime::container::{
     ContainerEngine, ContainerStartCheck, EngineUnavailable, ImagePullError, LocalImageCache,
     VulnerableRuntime,
 };
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::ImageRef;
 use tokio::sync::watch;
 
@@ -21,7 +23,7 @@ pub(crate) use digest_lookup::handle_digest_request;
 pub(crate) use image_usage::{ImageTracker, ImageUsage};
 pub(crate) use pull::PullRequester;
 
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 
 /// The name of this check in `runyard doctor`.
 const NAME: &str = "containers";
@@ -40,61 +42,66 @@ pub(crate) struct ContainerManager {
     /// The result of the latest probe. Watchers are notified when an engine becomes available.
     engine: watch::Sender<Result<ContainerEngine, EngineUnavailable>>,
     /// The startup probe, until its result has been received.
-    first: Mutex<Option<EngineProbe>>,
+    first_probe: Mutex<Option<EngineProbe>>,
     /// The images that stages have requested, each with whether it was present then. A task holds
     /// an image's lock while pulling it.
     images: Mutex<BTreeMap<ImageRef, Arc<tokio::sync::Mutex<bool>>>>,
     /// Resolves image names to digests on this node.
-    names: LocalImageCache,
+    digests: LocalImageCache,
 }
 
 impl ContainerManager {
     /// Probes for an engine. Blocks.
     pub(crate) fn find() -> Self {
-        Self::of(ContainerEngine::find(), None)
+        Self::new(ContainerEngine::find(), None)
     }
 
-    fn of(engine: Result<ContainerEngine, EngineUnavailable>, first: Option<EngineProbe>) -> Self {
+    fn new(
+        engine: Result<ContainerEngine, EngineUnavailable>,
+        first_probe: Option<EngineProbe>,
+    ) -> Self {
         Self {
             engine: watch::Sender::new(engine),
-            first: Mutex::new(first),
+            first_probe: Mutex::new(first_probe),
             images: Mutex::default(),
-            names: LocalImageCache::default(),
+            digests: LocalImageCache::default(),
         }
     }
 
     /// Starts probing on a background thread. [`Self::wait_for_first_probe`] collects the result.
     pub(crate) fn begin() -> Self {
-        let (tell, found) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         // The receiver may have been dropped.
-        std::thread::spawn(move || drop(tell.send(ContainerEngine::find())));
-        let why = "no response yet".to_owned();
-        Self::of(
-            Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), why }),
-            Some(found),
+        std::thread::spawn(move || drop(sender.send(ContainerEngine::find())));
+
+        let reason = "no response yet".to_owned();
+        Self::new(
+            Err(EngineUnavailable::Broken { program: "podman or docker".to_owned(), why: reason }),
+            Some(receiver),
         )
     }
 
-    /// Waits up to `within` for the startup probe, if it is still pending. Blocks.
-    pub(crate) fn wait_for_first_probe(&self, within: Duration) {
-        let mut first = self.first.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = first.as_ref().and_then(|found| found.recv_timeout(within).ok());
-        if let Some(found) = found {
-            *first = None;
-            self.take(found);
+    /// Waits up to `timeout` for the startup probe, if it is still pending. Blocks.
+    pub(crate) fn wait_for_first_probe(&self, timeout: Duration) {
+        let mut first_probe = self.first_probe.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = first_probe.as_ref().and_then(|probe| probe.recv_timeout(timeout).ok());
+        if let Some(result) = result {
+            *first_probe = None;
+            self.record_probe(result);
         }
     }
 
-    fn take(&self, found: Result<ContainerEngine, EngineUnavailable>) {
-        match &found {
-            found if *found == *self.engine.borrow() => {}
+    fn record_probe(&self, result: Result<ContainerEngine, EngineUnavailable>) {
+        match &result {
+            result if *result == *self.engine.borrow() => {}
             Ok(engine) => tracing::info!(engine = engine.describe(), "containers"),
             Err(EngineUnavailable::Absent) => {}
             Err(error) => tracing::warn!(%error, "container engine unavailable"),
         }
-        self.engine.send_if_modified(|known| {
-            *known = found;
-            known.is_ok()
+
+        self.engine.send_if_modified(|current| {
+            *current = result;
+            current.is_ok()
         });
     }
 
@@ -125,7 +132,7 @@ impl ContainerManager {
 
     /// Like `engine`, but first waits for the startup probe, which an agent that adopted workers
     /// has barely waited for. Blocks.
-    fn awaited(&self) -> Result<ContainerEngine, WorkerFailure> {
+    fn wait_for_engine(&self) -> Result<ContainerEngine, WorkerFailure> {
         self.wait_for_first_probe(PROBE_INTERVAL);
         self.engine()
     }
@@ -133,19 +140,20 @@ impl ContainerManager {
     /// Runs the `containers` check of `runyard doctor`, for a host with `devices` if they are
     /// known. Picks up upgrades made since the last probe. Blocks.
     pub(crate) fn check(&self, devices: Option<&DeviceManager>) -> HostCheck {
-        let known = self.engine.borrow().clone();
-        let now = known.map(ContainerEngine::refresh_vulnerabilities);
-        self.engine.send_if_modified(|known| {
-            let is_news = now.is_ok() && *known != now;
-            if is_news {
-                known.clone_from(&now);
+        let current = self.engine.borrow().clone();
+        let refreshed = current.map(ContainerEngine::refresh_vulnerabilities);
+        self.engine.send_if_modified(|current| {
+            let has_changed = refreshed.is_ok() && *current != refreshed;
+            if has_changed {
+                current.clone_from(&refreshed);
             }
-            is_news
+            has_changed
         });
-        match now {
+
+        match refreshed {
             Ok(engine) => {
-                let all = devices.into_iter().flat_map(DeviceManager::inventory);
-                let usable = all.filter(|device| {
+                let inventory = devices.into_iter().flat_map(DeviceManager::inventory);
+                let usable = inventory.filter(|device| {
                     !device.simulated
                         && !device.divided
                         && !matches!(device.health, HealthStatus::Faulty(_))
@@ -168,49 +176,51 @@ impl ContainerManager {
 /// Reports what a working engine still lacks, given the attempt to start a container with `gpus`
 /// GPUs.
 fn summarize_check(engine: &ContainerEngine, start: ContainerStartCheck, gpus: usize) -> HostCheck {
-    let mut found = engine.describe();
+    let mut summary = engine.describe();
     let mut remedies: Vec<String> =
         engine.vulnerable_runtimes().iter().map(VulnerableRuntime::remedy).collect();
+
     match (start.started, gpus) {
-        (true, 0) => found.push_str("; a test container started"),
-        (true, _) => found.push_str(&format!("; a test container started with {gpus} GPU(s)")),
-        (false, _) if start.problems.is_empty() => found.push_str("; no image to test it with"),
+        (true, 0) => summary.push_str("; a test container started"),
+        (true, _) => summary.push_str(&format!("; a test container started with {gpus} GPU(s)")),
+        (false, _) if start.problems.is_empty() => summary.push_str("; no image to test it with"),
         (false, _) => {}
     }
-    for one in start.problems {
+
+    for finding in start.problems {
         // The engine's description already has the problems that need no container to find.
-        if !found.contains(&one.problem) {
-            found.push_str(&format!("; {}", one.problem));
+        if !summary.contains(&finding.problem) {
+            summary.push_str(&format!("; {}", finding.problem));
         }
-        remedies.push(one.remedy);
+        remedies.push(finding.remedy);
     }
-    match remedies.is_empty() {
-        true => HostCheck::ok(NAME, found),
-        false => HostCheck::warn(NAME, found, remedies.join("; ")),
+
+    if remedies.is_empty() {
+        HostCheck::ok(NAME, summary)
+    } else {
+        HostCheck::warn(NAME, summary, remedies.join("; "))
     }
 }
 
-fn fault(error: &ImagePullError) -> WorkerFailure {
-    match error.is_users() {
-        true => WorkerFailure::failure(chain(error)),
-        false => WorkerFailure::with_cause_chain(error),
+fn pull_failure(error: &ImagePullError) -> WorkerFailure {
+    if error.is_users() {
+        WorkerFailure::failure(error_chain(error))
+    } else {
+        WorkerFailure::with_cause_chain(error)
     }
 }
 
 /// Probes repeatedly until an engine is available: it may be installed or repaired later, or be
 /// slow to respond.
 pub(crate) async fn poll_for_engine(containers: Arc<ContainerManager>) {
-    let probing = containers.clone();
+    let manager = containers.clone();
     // A probe that was too slow for startup may finish shortly.
-    let first = blocking(move || {
-        probing.wait_for_first_probe(PROBE_INTERVAL);
-        Ok(())
-    });
-    let _ = first.await;
+    let _ = blocking(move || manager.wait_for_first_probe(PROBE_INTERVAL)).await;
+
     while containers.engine.borrow().is_err() {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        if let Ok(found) = blocking(|| Ok(ContainerEngine::find())).await {
-            containers.take(found);
+        if let Ok(result) = blocking(ContainerEngine::find).await {
+            containers.record_probe(result);
         }
     }
 }
@@ -224,7 +234,7 @@ mod tests {
         let (tell, found) = mpsc::channel();
         let why = "no response yet".to_owned();
         let unseen = EngineUnavailable::Broken { program: "podman".to_owned(), why };
-        let containers = ContainerManager::of(Err(unseen), Some(found));
+        let containers = ContainerManager::new(Err(unseen), Some(found));
         let engine =
             ContainerEngine::of_command(&["/usr/bin/podman".into()]).expect("it is named so");
         containers.engine().expect_err("nobody has looked");
@@ -233,9 +243,9 @@ mod tests {
             std::thread::sleep(Duration::from_millis(50));
             tell.send(Ok(one)).is_ok()
         });
-        assert_eq!(containers.awaited(), Ok(engine));
+        assert_eq!(containers.wait_for_engine(), Ok(engine));
         assert!(slow.join().expect("no panic"), "it was waited for");
-        let none = ContainerManager::of(Err(EngineUnavailable::Absent), None);
-        none.awaited().expect_err("there is none, and nobody looks");
+        let none = ContainerManager::new(Err(EngineUnavailable::Absent), None);
+        none.wait_for_engine().expect_err("there is none, and nobody looks");
     }
 }

@@ -16,13 +16,14 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CheckReport, CheckRequest};
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::{Account, Isolation, Launcher, clock};
+use runyard_support::error_chain;
+use runyard_transport::task::{BlockingError, blocking};
 
 pub use host::{first_line, open_files, python};
 
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
 use crate::containers::ContainerManager;
-use crate::fault::chain;
 use crate::stage_users::StageUsers;
 use crate::state_dir::{AGENT_FILE, AgentPaths, DEVICES_FILE, PersistedAgentState};
 use crate::worker::ProcessHost;
@@ -49,32 +50,40 @@ pub fn is_agent(dir: &Path) -> bool {
 
 /// Checks the host of the agent whose state directory is `dir`, without contacting the agent.
 pub async fn look(dir: &Path) -> Vec<HostCheck> {
-    if let Some(refused) = host::closed(dir) {
-        return vec![refused];
+    if let Some(access_warning) = host::check_access(dir) {
+        return vec![access_warning];
     }
-    let mut checks = host::folder(dir).into_iter().collect::<Vec<_>>();
-    let own = dir.to_owned();
-    checks.push(blocking("disk speed", move || disk::check(&own)).await);
-    checks.push(blocking("isolation", probe).await);
-    let devices = runyard_devices::DevicesConfig {
+
+    let mut checks = host::check_free_space(dir).into_iter().collect::<Vec<_>>();
+    let state_dir = dir.to_owned();
+    checks.push(run_check("disk speed", move || disk::check(&state_dir)).await);
+    checks.push(run_check("isolation", probe_isolation).await);
+
+    let devices_config = runyard_devices::DevicesConfig {
         records: Some(dir.join(DEVICES_FILE)),
         beside_agent: true,
         ..runyard_devices::DevicesConfig::from_environment("")
     };
-    let devices = match tokio::task::spawn_blocking(move || DeviceManager::open(&devices)).await {
-        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable(&error)),
-        Err(error) => Err(failed("GPUs", &error)),
+    let devices = match blocking(move || DeviceManager::open(&devices_config)).await {
+        Ok(opened) => opened.map(Arc::new).map_err(|error| gpus::unusable_driver(&error)),
+        Err(error) => Err(task_failure("GPUs", &error)),
     };
-    let known = devices.clone().ok();
+    let manager = devices.clone().ok();
     checks.push(
-        blocking("containers", move || ContainerManager::find().check(known.as_deref())).await,
+        run_check("containers", move || ContainerManager::find().check(manager.as_deref())).await,
     );
-    let memory = fs_err::read(dir.join(AGENT_FILE)).ok();
-    let memory = memory.and_then(|text| serde_json::from_slice::<PersistedAgentState>(&text).ok());
-    checks.extend(stage_users(memory.map(|memory| memory.stage_users).unwrap_or_default()).await);
+
+    let agent_state = fs_err::read(dir.join(AGENT_FILE)).ok();
+    let agent_state =
+        agent_state.and_then(|text| serde_json::from_slice::<PersistedAgentState>(&text).ok());
+    checks.extend(
+        stage_users(agent_state.map(|agent_state| agent_state.stage_users).unwrap_or_default())
+            .await,
+    );
+
     match devices {
         Ok(devices) => checks.extend(run_gpu_checks(devices, true).await),
-        Err(unusable) => checks.push(unusable),
+        Err(failed_check) => checks.push(failed_check),
     }
     checks.push(host::check_shared_memory());
     checks
@@ -83,31 +92,35 @@ pub async fn look(dir: &Path) -> Vec<HostCheck> {
 /// Runs the host checks or the node-to-node probe that the coordinator requested, and reports the
 /// results.
 pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request: CheckRequest) {
-    if let Some(check) = request.way {
-        return node_probe::handle_probe_request(&ctx.client.channels, &request.ticket, &check)
+    if let Some(probe) = request.way {
+        return node_probe::handle_probe_request(&ctx.client.channels, &request.ticket, &probe)
             .await;
     }
-    let mut checks = vec![isolation(&ctx.host.isolation)];
-    let (dir, agent) = (ctx.paths.root.clone(), ctx.clone());
+
+    let mut checks = vec![check_isolation(&ctx.host.isolation)];
+    let dir = ctx.paths.root.clone();
+    let agent = ctx.clone();
     let (containers, gpus, python, disk, network) = tokio::join!(
-        blocking("containers", move || agent.containers.check(Some(&agent.devices))),
+        run_check("containers", move || agent.containers.check(Some(&agent.devices))),
         run_gpu_checks(ctx.devices.clone(), false),
         python(),
-        blocking("disk speed", move || disk::check(&dir)),
+        run_check("disk speed", move || disk::check(&dir)),
         network::check(ctx.client.channels.bulk()),
     );
     checks.push(containers);
     checks.extend(gpus);
     checks.push(python);
-    checks.extend(host::folder(&ctx.paths.root));
+    checks.extend(host::check_free_space(&ctx.paths.root));
     checks.extend([disk, network]);
     checks.push(host::check_shared_memory());
     checks.push(open_files());
+
     checks.extend(stage_users(ctx.config.stage_users.names()).await);
     let (folders, users) = (ctx.config.mounts.clone(), ctx.config.stage_users.clone());
     if !folders.is_empty() {
-        checks.push(blocking("mounts", move || mounts(&folders, &users)).await);
+        checks.push(run_check("mounts", move || mounts(&folders, &users)).await);
     }
+
     let now_ms = clock::utc_ms();
     let report = CheckReport { ticket: request.ticket, checks, now_ms, ..CheckReport::default() };
     let mut client = AgentClient::new(ctx.client.channels.unary());
@@ -119,59 +132,60 @@ pub(crate) async fn handle_check_request(ctx: &Arc<DiagnosticsContext>, request:
 /// Self-tests the idle GPUs and returns the checks of GPU health, self-test results and past
 /// errors.
 async fn run_gpu_checks(devices: Arc<DeviceManager>, beside_agent: bool) -> Vec<HostCheck> {
-    gpus::compute(&devices).await;
-    let one = devices.clone();
-    let checked = blocking("GPUs", move || gpus::check(&one, beside_agent)).await;
-    let one = devices.clone();
-    let past = tokio::task::spawn_blocking(move || gpus::past(&one)).await.ok().flatten();
-    std::iter::once(checked).chain(gpus::self_test_summary(&devices)).chain(past).collect()
+    gpus::self_test_idle(&devices).await;
+    let manager = devices.clone();
+    let health = run_check("GPUs", move || gpus::check(&manager, beside_agent)).await;
+    let manager = devices.clone();
+    let past_errors = blocking(move || gpus::past_errors(&manager)).await.ok().flatten();
+    std::iter::once(health).chain(gpus::self_test_summary(&devices)).chain(past_errors).collect()
 }
 
 /// Timeout for one check. A driver or file server that takes longer is considered hung.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a check on a blocking thread with a timeout, since drivers and disks can hang.
-async fn blocking(
+async fn run_check(
     name: &'static str,
     check: impl FnOnce() -> HostCheck + Send + 'static,
 ) -> HostCheck {
-    match tokio::time::timeout(CHECK_TIMEOUT, tokio::task::spawn_blocking(check)).await {
-        Ok(Ok(checked)) => checked,
-        Ok(Err(error)) => failed(name, &error),
+    match tokio::time::timeout(CHECK_TIMEOUT, blocking(check)).await {
+        Ok(Ok(result)) => result,
+        Ok(Err(error)) => task_failure(name, &error),
         Err(_) => {
-            let found = format!("timed out after {} s", CHECK_TIMEOUT.as_secs());
-            HostCheck::fail(name, found, "check for a hung driver or file server")
+            let summary = format!("timed out after {} s", CHECK_TIMEOUT.as_secs());
+            HostCheck::fail(name, summary, "check for a hung driver or file server")
         }
     }
 }
 
-fn failed(name: &str, error: &tokio::task::JoinError) -> HostCheck {
+fn task_failure(name: &str, error: &BlockingError) -> HostCheck {
     HostCheck::fail(name, format!("failed to run the check: {error}"), "this is a bug in Runyard")
 }
 
 /// Checks the isolation that stages get on this host by starting a no-op worker.
-fn probe() -> HostCheck {
+fn probe_isolation() -> HostCheck {
     let scratch = std::env::temp_dir().join(format!("runyard-doctor-{}", std::process::id()));
     let probed = fs_err::create_dir(&scratch).map_err(|error| error.to_string()).and_then(|()| {
-        let launcher = Launcher::from_this_binary().map_err(|error| chain(&error))?;
-        Isolation::probe(&launcher, &scratch).map_err(|error| chain(&error))
+        let launcher = Launcher::from_this_binary().map_err(|error| error_chain(&error))?;
+        Isolation::probe(&launcher, &scratch).map_err(|error| error_chain(&error))
     });
     // If removal fails, the directory is only a leftover temporary file.
     let _ = fs_err::remove_dir_all(&scratch);
+
     match probed {
-        Ok(found) => isolation(&found),
-        Err(why) => HostCheck::fail("isolation", why, "stages cannot start on this host"),
+        Ok(isolation) => check_isolation(&isolation),
+        Err(reason) => HostCheck::fail("isolation", reason, "stages cannot start on this host"),
     }
 }
 
-fn isolation(found: &Isolation) -> HostCheck {
-    let promise = found.promise();
-    match found.missing.as_slice() {
-        [] => HostCheck::ok("isolation", promise),
+fn check_isolation(isolation: &Isolation) -> HostCheck {
+    let guarantees = isolation.promise();
+    match isolation.missing.as_slice() {
+        [] => HostCheck::ok("isolation", guarantees),
         missing => HostCheck::warn(
             "isolation",
-            format!("{promise}; missing: {}", missing.join("; ")),
-            host::isolation_advice(found, host::setting),
+            format!("{guarantees}; missing: {}", missing.join("; ")),
+            host::isolation_advice(isolation, host::read_sysctl),
         ),
     }
 }
@@ -182,40 +196,42 @@ async fn stage_users(names: Vec<String>) -> Option<HostCheck> {
     if names.is_empty() {
         return None;
     }
-    let look = move || {
-        let is_lost = |name: &&String| !matches!(Account::find(name), Ok(Some(_)));
-        let lost: Vec<&str> = names.iter().filter(is_lost).map(String::as_str).collect();
-        match lost.as_slice() {
+
+    let check = move || {
+        let is_missing = |name: &&String| !matches!(Account::find(name), Ok(Some(_)));
+        let missing: Vec<&str> = names.iter().filter(is_missing).map(String::as_str).collect();
+        match missing.as_slice() {
             [] => HostCheck::ok(NAME, names.join(", ")),
-            lost => HostCheck::fail(
+            missing => HostCheck::fail(
                 NAME,
-                format!("no such user on this host: {}", lost.join(", ")),
+                format!("no such user on this host: {}", missing.join(", ")),
                 "create the user or change --stage-user; otherwise the agent cannot restart",
             ),
         }
     };
     // The lookup may query a directory service.
-    Some(blocking(NAME, look).await)
+    Some(run_check(NAME, check).await)
 }
 
 /// Checks that the directories allowed for `mount:` inputs are readable. One stage user is enough,
 /// since a directory may be restricted to one project's user.
 fn mounts(folders: &[PathBuf], users: &StageUsers) -> HostCheck {
-    let opens = |folder: &Path| fs_err::read_dir(folder).is_ok();
-    let is_read = |folder: &Path| {
+    let can_open = |folder: &Path| fs_err::read_dir(folder).is_ok();
+    let is_readable = |folder: &Path| {
         users.all().into_iter().any(|user| match user {
-            Some(user) => user.reading(|| opens(folder)).unwrap_or_else(|_| opens(folder)),
-            None => opens(folder),
+            Some(user) => user.reading(|| can_open(folder)).unwrap_or_else(|_| can_open(folder)),
+            None => can_open(folder),
         })
     };
-    let lost = folders.iter().filter(|folder| !is_read(folder));
-    let lost: Vec<String> = lost.map(|folder| folder.display().to_string()).collect();
-    if lost.is_empty() {
+
+    let unreadable = folders.iter().filter(|folder| !is_readable(folder));
+    let unreadable: Vec<String> = unreadable.map(|folder| folder.display().to_string()).collect();
+    if unreadable.is_empty() {
         return HostCheck::ok("mounts", format!("{}, all readable", folders.len()));
     }
     HostCheck::fail(
         "mounts",
-        format!("cannot read {}", lost.join(", ")),
+        format!("cannot read {}", unreadable.join(", ")),
         "mount them, or remove their --mount flags from the agent",
     )
 }

@@ -14,7 +14,7 @@ pub enum AgentError {
         "`{}` is a copy of `{original}` made since the last boot: an agent using it would treat the \
          original's workers as dead and kill them. Give this agent its own state directory and join token. \
          If the directory was moved and no agent runs at the old path, remove `{}` and try again",
-        path.display(), mark.display()
+        path.display(), marker.display()
     )]
     Copied {
         /// The state directory.
@@ -22,13 +22,13 @@ pub enum AgentError {
         /// The directory that it was copied from.
         original: String,
         /// The marker file that revealed the copy.
-        mark: PathBuf,
+        marker: PathBuf,
     },
     /// An I/O operation on the state directory failed.
-    #[error("cannot {what} `{}`", path.display())]
+    #[error("cannot {operation} `{}`", path.display())]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The path operated on.
         path: PathBuf,
         /// The underlying error.
@@ -37,7 +37,7 @@ pub enum AgentError {
     },
     /// Stages cannot run as the configured stage user.
     #[error(
-        "cannot run stages as `{user}` ({why}); let that user traverse every directory leading to `{}` \
+        "cannot run stages as `{user}` ({reason}); let that user traverse every directory leading to `{}` \
          (chmod o+x), or choose another user with --stage-user",
         path.display()
     )]
@@ -45,7 +45,7 @@ pub enum AgentError {
         /// The user's name.
         user: String,
         /// The reason why a no-op worker failed to run as that user.
-        why: String,
+        reason: String,
         /// The directory that holds the workspaces.
         path: PathBuf,
     },
@@ -56,45 +56,42 @@ pub enum AgentError {
     )]
     NotJoined,
     /// The state directory belongs to another node.
-    #[error("`{}` belongs to node {found}, not {wanted}; use that node's name or a different state directory", path.display())]
+    #[error("`{}` belongs to node {stored}, not {configured}; use that node's name or a different state directory", path.display())]
     OtherNode {
         /// The state directory.
         path: PathBuf,
         /// The node name in the stored certificate.
-        found: String,
+        stored: String,
         /// The configured node name.
-        wanted: String,
+        configured: String,
     },
     /// Worker directories exist, but the file that distinguishes this agent's workers from others
     /// is unreadable.
     #[error(
-        "failed to read `{}` ({why}), which is needed to identify the workers in `{}`; restore the file or, \
+        "failed to read `{}` ({reason}), which is needed to identify the workers in `{}`; restore the file or, \
          if none of them is still running, move that directory away",
-        path.display(), spaces.display()
+        path.display(), workers_dir.display()
     )]
-    Forgotten {
+    StateUnreadable {
         /// The unreadable file.
         path: PathBuf,
         /// The parent of the worker directories.
-        spaces: PathBuf,
+        workers_dir: PathBuf,
         /// The read error.
-        why: io::Error,
+        reason: io::Error,
     },
     /// The state directory and the join token belong to different clusters.
     #[error(
         "`{}` belongs to a different cluster than the join token; give this agent its own state directory",
         .0.display()
     )]
-    OtherGroup(PathBuf),
+    OtherCluster(PathBuf),
     /// The cluster rejected the join request.
     #[error("failed to join the cluster: {0}")]
     Refused(String),
     /// The cluster already has a node with this name, so a different token would not help.
     #[error("failed to join the cluster: {0}")]
     NameTaken(String),
-    /// A blocking startup task was cancelled, for example because the runtime is shutting down.
-    #[error("an agent startup task did not finish")]
-    StartupTask(#[source] tokio::task::JoinError),
     /// The cluster is unreachable.
     #[error(transparent)]
     Dial(#[from] runyard_transport::DialError),
@@ -138,13 +135,13 @@ pub enum AgentError {
 
 impl AgentError {
     pub(crate) fn io(
-        what: &'static str,
+        operation: &'static str,
         path: &std::path::Path,
     ) -> impl FnOnce(io::Error) -> Self + use<> {
         let path = path.to_path_buf();
         move |source| {
             let source = runyard_transport::explain_denied(&path, source);
-            Self::Io { what, path, source }
+            Self::Io { operation, path, source }
         }
     }
 }

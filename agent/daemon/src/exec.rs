@@ -19,7 +19,9 @@ use runyard_proto::agent::{EnterOutput, EnterRequest};
 use runyard_proto::v1::{self, WorkerInput, WorkerOutput, errand, worker_input, worker_output};
 use runyard_runtime::container::{PublishedPort, published};
 use runyard_runtime::{IsolationMode, WorkerDirState};
+use runyard_support::error_chain;
 use runyard_transport::flow_control::{self, FlowWindow, WINDOW_BYTES};
+use runyard_transport::task::blocking;
 use runyard_types::{NodeName, ProjectName, WorkerKey};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream, duplex};
 use tokio::net::TcpStream;
@@ -34,7 +36,7 @@ pub(crate) use unattended::exit_code_of;
 
 use crate::client::CoordinatorClient;
 use crate::containers::ContainerManager;
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 use crate::worker::{ProcessHost, WorkerHandle, WorkerRegistry};
 
@@ -56,20 +58,22 @@ pub(crate) struct ExecContext {
 
 /// Serves one exec or port-forward request until it ends.
 pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRequest) {
-    let (send, receive) = mpsc::channel(OUTGOING_MAX);
-    let begun = begin(ctx, &request).await;
-    let refused = begun.as_ref().err().cloned().unwrap_or_default();
-    let output = begun.is_ok().then(|| {
+    let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
+    let opened = open_streams(ctx, &request).await;
+    let error_message = opened.as_ref().err().cloned().unwrap_or_default();
+    let output = opened.is_ok().then(|| {
         let node = ctx.node.to_string();
         let part = worker_output::Part::Entered(v1::Entered { worker: request.worker, node });
         WorkerOutput { part: Some(part) }
     });
     // Does not block: the queue is still empty.
-    let _ = send.send(EnterOutput { ticket: request.ticket, refused, output }).await;
+    let _ =
+        sender.send(EnterOutput { ticket: request.ticket, refused: error_message, output }).await;
+
     let mut client =
         AgentClient::new(ctx.client.channels.exec()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    match (begun, client.enter(ReceiverStream::new(receive)).await) {
-        (Ok(inside), Ok(input)) => inside.serve(input.into_inner(), send).await,
+    match (opened, client.enter(ReceiverStream::new(receiver)).await) {
+        (Ok(streams), Ok(input)) => streams.serve(input.into_inner(), sender).await,
         // The client has gone. Dropping the streams ends the command or connection.
         (Ok(_), Err(status)) => tracing::info!(%status, "failed to open exec stream to the client"),
         (Err(_), _) => {}
@@ -77,35 +81,41 @@ pub(crate) async fn handle_exec_request(ctx: &Arc<ExecContext>, request: EnterRe
 }
 
 /// Starts the requested command or connection. On failure, returns a message for the user.
-async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStreams, String> {
-    let what = request.errand.as_ref().and_then(|errand| errand.what.clone());
-    let Some(what) = what else {
+async fn open_streams(
+    ctx: &Arc<ExecContext>,
+    request: &EnterRequest,
+) -> Result<ExecStreams, String> {
+    let action = request.errand.as_ref().and_then(|errand| errand.what.clone());
+    let Some(action) = action else {
         return Err("the agent does not support this request; upgrade the agent".to_owned());
     };
-    let job = find(&ctx.registry, request);
+    let job = find_worker(&ctx.registry, request);
     let job = job.ok_or_else(|| format!("worker {} is no longer on this node", request.worker))?;
-    let (one, paths) = (job.clone(), ctx.paths.clone());
+
+    let (handle, paths) = (job.clone(), ctx.paths.clone());
     let worker = blocking(move || {
-        let shim = one.shim(&paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-        let running =
-            shim.filter(|worker| worker.state().is_ok_and(|now| now == WorkerDirState::Running));
-        let worker =
-            running.ok_or_else(|| WorkerFailure::failure(format!("{} is not running", one.key)))?;
+        let shim = handle.shim(&paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        let running = shim
+            .filter(|worker| worker.state().is_ok_and(|state| state == WorkerDirState::Running));
+        let worker = running
+            .ok_or_else(|| WorkerFailure::failure(format!("{} is not running", handle.key)))?;
+
         // A worker that deliberately has no isolation is only the client of something isolated, so
         // entering it would give access to the bare host. Containers are the exception: they are
         // entered through the engine.
         let spec = worker.spec().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         match spec.isolation {
-            IsolationMode::None if one.spec().image.is_empty() => Err(WorkerFailure::failure(
-                format!("{} has no isolated environment to enter", one.key),
+            IsolationMode::None if handle.spec().image.is_empty() => Err(WorkerFailure::failure(
+                format!("{} has no isolated environment to enter", handle.key),
             )),
             IsolationMode::None | IsolationMode::Auto | IsolationMode::User => {
                 Ok((worker, published(&spec.argv)))
             }
         }
     });
-    let (worker, published) = worker.await.map_err(|fault| fault.reason)?;
-    match what {
+    let (worker, published) = WorkerFailure::flatten(worker.await).map_err(|fault| fault.reason)?;
+
+    match action {
         errand::What::Port(port) => connect(port, published).await,
         errand::What::Exec(exec) => {
             let (ctx, job) = (ctx.clone(), job.clone());
@@ -115,13 +125,14 @@ async fn begin(ctx: &Arc<ExecContext>, request: &EnterRequest) -> Result<ExecStr
                 let command = process::command(&ctx, &job, &worker, &exec);
                 command.map(|command| (command, exec.terminal)).map_err(WorkerFailure::failure)
             });
-            let (command, size) = command.await.map_err(|fault| fault.reason)?;
-            process::start(command, size.as_ref())
+            let ((command, container_processes), size) =
+                WorkerFailure::flatten(command.await).map_err(|fault| fault.reason)?;
+            process::start(command, container_processes, size.as_ref())
         }
     }
 }
 
-fn find(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<WorkerHandle>> {
+fn find_worker(registry: &WorkerRegistry, request: &EnterRequest) -> Option<Arc<WorkerHandle>> {
     let project = ProjectName::new(&request.project).ok()?;
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
@@ -132,14 +143,15 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
     let number = u16::try_from(port).ok().filter(|port| *port > 0);
     let number = match (number.ok_or_else(|| format!("invalid port {port}"))?, published) {
         (number, None) => number,
-        (number, Some(open)) if number == open.inside => open.outside,
-        (_, Some(open)) => {
+        (number, Some(mapping)) if number == mapping.inside => mapping.outside,
+        (_, Some(mapping)) => {
             return Err(format!(
                 "the container has its own network and publishes only port {}",
-                open.inside
+                mapping.inside
             ));
         }
     };
+
     // IPv4 comes last because only the last error is reported, and most servers listen on IPv4.
     let addresses = [
         SocketAddr::from((Ipv6Addr::LOCALHOST, number)),
@@ -149,12 +161,13 @@ async fn connect(port: u32, published: Option<PublishedPort>) -> Result<ExecStre
     let stream = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            return Err(format!("failed to connect to port {port}: {}", chain(&error)));
+            return Err(format!("failed to connect to port {port}: {}", error_chain(&error)));
         }
         Err(_) => {
             return Err(format!("timed out after {CONNECT_TIMEOUT:?} connecting to port {port}"));
         }
     };
+
     // Send keystrokes without delay.
     let _ = stream.set_nodelay(true);
     let (output, input) = stream.into_split();
@@ -173,88 +186,98 @@ struct ExecStreams {
     process: Option<ExecProcess>,
 }
 
-fn say(part: worker_output::Part) -> EnterOutput {
+fn output_message(part: worker_output::Part) -> EnterOutput {
     EnterOutput { output: Some(WorkerOutput { part: Some(part) }), ..EnterOutput::default() }
 }
 
 impl ExecStreams {
     /// Relays bytes in both directions until the command or connection ends, or the client
     /// disconnects.
-    async fn serve(self, mut heard: Streaming<WorkerInput>, send: mpsc::Sender<EnterOutput>) {
+    async fn serve(self, mut incoming: Streaming<WorkerInput>, sender: mpsc::Sender<EnterOutput>) {
         let Self { input, outputs, mut process } = self;
         let control = process.as_ref().map(ExecProcess::control);
-        let (window, over) = (FlowWindow::default(), CancellationToken::new());
-        let (arriving, arrived) = duplex(WINDOW_BYTES);
-        let taken = |bytes| say(worker_output::Part::Taken(bytes));
-        let fed = async {
+        let window = FlowWindow::default();
+        let exited = CancellationToken::new();
+        let (input_writer, input_reader) = duplex(WINDOW_BYTES);
+
+        let acknowledge = |bytes| output_message(worker_output::Part::Taken(bytes));
+        let relay_input = async {
             tokio::select! {
                 // A command may close its stdin and keep running.
-                _ = flow_control::write(arrived, input, &send, taken) => {}
-                () = over.cancelled() => {}
+                _ = flow_control::write(input_reader, input, &sender, acknowledge) => {}
+                () = exited.cancelled() => {}
             }
         };
+
         let is_port = process.is_none();
-        let told = async {
-            let moves = outputs.into_iter().map(|(part, from)| {
+        let relay_output = async {
+            let relays = outputs.into_iter().map(|(part, output)| {
                 flow_control::send(
-                    from,
+                    output,
                     &window,
-                    &send,
-                    move |bytes| say(part(bytes)),
-                    over.cancelled(),
+                    &sender,
+                    move |bytes| output_message(part(bytes)),
+                    exited.cancelled(),
                 )
             });
-            join_all(moves).await;
+            join_all(relays).await;
             if is_port {
-                let _ = send.send(say(worker_output::Part::End(true))).await;
+                let _ = sender.send(output_message(worker_output::Part::End(true))).await;
             }
         };
-        let ended = async {
+
+        let wait_for_exit = async {
             let Some(process) = &mut process else { return 0 };
             let code = process.wait().await;
-            over.cancel();
+            exited.cancel();
             code
         };
+
         let code = tokio::select! {
-            (code, (), ()) = async { tokio::join!(ended, fed, told) } => code,
+            (code, (), ()) = async { tokio::join!(wait_for_exit, relay_input, relay_output) } => code,
             // The client has gone. Returning sends SIGHUP to the process, or closes the connection.
-            () = listen(&mut heard, arriving, &window, control.as_ref(), &over) => return,
+            () = handle_input(&mut incoming, input_writer, &window, control.as_ref(), &exited) => return,
         };
-        let _ = send.send(say(worker_output::Part::Exited(v1::Exited { code }))).await;
-        drop(send);
+
+        let _ = sender.send(output_message(worker_output::Part::Exited(v1::Exited { code }))).await;
+        drop(sender);
         // Wait for the client to close; returning earlier would cancel the RPC before it has
         // received everything.
-        while let Ok(Some(_)) = heard.message().await {}
+        while let Ok(Some(_)) = incoming.message().await {}
     }
 }
 
 /// Handles the client's messages until it disconnects. Must not wait on anything else, because the
 /// other tasks may be blocked on a flow-control acknowledgement.
-async fn listen(
-    heard: &mut Streaming<WorkerInput>,
-    arriving: DuplexStream,
+async fn handle_input(
+    incoming: &mut Streaming<WorkerInput>,
+    input_writer: DuplexStream,
     window: &FlowWindow,
     control: Option<&ExecControl>,
-    over: &CancellationToken,
+    exited: &CancellationToken,
 ) {
-    let mut arriving = Some(arriving);
-    while let Ok(Some(message)) = heard.message().await {
+    let mut input_writer = Some(input_writer);
+    while let Ok(Some(message)) = incoming.message().await {
         match message.part {
             Some(worker_input::Part::Data(bytes)) => {
-                if let Some(to) = &mut arriving {
+                if let Some(writer) = &mut input_writer {
                     // The reader may have gone.
-                    let _ = to.write_all(&bytes).await;
+                    let _ = writer.write_all(&bytes).await;
                 }
             }
-            Some(worker_input::Part::End(_)) => arriving = None,
+            Some(worker_input::Part::End(_)) => input_writer = None,
             Some(worker_input::Part::Taken(bytes)) => window.taken(bytes),
             Some(worker_input::Part::Size(size)) => {
-                if let Some(control) = control.filter(|_| !over.is_cancelled()) {
+                if let Some(control) = control
+                    && !exited.is_cancelled()
+                {
                     control.resize(&size);
                 }
             }
             Some(worker_input::Part::Signal(number)) => {
-                if let Some(control) = control.filter(|_| !over.is_cancelled()) {
+                if let Some(control) = control
+                    && !exited.is_cancelled()
+                {
                     control.signal(number);
                 }
             }

@@ -1,5 +1,7 @@
-//! The reason why an operation for a worker failed, and helpers that produce one.
+//! The reason why an operation for a worker failed.
 
+use runyard_support::error_chain;
+use runyard_transport::task::BlockingError;
 use runyard_types::{Cause, Outcome};
 
 /// The failure of an operation for a worker: its cause category and a message.
@@ -14,39 +16,29 @@ impl WorkerFailure {
     pub(crate) fn failure(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Failure, reason: reason.into() }
     }
+
     /// Creates a failure caused by the machine or by Runyard.
     pub(crate) fn error(reason: impl Into<String>) -> Self {
         Self { cause: Cause::Error, reason: reason.into() }
     }
+
     /// Like [`Self::error`], with the error's whole chain of causes as the message.
     pub(crate) fn with_cause_chain(error: &dyn std::error::Error) -> Self {
-        Self::error(chain(error))
+        Self::error(error_chain(error))
     }
+
+    /// Returns the result of a blocking task that can fail. A panic becomes a failure too.
+    pub(crate) fn flatten<T>(joined: Result<Result<T, Self>, BlockingError>) -> Result<T, Self> {
+        joined?
+    }
+
     pub(crate) fn outcome(self) -> Outcome {
         Outcome::Ended { cause: self.cause, reason: self.reason }
     }
 }
 
-/// Formats an error and its causes on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let said = error.to_string();
-        if !text.ends_with(&said) {
-            text = format!("{text}: {said}");
-        }
-        cause = error.source();
-    }
-    text
-}
-
-/// Runs `work` on the blocking pool. A panic becomes a `WorkerFailure`.
-pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, WorkerFailure> + Send + 'static,
-) -> Result<T, WorkerFailure> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) => Err(WorkerFailure::error(format!("internal agent error: {error}"))),
+impl From<BlockingError> for WorkerFailure {
+    fn from(error: BlockingError) -> Self {
+        Self::error(format!("internal agent error: {error}"))
     }
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_runtime::clock;
+use runyard_transport::task::blocking;
 use rustls::ServerConfig;
 
 use current::CurrentCertificate;
@@ -51,6 +52,7 @@ impl GatewayTls {
             is_from_cluster: *source == GatewayCertificate::Cluster,
             current: Arc::default(),
         };
+
         match tls.files.load() {
             Ok(certified) => tls.current.set(certified),
             Err(error) if tls.is_from_cluster => {
@@ -82,13 +84,16 @@ impl GatewayTls {
         if self.current.get().is_some_and(|certified| !is_valid_for(&certified, url.host())) {
             tracing::warn!(%url, "the gateway's certificate is not valid for its URL; set --gateway-url");
         }
-        let mut logged = None;
+
+        let mut logged_problem = None;
         loop {
             let problem = self.reload().await.err();
-            if let Some(reason) = problem.as_ref().filter(|_| problem != logged) {
+            if let Some(reason) = &problem
+                && problem != logged_problem
+            {
                 tracing::error!(reason, "the gateway keeps its current certificate");
             }
-            logged = problem;
+            logged_problem = problem;
             tokio::time::sleep(RELOAD_INTERVAL).await;
         }
     }
@@ -97,12 +102,13 @@ impl GatewayTls {
     /// restarted agent from adopting its workers.
     async fn reload(&self) -> Result<(), String> {
         let files = self.files.clone();
-        let loaded = tokio::task::spawn_blocking(move || files.load()).await;
+        let loaded = blocking(move || files.load()).await;
         let loaded = loaded.map_err(|error| error.to_string())?;
         self.current.set(loaded.map_err(|error| error.to_string())?);
-        match self.current.validity().is_some_and(|validity| validity.is_over(clock::utc_ms())) {
-            true => Err(format!("`{}` has expired; renew it", self.files.chain.display())),
-            false => Ok(()),
+
+        if self.current.validity().is_some_and(|validity| validity.is_over(clock::utc_ms())) {
+            return Err(format!("`{}` has expired; renew it", self.files.chain.display()));
         }
+        Ok(())
     }
 }

@@ -20,6 +20,7 @@ use axum::http::{Request, Uri};
 use axum::response::{IntoResponse as _, Response};
 use runyard_proto::agent::TrackRequestHead;
 use runyard_runtime::clock;
+use runyard_transport::task::blocking;
 use tokio::sync::Semaphore;
 
 pub(crate) use listener::{MlflowListener, serve};
@@ -73,27 +74,30 @@ async fn forward(
         path_and_query: path_and_query.to_owned(),
         content_type: content_type.unwrap_or_default().to_owned(),
     };
+
     // The semaphores are never closed.
-    let own = job.mlflow_requests.clone().acquire_owned().await.ok();
-    let permits = [own, ctx.requests.clone().acquire_owned().await.ok()];
+    let worker_permit = job.mlflow_requests.clone().acquire_owned().await.ok();
+    let permits = [worker_permit, ctx.requests.clone().acquire_owned().await.ok()];
     if path_and_query.starts_with("/api/2.0/mlflow-artifacts/") {
         return tunnel::transfer_artifact(ctx, &head, body, permits).await;
     }
+
     let call = tunnel::call(ctx, &head, body).await?;
     if request.method != "GET" && !has_only_system_metrics(&call.request) {
         job.mlflow_writes.fetch_add(1, Ordering::Relaxed);
     }
     if call.head.is_task_metrics {
-        let record = logged_points::of_request(&call.request, at_ms).ok_or_else(|| {
+        let record = logged_points::from_request(&call.request, at_ms).ok_or_else(|| {
             EndpointError::BadRequest("the agent cannot read the metrics in this request".into())
         })?;
-        keep(job.folder(&ctx.paths), record).await?;
+        append_record(job.folder(&ctx.paths), record).await?;
     } else if request.uri.path().ends_with("/runs/create")
-        && let Some(record) = logged_points::of_created_run(&call.response, at_ms)
+        && let Some(record) = logged_points::from_created_run(&call.response, at_ms)
     {
         // Without it, only the run's first point could be taken for that of a later run.
-        let _ = keep(job.folder(&ctx.paths), record).await;
+        let _ = append_record(job.folder(&ctx.paths), record).await;
     }
+
     Ok(tunnel::http_response(&call.head, call.response.into()))
 }
 
@@ -103,7 +107,9 @@ fn has_only_system_metrics(request: &[u8]) -> bool {
     let text = std::str::from_utf8(request).ok().filter(|text| text.contains(PREFIX));
     let batch = text.and_then(|text| serde_json::from_str::<serde_json::Value>(text).ok());
     batch.as_ref().and_then(|batch| batch["metrics"].as_array()).is_some_and(|metrics| {
-        metrics.iter().all(|it| it["key"].as_str().is_some_and(|key| key.starts_with(PREFIX)))
+        metrics
+            .iter()
+            .all(|metric| metric["key"].as_str().is_some_and(|key| key.starts_with(PREFIX)))
     })
 }
 
@@ -116,9 +122,9 @@ fn authenticate<'a>(ctx: &MlflowContext, uri: &'a Uri) -> Option<(Arc<WorkerHand
 }
 
 /// Leaves a record for the worker's series.
-async fn keep(folder: PathBuf, record: MlflowRecord) -> Result<(), EndpointError> {
-    let kept = tokio::task::spawn_blocking(move || record.append(&folder)).await;
-    kept.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {
+async fn append_record(folder: PathBuf, record: MlflowRecord) -> Result<(), EndpointError> {
+    let appended = blocking(move || record.append(&folder)).await;
+    appended.unwrap_or_else(|error| Err(std::io::Error::other(error))).map_err(|error| {
         EndpointError::Unavailable(format!("failed to store the metrics on the node: {error}"))
     })
 }

@@ -22,7 +22,7 @@ const SEND_INTERVAL_MIN: Duration = Duration::from_millis(4);
 /// The reports of all workers on this node, batched for sending to the leader.
 #[derive(Debug, Default)]
 pub(crate) struct ReportOutbox {
-    inner: Mutex<OutboxState>,
+    state: Mutex<OutboxState>,
     urgent: Notify,
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct ReportOutbox {
 struct OutboxState {
     reports: BTreeMap<WorkerKey, WorkerReport>,
     urgent: BTreeSet<WorkerKey>,
-    later: BTreeSet<WorkerKey>,
+    deferred: BTreeSet<WorkerKey>,
     /// Reports of workers that were removed before their release was sent. Without these, the
     /// leader would keep such a worker in its list of orphans.
     final_reports: Vec<WorkerReport>,
@@ -38,24 +38,24 @@ struct OutboxState {
     /// Whether the orphan list has changed since it was last sent.
     orphans_changed: bool,
     /// The deadline for sending the changes made by `update_soon`.
-    soon: Option<Instant>,
+    send_by: Option<Instant>,
     /// Whether something must be sent immediately.
-    at_once: bool,
+    send_now: bool,
     /// When `take` was last called.
-    taken: Option<Instant>,
+    last_taken: Option<Instant>,
 }
 
 impl ReportOutbox {
-    fn with<T>(&self, f: impl FnOnce(&mut OutboxState) -> T) -> T {
-        f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_state<T>(&self, f: impl FnOnce(&mut OutboxState) -> T) -> T {
+        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Updates a worker's report and sends it immediately.
     pub(crate) fn update_now(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
-        self.with(|inner| {
-            change(inner.report(key));
-            inner.urgent.insert(key.clone());
-            inner.at_once = true;
+        self.with_state(|state| {
+            change(state.report(key));
+            state.urgent.insert(key.clone());
+            state.send_now = true;
         });
         self.urgent.notify_one();
     }
@@ -63,46 +63,46 @@ impl ReportOutbox {
     /// Updates a worker's report and sends it within a few milliseconds, or with an earlier
     /// message.
     pub(crate) fn update_soon(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
-        self.with(|inner| {
-            change(inner.report(key));
-            inner.urgent.insert(key.clone());
-            inner.soon.get_or_insert_with(|| Instant::now() + COALESCE_DELAY);
+        self.with_state(|state| {
+            change(state.report(key));
+            state.urgent.insert(key.clone());
+            state.send_by.get_or_insert_with(|| Instant::now() + COALESCE_DELAY);
         });
         self.urgent.notify_one();
     }
 
     /// Updates a worker's report without triggering a send. It goes out with the next full flush.
     pub(crate) fn update_later(&self, key: &WorkerKey, change: impl FnOnce(&mut WorkerReport)) {
-        self.with(|inner| {
-            change(inner.report(key));
-            inner.later.insert(key.clone());
+        self.with_state(|state| {
+            change(state.report(key));
+            state.deferred.insert(key.clone());
         });
     }
 
     /// Replaces the list of orphans.
     pub(crate) fn set_orphans(&self, orphans: Vec<String>) {
-        self.with(|inner| {
-            inner.orphans = orphans;
-            inner.orphans_changed = true;
-            inner.at_once = true;
+        self.with_state(|state| {
+            state.orphans = orphans;
+            state.orphans_changed = true;
+            state.send_now = true;
         });
         self.urgent.notify_one();
     }
 
     /// Returns whether the worker is in the list of orphans.
     pub(crate) fn is_orphan(&self, key: &WorkerKey) -> bool {
-        self.with(|inner| inner.orphans.contains(&key.to_string()))
+        self.with_state(|state| state.orphans.contains(&key.to_string()))
     }
 
     pub(crate) fn get(&self, key: &WorkerKey) -> Option<WorkerReport> {
-        self.with(|inner| inner.reports.get(key).cloned())
+        self.with_state(|state| state.reports.get(key).cloned())
     }
 
     /// Returns the number of workers in each phase.
     pub(crate) fn phases(&self) -> BTreeMap<Phase, u64> {
-        self.with(|inner| {
+        self.with_state(|state| {
             let mut phases = BTreeMap::new();
-            for report in inner.reports.values() {
+            for report in state.reports.values() {
                 *phases.entry(report.phase()).or_default() += 1;
             }
             phases
@@ -111,23 +111,24 @@ impl ReportOutbox {
 
     /// Removes a worker's report. If its release is still unsent, that is sent first.
     pub(crate) fn remove(&self, key: &WorkerKey) {
-        self.with(|inner| {
-            let report = inner.reports.remove(key);
-            let is_due = inner.urgent.remove(key) | inner.later.remove(key);
+        self.with_state(|state| {
+            let report = state.reports.remove(key);
+            let is_due = state.urgent.remove(key) | state.deferred.remove(key);
             let released = Phase::Released as i32;
-            inner.final_reports.extend(report.filter(|one| is_due && one.phase == released));
+            state.final_reports.extend(report.filter(|report| is_due && report.phase == released));
         });
     }
 
     /// Returns brief reports of all workers for a hello, and marks every full report as unsent. The
     /// brief reports omit results, since a partial result would be mistaken for a complete one.
     pub(crate) fn hello(&self) -> Vec<WorkerReport> {
-        self.with(|inner| {
-            inner.urgent = inner.reports.keys().cloned().collect();
-            inner.at_once = true;
-            inner.orphans_changed |= !inner.orphans.is_empty();
+        self.with_state(|state| {
+            state.urgent = state.reports.keys().cloned().collect();
+            state.send_now = true;
+            state.orphans_changed |= !state.orphans.is_empty();
             // The leader treats workers missing from the hello as gone.
-            inner.final_reports.clear();
+            state.final_reports.clear();
+
             let brief = |report: &WorkerReport| WorkerReport {
                 project: report.project.clone(),
                 key: report.key.clone(),
@@ -137,31 +138,35 @@ impl ReportOutbox {
                 ready: report.ready,
                 ..WorkerReport::default()
             };
-            inner.reports.values().map(brief).collect()
+            state.reports.values().map(brief).collect()
         })
     }
 
-    /// Takes the next message to send, if any. With `all`, includes the updates made by
+    /// Takes the next message to send, if any. With `include_deferred`, includes the updates made by
     /// `update_later`.
-    pub(crate) fn take(&self, all: bool) -> Option<Report> {
-        self.with(|inner| {
-            if all {
-                let later = std::mem::take(&mut inner.later);
-                inner.urgent.extend(later);
+    pub(crate) fn take(&self, include_deferred: bool) -> Option<Report> {
+        self.with_state(|state| {
+            if include_deferred {
+                let deferred = std::mem::take(&mut state.deferred);
+                state.urgent.extend(deferred);
             }
-            (inner.soon, inner.at_once, inner.taken) = (None, false, Some(Instant::now()));
+            state.send_by = None;
+            state.send_now = false;
+            state.last_taken = Some(Instant::now());
+
             let mut report = Report::default();
             let mut bytes = 0;
-            while let Some(last) = inner.final_reports.pop() {
-                bytes += last.encoded_len();
-                report.workers.push(last);
+            while let Some(final_report) = state.final_reports.pop() {
+                bytes += final_report.encoded_len();
+                report.workers.push(final_report);
                 if bytes > MESSAGE_BYTES {
                     return Some(report);
                 }
             }
-            while let Some(key) = inner.urgent.first().cloned() {
-                let Some(next) = inner.reports.get(&key) else {
-                    inner.urgent.remove(&key);
+
+            while let Some(key) = state.urgent.first().cloned() {
+                let Some(next) = state.reports.get(&key) else {
+                    state.urgent.remove(&key);
                     continue;
                 };
                 bytes += next.encoded_len();
@@ -169,11 +174,12 @@ impl ReportOutbox {
                     break;
                 }
                 report.workers.push(next.clone());
-                inner.urgent.remove(&key);
-                inner.later.remove(&key);
+                state.urgent.remove(&key);
+                state.deferred.remove(&key);
             }
-            if std::mem::take(&mut inner.orphans_changed) {
-                report.orphans.clone_from(&inner.orphans);
+
+            if std::mem::take(&mut state.orphans_changed) {
+                report.orphans.clone_from(&state.orphans);
             }
             (report != Report::default()).then_some(report)
         })
@@ -185,22 +191,22 @@ impl ReportOutbox {
     /// Cancel-safe: a report that is due stays due until it is taken.
     pub(crate) async fn urgent(&self) {
         loop {
-            let soon = match self.with(|inner| (inner.at_once, inner.soon, inner.taken)) {
-                (true, _, taken) => {
-                    let due =
-                        taken.map(|at| at + SEND_INTERVAL_MIN).filter(|due| *due > Instant::now());
-                    let Some(due) = due else { return };
-                    return tokio::time::sleep_until(due).await;
-                }
-                (false, soon, _) => soon,
-            };
-            let more = self.urgent.notified();
-            match soon {
-                None => more.await,
+            let (send_now, send_by, last_taken) =
+                self.with_state(|state| (state.send_now, state.send_by, state.last_taken));
+            if send_now {
+                let due =
+                    last_taken.map(|at| at + SEND_INTERVAL_MIN).filter(|due| *due > Instant::now());
+                let Some(due) = due else { return };
+                return tokio::time::sleep_until(due).await;
+            }
+
+            let notified = self.urgent.notified();
+            match send_by {
+                None => notified.await,
                 // Cancel-safe: a timer, and a notification that only triggers another check.
                 Some(at) => tokio::select! {
                     () = tokio::time::sleep_until(at) => return,
-                    () = more => {}
+                    () = notified => {}
                 },
             }
         }

@@ -8,11 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_proto::agent::ready_check::Check;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 
 use log_search::LogSearch;
 
 use crate::exec::{ExecContext, exit_code_of};
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
 use crate::worker::{WorkerHandle, ready_files};
 
@@ -33,6 +35,7 @@ pub(crate) async fn watch(
     if outbox.get(&job.key).is_some_and(|report| report.ready) {
         return;
     }
+
     let probe = ReadyProbe { ctx, job: job.clone(), log: None };
     // Cancel-safe: a running command is stopped. Biased, so that the report of a worker that has
     // been removed is not created again.
@@ -55,11 +58,12 @@ impl ReadyProbe {
         let check = self.job.spec().ready_check.clone().and_then(|ready| ready.check);
         let mut reported = "the readiness check has not finished".to_owned();
         outbox.update_later(&key, |report| report.not_ready.clone_from(&reported));
+
         loop {
             let (result, pause) = match check.clone() {
-                Some(Check::Exec(command)) => (self.exec(command).await, EXEC_INTERVAL),
-                Some(Check::File(path)) => (self.file(path).await, POLL_INTERVAL),
-                Some(Check::Log(text)) => (self.log(text).await, POLL_INTERVAL),
+                Some(Check::Exec(command)) => (self.check_command(command).await, EXEC_INTERVAL),
+                Some(Check::File(path)) => (self.check_file(path).await, POLL_INTERVAL),
+                Some(Check::Log(text)) => (self.check_log(text).await, POLL_INTERVAL),
                 None => (Err("unknown readiness check; upgrade the agent".into()), Duration::MAX),
             };
             let Err(reason) = result else { break };
@@ -69,16 +73,20 @@ impl ReadyProbe {
             }
             tokio::time::sleep(pause).await;
         }
+
         let (ctx, job) = (self.ctx, self.job);
         let save =
-            move || ready_files::save_passed(&ctx.paths, &job).map_err(|error| chain(&error));
+            move || ready_files::save_passed(&ctx.paths, &job).map_err(|error| error_chain(&error));
         if let Err(reason) = on_blocking_pool(save).await {
             tracing::warn!(worker = %key, reason, "failed to save readiness; the next agent checks again");
         }
-        outbox.update_now(&key, |report| (report.ready, report.not_ready) = (true, String::new()));
+        outbox.update_now(&key, |report| {
+            report.ready = true;
+            report.not_ready = String::new();
+        });
     }
 
-    async fn exec(&self, command: String) -> Result<(), String> {
+    async fn check_command(&self, command: String) -> Result<(), String> {
         let argv = vec!["/bin/sh".to_owned(), "-ec".to_owned(), command];
         match exit_code_of(&self.ctx, &self.job, argv, EXEC_TIMEOUT).await {
             Ok(0) => Ok(()),
@@ -87,36 +95,41 @@ impl ReadyProbe {
         }
     }
 
-    async fn file(&self, path: String) -> Result<(), String> {
+    async fn check_file(&self, path: String) -> Result<(), String> {
         let work = self.job.workspace(&self.ctx.paths).work();
-        on_blocking_pool(move || match ready_files::exists(&work, &path) {
-            true => Ok(()),
-            false => Err(format!("the replica has not created the file `{path}`")),
+        on_blocking_pool(move || {
+            if ready_files::exists(&work, &path) {
+                Ok(())
+            } else {
+                Err(format!("the replica has not created the file `{path}`"))
+            }
         })
         .await
     }
 
-    async fn log(&mut self, text: String) -> Result<(), String> {
-        let missing = format!("the replica has not printed `{text}`");
-        let (ctx, job, kept) = (self.ctx.clone(), self.job.clone(), self.log.take());
-        let (found, search) = on_blocking_pool(move || {
-            let mut search = match kept {
+    async fn check_log(&mut self, text: String) -> Result<(), String> {
+        let not_printed = format!("the replica has not printed `{text}`");
+        let (ctx, job) = (self.ctx.clone(), self.job.clone());
+        let previous_search = self.log.take();
+        let (is_printed, search) = on_blocking_pool(move || {
+            let mut search = match previous_search {
                 Some(search) => search,
                 None => {
-                    let worker = job.shim(&ctx.paths).map_err(|error| chain(&error))?;
+                    let worker = job.shim(&ctx.paths).map_err(|error| error_chain(&error))?;
                     LogSearch::open(&worker.ok_or("the replica has ended")?)?
                 }
             };
             Ok((search.finds(&text)?, search))
         })
         .await?;
+
         self.log = Some(search);
-        if found { Ok(()) } else { Err(missing) }
+        if is_printed { Ok(()) } else { Err(not_printed) }
     }
 }
 
 async fn on_blocking_pool<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    blocking(move || work().map_err(WorkerFailure::error)).await.map_err(|fault| fault.reason)
+    blocking(work).await.map_err(|error| WorkerFailure::from(error).reason)?
 }

@@ -30,26 +30,26 @@ pub(crate) struct Reconciler {
     pub(crate) heartbeat_now: Arc<Notify>,
 }
 
-/// Runs the state machine until the agent stops. `found` holds the workers recovered from the state
+/// Runs the state machine until the agent stops. `recovered` holds the workers recovered from the state
 /// directory.
 pub(crate) async fn run(
     reconciler: Reconciler,
     mut core: AgentCore,
-    found: Vec<RecoveredWorker>,
+    recovered: Vec<RecoveredWorker>,
     mut inbox: mpsc::Receiver<CoreInput>,
 ) {
     // Results of effects that completed inline. They are processed before anything in the inbox.
-    let mut done = VecDeque::from([CoreInput::Found(found)]);
+    let mut inline_results = VecDeque::from([CoreInput::Found(recovered)]);
     loop {
-        let next = match done.pop_front() {
-            Some(next) => next,
+        let input = match inline_results.pop_front() {
+            Some(input) => input,
             None => match inbox.recv().await {
-                Some(next) => next,
+                Some(input) => input,
                 None => return,
             },
         };
-        for effect in core.step(next) {
-            done.extend(execute(&reconciler, effect));
+        for effect in core.step(input) {
+            inline_results.extend(execute(&reconciler, effect));
         }
     }
 }
@@ -60,8 +60,8 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
     let ctx = &reconciler.workers;
     tracing::debug!(?effect, "effect");
     match effect {
-        CoreEffect::Persist(at) => {
-            if let Err(error) = ctx.paths.save_position(at) {
+        CoreEffect::Persist(version) => {
+            if let Err(error) = ctx.paths.save_position(version) {
                 tracing::error!(%error, "failed to persist desired-set version");
             }
             None
@@ -161,34 +161,40 @@ fn with_worker_handle(
 }
 
 fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) {
-    let (task_ctx, one) = (ctx.clone(), job.clone());
-    ctx.tasks.spawn("supervise", async move { worker::supervise(&task_ctx, &one).await });
+    let (task_ctx, handle) = (ctx.clone(), job.clone());
+    ctx.tasks.spawn("supervise", async move { worker::supervise(&task_ctx, &handle).await });
+
     if job.spec().lease_ms > 0 {
-        let (paths, one) = (ctx.paths.clone(), job.clone());
-        ctx.tasks.spawn("lease", async move { worker::renew_lease(&paths, &one).await });
+        let (paths, handle) = (ctx.paths.clone(), job.clone());
+        ctx.tasks.spawn("lease", async move { worker::renew_lease(&paths, &handle).await });
     }
+
     if job.spec().hang_after_ms > 0 {
-        let (task_ctx, one) = (ctx.clone(), job.clone());
-        ctx.tasks.spawn("progress", async move { worker::watch_progress(&task_ctx, &one).await });
-    }
-    if job.spec().checkpoints.is_some() {
-        let (task_ctx, one) = (ctx.clone(), job.clone());
+        let (task_ctx, handle) = (ctx.clone(), job.clone());
         ctx.tasks
-            .spawn("checkpoints", async move { worker::watch_checkpoints(&task_ctx, &one).await });
+            .spawn("progress", async move { worker::watch_progress(&task_ctx, &handle).await });
+    }
+
+    if job.spec().checkpoints.is_some() {
+        let (task_ctx, handle) = (ctx.clone(), job.clone());
+        ctx.tasks.spawn("checkpoints", async move {
+            worker::watch_checkpoints(&task_ctx, &handle).await
+        });
         if job.spec().timeout_ms > 0 {
-            let (paths, outbox, one) = (ctx.paths.clone(), ctx.outbox.clone(), job.clone());
+            let (paths, outbox, handle) = (ctx.paths.clone(), ctx.outbox.clone(), job.clone());
             ctx.tasks.spawn("time-limit", async move {
-                worker::checkpoint_before_time_limit(&paths, &outbox, &one).await;
+                worker::checkpoint_before_time_limit(&paths, &outbox, &handle).await;
             });
         }
     }
-    let (log_ctx, inbox, one) = (log_ctx.clone(), ctx.inbox.clone(), job.clone());
+
+    let (log_ctx, inbox, handle) = (log_ctx.clone(), ctx.inbox.clone(), job.clone());
     ctx.tasks.spawn("seal", async move {
         // Wait for both: `Sealed` allows the removal of the directory that they read.
         let (sealed, ()) =
-            tokio::join!(logs::follow(&log_ctx, &one), logs::follow_metrics(&log_ctx, &one));
+            tokio::join!(logs::follow(&log_ctx, &handle), logs::follow_metrics(&log_ctx, &handle));
         if sealed {
-            inbox.send_input(CoreInput::Sealed { key: one.key.clone() }).await;
+            inbox.send_input(CoreInput::Sealed { key: handle.key.clone() }).await;
         }
     });
 }
@@ -198,13 +204,15 @@ fn hold_devices(ctx: &WorkerContext, job: &WorkerHandle) {
     if spec.devices.is_empty() {
         return;
     }
+
     // An adopted worker has held its devices since it started.
-    let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
-    let since_ms = if began_ms > 0 { began_ms } else { runyard_runtime::clock::utc_ms() };
-    let before = job.adopted().map(|adopted| adopted.uses).unwrap_or_default();
+    let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
+    let since_ms = if started_ms > 0 { started_ms } else { runyard_runtime::clock::utc_ms() };
+    let earlier_usage = job.adopted().map(|adopted| adopted.uses).unwrap_or_default();
     let share = spec.gpu_share.map(|share| share.thousandths);
+
     for uuid in &spec.devices {
-        ctx.devices.hold(uuid, job.key.clone(), share, TimestampMs(since_ms), &before);
+        ctx.devices.hold(uuid, job.key.clone(), share, TimestampMs(since_ms), &earlier_usage);
         ctx.registry.hold_device(uuid.clone(), &job.key);
     }
 }
@@ -259,6 +267,7 @@ fn publish_status(
     } else if let Some(job) = job {
         hold_devices(ctx, job);
     }
+
     let change = |report: &mut wire::WorkerReport| write_status(report, &status);
     match status.phase {
         ReportedPhase::Preparing | ReportedPhase::Publishing => {

@@ -12,6 +12,8 @@ use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_gateway::{Gateway, GatewayOptions};
 use runyard_runtime::container::ExecProcesses;
 use runyard_transport::ClusterTarget;
+use runyard_transport::task::blocking;
+use tokio::net::TcpListener;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -65,37 +67,45 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
     // Before joining, so that a wrong file is reported while the join token is still unused.
     let open_tls = |source| GatewayTls::open(source, config.gateway_url.as_ref(), &paths.gateway());
     let tls = config.gateway_certificate.as_ref().map(open_tls).transpose()?;
-    let mut memory = PersistedAgentState::load(&paths)?;
-    memory.stage_users = config.stage_users.names();
+
+    let mut persisted = PersistedAgentState::load(&paths)?;
+    persisted.stage_users = config.stage_users.names();
     let JoinedIdentity { identity, addresses } = tokio::select! {
         // Cancel-safe: a join token that was already sent may be consumed, which is acceptable
         // after a requested stop.
-        joined = session::identity(&config, &paths, &mut memory) => joined?,
+        joined = session::identity(&config, &paths, &mut persisted) => joined?,
         () = stop.cancelled() => return Ok(()),
         () = config.leave.cancelled() => return Ok(()),
     };
-    memory.save(&paths)?;
+    persisted.save(&paths)?;
     if config.address.is_none() {
         config.address = Some(session::local_route_address(&addresses));
     }
     let target = ClusterTarget::agent(&addresses, &identity)?;
+
     let host = blocking({
         let (config, paths) = (config.clone(), paths.clone());
         move || HostServices::open(&config, &paths)
     })
+    .propagate_panic()
     .await?;
     let gateway = start_gateway(&mut config, &paths, tls.as_ref()).await?;
-    let scraped = match config.metrics {
+    let metrics_listener = match config.metrics {
         Some(address) => Some(metrics::listen(address).await?),
         None => None,
     };
     let mlflow_listener = MlflowListener::bind(&paths).await?;
+
     let (inbox, inputs) = ReconcilerInbox::channel();
     let core = AgentCore::new(paths.load_desired_set_version());
     let (tasks, watchdog) = TaskSpawner::start(stop.child_token())
         .map_err(AgentError::io("start the control thread for", &paths.root))?;
     let agent = Components {
-        registry: Arc::new(WorkerRegistry::new(memory.agent.clone(), &paths, tasks.stop.clone())?),
+        registry: Arc::new(WorkerRegistry::new(
+            persisted.agent.clone(),
+            &paths,
+            tasks.stop.clone(),
+        )?),
         host: Arc::new(host.processes),
         stores: Arc::new(LocalStores {
             files: host.file_cache,
@@ -115,37 +125,36 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         config: Arc::new(config),
         paths,
     };
-    let (workers, upgrades) = (agent.worker_context(), agent.upgrade_context());
-    let found = blocking({
+
+    let workers = agent.worker_context();
+    let upgrades = agent.upgrade_context();
+    let recovered = blocking({
         let workers = workers.clone();
         move || adopt_workers(&workers)
     })
+    .propagate_panic()
     .await?;
     blocking({
         let (containers, devices) = (agent.stores.containers.clone(), agent.devices.clone());
-        let adopts = !found.is_empty();
-        move || wait_for_probes(&containers, &devices, adopts)
+        let is_adopting = !recovered.is_empty();
+        move || wait_for_probes(&containers, &devices, is_adopting)
     })
+    .propagate_panic()
     .await?;
-    tracing::info!(workers = found.len(), node = %agent.config.node, "agent started");
+
+    tracing::info!(workers = recovered.len(), node = %agent.config.node, "agent started");
     // The first hello must list every worker: the leader treats unlisted ones as gone.
-    for one in &found {
-        agent.outbox.update_later(&one.key, |_| {});
+    for worker in &recovered {
+        agent.outbox.update_later(&worker.key, |_| {});
     }
+
     let Components { config, paths, registry, tasks, .. } = &agent;
-    if let Some(listener) = scraped {
-        tasks.spawn_io("metrics", metrics::serve(agent.metrics_context(), tasks.clone(), listener));
-    }
-    if let Some((tls, url)) = tls.zip(config.gateway_url.clone()) {
-        tasks.spawn("gateway-tls", tls.keep_current(url, agent.client.clone()));
-    }
-    tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
-    tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
-    tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
+    start_services(&agent, metrics_listener, tls, mlflow_listener);
     let (cleanup_tx, cleanup_rx) = mpsc::unbounded_channel();
     tasks.spawn("removal", worker::clean_up_directories(workers.clone(), cleanup_rx));
     let renewals = renewal::renew_periodically(agent.renewal_context(), target.clone(), identity);
     tasks.spawn("renewal", renewals);
+
     let heartbeat_now = Arc::new(Notify::new());
     let reconciler = Reconciler {
         workers,
@@ -155,18 +164,40 @@ pub async fn run(mut config: AgentConfig, stop: CancellationToken) -> Result<(),
         cleanup_tx,
         heartbeat_now: heartbeat_now.clone(),
     };
-    tasks.spawn("reconciler", reconciler::run(reconciler, core, found, inputs));
+    tasks.spawn("reconciler", reconciler::run(reconciler, core, recovered, inputs));
     tasks.spawn("signals", watch_workers(registry.clone()));
-    start_session(&agent, upgrades, heartbeat_now, target, memory, host.inventory)?;
+
+    start_session(&agent, upgrades, heartbeat_now, target, persisted, host.inventory)?;
     tasks.spawn("phase", publish_phase(agent.client.connected.subscribe(), config.phase.clone()));
     tasks.spawn(
         "leave",
         drain::stop_when_drained(config.leave.clone(), registry.clone(), stop.clone()),
     );
+
     stop.cancelled().await;
     shut_down(&agent).await;
     drop(dir);
     Ok(())
+}
+
+/// Starts the tasks that serve the node's listeners and look after its container engine.
+fn start_services(
+    agent: &Components,
+    metrics_listener: Option<TcpListener>,
+    tls: Option<GatewayTls>,
+    mlflow_listener: MlflowListener,
+) {
+    let Components { config, paths, registry, tasks, .. } = agent;
+    if let Some(listener) = metrics_listener {
+        tasks.spawn_io("metrics", metrics::serve(agent.metrics_context(), tasks.clone(), listener));
+    }
+    if let Some((tls, url)) = tls.zip(config.gateway_url.clone()) {
+        tasks.spawn("gateway-tls", tls.keep_current(url, agent.client.clone()));
+    }
+    tasks.spawn_io("mlflow", mlflow::serve(agent.mlflow_context(), mlflow_listener));
+
+    tasks.spawn("containers", worker::remove_stray_containers(registry.clone(), paths.clone()));
+    tasks.spawn("engine", containers::poll_for_engine(agent.stores.containers.clone()));
 }
 
 /// Starts the gateway if the node has one. With TLS, also fills in its default URL.
@@ -179,6 +210,7 @@ async fn start_gateway(
     let mut options = GatewayOptions::new(address, paths.gateway());
     options.tls = tls.map(GatewayTls::server_config);
     let gateway = Gateway::start(options).await?;
+
     if tls.is_some() && config.gateway_url.is_none() {
         config.gateway_url =
             Some(GatewayUrl::https(gateway.address(), config.advertised_address()));
@@ -191,13 +223,14 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
     // Kill exec processes left in containers; their clients were disconnected when the previous
     // agent exited. Use a separate thread, because inspecting a process stuck in the kernel can
     // block, and adoption must not wait for that.
-    let (done, looked) = std::sync::mpsc::channel::<()>();
+    let (done_tx, done_rx) = std::sync::mpsc::channel::<()>();
     let agent = ctx.registry.agent_id.clone();
     std::thread::spawn(move || {
         ExecProcesses::of(&agent).signal(Signal::SIGKILL);
-        drop(done);
+        drop(done_tx);
     });
-    let _ = looked.recv_timeout(EXEC_KILL_TIMEOUT);
+    let _ = done_rx.recv_timeout(EXEC_KILL_TIMEOUT);
+
     let path = ctx.paths.spaces();
     worker::scan(ctx).map_err(AgentError::io("scan for workers in", &path))
 }
@@ -206,13 +239,14 @@ fn adopt_workers(ctx: &WorkerContext) -> Result<Vec<RecoveredWorker>, AgentError
 fn wait_for_probes(
     containers: &ContainerManager,
     devices: &DeviceManager,
-    adopts: bool,
+    is_adopting: bool,
 ) -> Result<(), AgentError> {
-    let within = |most: Duration| if adopts { PROBE_TIMEOUT_WHEN_ADOPTING } else { most };
-    let begun = Instant::now();
-    containers.wait_for_first_probe(within(containers::FIRST_PROBE_TIMEOUT));
-    let left = within(FIRST_POLL_TIMEOUT).saturating_sub(begun.elapsed());
-    Ok(devices.wait_for_first_poll(left)?)
+    let timeout =
+        |default: Duration| if is_adopting { PROBE_TIMEOUT_WHEN_ADOPTING } else { default };
+    let started_at = Instant::now();
+    containers.wait_for_first_probe(timeout(containers::FIRST_PROBE_TIMEOUT));
+    let remaining = timeout(FIRST_POLL_TIMEOUT).saturating_sub(started_at.elapsed());
+    Ok(devices.wait_for_first_poll(remaining)?)
 }
 
 /// Starts the heartbeat thread, the monitors whose results the session reports, and the session.
@@ -221,7 +255,7 @@ fn start_session(
     upgrades: Arc<UpgradeContext>,
     heartbeat_now: Arc<Notify>,
     target: ClusterTarget,
-    memory: PersistedAgentState,
+    persisted: PersistedAgentState,
     inventory: StaticInventory,
 ) -> Result<(), AgentError> {
     let Components { devices, outbox, tasks, .. } = agent;
@@ -229,12 +263,14 @@ fn start_session(
     let (beats, beats_rx) = watch::channel(None);
     let heartbeat = agent.heartbeat_context(heartbeat_now, session_rejected.clone());
     let heartbeat_runtime = session::start_heartbeat(&heartbeat, beats_rx)?;
+
     let (gpus_tx, gpus_rx) = watch::channel(Vec::new());
     let gpu_monitor =
         health::watch_gpus(devices.clone(), agent.registry.clone(), outbox.clone(), gpus_tx);
     tasks.spawn("telemetry", gpu_monitor);
     tasks.spawn("gpu-shares", worker::watch_gpu_shares(agent.worker_context(), gpus_rx.clone()));
     tasks.spawn("uses", agent.device_usage_recorder().run());
+
     let (pressure_tx, pressure) = watch::channel(NodePressure::default());
     let (disk_tx, disk_rx) = watch::channel(String::new());
     let cache = agent.cache_context();
@@ -243,18 +279,19 @@ fn start_session(
         health::watch_pressure(cache.clone(), devices.clone(), disk_rx, pressure_tx),
     );
     tasks.spawn("disk", health::watch_disk(agent.paths.root.clone(), disk_tx));
-    if let Some(every) = agent.config.gpu_checks {
-        tasks.spawn("checks", gpus::check_idle_devices(devices.clone(), every));
+    if let Some(interval) = agent.config.gpu_checks {
+        tasks.spawn("checks", gpus::check_idle_devices(devices.clone(), interval));
     }
     tasks.spawn("expiry", expire(cache, outbox.clone(), agent.inbox.clone()));
     upgrade::resume(&upgrades);
+
     let session = CoordinatorSession {
         ctx: agent.session_context(),
         upgrade: upgrades.status.subscribe(),
         handlers: agent.request_handlers(upgrades),
         session_rejected,
         target,
-        memory,
+        memory: persisted,
         inventory,
         beats,
         heartbeat_runtime,
@@ -276,8 +313,10 @@ async fn shut_down(agent: &Components) {
         let drained = gateway.shutdown(DRAIN_TIMEOUT);
         let _ = tokio::time::timeout(DRAIN_TIMEOUT + STOP_TIMEOUT, drained).await;
     }
+
     // Save the usage so far; the next agent process takes over reading the devices.
     let _ = tokio::time::timeout(STOP_TIMEOUT, agent.device_usage_recorder().save()).await;
+
     let TaskSpawner { stop, tracker, .. } = &agent.tasks;
     stop.cancel();
     tracker.close();
@@ -295,9 +334,9 @@ async fn watch_workers(registry: Arc<WorkerRegistry>) {
 
 async fn publish_phase(mut connected: watch::Receiver<bool>, phase: watch::Sender<AgentPhase>) {
     loop {
-        let now =
+        let current =
             if *connected.borrow_and_update() { AgentPhase::Connected } else { AgentPhase::Alone };
-        phase.send_replace(now);
+        phase.send_replace(current);
         if connected.changed().await.is_err() {
             return;
         }
@@ -310,30 +349,16 @@ async fn expire(cache: Arc<CacheContext>, outbox: Arc<ReportOutbox>, inbox: Reco
     let mut tick = tokio::time::interval(EXPIRY_INTERVAL);
     loop {
         tick.tick().await;
-        let one = cache.clone();
-        if let Err(error) = tokio::task::spawn_blocking(move || cache::enforce_limits(&one)).await {
+        let ctx = cache.clone();
+        if let Err(error) = blocking(move || cache::enforce_limits(&ctx)).await {
             tracing::error!(%error, "failed to enforce cache limits");
         }
+
         for (key, uid) in cache.registry.released(&outbox) {
             let paths = cache.paths.clone();
-            let old = task_blocking(move || worker::is_expired(&paths, &uid)).await;
-            if old {
+            if blocking(move || worker::is_expired(&paths, &uid)).await.unwrap_or(false) {
                 inbox.send_input(CoreInput::Expired { key }).await;
             }
         }
-    }
-}
-
-async fn task_blocking(work: impl FnOnce() -> bool + Send + 'static) -> bool {
-    tokio::task::spawn_blocking(work).await.unwrap_or(false)
-}
-
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, AgentError> + Send + 'static,
-) -> Result<T, AgentError> {
-    match tokio::task::spawn_blocking(work).await {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(error) => Err(AgentError::StartupTask(error)),
     }
 }

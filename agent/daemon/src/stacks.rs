@@ -10,11 +10,12 @@ use futures::future::join_all;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CheckReport, ProcessState, RankStack, StacksRequest, WorkerStacks};
 use runyard_runtime::StageProcess;
+use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, WorkerKey};
 
 use self::ranks::{ProcessTree, RANK_VARIABLES, Rank};
 use crate::exec::ExecContext;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::worker::WorkerHandle;
 
 /// Maximum number of a worker's ranks that are examined.
@@ -44,7 +45,9 @@ async fn collect(
     let earlier = processes(ctx, job).await?;
     tokio::time::sleep(SAMPLE_INTERVAL).await;
     let processes = processes(ctx, job).await?;
-    let (tree, node_rank) = (ProcessTree::new(&processes), job.spec().rank);
+
+    let tree = ProcessTree::new(&processes);
+    let node_rank = job.spec().rank;
     let mut ranks = tree.ranks(node_rank);
     let mut dumps = dump_all(ctx, job, &ranks).await;
     // Only the parent's stack tells the children of `torch.multiprocessing.spawn` from data loaders.
@@ -54,13 +57,15 @@ async fn collect(
         ranks = tree.spawned_ranks(parent.process, node_rank);
         dumps = dump_all(ctx, job, &ranks).await;
     }
+
     let problem = dumps.iter().find_map(|dump| dump.as_ref().err()).cloned().unwrap_or_default();
     let stacks = ranks.iter().zip(dumps).map(|(rank, dump)| {
         let family = tree.family(rank, &ranks);
         let has_state = |letters: &str| {
-            let before = earlier.iter().filter(|it| letters.contains(it.state));
-            let mut both = before.filter_map(|it| family.iter().find(|now| now.pid == it.pid));
-            both.any(|now| letters.contains(now.state))
+            let matched_earlier = earlier.iter().filter(|process| letters.contains(process.state));
+            let mut still_present = matched_earlier
+                .filter_map(|process| family.iter().find(|current| current.pid == process.pid));
+            still_present.any(|current| letters.contains(current.state))
         };
         let state = match (has_state("Tt"), has_state("D")) {
             (true, _) => ProcessState::Stopped,
@@ -88,14 +93,15 @@ async fn processes(
     let first_rank = job.spec().rank.saturating_mul(job.spec().devices.len().max(1) as u32);
     let (paths, job) = (ctx.paths.clone(), job.clone());
     let read = blocking(move || {
-        let found = job.shim(&paths).and_then(|shim| match shim {
+        let listed = job.shim(&paths).and_then(|shim| match shim {
             Some(shim) => shim.stage_processes(&RANK_VARIABLES),
             None => Ok(Vec::new()),
         });
-        found.map_err(|error| WorkerFailure::with_cause_chain(&error))
+        listed.map_err(|error| WorkerFailure::with_cause_chain(&error))
     });
+
     match tokio::time::timeout(PROC_TIMEOUT, read).await {
-        Ok(read) => read.map_err(|fault| WorkerStacks {
+        Ok(joined) => WorkerFailure::flatten(joined).map_err(|fault| WorkerStacks {
             ranks: Vec::new(),
             problem: format!("failed to list processes: {}", fault.reason),
         }),

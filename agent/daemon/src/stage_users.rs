@@ -49,13 +49,16 @@ impl fmt::Display for StageUsers {
             Some(account) => account.name.as_str(),
             None => "the agent's user",
         };
+
         // No project has an empty name, so this gives the default user.
         write!(f, "stages run as {}", name(""))?;
         if self.projects.is_empty() {
             return f.write_str(" in all projects");
         }
         let mut projects = self.projects.keys();
-        projects.try_for_each(|one| write!(f, ", in project {one} as {}", name(one.as_str())))
+        projects.try_for_each(|project| {
+            write!(f, ", in project {project} as {}", name(project.as_str()))
+        })
     }
 }
 

@@ -37,65 +37,81 @@ impl AgentPaths {
     pub(crate) fn identity(&self) -> PathBuf {
         self.root.join("identity.pem")
     }
+
     /// Returns the path of the key used for joining, which exists until the agent has its identity.
     pub(crate) fn joining(&self) -> PathBuf {
         self.root.join("joining.pem")
     }
+
     /// Returns the parent of the shims' directories.
     pub(crate) fn workers(&self) -> PathBuf {
         self.root.join("workers")
     }
+
     /// Returns the parent of the agent's per-worker directories, each with a spec, workspace and
     /// result.
     pub(crate) fn spaces(&self) -> PathBuf {
         self.root.join("spaces")
     }
+
     pub(crate) fn cache(&self) -> PathBuf {
         self.root.join("cache")
     }
+
     /// Returns the content-addressed cache directory for code, inputs and models.
     pub(crate) fn cached_files(&self) -> PathBuf {
         self.cache().join("files")
     }
+
     /// Returns the download directory for an upgrade's binary.
     pub(crate) fn upgrade(&self) -> PathBuf {
         self.root.join("upgrade")
     }
+
     /// Returns the default directory for Python environments.
     pub(crate) fn environments(&self) -> PathBuf {
         self.cache().join("envs")
     }
+
     /// Returns the home directory of a stage user other than the agent's own.
     pub(crate) fn home(&self, user: &Account, users: &StageUsers) -> PathBuf {
-        match users.others.as_ref() == Some(user) {
-            true => self.root.join("home"),
-            false => self.root.join(format!("home-{}", user.name)),
+        if users.others.as_ref() == Some(user) {
+            self.root.join("home")
+        } else {
+            self.root.join(format!("home-{}", user.name))
         }
     }
+
     pub(crate) fn gateway(&self) -> PathBuf {
         self.root.join("gateway")
     }
+
     /// Returns the path of the file that records which images stages have used.
     pub(crate) fn images(&self) -> PathBuf {
         self.root.join("images.json")
     }
+
     pub(crate) fn devices(&self) -> PathBuf {
         self.root.join(DEVICES_FILE)
     }
+
     /// Returns the path of the file with the MLflow endpoint's port and key.
     pub(crate) fn mlflow_endpoint(&self) -> PathBuf {
         self.root.join("mlflow.json")
     }
-    fn memory(&self) -> PathBuf {
+
+    fn agent_file(&self) -> PathBuf {
         self.root.join(AGENT_FILE)
     }
+
     /// Returns the highest desired-set version applied, or the initial version if none is known.
     pub(crate) fn load_desired_set_version(&self) -> DesiredSetVersion {
         self.position.get()
     }
+
     /// Records the highest desired-set version applied.
-    pub(crate) fn save_position(&self, at: DesiredSetVersion) -> std::io::Result<()> {
-        self.position.set(at)
+    pub(crate) fn save_position(&self, version: DesiredSetVersion) -> std::io::Result<()> {
+        self.position.set(version)
     }
 }
 
@@ -137,15 +153,16 @@ impl StateDir {
     /// Locks the state directory, creating it if necessary.
     pub(crate) fn open(root: &Path) -> Result<Self, AgentError> {
         use std::os::unix::fs::DirBuilderExt;
-        let make = |path: &Path| {
+        let create_dir = |path: &Path| {
             std::fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
                 .create(path)
                 .map_err(AgentError::io("create directory", path))
         };
-        make(root)?;
+        create_dir(root)?;
         let root = root.canonicalize().map_err(AgentError::io("open", root))?;
+
         let path = root.join("lock");
         let file = std::fs::File::options()
             .create(true)
@@ -158,11 +175,12 @@ impl StateDir {
             Err((_, errno)) => return Err(AgentError::io("lock", &path)(errno.into())),
         };
         reject_copied_state_dir(&root)?;
+
         let path = root.join("position");
         let position = PositionFile::open(&path).map_err(AgentError::io("open", &path))?;
         let paths = AgentPaths { root, position: Arc::new(position) };
         for folder in [paths.workers(), paths.spaces(), paths.cache()] {
-            make(&folder)?;
+            create_dir(&folder)?;
         }
         Ok(Self { paths, _lock: lock })
     }
@@ -174,21 +192,24 @@ pub(crate) fn grant_stage_user_access(
     paths: &AgentPaths,
     users: &StageUsers,
 ) -> std::io::Result<()> {
-    let mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
+    let set_mode = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
     for account in users.accounts() {
-        let (home, user) = (paths.home(account, users), &account.user);
+        let home = paths.home(account, users);
+        let user = &account.user;
         fs::create_dir_all(&home)?;
         std::os::unix::fs::lchown(&home, Some(user.uid), Some(user.gid))?;
-        mode(&home, 0o700)?;
+        set_mode(&home, 0o700)?;
     }
+
     let (files, environments) = (paths.cached_files(), paths.environments());
     fs::create_dir_all(&files)?;
     fs::create_dir_all(&environments)?;
+
     // These hold data of all projects.
-    mode(&files, 0o700)?;
-    mode(&paths.workers(), 0o700)?;
-    for passed in [&environments, &paths.spaces(), &paths.cache(), &paths.root] {
-        mode(passed, 0o711)?;
+    set_mode(&files, 0o700)?;
+    set_mode(&paths.workers(), 0o700)?;
+    for traversable in [&environments, &paths.spaces(), &paths.cache(), &paths.root] {
+        set_mode(traversable, 0o711)?;
     }
     Ok(())
 }
@@ -199,24 +220,30 @@ pub(crate) fn grant_stage_user_access(
 fn reject_copied_state_dir(root: &Path) -> Result<(), AgentError> {
     use std::os::unix::fs::MetadataExt as _;
     let metadata = fs::metadata(root).map_err(AgentError::io("read the metadata of", root))?;
-    let now = DirIdentity {
+    let current = DirIdentity {
         boot_id: runyard_runtime::clock::boot_id(),
         inode: metadata.ino(),
         path: root.display().to_string(),
     };
-    let mark = root.join("place");
-    let kept =
-        fs::read(&mark).ok().and_then(|text| serde_json::from_slice::<DirIdentity>(&text).ok());
-    match kept {
-        Some(kept) if kept == now => return Ok(()),
-        Some(kept) if kept.boot_id == now.boot_id && kept.inode != now.inode => {
-            return Err(AgentError::Copied { path: root.to_path_buf(), original: kept.path, mark });
+
+    let marker = root.join("place");
+    let saved =
+        fs::read(&marker).ok().and_then(|text| serde_json::from_slice::<DirIdentity>(&text).ok());
+    match saved {
+        Some(saved) if saved == current => return Ok(()),
+        Some(saved) if saved.boot_id == current.boot_id && saved.inode != current.inode => {
+            return Err(AgentError::Copied {
+                path: root.to_path_buf(),
+                original: saved.path,
+                marker,
+            });
         }
         // The host rebooted or the directory was renamed: rewrite the marker.
         Some(_) | None => {}
     }
-    let text = serde_json::to_vec_pretty(&now).expect("strings and numbers serialize to JSON");
-    replace_durably(&mark, &text).map_err(AgentError::io("write", &mark))
+
+    let text = serde_json::to_vec_pretty(&current).expect("strings and numbers serialize to JSON");
+    replace_durably(&marker, &text).map_err(AgentError::io("write", &marker))
 }
 
 impl PersistedAgentState {
@@ -233,30 +260,34 @@ impl PersistedAgentState {
             pins: BTreeSet::new(),
             stage_users: Vec::new(),
         };
-        let path = paths.memory();
-        let kept = fs::read(&path);
-        let why = match kept.and_then(|bytes| serde_json::from_slice(&bytes).map_err(Into::into)) {
-            Ok(memory) => return Ok(memory),
-            Err(error) => error,
-        };
-        let spaces = paths.spaces();
+
+        let path = paths.agent_file();
+        let saved = fs::read(&path);
+        let reason =
+            match saved.and_then(|bytes| serde_json::from_slice(&bytes).map_err(Into::into)) {
+                Ok(state) => return Ok(state),
+                Err(error) => error,
+            };
+
+        let workers_dir = paths.spaces();
         let mut workers =
-            fs::read_dir(&spaces).map_err(AgentError::io("read directory", &spaces))?;
+            fs::read_dir(&workers_dir).map_err(AgentError::io("read directory", &workers_dir))?;
         // A pooled directory belongs to no worker.
-        let is_one = |entry: std::io::Result<fs::DirEntry>| {
+        let is_worker_dir = |entry: std::io::Result<fs::DirEntry>| {
             entry.map_or(true, |entry| !is_non_worker_dir(&entry.file_name()))
         };
-        if workers.any(is_one) {
-            return Err(AgentError::Forgotten { path, spaces, why });
+        if workers.any(is_worker_dir) {
+            return Err(AgentError::StateUnreadable { path, workers_dir, reason });
         }
-        if why.kind() != std::io::ErrorKind::NotFound {
-            tracing::warn!(error = %why, path = %path.display(), "failed to read agent state; starting with a new state");
+
+        if reason.kind() != std::io::ErrorKind::NotFound {
+            tracing::warn!(error = %reason, path = %path.display(), "failed to read agent state; starting with a new state");
         }
         Ok(fresh())
     }
 
     pub(crate) fn save(&self, paths: &AgentPaths) -> Result<(), AgentError> {
-        let path = paths.memory();
+        let path = paths.agent_file();
         let text = serde_json::to_vec_pretty(self).expect("strings and numbers serialize to JSON");
         replace_durably(&path, &text).map_err(AgentError::io("write", &path))
     }
@@ -271,28 +302,24 @@ pub(crate) fn is_non_worker_dir(name: &std::ffi::OsStr) -> bool {
 /// Replaces a file atomically and durably: after a power failure, either the old or the new
 /// contents are present.
 fn replace_durably(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let aside = path.with_extension("new");
-    write_owner_only_file(&aside, bytes)?.sync_all()?;
-    fs::rename(&aside, path)?;
-    match path.parent() {
-        Some(folder) => fs::File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
+    runyard_support::write_atomically(path, &path.with_extension("new"), 0o600, |file| {
+        file.write_all(bytes)
+    })
 }
 
 /// Replaces a file atomically, without fsync. Stages cannot read it, since it may describe other
 /// workers.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
-    let aside = path.with_extension("new");
-    write_owner_only_file(&aside, bytes)?;
-    fs::rename(&aside, path)
-}
-
-fn write_owner_only_file(path: &Path, bytes: &[u8]) -> std::io::Result<fs::File> {
+    let temporary = path.with_extension("new");
     let mut options = fs::OpenOptions::new();
-    let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    file.write_all(bytes)?;
-    Ok(file)
+    options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?
+        .write_all(bytes)?;
+    fs::rename(&temporary, path)
 }
 
 #[cfg(test)]
@@ -361,15 +388,15 @@ mod tests {
     fn f24_agent_with_corrupt_state_refuses_to_start_if_workers_exist() {
         let folder = tempfile::tempdir().expect("a folder");
         let dir = StateDir::open(folder.path()).expect("free");
-        fs::write(dir.paths.memory(), "{ torn").expect("written");
+        fs::write(dir.paths.agent_file(), "{ torn").expect("written");
         fs::create_dir(dir.paths.spaces().join(".spare-1")).expect("a spare");
         PersistedAgentState::load(&dir.paths).expect("nobody is lost: begun anew");
         fs::create_dir(dir.paths.spaces().join("train-1")).expect("a worker");
         let refused = PersistedAgentState::load(&dir.paths).expect_err("torn").to_string();
         assert!(refused.contains("agent.json") && refused.contains("spaces"), "{refused}");
-        fs::remove_file(dir.paths.memory()).expect("removed");
+        fs::remove_file(dir.paths.agent_file()).expect("removed");
         PersistedAgentState::load(&dir.paths).expect_err("gone");
-        fs::create_dir(dir.paths.memory()).expect("made");
+        fs::create_dir(dir.paths.agent_file()).expect("made");
         PersistedAgentState::load(&dir.paths).expect_err("not to be read");
     }
 }

@@ -61,6 +61,7 @@ impl TaskSpawner {
                 () = stop.cancelled() => {}
             }
         });
+
         let _runtime = runtime.enter();
         drop(task::spawn(name, work));
     }

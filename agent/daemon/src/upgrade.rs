@@ -13,12 +13,12 @@ use std::time::Duration;
 use fs_err as fs;
 use runyard_blobs::{Downloader, RelPath, TransferError};
 use runyard_proto::agent::{UpgradeOrder, UpgradeReport};
+use runyard_support::error_chain;
 use runyard_types::{Digest, ProjectName};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, watch};
 
 use crate::client::CoordinatorClient;
-use crate::fault::chain;
 use crate::state_dir::{AgentPaths, replace};
 use crate::tasks::TaskSpawner;
 
@@ -68,7 +68,7 @@ impl UpgradeRecord {
         serde_json::from_slice(&fs::read(Self::file(dir)).ok()?).ok()
     }
 
-    fn report(self) -> UpgradeReport {
+    fn into_report(self) -> UpgradeReport {
         UpgradeReport { order: self.order, done: self.done, failed: self.failed }
     }
 }
@@ -87,49 +87,50 @@ pub(crate) struct UpgradeContext {
 
 /// Loads the status of the latest upgrade order at startup.
 pub(crate) fn load_status(paths: &AgentPaths) -> Option<UpgradeReport> {
-    UpgradeRecord::read(&paths.root).map(UpgradeRecord::report)
+    UpgradeRecord::read(&paths.root).map(UpgradeRecord::into_report)
 }
 
 /// Resumes waiting for the outcome of an order that was in progress when the agent started.
 pub(crate) fn resume(ctx: &Arc<UpgradeContext>) {
-    let known = ctx.status.borrow().clone();
-    if let Some(known) = known.filter(|known| !known.done && known.failed.is_empty()) {
-        let one = ctx.clone();
-        ctx.tasks.spawn("upgrade", async move { wait_for_result(&one, known.order).await });
+    let status = ctx.status.borrow().clone();
+    if let Some(status) = status.filter(|status| !status.done && status.failed.is_empty()) {
+        let task_ctx = ctx.clone();
+        ctx.tasks.spawn("upgrade", async move { wait_for_result(&task_ctx, status.order).await });
     }
 }
 
 /// Starts an upgrade, unless this order was received before.
 pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
-    let Some(install) = ctx.installer.clone() else { return };
+    let Some(installer) = ctx.installer.clone() else { return };
     let number = order.order;
-    let is_new = ctx.status.send_if_modified(|known| {
-        let is_new = known.as_ref().is_none_or(|known| known.order != number);
+    let is_new = ctx.status.send_if_modified(|status| {
+        let is_new = status.as_ref().is_none_or(|status| status.order != number);
         if is_new {
-            *known = Some(UpgradeReport { order: number, ..UpgradeReport::default() });
+            *status = Some(UpgradeReport { order: number, ..UpgradeReport::default() });
         }
         is_new
     });
     if !is_new {
         return;
     }
+
     tracing::info!(order = number, version = order.version, "cluster requested an agent upgrade");
-    let one = ctx.clone();
+    let task_ctx = ctx.clone();
     ctx.tasks.spawn_io("upgrade", async move {
-        match fetch(&one, &order).await {
+        match fetch(&task_ctx, &order).await {
             Ok(file) => {
-                let (version, within) = (order.version, Duration::from_millis(order.within_ms));
-                let program = UpgradeBinary { order: number, file, version, within };
-                let _ = install.send(program).await;
-                wait_for_result(&one, number).await;
+                let within = Duration::from_millis(order.within_ms);
+                let binary = UpgradeBinary { order: number, file, version: order.version, within };
+                let _ = installer.send(binary).await;
+                wait_for_result(&task_ctx, number).await;
             }
-            Err(why) => {
-                tracing::warn!(order = number, why, "failed to fetch new binary");
-                let failed = format!("failed to fetch the new binary: {why}");
-                let word = UpgradeRecord { order: number, done: false, failed };
+            Err(reason) => {
+                tracing::warn!(order = number, why = reason, "failed to fetch new binary");
+                let failed = format!("failed to fetch the new binary: {reason}");
+                let record = UpgradeRecord { order: number, done: false, failed };
                 // Record the failure so that a restarted agent does not retry this order.
-                let _ = word.note(&one.paths.root);
-                publish_status(&one, word);
+                let _ = record.note(&task_ctx.paths.root);
+                publish_status(&task_ctx, record);
             }
         }
     });
@@ -139,41 +140,45 @@ pub(crate) fn handle_order(ctx: &Arc<UpgradeContext>, order: UpgradeOrder) {
 async fn fetch(ctx: &UpgradeContext, order: &UpgradeOrder) -> Result<PathBuf, String> {
     let root = Digest::parse(&order.root).map_err(|error| error.to_string())?;
     let project = ProjectName::new(&order.project).map_err(|error| error.to_string())?;
-    let (dir, remote) = (ctx.paths.upgrade(), ctx.client.remote(&project));
-    clear(&dir).map_err(|error| error.to_string())?;
-    let to = dir.clone();
+    let dir = ctx.paths.upgrade();
+    let remote = ctx.client.remote(&project);
+    remove_dir_if_present(&dir).map_err(|error| error.to_string())?;
+
+    let destination = dir.clone();
     let fetched = ctx.client.transfers.data(&ctx.tasks.stop, move || async move {
         let downloader = Downloader::new(remote);
         let tree = downloader.tree(root).await?;
-        downloader.fetch_tree(&tree, &RelPath::default(), &to).await?;
-        Ok::<_, TransferError>(tree.files.first().map(|file| to.join(file.path.as_str())))
+        downloader.fetch_tree(&tree, &RelPath::default(), &destination).await?;
+        Ok::<_, TransferError>(tree.files.first().map(|file| destination.join(file.path.as_str())))
     });
+
     let fetched =
         fetched.await.map_err(|error| format!("failed to download the binary: {error}"))?;
-    let file = fetched.map_err(|error| chain(&error))?;
+    let file = fetched.map_err(|error| error_chain(&error))?;
     file.ok_or_else(|| "the download contains no file".to_owned())
 }
 
 /// Waits for the outcome of an order and publishes it.
 async fn wait_for_result(ctx: &UpgradeContext, order: u64) {
-    let word = loop {
-        let word = UpgradeRecord::read(&ctx.paths.root).filter(|word| word.order == order);
-        match word.filter(|word| word.done || !word.failed.is_empty()) {
-            Some(word) => break word,
+    let record = loop {
+        let record = UpgradeRecord::read(&ctx.paths.root).filter(|record| record.order == order);
+        match record.filter(|record| record.done || !record.failed.is_empty()) {
+            Some(record) => break record,
             None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     };
-    if let Err(error) = clear(&ctx.paths.upgrade()) {
+
+    if let Err(error) = remove_dir_if_present(&ctx.paths.upgrade()) {
         tracing::warn!(%error, "failed to remove downloaded binary from the state directory");
     }
-    publish_status(ctx, word);
+    publish_status(ctx, record);
 }
 
-fn publish_status(ctx: &UpgradeContext, word: UpgradeRecord) {
-    ctx.status.send_replace(Some(word.report()));
+fn publish_status(ctx: &UpgradeContext, record: UpgradeRecord) {
+    ctx.status.send_replace(Some(record.into_report()));
 }
 
-fn clear(dir: &Path) -> std::io::Result<()> {
+fn remove_dir_if_present(dir: &Path) -> std::io::Result<()> {
     match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
         _ => Ok(()),

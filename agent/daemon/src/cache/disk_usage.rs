@@ -22,30 +22,35 @@ pub(crate) fn largest_disk_users(ctx: &CacheContext) -> String {
     sizes.push(("the code and input cache".into(), ctx.stores.files.bytes()));
     let frameworks = bytes_on_disk(FrameworkCaches::of(&ctx.paths).folder());
     sizes.push(("Hugging Face, PyTorch and Triton caches".into(), frameworks));
-    let own = file_system_device(&ctx.paths.root);
+
+    let state_device = file_system_device(&ctx.paths.root);
     let environments = ctx.stores.environments.folder();
-    if file_system_device(environments) == own {
+    if file_system_device(environments) == state_device {
         sizes.push(("Python environments".into(), bytes_on_disk(environments)));
     }
     if let Ok(engine) = ctx.stores.containers.engine()
-        && engine.store().and_then(file_system_device) == own
+        && engine.store().and_then(file_system_device) == state_device
     {
         // Layers shared by several images count for each. The figure is only a hint for pruning.
         let (images, _) = ctx.stores.images.all(&engine);
         let bytes = images.iter().map(|image| image.bytes).sum();
         sizes.push(("stage container images".into(), bytes));
     }
-    in_words(sizes, used_bytes(&ctx.paths.root).unwrap_or(0))
+
+    describe_largest(sizes, used_bytes(&ctx.paths.root).unwrap_or(0))
 }
 
-fn in_words(mut sizes: Vec<(String, u64)>, used: u64) -> String {
-    let ours: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
-    sizes.push(("non-Runyard files".into(), used.saturating_sub(ours)));
+fn describe_largest(mut sizes: Vec<(String, u64)>, used_total: u64) -> String {
+    let runyard_bytes: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+    sizes.push(("non-Runyard files".into(), used_total.saturating_sub(runyard_bytes)));
+
     sizes.retain(|(_, bytes)| *bytes > 0);
     sizes.sort_by(|a, b| (b.1, &a.0).cmp(&(a.1, &b.0)));
     sizes.truncate(LISTED_MAX);
-    let named = sizes.iter().map(|(owner, bytes)| format!("{} by {owner}", ByteSize(*bytes)));
-    named.collect::<Vec<_>>().join(", ")
+
+    let descriptions =
+        sizes.iter().map(|(owner, bytes)| format!("{} by {owner}", ByteSize(*bytes)));
+    descriptions.collect::<Vec<_>>().join(", ")
 }
 
 #[cfg(test)]
@@ -57,12 +62,12 @@ mod tests {
         let gib = |count: u64| count << 30;
         let all = [("a", 1), ("b", 7), ("c", 0), ("d", 2), ("e", 3), ("g", 4)];
         let all = all.map(|(name, size)| (name.to_owned(), gib(size))).to_vec();
-        let named = in_words(all, gib(30));
+        let named = describe_largest(all, gib(30));
         let order =
             ["non-Runyard files", "by b", "by g", "by e", "by d"].map(|name| named.find(name));
         assert!(order.iter().all(Option::is_some) && order.is_sorted(), "{named}");
         assert!(!named.contains("by a") && !named.contains("by c"), "{named}");
         // Files written during the scan can make the sum exceed the measured usage.
-        assert_eq!(in_words(vec![("x".into(), gib(2))], gib(1)).matches(" by ").count(), 1);
+        assert_eq!(describe_largest(vec![("x".into(), gib(2))], gib(1)).matches(" by ").count(), 1);
     }
 }

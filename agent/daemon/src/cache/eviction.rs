@@ -4,11 +4,11 @@
 use std::path::Path;
 
 use runyard_runtime::clock;
+use runyard_support::error_chain;
 use runyard_types::ImageRef;
 
-use super::inventory::ms;
+use super::inventory::epoch_ms;
 use super::{CacheContext, frameworks};
-use crate::fault::chain;
 use crate::host::file_system_device;
 use crate::worker::FrameworkCaches;
 
@@ -27,7 +27,7 @@ impl EvictionCandidate {
         let stores = &ctx.stores;
         let removed = match self {
             Self::Environment(key) => {
-                stores.environments.remove(key).map_err(|error| chain(&error))
+                stores.environments.remove(key).map_err(|error| error_chain(&error))
             }
             Self::Frameworks(name) => frameworks::remove(ctx, name),
             Self::Image(image) => match stores.containers.engine() {
@@ -35,6 +35,7 @@ impl EvictionCandidate {
                 Err(_) => Ok(false),
             },
         };
+
         match &removed {
             Ok(true) => tracing::info!(what = ?self, "evicted unused cache entry"),
             Ok(false) => {}
@@ -51,81 +52,101 @@ impl EvictionCandidate {
 pub(crate) fn enforce_limits(ctx: &CacheContext) {
     if let Some(age) = ctx.age_max {
         let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-        let before = clock::utc_ms().saturating_sub(age);
-        let (_, bytes) = ctx.stores.files.prune(before, 0, false);
+        let cutoff_ms = clock::utc_ms().saturating_sub(age);
+        let (_, bytes) = ctx.stores.files.prune(cutoff_ms, 0, false);
         if bytes > 0 {
             tracing::info!(bytes, "evicted unused code and input files");
         }
-        let old = idle(ctx, |_| true).into_iter().take_while(|(used_ms, _)| *used_ms < before);
-        for (_, one) in old {
-            one.remove(ctx);
+
+        let expired =
+            idle_entries(ctx, |_| true).into_iter().take_while(|(used_ms, _)| *used_ms < cutoff_ms);
+        for (_, candidate) in expired {
+            candidate.remove(ctx);
         }
     }
+
     let environments = ctx.stores.environments.list().into_iter();
-    let environments =
-        environments.map(|one| (ms(one.used), one.bytes, EvictionCandidate::Environment(one.key)));
+    let environments = environments.map(|environment| {
+        (
+            epoch_ms(environment.used),
+            environment.bytes,
+            EvictionCandidate::Environment(environment.key),
+        )
+    });
     let caches = frameworks::list(ctx, true).into_iter();
     let caches =
-        caches.map(|one| (one.used_ms, one.bytes, EvictionCandidate::Frameworks(one.name)));
-    shrink(environments.chain(caches).collect(), ctx.bytes_max, |one| one.remove(ctx));
+        caches.map(|cache| (cache.used_ms, cache.bytes, EvictionCandidate::Frameworks(cache.name)));
+    shrink(environments.chain(caches).collect(), ctx.bytes_max, |candidate| candidate.remove(ctx));
 }
 
 /// Removes entries, given as (last use, bytes, entry), until they fit into `limit`. An entry that
 /// could never fit goes first, so that it does not displace all others before it is removed too.
 fn shrink<T>(mut entries: Vec<(u64, u64, T)>, limit: u64, mut remove: impl FnMut(&T) -> bool) {
-    let mut left: u64 = entries.iter().map(|(_, bytes, _)| bytes).sum();
+    let mut total_bytes: u64 = entries.iter().map(|(_, bytes, _)| bytes).sum();
     entries.sort_by_key(|(used_ms, bytes, _)| (*bytes <= limit, *used_ms));
     for (_, bytes, entry) in entries {
-        if left > limit && remove(&entry) {
-            left -= bytes;
+        if total_bytes > limit && remove(&entry) {
+            total_bytes -= bytes;
         }
     }
 }
 
-/// Evicts entries of all kinds to free space on the state directory's disk. `missing` returns the
+/// Evicts entries of all kinds to free space on the state directory's disk. `bytes_to_free` returns the
 /// bytes still to be freed, if any. Blocks, possibly for a long time if the container engine hangs.
-pub(crate) fn free_disk_space(ctx: &CacheContext, missing: impl Fn() -> Option<u64>) {
-    let own = file_system_device(&ctx.paths.root);
-    let files = |before: u64| {
+pub(crate) fn free_disk_space(ctx: &CacheContext, bytes_to_free: impl Fn() -> Option<u64>) {
+    let state_device = file_system_device(&ctx.paths.root);
+    let prune_files = |cutoff_ms: u64| {
         // Removing a file that a workspace shares frees no space, so measure again after each pass.
-        while let Some(bytes) = missing() {
-            let keep = ctx.stores.files.bytes().saturating_sub(bytes);
-            if ctx.stores.files.prune(before, keep, false).1 == 0 {
+        while let Some(bytes) = bytes_to_free() {
+            let keep_bytes = ctx.stores.files.bytes().saturating_sub(bytes);
+            if ctx.stores.files.prune(cutoff_ms, keep_bytes, false).1 == 0 {
                 return;
             }
         }
     };
-    for (used_ms, one) in idle(ctx, |folder| file_system_device(folder) == own) {
-        files(used_ms);
-        if missing().is_none() {
+
+    for (used_ms, candidate) in
+        idle_entries(ctx, |folder| file_system_device(folder) == state_device)
+    {
+        prune_files(used_ms);
+        if bytes_to_free().is_none() {
             return;
         }
-        one.remove(ctx);
+        candidate.remove(ctx);
     }
-    files(u64::MAX);
+    prune_files(u64::MAX);
 }
 
-/// Returns the unused entries, other than files, whose store directory satisfies `is_meant`, least
+/// Returns the unused entries, other than files, whose store directory satisfies `includes_store`, least
 /// recently used first, each with its last use in UTC ms.
-fn idle(ctx: &CacheContext, is_meant: impl Fn(&Path) -> bool) -> Vec<(u64, EvictionCandidate)> {
-    let mut all = Vec::new();
-    if is_meant(ctx.stores.environments.folder()) {
+fn idle_entries(
+    ctx: &CacheContext,
+    includes_store: impl Fn(&Path) -> bool,
+) -> Vec<(u64, EvictionCandidate)> {
+    let mut entries = Vec::new();
+    if includes_store(ctx.stores.environments.folder()) {
         let idle = ctx.stores.environments.idle().into_iter();
-        all.extend(idle.map(|(used, key)| (ms(used), EvictionCandidate::Environment(key))));
+        entries.extend(
+            idle.map(|(last_used, key)| (epoch_ms(last_used), EvictionCandidate::Environment(key))),
+        );
     }
-    if is_meant(FrameworkCaches::of(&ctx.paths).folder()) {
-        let idle = frameworks::list(ctx, false).into_iter().filter(|one| one.held_by.is_empty());
-        all.extend(idle.map(|one| (one.used_ms, EvictionCandidate::Frameworks(one.name))));
+    if includes_store(FrameworkCaches::of(&ctx.paths).folder()) {
+        let idle =
+            frameworks::list(ctx, false).into_iter().filter(|cache| cache.held_by.is_empty());
+        entries
+            .extend(idle.map(|cache| (cache.used_ms, EvictionCandidate::Frameworks(cache.name))));
     }
+
     let engine = ctx.stores.containers.engine().ok();
-    if engine.as_ref().and_then(|engine| engine.store()).is_some_and(is_meant) {
+    if engine.as_ref().and_then(|engine| engine.store()).is_some_and(includes_store) {
         let users = ctx.registry.image_users();
-        let used = ctx.stores.images.fetched().into_iter();
-        let idle = used.filter(|(image, _)| !users.contains_key(&image.to_string()));
-        all.extend(idle.map(|(image, used_ms)| (used_ms, EvictionCandidate::Image(image))));
+        let pulled_images = ctx.stores.images.fetched().into_iter();
+        let idle = pulled_images.filter(|(image, _)| !users.contains_key(&image.to_string()));
+        entries.extend(idle.map(|(image, used_ms)| (used_ms, EvictionCandidate::Image(image))));
     }
-    all.sort_by_key(|(used_ms, _)| *used_ms);
-    all
+
+    entries.sort_by_key(|(used_ms, _)| *used_ms);
+    entries
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Lists and evicts the projects' Hugging Face, PyTorch and Triton caches.
 
 use runyard_proto::v1::CacheItem;
+use runyard_support::error_chain;
 
 use super::CacheContext;
-use super::inventory::ms;
-use crate::fault::chain;
+use super::inventory::epoch_ms;
 use crate::worker::{FrameworkCache, FrameworkCaches};
 
 /// The kind of these entries in a cache listing.
@@ -23,16 +23,17 @@ pub(super) fn list(ctx: &CacheContext, with_sizes: bool) -> Vec<CacheItem> {
             bytes: if with_sizes { caches.bytes(&name) } else { 0 },
             name,
             count: 1,
-            used_ms: ms(used),
+            used_ms: epoch_ms(used),
             held_by: users.join(", "),
             ..CacheItem::default()
         }
     };
+
     caches.list().into_iter().map(item).collect()
 }
 
 /// Removes an entry unless a worker uses it. Returns whether it was removed.
 pub(super) fn remove(ctx: &CacheContext, name: &str) -> Result<bool, String> {
     let is_in_use = |project: &str| !ctx.registry.framework_cache_users(project).is_empty();
-    FrameworkCaches::of(&ctx.paths).remove(name, is_in_use).map_err(|error| chain(&error))
+    FrameworkCaches::of(&ctx.paths).remove(name, is_in_use).map_err(|error| error_chain(&error))
 }

@@ -7,12 +7,13 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{CacheReport, CacheRequest};
 use runyard_proto::v1::{CacheItem, CachePrune, NodeCacheResponse};
 use runyard_runtime::environment::CachedEnvironment;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, ImageRef};
 
 use super::{CacheContext, frameworks};
 use crate::client::AgentChannels;
 use crate::containers::ImageUsage;
-use crate::fault::chain;
 
 /// Lists the cache, prunes it if requested, and sends the report to the coordinator.
 pub(crate) async fn handle_cache_request(
@@ -20,13 +21,14 @@ pub(crate) async fn handle_cache_request(
     channels: &AgentChannels,
     request: CacheRequest,
 ) {
-    let one = ctx.clone();
-    let looked = tokio::task::spawn_blocking(move || list_and_prune(&one, request.prune)).await;
-    let (found, refused) = match looked {
-        Ok(found) => (Some(found), String::new()),
+    let ctx = ctx.clone();
+    let joined = blocking(move || list_and_prune(&ctx, request.prune)).await;
+    let (listing, error_message) = match joined {
+        Ok(listing) => (Some(listing), String::new()),
         Err(error) => (None, error.to_string()),
     };
-    let report = CacheReport { ticket: request.ticket, found, refused };
+
+    let report = CacheReport { ticket: request.ticket, found: listing, refused: error_message };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.cached(report).await {
         tracing::debug!(%status, "failed to send cache report");
@@ -37,36 +39,40 @@ pub(crate) async fn handle_cache_request(
 #[derive(Debug, Clone, Copy)]
 struct PruneRule {
     /// Only entries last used before this time are pruned.
-    before: SystemTime,
+    cutoff: SystemTime,
     /// Bytes to keep of each kind.
-    keep: u64,
+    keep_bytes: u64,
     dry_run: bool,
 }
 
 impl PruneRule {
     /// Builds the rule for a request. `None` gives a rule that prunes nothing.
-    fn of(prune: Option<CachePrune>) -> Self {
+    fn from_request(prune: Option<CachePrune>) -> Self {
         let Some(prune) = prune else {
-            return Self { before: UNIX_EPOCH, keep: u64::MAX, dry_run: true };
+            return Self { cutoff: UNIX_EPOCH, keep_bytes: u64::MAX, dry_run: true };
         };
+
         let unused = Duration::from_millis(prune.unused_ms.unwrap_or(0));
-        let before = SystemTime::now().checked_sub(unused).unwrap_or(UNIX_EPOCH);
-        Self { before, keep: prune.keep_bytes.unwrap_or(0), dry_run: prune.dry_run }
+        let cutoff = SystemTime::now().checked_sub(unused).unwrap_or(UNIX_EPOCH);
+        Self { cutoff, keep_bytes: prune.keep_bytes.unwrap_or(0), dry_run: prune.dry_run }
     }
 }
 
 fn list_and_prune(ctx: &CacheContext, prune: Option<CachePrune>) -> NodeCacheResponse {
-    let rule = PruneRule::of(prune);
-    let mut items = vec![files(ctx, rule)];
-    items.extend(environments(ctx, rule));
-    items.extend(pruned(frameworks::list(ctx, true), rule, |name| frameworks::remove(ctx, name)));
-    items.extend(images(ctx, rule));
+    let rule = PruneRule::from_request(prune);
+    let mut items = vec![prune_files(ctx, rule)];
+    items.extend(prune_environments(ctx, rule));
+    items.extend(prune_items(frameworks::list(ctx, true), rule, |name| {
+        frameworks::remove(ctx, name)
+    }));
+    items.extend(prune_images(ctx, rule));
     items.retain(|item| item.bytes > 0);
     NodeCacheResponse { items, limit_bytes: ctx.bytes_max }
 }
 
-fn files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
-    let (usage, pruned_bytes) = ctx.stores.files.prune(ms(rule.before), rule.keep, rule.dry_run);
+fn prune_files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
+    let (usage, pruned_bytes) =
+        ctx.stores.files.prune(epoch_ms(rule.cutoff), rule.keep_bytes, rule.dry_run);
     let held = ByteSize(usage.held_bytes);
     CacheItem {
         kind: "files".to_owned(),
@@ -82,43 +88,48 @@ fn files(ctx: &CacheContext, rule: PruneRule) -> CacheItem {
     }
 }
 
-fn environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
+fn prune_environments(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let users = ctx.registry.environment_users();
-    let item = |one: CachedEnvironment| CacheItem {
+    let item = |environment: CachedEnvironment| CacheItem {
         kind: "environment".to_owned(),
-        held_by: match users.get(&one.key) {
+        held_by: match users.get(&environment.key) {
             Some(workers) => workers.join(", "),
-            None if one.in_use => "another agent on this host, or a build".to_owned(),
+            None if environment.in_use => "another agent on this host, or a build".to_owned(),
             None => String::new(),
         },
-        name: one.key,
-        bytes: one.bytes,
+        name: environment.key,
+        bytes: environment.bytes,
         count: 1,
-        used_ms: ms(one.used),
+        used_ms: epoch_ms(environment.used),
         ..CacheItem::default()
     };
-    let all = ctx.stores.environments.list().into_iter().map(item).collect();
-    pruned(all, rule, |key| ctx.stores.environments.remove(key).map_err(|error| chain(&error)))
+
+    let items = ctx.stores.environments.list().into_iter().map(item).collect();
+    prune_items(items, rule, |key| {
+        ctx.stores.environments.remove(key).map_err(|error| error_chain(&error))
+    })
 }
 
 /// Lists and prunes the images that stages have used on this node. The engine stores them, along
 /// with unrelated images that are left alone.
-fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
+fn prune_images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
     let Ok(engine) = ctx.stores.containers.engine() else { return Vec::new() };
     let users = ctx.registry.image_users();
-    let (here, answers) = ctx.stores.images.all(&engine);
+    let (present_images, engine_responds) = ctx.stores.images.all(&engine);
+
     let item = |ImageUsage { image, used_ms, bytes }: ImageUsage| {
         let name = image.to_string();
         let held_by = match users.get(&name) {
             Some(workers) => workers.join(", "),
-            None if answers => String::new(),
+            None if engine_responds => String::new(),
             None => format!("{} (not responding)", engine.name()),
         };
         let kind = "image".to_owned();
         CacheItem { kind, name, bytes, count: 1, used_ms, held_by, ..CacheItem::default() }
     };
-    pruned(here.into_iter().map(item).collect(), rule, |name| {
-        let image = ImageRef::parse(name).map_err(|error| chain(&error))?;
+
+    prune_items(present_images.into_iter().map(item).collect(), rule, |name| {
+        let image = ImageRef::parse(name).map_err(|error| error_chain(&error))?;
         ctx.stores.images.remove(&engine, &image)
     })
 }
@@ -126,32 +137,33 @@ fn images(ctx: &CacheContext, rule: PruneRule) -> Vec<CacheItem> {
 /// Applies `rule` to the items of one kind, ordered least recently used first, and records what was
 /// pruned. `remove` returns whether the item was removed. If it fails, the item records the error
 /// and later items are pruned instead.
-fn pruned(
+fn prune_items(
     mut items: Vec<CacheItem>,
     rule: PruneRule,
     remove: impl Fn(&str) -> Result<bool, String>,
 ) -> Vec<CacheItem> {
-    let mut left: u64 = items.iter().map(|item| item.bytes).sum();
+    let mut remaining_bytes: u64 = items.iter().map(|item| item.bytes).sum();
     for item in &mut items {
-        let is_old = item.used_ms < ms(rule.before);
-        if !item.held_by.is_empty() || !is_old || left <= rule.keep {
+        let is_old = item.used_ms < epoch_ms(rule.cutoff);
+        if !item.held_by.is_empty() || !is_old || remaining_bytes <= rule.keep_bytes {
             continue;
         }
+
         match if rule.dry_run { Ok(true) } else { remove(&item.name) } {
             Ok(true) => {
                 item.pruned_bytes = item.bytes;
-                left = left.saturating_sub(item.bytes);
+                remaining_bytes = remaining_bytes.saturating_sub(item.bytes);
             }
             Ok(false) => {}
-            Err(trouble) => item.trouble = trouble,
+            Err(error) => item.trouble = error,
         }
     }
     items
 }
 
-pub(super) fn ms(time: SystemTime) -> u64 {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+pub(super) fn epoch_ms(time: SystemTime) -> u64 {
+    let since_epoch = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
@@ -167,8 +179,8 @@ mod tests {
             ..CacheItem::default()
         };
         let all = vec![item("bad", ""), item("held", "a-1/b.1:0"), item("c", ""), item("d", "")];
-        let rule = PruneRule { before: SystemTime::now(), keep: 30, dry_run: false };
-        let told = pruned(all, rule, |name| match name {
+        let rule = PruneRule { cutoff: SystemTime::now(), keep_bytes: 30, dry_run: false };
+        let told = prune_items(all, rule, |name| match name {
             "bad" => Err("the disk can only be read".into()),
             _ => Ok(true),
         });

@@ -30,17 +30,25 @@ struct OpenChannels {
 
 impl OpenChannels {
     fn new(target: &ClusterTarget) -> Self {
-        let (unary, bulk) = (target.lazy(), target.lazy_for_long_messages());
-        let (tracking, artifacts) = (target.lazy(), target.lazy_for_long_messages());
-        Self { unary, bulk, exec: target.lazy(), tails: target.lazy(), tracking, artifacts }
+        Self {
+            unary: target.lazy(),
+            bulk: target.lazy_for_long_messages(),
+            tracking: target.lazy(),
+            artifacts: target.lazy_for_long_messages(),
+            exec: target.lazy(),
+            tails: target.lazy(),
+        }
     }
 }
 
 impl AgentChannels {
     /// Creates channels that connect on first use and run on the caller's runtime.
     pub(crate) fn new(target: &ClusterTarget) -> Self {
-        let (open, renewed) = (Mutex::new(OpenChannels::new(target)), watch::Sender::new(0));
-        Self { open, renewed, runtime: Handle::current() }
+        Self {
+            open: Mutex::new(OpenChannels::new(target)),
+            renewed: watch::Sender::new(0),
+            runtime: Handle::current(),
+        }
     }
 
     /// Returns the channel for short requests, such as sealing log segments and fetching secrets.

@@ -10,6 +10,7 @@
 use std::future::Future;
 use std::sync::Arc;
 
+use runyard_transport::task::blocking;
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -43,8 +44,8 @@ pub(crate) struct TransferPool {
 impl TransferPool {
     /// Creates a pool that runs transfers on the blocking threads of `runtime`.
     pub(crate) fn new(runtime: Handle) -> Self {
-        let places = |max| Arc::new(Semaphore::new(max));
-        Self { runtime, data: places(DATA_MAX), logs: places(LOGS_MAX) }
+        let permits = |max| Arc::new(Semaphore::new(max));
+        Self { runtime, data: permits(DATA_MAX), logs: permits(LOGS_MAX) }
     }
 
     /// Runs a transfer of code, inputs, outputs or similar data once a permit is free. Fails if
@@ -82,7 +83,7 @@ impl TransferPool {
 
     async fn run<T, F, W>(
         &self,
-        places: &Arc<Semaphore>,
+        permits: &Arc<Semaphore>,
         cancel: &CancellationToken,
         work: W,
     ) -> Result<T, TransferInterrupted>
@@ -92,23 +93,29 @@ impl TransferPool {
         W: FnOnce() -> F + Send + 'static,
     {
         // Cancel-safe: a permit that has not been acquired goes to the next waiter.
-        let place = tokio::select! {
-            place = Arc::clone(places).acquire_owned() => place.map_err(|_| TransferInterrupted::Cancelled)?,
+        let permit = tokio::select! {
+            permit = Arc::clone(permits).acquire_owned() => permit.map_err(|_| TransferInterrupted::Cancelled)?,
             () = cancel.cancelled() => return Err(TransferInterrupted::Cancelled),
         };
+
         let (handle, cancel) = (self.runtime.clone(), cancel.clone());
-        let moved = self.runtime.spawn_blocking(move || {
+        let transfer = move || {
             // Hold the permit while the thread is occupied, even if the caller has stopped waiting.
-            let _place = place;
+            let _permit = permit;
             handle.block_on(async move {
                 tokio::select! {
-                    done = work() => Ok(done),
+                    result = work() => Ok(result),
                     () = cancel.cancelled() => Err(TransferInterrupted::Cancelled),
                 }
             })
-        });
-        match moved.await {
-            Ok(done) => done,
+        };
+        let task = {
+            let _runtime = self.runtime.enter();
+            blocking(transfer)
+        };
+
+        match task.await {
+            Ok(result) => result,
             Err(error) => {
                 tracing::error!(%error, "transfer task failed");
                 Err(TransferInterrupted::TaskFailed(error.to_string()))
@@ -149,7 +156,7 @@ mod tests {
                     let work = || async {
                         // Give every transfer that can get a thread time to take it.
                         tokio::time::sleep(Duration::from_millis(50)).await;
-                        tokio::task::spawn_blocking(|| "read").await.expect("no panic")
+                        blocking(|| "read").await.expect("no panic")
                     };
                     transfers.data(&CancellationToken::new(), work).await
                 });

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{SurveyReport, SurveyRequest};
+use runyard_transport::task::blocking;
 use runyard_types::ImageRef;
 use tokio_util::sync::CancellationToken;
 
-use super::{ContainerManager, fault};
+use super::{ContainerManager, pull_failure};
 use crate::client::AgentChannels;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 
 /// Interval between progress reports to the coordinator while the registry has not responded.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,42 +25,46 @@ pub(crate) async fn handle_digest_request(
 ) {
     let (containers, name) = (containers.clone(), request.image.clone());
     // Cancel the lookup however this function exits: docker may be pulling the whole image for it.
-    let over = CancellationToken::new();
-    let _ends = over.clone().drop_guard();
-    let looked = blocking(move || {
+    let cancel = CancellationToken::new();
+    let _cancel_on_exit = cancel.clone().drop_guard();
+    let mut lookup = blocking(move || {
         let image =
             ImageRef::parse(&name).map_err(|error| WorkerFailure::failure(error.to_string()))?;
-        let log = |_: &str| match over.is_cancelled() {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        let check_cancelled = |_: &str| {
+            if cancel.is_cancelled() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         };
 
-        Ok(containers.names.digest(&containers.engine()?, &image, log))
+        Ok(containers.digests.digest(&containers.engine()?, &image, check_cancelled))
     });
+
     // A registry gives every node the same digest, but a locally built image is specific to its
     // node.
     let is_shared =
         ImageRef::parse(&request.image).is_ok_and(|image| image.registry() != "localhost");
-    let mut looked = std::pin::pin!(looked);
+
     let mut client = AgentClient::new(channels.unary());
+
     loop {
-        let answer = tokio::time::timeout(PROGRESS_INTERVAL, &mut looked).await.ok();
-        let is_over = answer.is_some();
+        let result = tokio::time::timeout(PROGRESS_INTERVAL, &mut lookup).await.ok();
+        let is_finished = result.is_some();
         let mut report = SurveyReport {
             ticket: request.ticket.clone(),
             shared: is_shared,
             ..SurveyReport::default()
         };
-        match answer {
+        match result.map(WorkerFailure::flatten) {
             None => {}
             Some(Ok(Ok(digest))) => report.digest = digest.to_string(),
             Some(Ok(Err(error))) => {
-                (report.refused, report.passing) = (fault(&error).reason, !error.is_final());
+                let is_transient = !error.is_final();
+                report.refused = pull_failure(&error).reason;
+                report.passing = is_transient;
             }
             Some(Err(fault)) => (report.refused, report.passing) = (fault.reason, true),
         }
+
         match client.surveyed(report).await {
-            Ok(done) if !is_over && !done.get_ref().unwanted => {}
+            Ok(response) if !is_finished && !response.get_ref().unwanted => {}
             Ok(_) => return,
             Err(status) => {
                 // The next leader repeats the request.

@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use runyard_runtime::clock;
 use runyard_runtime::container::{ContainerEngine, IMAGE_SIZE_TIMEOUT};
+use runyard_support::error_chain;
 use runyard_types::ImageRef;
 
-use crate::fault::chain;
 use crate::state_dir::replace;
 
 /// Records which images stages have used. The record survives agent restarts.
@@ -18,7 +18,7 @@ use crate::state_dir::replace;
 pub(crate) struct ImageTracker {
     file: PathBuf,
     /// Each image with the time of its last use, in UTC ms.
-    used: Mutex<BTreeMap<ImageRef, u64>>,
+    last_used_ms: Mutex<BTreeMap<ImageRef, u64>>,
     /// The size in bytes that the engine last reported for each image.
     bytes: Mutex<BTreeMap<ImageRef, u64>>,
 }
@@ -35,21 +35,22 @@ impl ImageTracker {
     /// Loads the records from `file`. An unreadable file is treated as empty; images are recorded
     /// again on their next use.
     pub(crate) fn open(file: PathBuf) -> Self {
-        let kept = std::fs::read(&file).ok();
-        let used = kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        Self { file, used: Mutex::new(used), bytes: Mutex::default() }
+        let saved = std::fs::read(&file).ok();
+        let last_used_ms =
+            saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+        Self { file, last_used_ms: Mutex::new(last_used_ms), bytes: Mutex::default() }
     }
 
     /// Records that a stage is using `image` now.
     pub(crate) fn note(&self, image: &ImageRef) {
-        let mut used = lock(&self.used);
-        used.insert(image.clone(), clock::utc_ms());
-        self.keep(&used);
+        let mut last_used_ms = lock(&self.last_used_ms);
+        last_used_ms.insert(image.clone(), clock::utc_ms());
+        self.save(&last_used_ms);
     }
 
     /// Returns the images that were present at the last check, each with its last use in UTC ms.
     pub(crate) fn used(&self) -> BTreeMap<ImageRef, u64> {
-        lock(&self.used).clone()
+        lock(&self.last_used_ms).clone()
     }
 
     /// Returns the used images that can be pulled again. An image built on this host exists nowhere
@@ -65,52 +66,55 @@ impl ImageTracker {
         engine: &ContainerEngine,
         image: &ImageRef,
     ) -> Result<bool, String> {
-        let is_here = engine.image_bytes(image).map_err(|error| chain(&error))?.is_some();
-        if is_here {
-            engine.remove_image(image).map_err(|error| chain(&error))?;
+        let is_present = engine.image_bytes(image).map_err(|error| error_chain(&error))?.is_some();
+        if is_present {
+            engine.remove_image(image).map_err(|error| error_chain(&error))?;
         }
         self.forget(image);
-        Ok(is_here)
+        Ok(is_present)
     }
 
     /// Drops the record of an image that is no longer present.
     fn forget(&self, image: &ImageRef) {
-        let mut used = lock(&self.used);
-        if used.remove(image).is_some() {
-            self.keep(&used);
+        let mut last_used_ms = lock(&self.last_used_ms);
+        if last_used_ms.remove(image).is_some() {
+            self.save(&last_used_ms);
         }
     }
 
     /// Returns the tracked images that are present, least recently used first, and `false` if the
     /// engine hangs. If the engine cannot report a size, the last known size is used. Blocks.
     pub(crate) fn all(&self, engine: &ContainerEngine) -> (Vec<ImageUsage>, bool) {
-        let (mut all, mut answers) = (Vec::new(), true);
+        let mut present = Vec::new();
+        let mut engine_responds = true;
         for (image, used_ms) in self.used() {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             // After one timeout, stop querying the engine.
-            match answers.then(|| engine.image_bytes(&image)) {
+            match engine_responds.then(|| engine.image_bytes(&image)) {
                 Some(Ok(Some(bytes))) => drop(lock(&self.bytes).insert(image.clone(), bytes)),
                 Some(Ok(None)) => {
                     self.forget(&image);
                     continue;
                 }
                 Some(Err(error)) => {
-                    tracing::warn!(error = chain(&error), "failed to inspect image");
+                    tracing::warn!(error = error_chain(&error), "failed to inspect image");
                     // A quick error concerns only this image; a timeout means that the engine
                     // hangs.
-                    answers = begun.elapsed() < IMAGE_SIZE_TIMEOUT;
+                    engine_responds = started_at.elapsed() < IMAGE_SIZE_TIMEOUT;
                 }
                 None => {}
             }
-            let known = lock(&self.bytes).get(&image).copied();
-            all.extend(known.map(|bytes| ImageUsage { image, used_ms, bytes }));
+
+            let last_size = lock(&self.bytes).get(&image).copied();
+            present.extend(last_size.map(|bytes| ImageUsage { image, used_ms, bytes }));
         }
-        all.sort_by_key(|one| one.used_ms);
-        (all, answers)
+
+        present.sort_by_key(|usage| usage.used_ms);
+        (present, engine_responds)
     }
 
-    fn keep(&self, used: &BTreeMap<ImageRef, u64>) {
-        let text = serde_json::to_vec(used).expect("strings and numbers serialize to JSON");
+    fn save(&self, last_used_ms: &BTreeMap<ImageRef, u64>) {
+        let text = serde_json::to_vec(last_used_ms).expect("strings and numbers serialize to JSON");
         if let Err(error) = replace(&self.file, &text) {
             tracing::warn!(%error, "failed to save image usage");
         }

@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 
 use runyard_proto::agent::Phase;
 use runyard_runtime::container::{ContainerEngine, ImageEntrypoint};
+use runyard_transport::task::blocking;
 use runyard_types::{ImageRef, WorkerKey};
 use tokio_util::sync::CancellationToken;
 
-use super::{ContainerManager, ImageTracker, fault};
-use crate::fault::{WorkerFailure, blocking};
+use super::{ContainerManager, ImageTracker, pull_failure};
+use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
 
 /// Minimum interval between progress reports of a pull.
@@ -45,39 +46,42 @@ impl ContainerManager {
             Ok(engine) => engine,
             Err(_) => {
                 let containers = self.clone();
-                blocking(move || containers.awaited()).await?
+                blocking(move || containers.wait_for_engine()).await??
             }
         };
-        let place = {
+
+        let image_lock = {
             let mut images = self.images.lock().unwrap_or_else(PoisonError::into_inner);
             images.entry(image.clone()).or_default().clone()
         };
-        let mut is_here = match place.clone().try_lock_owned() {
-            Ok(free) => free,
+        let mut is_present = match image_lock.clone().try_lock_owned() {
+            Ok(guard) => guard,
             Err(_) => {
                 requester
                     .report_progress(format!("waiting for another stage to pull image {image}"));
-                place.lock_owned().await
+                image_lock.lock_owned().await
             }
         };
+
         usage.note(image);
         // If the image has been removed since, starting the container pulls it again.
-        if *is_here {
+        if *is_present {
             return Ok(());
         }
+
         let (usage, requester, image) = (usage.clone(), requester.clone(), image.clone());
         // Move the lock into the pull, which may outlive its caller.
         blocking(move || {
             if !engine.has_image(&image) {
                 pull(&engine, &requester, &image)?;
             }
-            *is_here = true;
+            *is_present = true;
             // Record it again: a listing during the pull would have found the image absent and
             // dropped its record.
             usage.note(&image);
             Ok(())
         })
-        .await
+        .await?
     }
 
     /// Returns the default command of an image. Call [`Self::ensure_image`] first.
@@ -93,15 +97,14 @@ impl ContainerManager {
             if !engine.has_image(&image) {
                 pull(&engine, &requester, &image)?;
             }
-            let program = engine.program_of(&image).map_err(|error| fault(&error))?;
-            match program.argv.is_empty() {
-                true => Err(WorkerFailure::failure(format!(
-                    "image {image} has no default command; set `run:` to the command that starts the server"
-                ))),
-                false => Ok(program),
-            }
+
+            let entrypoint = engine.program_of(&image).map_err(|error| pull_failure(&error))?;
+if entrypoint.argv.is_empty() { return Err(WorkerFailure::failure(format!(
+"image {image} has no default command; set `run:` to the command that starts the server"
+))); }
+Ok(entrypoint)
         })
-        .await
+        .await?
     }
 }
 
@@ -110,18 +113,21 @@ fn pull(
     requester: &PullRequester,
     image: &ImageRef,
 ) -> Result<(), WorkerFailure> {
-    let mut told: Option<Instant> = None;
+    let mut last_report: Option<Instant> = None;
     requester.report_progress(format!("pulling image {image}"));
+
     let pulled = engine.pull(image, |line| {
-        if !line.trim().is_empty() && told.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL) {
-            told = Some(Instant::now());
+        if !line.trim().is_empty() && last_report.is_none_or(|at| at.elapsed() >= PROGRESS_INTERVAL)
+        {
+            last_report = Some(Instant::now());
             let line: String = line.chars().take(200).collect();
             requester.report_progress(format!("pulling image {image}: {line}"));
         }
-        match requester.cancel.is_cancelled() {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if requester.cancel.is_cancelled() {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     });
-    pulled.map_err(|error| fault(&error))
+    pulled.map_err(|error| pull_failure(&error))
 }

@@ -9,10 +9,10 @@ use runyard_proto::v1::HostCheck;
 use runyard_types::ByteSize;
 
 const NAME: &str = "disk speed";
-const BYTES: usize = 8 << 20;
+const TEST_FILE_BYTES: usize = 8 << 20;
 /// Minimum throughput in bytes per second. A worn-out or overloaded disk is slower; a single hard
 /// disk is ten times as fast.
-const PER_SECOND_MIN: u64 = 10_000_000;
+const THROUGHPUT_MIN: u64 = 10_000_000;
 
 /// Measured disk throughput, in bytes per second.
 #[derive(Debug)]
@@ -28,9 +28,9 @@ pub(crate) struct DiskThroughput {
 /// Returns a message for the user on any other I/O error, or if the data read back differs.
 pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
     let path = dir.join(format!("probe-{:x}.disk", rand::random::<u64>()));
-    let done = measure_disk_throughput(&path);
+    let result = measure_disk_throughput(&path);
     let _ = std::fs::remove_file(&path);
-    match done {
+    match result {
         Ok(speed) => Ok(Some(speed)),
         Err(error) if error.kind() == std::io::ErrorKind::StorageFull => Ok(None),
         Err(error) => Err(format!("disk test failed in {}: {error}", dir.display())),
@@ -38,24 +38,29 @@ pub(crate) fn measure(dir: &Path) -> Result<Option<DiskThroughput>, String> {
 }
 
 fn measure_disk_throughput(path: &Path) -> std::io::Result<DiskThroughput> {
-    let words = (0..BYTES as u32 / 4).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
+    let words =
+        (0..TEST_FILE_BYTES as u32 / 4).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes());
     let written: Vec<u8> = words.collect();
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     let mut file = std::fs::File::create(path)?;
     file.write_all(&written)?;
     file.sync_all()?;
-    let wrote = begun.elapsed();
+    let write_time = started_at.elapsed();
+
     // Best effort: on an in-memory file system, the page cache is the only copy.
     let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-    let begun = Instant::now();
-    let mut read = Vec::with_capacity(BYTES);
+    let started_at = Instant::now();
+    let mut read = Vec::with_capacity(TEST_FILE_BYTES);
     std::fs::File::open(path)?.read_to_end(&mut read)?;
-    let took = begun.elapsed();
+    let read_time = started_at.elapsed();
+
     if read != written {
         return Err(std::io::Error::other("the data read back differs from the data written"));
     }
-    let per_second = |time: Duration| (BYTES as f64 / time.as_secs_f64().max(1e-6)) as u64;
-    Ok(DiskThroughput { written: per_second(wrote), read: per_second(took) })
+    let per_second =
+        |time: Duration| (TEST_FILE_BYTES as f64 / time.as_secs_f64().max(1e-6)) as u64;
+    Ok(DiskThroughput { written: per_second(write_time), read: per_second(read_time) })
 }
 
 /// Measures the disk that holds `dir` and formats the result as a host check.
@@ -64,23 +69,22 @@ pub(super) fn check(dir: &Path) -> HostCheck {
         Ok(None) => {
             HostCheck::warn(NAME, "not enough free disk space to measure", "free up disk space")
         }
-        Ok(Some(speed)) => judge(&speed),
-        Err(why) => {
-            HostCheck::fail(NAME, why, "check `dmesg`; replace the disk before results are lost")
+        Ok(Some(speed)) => rate_throughput(&speed),
+        Err(reason) => {
+            HostCheck::fail(NAME, reason, "check `dmesg`; replace the disk before results are lost")
         }
     }
 }
 
-fn judge(speed: &DiskThroughput) -> HostCheck {
+fn rate_throughput(speed: &DiskThroughput) -> HostCheck {
     let DiskThroughput { written, read } = speed;
-    let found = format!("writes {}/s, reads {}/s", ByteSize(*written), ByteSize(*read));
-    match written.min(read) < &PER_SECOND_MIN {
-        true => HostCheck::warn(
-            NAME,
-            found,
-            "a slow disk delays every start and result; check for other load or a failing disk",
-        ),
-        false => HostCheck::ok(NAME, found),
+    let summary = format!("writes {}/s, reads {}/s", ByteSize(*written), ByteSize(*read));
+    if written.min(read) < &THROUGHPUT_MIN {
+        let remedy =
+            "a slow disk delays every start and result; check for other load or a failing disk";
+        HostCheck::warn(NAME, summary, remedy)
+    } else {
+        HostCheck::ok(NAME, summary)
     }
 }
 
@@ -98,6 +102,9 @@ mod tests {
         std::fs::remove_dir(&dir).expect("empty");
         let why = measure(&dir).expect_err("it is gone");
         assert!(why.contains(&dir.display().to_string()), "{why}");
-        assert_eq!(judge(&DiskThroughput { written: 9_000_000, read: 1 << 30 }).state, "warn");
+        assert_eq!(
+            rate_throughput(&DiskThroughput { written: 9_000_000, read: 1 << 30 }).state,
+            "warn"
+        );
     }
 }

@@ -12,8 +12,8 @@ use runyard_devices::{
 };
 use runyard_proto::v1::HostCheck;
 use runyard_runtime::MARK;
-
-use crate::fault::chain;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 
 const NAME: &str = "GPUs";
 /// How long a host check waits for the GPU self-tests.
@@ -23,46 +23,55 @@ const SELF_TEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// lists. `beside_agent` means that the agent is another process, so this one does not know which
 /// GPUs are allocated.
 pub(super) fn check(devices: &DeviceManager, beside_agent: bool) -> HostCheck {
-    let all = devices.inventory();
-    let faulty: Vec<String> = all
+    let inventory = devices.inventory();
+    let faulty: Vec<String> = inventory
         .iter()
         .filter_map(|device| match &device.health {
             HealthStatus::Ok | HealthStatus::Warned(_) | HealthStatus::Busy(_) => None,
-            HealthStatus::Faulty(why) => Some(format!("{} ({}): {why}", device.index, device.uuid)),
+            HealthStatus::Faulty(reason) => {
+                Some(format!("{} ({}): {reason}", device.index, device.uuid))
+            }
         })
         .collect();
     if !faulty.is_empty() {
         let remedy = "unhealthy GPUs are not offered until they recover; see `dmesg | grep -i xid`";
         return HostCheck::fail(NAME, faulty.join("; "), remedy);
     }
+
     let samples = if beside_agent { devices.samples() } else { Vec::new() };
-    let is_given = |device: &DeviceInfo| {
+    let is_allocated = |device: &DeviceInfo| {
         matches!(device.health, HealthStatus::Busy(_))
             && samples
                 .iter()
                 .any(|sample| sample.uuid == device.uuid && is_used_only_by_workers(sample))
     };
-    let odd: Vec<String> = all.iter().filter(|device| !is_given(device)).filter_map(odd).collect();
-    if !odd.is_empty() {
+    let warnings: Vec<String> = inventory
+        .iter()
+        .filter(|device| !is_allocated(device))
+        .filter_map(describe_warning)
+        .collect();
+    if !warnings.is_empty() {
         return HostCheck::warn(
             NAME,
-            odd.join("; "),
+            warnings.join("; "),
             "see docs/reference/health.md for the effects",
         );
     }
-    let simulated = all.iter().filter(|device| device.simulated).count();
-    let whole = all.iter().filter(|device| device.slice_of.is_none()).count();
-    let in_kernel = std::fs::read_dir("/proc/driver/nvidia/gpus").map_or(0, Iterator::count);
-    unreachable_gpus(whole, in_kernel).unwrap_or_else(|| compare(whole, simulated, listed()))
+
+    let simulated = inventory.iter().filter(|device| device.simulated).count();
+    let physical_count = inventory.iter().filter(|device| device.slice_of.is_none()).count();
+    let kernel_count = std::fs::read_dir("/proc/driver/nvidia/gpus").map_or(0, Iterator::count);
+    unreachable_gpus(physical_count, kernel_count)
+        .unwrap_or_else(|| compare_counts(physical_count, simulated, nvidia_smi_count()))
 }
 
 /// Warns if the kernel driver has GPUs but the agent sees none, as in a container that was started
 /// without NVIDIA's runtime.
-fn unreachable_gpus(offered: usize, in_kernel: usize) -> Option<HostCheck> {
-    (offered == 0 && in_kernel > 0).then(|| {
+fn unreachable_gpus(offered: usize, kernel_count: usize) -> Option<HostCheck> {
+    (offered == 0 && kernel_count > 0).then(|| {
         HostCheck::warn(
             NAME,
-            format!("none offered, but the kernel driver has {in_kernel}"),
+            format!("none offered, but the kernel driver has {kernel_count}"),
             "check that `nvidia-smi` works; an agent in a container needs `--gpus all`, or \
              `runtimeClassName: nvidia` in Kubernetes",
         )
@@ -71,76 +80,85 @@ fn unreachable_gpus(offered: usize, in_kernel: usize) -> Option<HostCheck> {
 
 /// Runs a short self-test on every idle GPU. Tests that exceed the timeout continue in the
 /// background.
-pub(super) async fn compute(devices: &Arc<DeviceManager>) {
+pub(super) async fn self_test_idle(devices: &Arc<DeviceManager>) {
     let is_free = |device: &DeviceInfo| {
-        let is_well = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
-        let is_usable = is_well || devices.awaits_check(&device.uuid);
+        let is_healthy = matches!(device.health, HealthStatus::Ok | HealthStatus::Warned(_));
+        let is_usable = is_healthy || devices.awaits_check(&device.uuid);
         is_usable && !device.simulated && !device.divided && device.held_by.is_none()
     };
     let free = devices.inventory().into_iter().filter(is_free);
     let checks: Vec<_> = free
         .map(|device| {
             let devices = devices.clone();
-            tokio::task::spawn_blocking(move || devices.check(&device.uuid))
+            blocking(move || devices.check(&device.uuid))
         })
         .collect();
-    let all = async {
+
+    let wait_for_all = async {
         for check in checks {
             // The task fails only by panicking, which is logged.
             let _ = check.await;
         }
     };
-    let _ = tokio::time::timeout(SELF_TEST_TIMEOUT, all).await;
+    let _ = tokio::time::timeout(SELF_TEST_TIMEOUT, wait_for_all).await;
 }
 
 /// Summarizes the latest GPU self-tests. Returns `None` if there are none.
 pub(super) fn self_test_summary(devices: &DeviceManager) -> Option<HostCheck> {
     const NAME: &str = "GPU checks";
-    let (all, checks) = (devices.inventory(), devices.checks());
-    let known: Vec<_> =
-        all.iter().filter_map(|info| Some((info.index, checks.get(&info.uuid)?))).collect();
-    let said = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.found);
-    let odd: Vec<String> =
-        known.iter().filter(|(_, check)| check.passed != Some(true)).map(said).collect();
-    let copied = known.iter().filter_map(|(_, check)| check.copied).min();
-    if known.is_empty() {
+    let (inventory, checks) = (devices.inventory(), devices.checks());
+    let results: Vec<_> =
+        inventory.iter().filter_map(|info| Some((info.index, checks.get(&info.uuid)?))).collect();
+    let describe = |(index, check): &(u32, &DeviceCheck)| format!("{index}: {}", check.found);
+    let failures: Vec<String> =
+        results.iter().filter(|(_, check)| check.passed != Some(true)).map(describe).collect();
+    let copy_rate = results.iter().filter_map(|(_, check)| check.copied).min();
+
+    if results.is_empty() {
         return None;
     }
-    if !odd.is_empty() {
+    if !failures.is_empty() {
         let remedy = "see docs/reference/health.md for the effects";
-        return Some(HostCheck::warn(NAME, odd.join("; "), remedy));
+        return Some(HostCheck::warn(NAME, failures.join("; "), remedy));
     }
-    let copied = copied.map(|bytes| format!(", copying at {bytes}/s or more")).unwrap_or_default();
-    Some(HostCheck::ok(NAME, format!("{} passed the self-test{copied}", known.len())))
+
+    let copy_rate =
+        copy_rate.map(|bytes| format!(", copying at {bytes}/s or more")).unwrap_or_default();
+    Some(HostCheck::ok(NAME, format!("{} passed the self-test{copy_rate}", results.len())))
 }
 
 /// Summarizes the GPU errors in the kernel log since boot. Returns `None` if the log is unreadable,
 /// or there are neither errors nor real GPUs.
-pub(super) fn past(devices: &DeviceManager) -> Option<HostCheck> {
-    let past = devices.past_errors()?;
-    (!past.is_empty() || devices.inventory().iter().any(|one| !one.simulated)).then(|| told(&past))
+pub(super) fn past_errors(devices: &DeviceManager) -> Option<HostCheck> {
+    let errors = devices.past_errors()?;
+    (!errors.is_empty() || devices.inventory().iter().any(|device| !device.simulated))
+        .then(|| summarize_errors(&errors))
 }
 
-fn told(past: &[DeviceErrorCount]) -> HostCheck {
+fn summarize_errors(errors: &[DeviceErrorCount]) -> HostCheck {
     const NAME: &str = "GPU errors";
     const SINCE: &str = "since boot";
-    if past.is_empty() {
+    if errors.is_empty() {
         return HostCheck::ok(NAME, format!("none {SINCE}"));
     }
-    let one = |past: &DeviceErrorCount| {
-        let times = if past.times > 1 { format!(", {} times", past.times) } else { String::new() };
-        format!("{}: {} ({}{times})", past.device, past.sign, past.sign.rule().means)
+
+    let describe = |error: &DeviceErrorCount| {
+        let times =
+            if error.times > 1 { format!(", {} times", error.times) } else { String::new() };
+        format!("{}: {} ({}{times})", error.device, error.sign, error.sign.rule().means)
     };
-    let found = format!("{SINCE}: {}", past.iter().map(one).collect::<Vec<_>>().join("; "));
-    let gravest = past.iter().map(|past| past.sign.rule()).max_by_key(|rule| rule.action);
-    match gravest.filter(|rule| rule.action > HealthAction::Warn) {
+    let summary =
+        format!("{SINCE}: {}", errors.iter().map(describe).collect::<Vec<_>>().join("; "));
+
+    let most_severe = errors.iter().map(|error| error.sign.rule()).max_by_key(|rule| rule.action);
+    match most_severe.filter(|rule| rule.action > HealthAction::Warn) {
         // Only the agent knows whether the GPU has been reset since.
         Some(rule) => HostCheck::warn(
             NAME,
-            found,
+            summary,
             format!("unless the GPU has been reset since: {}", rule.remedy),
         ),
-        None => HostCheck::ok(NAME, found),
+        None => HostCheck::ok(NAME, summary),
     }
 }
 
@@ -149,20 +167,23 @@ fn is_used_only_by_workers(sample: &DeviceSample) -> bool {
     let mark = format!("{MARK}=").into_bytes();
     let is_worker = |process: &DeviceProcess| {
         match std::fs::read(format!("/proc/{}/environ", process.pid)) {
-            Ok(all) => all.split(|byte| *byte == 0).any(|one| one.starts_with(&mark)),
+            Ok(environ) => {
+                environ.split(|byte| *byte == 0).any(|variable| variable.starts_with(&mark))
+            }
             // The process has exited, unless permission is denied, in which case it belongs to
             // another user.
             Err(error) => error.kind() != ErrorKind::PermissionDenied,
         }
     };
+
     let processes = sample.processes.as_deref().unwrap_or_default();
     !processes.is_empty() && processes.iter().all(is_worker)
 }
 
 /// Describes a device that has a warning or is busy, but is not faulty.
-fn odd(device: &DeviceInfo) -> Option<String> {
+fn describe_warning(device: &DeviceInfo) -> Option<String> {
     match &device.health {
-        HealthStatus::Warned(why) => Some(format!("{}: {why}", device.index)),
+        HealthStatus::Warned(reason) => Some(format!("{}: {reason}", device.index)),
         HealthStatus::Busy(user) if !device.divided => {
             Some(format!("{}: busy ({user})", device.index))
         }
@@ -171,18 +192,18 @@ fn odd(device: &DeviceInfo) -> Option<String> {
 }
 
 /// Returns the failed check for a driver library that is installed but unusable.
-pub(super) fn unusable(error: &DevicesError) -> HostCheck {
+pub(super) fn unusable_driver(error: &DevicesError) -> HostCheck {
     let remedy = "install or reload the driver, and check that `nvidia-smi` works";
-    HostCheck::fail(NAME, chain(error), remedy)
+    HostCheck::fail(NAME, error_chain(error), remedy)
 }
 
-fn compare(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck {
+fn compare_counts(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck {
     match (offered, listed) {
         (count, _) if simulated > 0 => HostCheck::ok(NAME, format!("{count}, simulated")),
         (0, None | Some(0)) => HostCheck::ok(NAME, "none (no NVIDIA driver)"),
-        (count, Some(seen)) if seen != count => HostCheck::warn(
+        (count, Some(listed_count)) if listed_count != count => HostCheck::warn(
             NAME,
-            format!("{count} offered, but `nvidia-smi -L` lists {seen}"),
+            format!("{count} offered, but `nvidia-smi -L` lists {listed_count}"),
             "a device is offered once the driver library lists it; check `dmesg | grep NVRM` for the cause",
         ),
         (count, _) => HostCheck::ok(NAME, format!("{count}, all healthy")),
@@ -191,7 +212,7 @@ fn compare(offered: usize, simulated: usize, listed: Option<usize>) -> HostCheck
 
 /// Returns the number of GPUs that `nvidia-smi -L` lists, or `None` if the command is missing or
 /// fails.
-fn listed() -> Option<usize> {
+fn nvidia_smi_count() -> Option<usize> {
     let output =
         Command::new("nvidia-smi").arg("-L").stdin(Stdio::null()).stderr(Stdio::null()).output();
     let output = output.ok().filter(|output| output.status.success())?;
@@ -212,25 +233,25 @@ mod tests {
             sign: Symptom::Xid(xid),
             times,
         };
-        assert_eq!(told(&[]).found, "none since boot");
-        let programs = told(&[past(31, 4)]);
+        assert_eq!(summarize_errors(&[]).found, "none since boot");
+        let programs = summarize_errors(&[past(31, 4)]);
         assert_eq!(programs.state, "ok");
         assert!(
             programs.found.contains("GPU 3: XID 31 (") && programs.found.contains(", 4 times)")
         );
-        let ill = told(&[past(31, 1), past(79, 1)]);
+        let ill = summarize_errors(&[past(31, 1), past(79, 1)]);
         assert_eq!(ill.state, "warn");
         assert!(ill.found.contains("XID 79") && ill.remedy.contains("reboot the host"), "{ill:?}");
     }
 
     #[test]
     fn gpu_visible_only_to_nvidia_smi_is_a_warning() {
-        assert_eq!(compare(2, 0, Some(2)).state, "ok");
-        assert_eq!(compare(0, 0, None).state, "ok");
+        assert_eq!(compare_counts(2, 0, Some(2)).state, "ok");
+        assert_eq!(compare_counts(0, 0, None).state, "ok");
         assert_eq!(unreachable_gpus(0, 8).expect("a warning").state, "warn");
         assert_eq!((unreachable_gpus(0, 0), unreachable_gpus(4, 8)), (None, None));
-        assert_eq!(compare(2, 2, None).found, "2, simulated");
-        let fewer = compare(0, 0, Some(8));
+        assert_eq!(compare_counts(2, 2, None).found, "2, simulated");
+        let fewer = compare_counts(0, 0, Some(8));
         assert!(fewer.state == "warn" && fewer.found.contains("lists 8"), "{fewer:?}");
     }
 }

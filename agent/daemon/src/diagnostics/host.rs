@@ -51,6 +51,7 @@ pub async fn python() -> HostCheck {
     if let Some(uv) = first_line("uv", &["--version"]).await {
         return HostCheck::ok("python", format!("environments built with {uv}"));
     }
+
     let script = "import sys, venv, ensurepip; print('python', sys.version.split()[0])";
     match first_line("python3", &["-c", script]).await {
         Some(version) => {
@@ -76,63 +77,70 @@ pub fn open_files() -> HostCheck {
     }
 }
 
-/// Returns advice on how to enable the isolation that this host lacks. `setting` reads a sysctl by
+/// Returns advice on how to enable the isolation that this host lacks. `read_sysctl` reads a sysctl by
 /// name.
 pub(super) fn isolation_advice(
-    found: &Isolation,
-    setting: impl Fn(&str) -> Option<String>,
+    isolation: &Isolation,
+    read_sysctl: impl Fn(&str) -> Option<String>,
 ) -> String {
-    if found.pid_namespace && found.missing.iter().any(|what| what.starts_with("cgroup ")) {
-        let group = "delegate a cgroup to the agent, as the units from `install.sh agent` do";
-        return match found.root {
-            true => group.to_owned(),
-            false => format!("run the agent as root, or {group}"),
+    if isolation.pid_namespace
+        && isolation.missing.iter().any(|feature| feature.starts_with("cgroup "))
+    {
+        let cgroup_advice =
+            "delegate a cgroup to the agent, as the units from `install.sh agent` do";
+        return if isolation.root {
+            cgroup_advice.to_owned()
+        } else {
+            format!("run the agent as root, or {cgroup_advice}")
         };
     }
-    if found.root {
+    if isolation.root {
         return "start the agent's container with `--privileged`".to_owned();
     }
-    let is_closed = |(name, closed, _): &&(&str, &str, &str)| {
-        !found.pid_namespace && setting(name).as_deref() == Some(*closed)
+
+    let is_restricted = |(name, restricting, _): &&(&str, &str, &str)| {
+        !isolation.pid_namespace && read_sysctl(name).as_deref() == Some(*restricting)
     };
-    let closed = USER_NAMESPACES.iter().filter(is_closed);
-    let open: Vec<String> = closed.map(|(name, _, open)| format!("{name}={open}")).collect();
-    if open.is_empty() {
+    let restricted = USER_NAMESPACES.iter().filter(is_restricted);
+    let assignments: Vec<String> =
+        restricted.map(|(name, _, permitting)| format!("{name}={permitting}")).collect();
+    if assignments.is_empty() {
         return "run the agent as root, and start its container (if any) with `--privileged`"
             .into();
     }
+
     format!(
         "run the agent as root, or enable user namespaces: run `sudo sysctl -w {}`, add `{}` to a file in \
          /etc/sysctl.d to persist across reboots, then restart the agent",
-        open.join(" "),
-        open.join("`, `")
+        assignments.join(" "),
+        assignments.join("`, `")
     )
 }
 
 /// Reads a sysctl. Returns `None` if the kernel does not have it.
-pub(super) fn setting(name: &str) -> Option<String> {
+pub(super) fn read_sysctl(name: &str) -> Option<String> {
     let file = Path::new("/proc/sys").join(name.replace('.', "/"));
     Some(fs_err::read_to_string(file).ok()?.trim().to_owned())
 }
 
 /// Returns a warning if this user cannot read and write the state directory. The other checks would
 /// then report a healthy host as broken.
-pub(super) fn closed(dir: &Path) -> Option<HostCheck> {
+pub(super) fn check_access(dir: &Path) -> Option<HostCheck> {
     access(dir, AccessFlags::R_OK | AccessFlags::W_OK).err()?;
-    let found = format!("no permission to access the agent's state directory {}", dir.display());
-    Some(HostCheck::warn("host", found, "run `sudo runyard doctor` to check what stages need"))
+    let summary = format!("no permission to access the agent's state directory {}", dir.display());
+    Some(HostCheck::warn("host", summary, "run `sudo runyard doctor` to check what stages need"))
 }
 
 /// Checks the free space in `dir`, which holds workspaces, caches and environments.
-pub(super) fn folder(dir: &Path) -> Option<HostCheck> {
+pub(super) fn check_free_space(dir: &Path) -> Option<HostCheck> {
     let free = free_bytes(dir)?;
-    let found = format!("{} free in {}", ByteSize(free), dir.display());
+    let summary = format!("{} free in {}", ByteSize(free), dir.display());
     let remedy =
         "free up disk space, or start the agent with a different --dir or a smaller --cache";
     Some(match free {
-        ..DISK_MIN => HostCheck::fail("disk", found, remedy),
-        DISK_MIN..DISK_LOW => HostCheck::warn("disk", found, remedy),
-        _ => HostCheck::ok("disk", found),
+        ..DISK_MIN => HostCheck::fail("disk", summary, remedy),
+        DISK_MIN..DISK_LOW => HostCheck::warn("disk", summary, remedy),
+        _ => HostCheck::ok("disk", summary),
     })
 }
 
@@ -211,14 +219,14 @@ mod tests {
             assert!(said.contains(words) && !said.contains("sysctl"), "{said}");
             assert_eq!(said.contains("delegate a cgroup"), missing.starts_with("cgroup"), "{said}");
         }
-        assert!(setting("kernel.pid_max").is_some_and(|value| value.parse::<u32>().is_ok()));
+        assert!(read_sysctl("kernel.pid_max").is_some_and(|value| value.parse::<u32>().is_ok()));
     }
 
     #[test]
     fn disk_check_names_the_directory() {
         let dir = std::env::temp_dir();
-        let check = folder(&dir).expect("it is there");
+        let check = check_free_space(&dir).expect("it is there");
         assert!(check.found.contains(&dir.display().to_string()), "{check:?}");
-        assert!(folder(Path::new("/no/such/folder")).is_none());
+        assert!(check_free_space(Path::new("/no/such/folder")).is_none());
     }
 }

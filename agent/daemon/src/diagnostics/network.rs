@@ -14,26 +14,26 @@ use tonic::transport::Channel;
 const NAME: &str = "network";
 /// Number of empty requests used to measure latency. The fastest counts, since either side may
 /// delay the others.
-const CALLS: u32 = 5;
-/// Payload size of a throughput request. `TIMES` such requests are made in each direction.
-const BYTES: u32 = 1 << 20;
-const TIMES: u32 = 4;
+const LATENCY_REQUESTS: u32 = 5;
+/// Payload size of a throughput request. `THROUGHPUT_REQUESTS` such requests are made in each direction.
+const PAYLOAD_BYTES: u32 = 1 << 20;
+const THROUGHPUT_REQUESTS: u32 = 4;
 /// Warning thresholds. Higher latency or lower throughput noticeably slows every operation.
-const ANSWER_MAX: Duration = Duration::from_millis(300);
-const PER_SECOND_MIN: u64 = 2 << 20;
+const LATENCY_MAX: Duration = Duration::from_millis(300);
+const THROUGHPUT_MIN: u64 = 2 << 20;
 
 /// Measures the connection to the coordinator. Takes about a second.
 pub(super) async fn check(channel: Channel) -> HostCheck {
     match measure(AgentClient::new(channel)).await {
-        Ok(way) => judge(&way),
+        Ok(link) => rate_link(&link),
         Err(status) => {
-            let found = format!(
+            let summary = format!(
                 "failed to measure the connection to the coordinator: {}",
                 status.message()
             );
             HostCheck::warn(
                 NAME,
-                found,
+                summary,
                 "try again, and check whether the coordinator is older than this agent",
             )
         }
@@ -42,54 +42,56 @@ pub(super) async fn check(channel: Channel) -> HostCheck {
 
 #[derive(Debug)]
 struct LinkMeasurement {
-    answer: Duration,
-    /// Upload throughput in bytes per second; `back` is the download throughput.
-    there: u64,
-    back: u64,
+    latency: Duration,
+    /// Upload throughput in bytes per second; `download` is the download throughput.
+    upload: u64,
+    download: u64,
 }
 
 async fn measure(mut client: AgentClient<Channel>) -> Result<LinkMeasurement, Status> {
-    let mut answer = Duration::MAX;
-    for _ in 0..CALLS {
-        answer = answer.min(took(&mut client, 0, 0).await?);
+    let mut latency = Duration::MAX;
+    for _ in 0..LATENCY_REQUESTS {
+        latency = latency.min(time_request(&mut client, 0, 0).await?);
     }
-    let (mut there, mut back) = (Duration::ZERO, Duration::ZERO);
-    for _ in 0..TIMES {
-        there += took(&mut client, BYTES, 0).await?.saturating_sub(answer);
-        back += took(&mut client, 0, BYTES).await?.saturating_sub(answer);
+
+    let (mut upload, mut download) = (Duration::ZERO, Duration::ZERO);
+    for _ in 0..THROUGHPUT_REQUESTS {
+        upload += time_request(&mut client, PAYLOAD_BYTES, 0).await?.saturating_sub(latency);
+        download += time_request(&mut client, 0, PAYLOAD_BYTES).await?.saturating_sub(latency);
     }
+
     let per_second = |time: Duration| {
-        let bytes = f64::from(BYTES) * f64::from(TIMES);
+        let bytes = f64::from(PAYLOAD_BYTES) * f64::from(THROUGHPUT_REQUESTS);
         (bytes / time.as_secs_f64().max(1e-6)) as u64
     };
-    Ok(LinkMeasurement { answer, there: per_second(there), back: per_second(back) })
+    Ok(LinkMeasurement { latency, upload: per_second(upload), download: per_second(download) })
 }
 
-async fn took(
+async fn time_request(
     client: &mut AgentClient<Channel>,
     bytes: u32,
     answer_bytes: u32,
 ) -> Result<Duration, Status> {
     let request = MeasureRequest { payload: vec![0; bytes as usize].into(), answer_bytes };
-    let begun = Instant::now();
+    let started_at = Instant::now();
     client.measure(request).await?;
-    Ok(begun.elapsed())
+    Ok(started_at.elapsed())
 }
 
-fn judge(way: &LinkMeasurement) -> HostCheck {
-    let found = format!(
+fn rate_link(link: &LinkMeasurement) -> HostCheck {
+    let summary = format!(
         "coordinator latency {:.1} ms, upload {}/s, download {}/s",
-        way.answer.as_secs_f64() * 1e3,
-        ByteSize(way.there),
-        ByteSize(way.back)
+        link.latency.as_secs_f64() * 1e3,
+        ByteSize(link.upload),
+        ByteSize(link.download)
     );
-    match way.answer > ANSWER_MAX || way.there.min(way.back) < PER_SECOND_MIN {
-        true => HostCheck::warn(
-            NAME,
-            found,
-            "inputs and results will transfer slowly; check the network link and any proxy or VPN",
-        ),
-        false => HostCheck::ok(NAME, found),
+
+    if link.latency > LATENCY_MAX || link.upload.min(link.download) < THROUGHPUT_MIN {
+        let remedy =
+            "inputs and results will transfer slowly; check the network link and any proxy or VPN";
+        HostCheck::warn(NAME, summary, remedy)
+    } else {
+        HostCheck::ok(NAME, summary)
     }
 }
 
@@ -99,12 +101,15 @@ mod tests {
 
     #[test]
     fn network_check_warns_on_high_latency_or_low_throughput() {
-        let way =
-            |ms, there, back| LinkMeasurement { answer: Duration::from_millis(ms), there, back };
-        let usual = judge(&way(20, 12 << 20, 90 << 20));
+        let link = |ms, upload, download| LinkMeasurement {
+            latency: Duration::from_millis(ms),
+            upload,
+            download,
+        };
+        let usual = rate_link(&link(20, 12 << 20, 90 << 20));
         assert_eq!(usual.state, "ok");
         assert!(usual.found.contains("latency 20.0 ms"), "{}", usual.found);
-        assert_eq!(judge(&way(400, 12 << 20, 90 << 20)).state, "warn");
-        assert_eq!(judge(&way(20, 12 << 20, 1 << 20)).state, "warn");
+        assert_eq!(rate_link(&link(400, 12 << 20, 90 << 20)).state, "warn");
+        assert_eq!(rate_link(&link(20, 12 << 20, 1 << 20)).state, "warn");
     }
 }

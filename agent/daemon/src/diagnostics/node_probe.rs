@@ -36,6 +36,7 @@ pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str,
     if check.port != 0 {
         return send_report(channels, ticket, probe(check).await).await;
     }
+
     match listen(check).await {
         Ok((listener, port)) => {
             send_report(channels, ticket, WayReport { port: port.into(), ..WayReport::default() })
@@ -43,46 +44,46 @@ pub(super) async fn handle_probe_request(channels: &AgentChannels, ticket: &str,
             // The connecting side reports its own failure.
             let _ = timeout(LISTEN_TIMEOUT, serve_probe(&listener, check)).await;
         }
-        Err(error) => send_report(channels, ticket, failed(error.to_string())).await,
+        Err(error) => send_report(channels, ticket, failure_report(error.to_string())).await,
     }
 }
 
-async fn send_report(channels: &AgentChannels, ticket: &str, way: WayReport) {
+async fn send_report(channels: &AgentChannels, ticket: &str, result: WayReport) {
     let report =
-        CheckReport { ticket: ticket.to_owned(), way: Some(way), ..CheckReport::default() };
+        CheckReport { ticket: ticket.to_owned(), way: Some(result), ..CheckReport::default() };
     let mut client = AgentClient::new(channels.unary());
     if let Err(status) = client.checked(report).await {
         tracing::debug!(%status, "failed to report node-to-node probe result");
     }
 }
 
-fn failed(why: String) -> WayReport {
-    WayReport { failed: why, ..WayReport::default() }
+fn failure_report(reason: String) -> WayReport {
+    WayReport { failed: reason, ..WayReport::default() }
 }
 
 /// Listens on any free port, as a gang's first worker does.
 async fn listen(check: &WayCheck) -> io::Result<(TcpListener, u16)> {
-    let any: IpAddr = match check.address.parse() {
+    let wildcard: IpAddr = match check.address.parse() {
         Ok(IpAddr::V6(_)) => Ipv6Addr::UNSPECIFIED.into(),
         _ => Ipv4Addr::UNSPECIFIED.into(),
     };
-    let listener = TcpListener::bind((any, 0)).await?;
+    let listener = TcpListener::bind((wildcard, 0)).await?;
     let port = listener.local_addr()?.port();
     Ok((listener, port))
 }
 
 /// Serves the first client that sends the right token, then returns.
 async fn serve_probe(listener: &TcpListener, check: &WayCheck) {
-    let mut shown = vec![0; check.token.len()];
+    let mut presented_token = vec![0; check.token.len()];
     while let Ok((mut stream, _)) = listener.accept().await {
-        let read = timeout(TOKEN_TIMEOUT, stream.read_exact(&mut shown)).await;
-        if matches!(read, Ok(Ok(_))) && shown == check.token.as_bytes() {
+        let read = timeout(TOKEN_TIMEOUT, stream.read_exact(&mut presented_token)).await;
+        if matches!(read, Ok(Ok(_))) && presented_token == check.token.as_bytes() {
             // The first byte is the response. The payload is sent with it, because some routes
             // deliver only small packets.
-            let all = tokio::io::repeat(0).take(1 + check.bytes.min(BYTES_MAX));
-            let mut all = BufReader::with_capacity(BUFFER_BYTES, all);
+            let payload = tokio::io::repeat(0).take(1 + check.bytes.min(BYTES_MAX));
+            let mut payload = BufReader::with_capacity(BUFFER_BYTES, payload);
             // The client closes the connection once it has measured enough.
-            let _ = tokio::io::copy_buf(&mut all, &mut stream).await;
+            let _ = tokio::io::copy_buf(&mut payload, &mut stream).await;
             return;
         }
     }
@@ -95,10 +96,10 @@ async fn probe(check: &WayCheck) -> WayReport {
             WayReport { bytes_per_second: measure(&mut stream).await, ..WayReport::default() }
         }
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            failed("a different service responded at that address".to_owned())
+            failure_report("a different service responded at that address".to_owned())
         }
-        Ok(Err(error)) => failed(error.to_string()),
-        Err(_) => failed(format!("timed out after {} s", CONNECT_TIMEOUT.as_secs())),
+        Ok(Err(error)) => failure_report(error.to_string()),
+        Err(_) => failure_report(format!("timed out after {} s", CONNECT_TIMEOUT.as_secs())),
     }
 }
 
@@ -112,14 +113,17 @@ async fn connect(check: &WayCheck) -> io::Result<TcpStream> {
 
 /// Returns the receive throughput in bytes per second, or 0 if nothing arrives.
 async fn measure(stream: &mut TcpStream) -> u64 {
-    let (mut part, mut bytes, begun) = (vec![0; BUFFER_BYTES], 0_u64, Instant::now());
-    let all = async {
-        while let Ok(more @ 1..) = stream.read(&mut part).await {
-            bytes += more as u64;
+    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut bytes = 0_u64;
+    let started_at = Instant::now();
+
+    let receive = async {
+        while let Ok(len @ 1..) = stream.read(&mut buffer).await {
+            bytes += len as u64;
         }
     };
-    let _ = timeout(MEASURE_DURATION, all).await;
-    (bytes as f64 / begun.elapsed().as_secs_f64().max(1e-6)) as u64
+    let _ = timeout(MEASURE_DURATION, receive).await;
+    (bytes as f64 / started_at.elapsed().as_secs_f64().max(1e-6)) as u64
 }
 
 #[cfg(test)]
@@ -136,7 +140,7 @@ mod tests {
             let stranger = WayCheck { token: "guess".into(), ..comes.clone() };
             assert_eq!(
                 probe(&stranger).await,
-                failed("a different service responded at that address".into())
+                failure_report("a different service responded at that address".into())
             );
             let found = probe(&comes).await;
             assert!(found.failed.is_empty() && found.bytes_per_second > 0, "{found:?}");

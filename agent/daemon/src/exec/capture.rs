@@ -34,7 +34,7 @@ pub(crate) async fn capture_in_worker(
 /// Runs a trusted command with the agent's own privileges.
 pub(crate) async fn capture_on_host(mut command: Command) -> Result<CapturedOutput, String> {
     command.kill_on_drop(true);
-    capture(async { process::start((command, None), None) }).await
+    capture(async { process::start(command, None, None) }).await
 }
 
 async fn capture(
@@ -43,6 +43,7 @@ async fn capture(
     let run = async {
         let ExecStreams { outputs, process, .. } = start.await?;
         let mut process = process.ok_or("the command did not start")?;
+
         let mut reads = Vec::new();
         for (_, stream) in outputs {
             reads.push(async move {
@@ -55,6 +56,7 @@ async fn capture(
         let [stdout, stderr] = <[Vec<u8>; 2]>::try_from(join_all(reads).await).unwrap_or_default();
         Ok(CapturedOutput { code: process.wait().await, stdout, stderr })
     };
+
     // Dropping the process ends it.
     let finished = tokio::time::timeout(TIMEOUT, run).await;
     finished.unwrap_or_else(|_| Err(format!("timed out after {} s", TIMEOUT.as_secs())))

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use runyard_proto::v1::Exec;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 
 use super::{ExecContext, ExecStreams, process};
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::worker::WorkerHandle;
 
 /// Runs `argv` as the worker's user, in its environment or container, and returns the exit code.
@@ -24,6 +26,7 @@ pub(crate) async fn exit_code_of(
     let ExecStreams { input, outputs, process } = start_in_worker(ctx, job, argv).await?;
     drop(input);
     let mut process = process.ok_or("the command has no process")?;
+
     let discard = async {
         let copies = outputs.into_iter().map(|(_, mut output)| async move {
             tokio::io::copy(&mut output, &mut tokio::io::sink()).await
@@ -45,10 +48,13 @@ pub(super) async fn start_in_worker(
 ) -> Result<ExecStreams, String> {
     let (ctx, job) = (ctx.clone(), job.clone());
     let build = move || {
-        let worker = job.shim(&ctx.paths).map_err(|error| chain(&error))?;
+        let worker = job.shim(&ctx.paths).map_err(|error| error_chain(&error))?;
         let worker = worker.ok_or("the worker has ended")?;
         process::command(&ctx, &job, &worker, &Exec { argv, ..Exec::default() })
     };
-    let command = blocking(move || build().map_err(WorkerFailure::error)).await;
-    process::start(command.map_err(|fault| fault.reason)?, None)
+
+    let command = blocking(build).await;
+    let (command, container_processes) =
+        command.map_err(|error| WorkerFailure::from(error).reason)??;
+    process::start(command, container_processes, None)
 }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use runyard_proto::agent::CertifyGatewayRequest;
 use runyard_proto::agent::agent_client::AgentClient;
+use runyard_support::error_chain;
 use runyard_transport::retry::{self, Backoff};
+use runyard_transport::task::blocking;
 use runyard_transport::{AgentKey, write_secret};
 use rustls::sign::CertifiedKey;
 use tonic::{Code, Status};
@@ -12,13 +14,11 @@ use tonic::{Code, Status};
 use super::current::CurrentCertificate;
 use super::pem_files::PemFiles;
 use crate::client::CoordinatorClient;
-use crate::fault::chain;
 
 const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// Certificates last 30 days, so a gateway outlives an outage of the coordinators by at least 29.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(86_400);
-const RETRY_BACKOFF: Backoff =
-    Backoff { base: Duration::from_secs(1), max: Duration::from_secs(300), budget: Duration::MAX };
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 
 /// Gets a new certificate now, every day, and whenever the agent's own is renewed. The last case
 /// makes the gateway follow a CA rotation.
@@ -28,8 +28,10 @@ pub(super) async fn renew_periodically(
     host: &str,
     current: &CurrentCertificate,
 ) {
-    let (mut connected, mut renewals) = (client.connected.subscribe(), client.channels.renewals());
+    let mut connected = client.connected.subscribe();
+    let mut renewals = client.channels.renewals();
     let mut failures = 0;
+
     while connected.wait_for(|connected| *connected).await.is_ok() {
         renewals.mark_unchanged();
         let pause = match request(client, files, host).await {
@@ -55,17 +57,19 @@ async fn request(
     host: &str,
 ) -> Result<CertifiedKey, String> {
     let (key, files) = (files.key.clone(), files.clone());
-    let csr = tokio::task::spawn_blocking(move || AgentKey::kept(&key)?.signing_request()).await;
-    let csr = csr.map_err(|error| chain(&error))?.map_err(|error| chain(&error))?;
+    let csr = blocking(move || AgentKey::kept(&key)?.signing_request()).await;
+    let csr = csr.map_err(|error| error_chain(&error))?.map_err(|error| error_chain(&error))?;
+
     let request = CertifyGatewayRequest { csr_der: csr.into(), host: host.to_owned() };
     let mut rpc = AgentClient::new(client.channels.unary());
     let issued = rpc.certify_gateway(retry::request(request, RPC_TIMEOUT)).await;
     let issued = issued.map_err(|status| explain(&status))?.into_inner();
+
     let save = move || {
-        write_secret(&files.chain, &issued.chain_pem).map_err(|error| chain(&error))?;
+        write_secret(&files.chain, &issued.chain_pem).map_err(|error| error_chain(&error))?;
         files.load().map_err(|error| error.to_string())
     };
-    tokio::task::spawn_blocking(save).await.map_err(|error| chain(&error))?
+    blocking(save).await.map_err(|error| error_chain(&error))?
 }
 
 fn explain(status: &Status) -> String {

@@ -43,6 +43,7 @@ impl PemFiles {
             unusable(&self.key, "the key must be RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519")
         })?;
         let certified = CertifiedKey::new(chain, key);
+
         let problem = match (certified.keys_match(), &self.required_host) {
             (Err(rustls::Error::InconsistentKeys(_)), _) => format!(
                 "its first certificate does not match the key in `{}`; use that certificate's key, \
@@ -88,6 +89,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, GatewayTlsError> {
     if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(unusable(path, "the key has a passphrase; remove it with `openssl pkey`"));
     }
+
     PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| match error {
         pem::Error::NoItemsFound => {
             unusable(path, "it has no `BEGIN PRIVATE KEY` section; name the key in PEM format")
@@ -108,6 +110,7 @@ fn read_pem(path: &Path) -> Result<String, GatewayTlsError> {
             "it is not PEM text; convert DER or PKCS #12 with `openssl`, and UTF-16 to UTF-8";
         return Err(unusable(path, problem));
     }
+
     let text = String::from_utf8_lossy(&bytes).replace('\u{feff}', "");
     let text = text.replace("----------", "-----\n-----");
     Ok(text.split(['\r', '\n']).flat_map(|line| [line.trim(), "\n"]).collect())

@@ -29,9 +29,10 @@ pub struct GatewayUrl {
 impl GatewayUrl {
     /// Returns the URL of a TLS gateway on `listen`, whose node has the address `advertised`.
     pub(crate) fn https(listen: SocketAddr, advertised: &str) -> Self {
-        let host = match listen.ip().is_unspecified() {
-            true => advertised.trim_matches(['[', ']']).to_owned(),
-            false => listen.ip().to_string(),
+        let host = if listen.ip().is_unspecified() {
+            advertised.trim_matches(['[', ']']).to_owned()
+        } else {
+            listen.ip().to_string()
         };
         Self { is_https: true, host, port: Some(listen.port()) }
     }
@@ -55,6 +56,7 @@ impl FromStr for GatewayUrl {
         let uri: Uri = text.parse().map_err(|_| EXPECTED)?;
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         ServerName::try_from(host).map_err(|_| EXPECTED)?;
+
         let is_https = uri.scheme_str() == Some("https");
         let url = Self { is_https, host: host.to_owned(), port: uri.port_u16() };
         // Another scheme, a user, a path or an invalid port would be lost.
@@ -65,9 +67,10 @@ impl FromStr for GatewayUrl {
 impl fmt::Display for GatewayUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(if self.is_https { "https://" } else { "http://" })?;
-        match self.host.contains(':') {
-            true => write!(f, "[{}]", self.host)?,
-            false => f.write_str(&self.host)?,
+        if self.host.contains(':') {
+            write!(f, "[{}]", self.host)?;
+        } else {
+            f.write_str(&self.host)?;
         }
         self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
     }

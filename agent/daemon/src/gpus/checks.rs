@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use runyard_devices::{DeviceInfo, DeviceManager, HealthStatus};
 use runyard_runtime::clock;
-
-use tokio::task::JoinSet;
+use runyard_transport::task::blocking;
 
 /// A job that held a device for at least the check interval divided by this can afford a self-test
 /// when it ends. A device that is withheld until it passes a self-test is retested at the same
@@ -23,27 +23,30 @@ const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Device state carried from one poll to the next.
 #[derive(Debug, Default)]
 struct DeviceCheckState {
-    free: BTreeMap<String, Instant>,
+    free_since: BTreeMap<String, Instant>,
     /// Devices that were withheld as faulty and have not been retested since they recovered.
     unhealthy: BTreeSet<String>,
 }
 
-/// Self-tests idle devices one at a time, each normally once per `every`. A new worker does not
+/// Self-tests idle devices one at a time, each normally once per `interval`. A new worker does not
 /// wait for a running test.
-pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Duration) {
-    let mut tick = tokio::time::interval(POLL_INTERVAL.min(every / IDLE_DIVISOR));
+pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, interval: Duration) {
+    let mut tick = tokio::time::interval(POLL_INTERVAL.min(interval / IDLE_DIVISOR));
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut seen = DeviceCheckState::default();
+    let mut state = DeviceCheckState::default();
+
     loop {
         tick.tick().await;
         let checks = devices.checks();
         for listed in devices.inventory() {
             // The previous test took seconds, so a worker may have claimed this device since.
-            let now = devices.inventory();
-            let Some(info) = now.into_iter().find(|one| one.uuid == listed.uuid) else { continue };
-            let since = checks.get(&info.uuid).map(|last| since(last.at.get()));
-            let awaits = devices.awaits_check(&info.uuid);
-            if seen.is_due(&info, awaits, since, every) {
+            let inventory = devices.inventory();
+            let Some(info) = inventory.into_iter().find(|device| device.uuid == listed.uuid) else {
+                continue;
+            };
+            let since_check = checks.get(&info.uuid).map(|last| elapsed_since(last.at.get()));
+            let awaits_check = devices.awaits_check(&info.uuid);
+            if state.is_due(&info, awaits_check, since_check, interval) {
                 check(&devices, &info.uuid).await;
             }
         }
@@ -51,30 +54,36 @@ pub(crate) async fn check_idle_devices(devices: Arc<DeviceManager>, every: Durat
 }
 
 impl DeviceCheckState {
-    /// Returns whether a device is due for a self-test. `since` is the time since its last test, if
+    /// Returns whether a device is due for a self-test. `since_check` is the time since its last test, if
     /// any.
     fn is_due(
         &mut self,
         info: &DeviceInfo,
-        awaits: bool,
-        since: Option<Duration>,
-        every: Duration,
+        awaits_check: bool,
+        since_check: Option<Duration>,
+        interval: Duration,
     ) -> bool {
-        let is_well = matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_));
+        let is_healthy = matches!(info.health, HealthStatus::Ok | HealthStatus::Warned(_));
         if matches!(info.health, HealthStatus::Faulty(_)) {
             self.unhealthy.insert(info.uuid.clone());
         }
-        if info.simulated || info.divided || info.held_by.is_some() || !(is_well || awaits) {
-            self.free.remove(&info.uuid);
+        if info.simulated || info.divided || info.held_by.is_some() || !(is_healthy || awaits_check)
+        {
+            self.free_since.remove(&info.uuid);
             return false;
         }
-        let free = self.free.entry(info.uuid.clone()).or_insert_with(Instant::now).elapsed();
-        if awaits {
-            return since.is_none_or(|since| since >= every / RECHECK_DIVISOR);
+
+        let free_for =
+            self.free_since.entry(info.uuid.clone()).or_insert_with(Instant::now).elapsed();
+        if awaits_check {
+            return since_check.is_none_or(|since_check| since_check >= interval / RECHECK_DIVISOR);
         }
+
         // A device that has just recovered from a fault is tested at once.
-        let is_back = self.unhealthy.remove(&info.uuid);
-        is_back || (free >= every / IDLE_DIVISOR && since.is_none_or(|since| since >= every))
+        let has_recovered = self.unhealthy.remove(&info.uuid);
+        has_recovered
+            || (free_for >= interval / IDLE_DIVISOR
+                && since_check.is_none_or(|since_check| since_check >= interval))
     }
 }
 
@@ -83,31 +92,29 @@ impl DeviceCheckState {
 pub(crate) async fn check_after_work(
     devices: &Arc<DeviceManager>,
     uuids: &[String],
-    began_ms: u64,
-    every: Duration,
+    held_since_ms: u64,
+    interval: Duration,
 ) {
-    if began_ms == 0 || since(began_ms) < every / RECHECK_DIVISOR {
+    if held_since_ms == 0 || elapsed_since(held_since_ms) < interval / RECHECK_DIVISOR {
         return;
     }
+
     let checks = devices.checks();
     let is_due = |uuid: &&String| {
-        checks.get(*uuid).is_none_or(|last| since(last.at.get()) >= every / RECHECK_DIVISOR)
+        checks
+            .get(*uuid)
+            .is_none_or(|last| elapsed_since(last.at.get()) >= interval / RECHECK_DIVISOR)
     };
-    let mut all = JoinSet::new();
-    for uuid in uuids.iter().filter(is_due) {
-        let (devices, uuid) = (devices.clone(), uuid.clone());
-        all.spawn_blocking(move || devices.check(&uuid));
-    }
-    while all.join_next().await.is_some() {}
+    join_all(uuids.iter().filter(is_due).map(|uuid| check(devices, uuid))).await;
 }
 
 async fn check(devices: &Arc<DeviceManager>, uuid: &str) {
     let (devices, uuid) = (devices.clone(), uuid.to_owned());
     // The task fails only by panicking, which is logged.
-    let _ = tokio::task::spawn_blocking(move || devices.check(&uuid)).await;
+    let _ = blocking(move || devices.check(&uuid)).await;
 }
 
-fn since(then_ms: u64) -> Duration {
+fn elapsed_since(then_ms: u64) -> Duration {
     Duration::from_millis(clock::utc_ms().saturating_sub(then_ms))
 }
 
@@ -126,9 +133,9 @@ mod tests {
         let mut seen = DeviceCheckState::default();
         let well = device(HealthStatus::Ok);
         assert!(!seen.is_due(&well, false, None, HOUR), "it may be about to be used");
-        let free =
+        let free_since =
             Instant::now().checked_sub(HOUR / IDLE_DIVISOR).expect("the clock began earlier");
-        seen.free.insert(well.uuid.clone(), free);
+        seen.free_since.insert(well.uuid.clone(), free_since);
         assert!(!seen.is_due(&well, false, Some(HOUR / 2), HOUR));
         assert!(seen.is_due(&well, false, Some(HOUR), HOUR));
         assert!(seen.is_due(&well, false, None, HOUR));
@@ -136,7 +143,7 @@ mod tests {
         assert!(!seen.is_due(&busy, false, None, HOUR));
         assert!(!seen.is_due(&well, false, None, HOUR), "it was free only now");
         let simulated = DeviceInfo { simulated: true, ..well };
-        seen.free.insert(simulated.uuid.clone(), free);
+        seen.free_since.insert(simulated.uuid.clone(), free_since);
         assert!(!seen.is_due(&simulated, false, None, HOUR));
     }
 

@@ -9,26 +9,27 @@ use runyard_types::ByteSize;
 /// Returns the current state of all devices, with their latest readings and self-tests.
 pub(crate) fn inventory(devices: &DeviceManager) -> Vec<v1::Device> {
     let (samples, checks) = (devices.samples(), devices.checks());
-    let of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);
-    let told = |info: &DeviceInfo| v1::Device {
+    let sample_of = |info: &DeviceInfo| samples.iter().find(|sample| sample.uuid == info.uuid);
+    let to_message = |info: &DeviceInfo| v1::Device {
         check: checks.get(&info.uuid).map(check),
-        ..device(info, of(info))
+        ..device(info, sample_of(info))
     };
-    devices.inventory().iter().map(told).collect()
+    devices.inventory().iter().map(to_message).collect()
 }
 
 fn device(info: &DeviceInfo, sample: Option<&DeviceSample>) -> v1::Device {
     let (health, busy, warning) = match &info.health {
         HealthStatus::Ok => ("ok", "", ""),
-        HealthStatus::Warned(why) => ("ok", "", why.as_str()),
+        HealthStatus::Warned(reason) => ("ok", "", reason.as_str()),
         HealthStatus::Busy(user) => ("ok", user.as_str(), ""),
-        HealthStatus::Faulty(why) => (why.as_str(), "", ""),
+        HealthStatus::Faulty(reason) => (reason.as_str(), "", ""),
     };
     let processes = sample.and_then(|sample| sample.processes.as_deref()).unwrap_or_default();
     let process = |process: &runyard_devices::DeviceProcess| v1::DeviceProcess {
         pid: process.pid,
         memory_bytes: process.memory_used.map(|bytes| bytes.get()),
     };
+
     v1::Device {
         index: info.index,
         uuid: info.uuid.clone(),

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use runyard_transport::task::blocking;
 use tokio::sync::watch;
 
 use crate::diagnostics::disk;
@@ -15,11 +16,11 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// string while the disk works.
 pub(crate) async fn watch_disk(root: PathBuf, latest: watch::Sender<String>) {
     loop {
-        let is_well = latest.borrow().is_empty();
-        tokio::time::sleep(if is_well { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
+        let is_healthy = latest.borrow().is_empty();
+        tokio::time::sleep(if is_healthy { CHECK_INTERVAL } else { RETRY_INTERVAL }).await;
         let root = root.clone();
         // A hung disk is not reported, and blocks only this task.
-        let Ok(measured) = tokio::task::spawn_blocking(move || disk::measure(&root)).await else {
+        let Ok(measured) = blocking(move || disk::measure(&root)).await else {
             return;
         };
         latest.send_replace(measured.err().unwrap_or_default());

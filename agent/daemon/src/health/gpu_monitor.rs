@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::v1;
+use runyard_transport::task::blocking;
 use tokio::sync::watch;
 
 use super::idle_gpus::IdleDetector;
@@ -21,24 +22,27 @@ pub(crate) async fn watch_gpus(
     outbox: Arc<ReportOutbox>,
     latest: watch::Sender<Vec<v1::Device>>,
 ) {
-    let mut seen = 0;
-    let mut idleness = IdleDetector::default();
+    let mut seen_generation = 0;
+    let mut idle_detector = IdleDetector::default();
+
     loop {
-        let waiting = devices.clone();
+        let manager = devices.clone();
         // Waiting for new readings blocks, so use a blocking thread.
-        let waited = tokio::task::spawn_blocking(move || waiting.wait(seen)).await;
-        let Ok(news) = waited else { return };
-        if news == seen {
+        let waited = blocking(move || manager.wait(seen_generation)).await;
+        let Ok(generation) = waited else { return };
+        if generation == seen_generation {
             continue;
         }
-        seen = news;
+        seen_generation = generation;
+
         report_device_faults(&devices, &registry, &outbox);
-        idleness.update(&devices, &registry, &outbox);
+        idle_detector.update(&devices, &registry, &outbox);
+
         let devices = gpus::inventory(&devices);
-        latest.send_if_modified(|before| {
-            let is_news = *before != devices;
-            *before = devices;
-            is_news
+        latest.send_if_modified(|published| {
+            let has_changed = *published != devices;
+            *published = devices;
+            has_changed
         });
     }
 }
@@ -47,11 +51,11 @@ pub(crate) async fn watch_gpus(
 /// retries their tasks elsewhere.
 fn report_device_faults(devices: &DeviceManager, registry: &WorkerRegistry, outbox: &ReportOutbox) {
     for key in registry.device_holders() {
-        let Some((WorkloadImpact::Stopped, words)) = devices.work(&key) else { continue };
-        let is_news = |report: &runyard_proto::agent::WorkerReport| report.struck != words;
-        if outbox.get(&key).as_ref().is_some_and(is_news) {
-            tracing::warn!(worker = %key, words, "worker hit by device fault");
-            outbox.update_now(&key, |report| report.struck = words);
+        let Some((WorkloadImpact::Stopped, reason)) = devices.work(&key) else { continue };
+        let has_changed = |report: &runyard_proto::agent::WorkerReport| report.struck != reason;
+        if outbox.get(&key).as_ref().is_some_and(has_changed) {
+            tracing::warn!(worker = %key, words = reason, "worker hit by device fault");
+            outbox.update_now(&key, |report| report.struck = reason);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::worker::{WorkerRegistry, duration};
 /// Tracks the recent utilization of each worker's devices, by UUID.
 #[derive(Debug, Default)]
 pub(crate) struct IdleDetector {
-    of: BTreeMap<WorkerKey, BTreeMap<String, UtilizationWindow>>,
+    windows: BTreeMap<WorkerKey, BTreeMap<String, UtilizationWindow>>,
 }
 
 impl IdleDetector {
@@ -24,35 +24,38 @@ impl IdleDetector {
         registry: &WorkerRegistry,
         outbox: &ReportOutbox,
     ) {
-        let holding = registry.device_holders();
-        self.of.retain(|key, _| holding.contains(key));
-        if holding.is_empty() {
+        let holders = registry.device_holders();
+        self.windows.retain(|key, _| holders.contains(key));
+        if holders.is_empty() {
             return;
         }
+
         let (infos, samples) = (devices.inventory(), devices.samples());
-        for key in holding {
+        for key in holders {
             let Some(rule) = registry.get(&key).and_then(|job| job.spec().idle) else { continue };
             let Some(report) = outbox.get(&key) else { continue };
             // Idle time counts only while the worker runs.
             if report.phase != Phase::Running as i32 {
-                self.of.remove(&key);
+                self.windows.remove(&key);
                 continue;
             }
-            let own = |info: &&DeviceInfo| info.is_held_by(&key);
-            let seen = self.of.entry(key.clone()).or_default();
+
+            let is_held = |info: &&DeviceInfo| info.is_held_by(&key);
+            let windows = self.windows.entry(key.clone()).or_default();
             let mut idle = Vec::new();
-            for info in infos.iter().filter(own) {
+            for info in infos.iter().filter(is_held) {
                 let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
                     continue;
                 };
-                if is_idle(seen, sample, &rule, !report.idle.is_empty()) {
+                if is_idle(windows, sample, &rule, !report.idle.is_empty()) {
                     idle.push(info.index);
                 }
             }
+
             if idle.is_empty() != report.idle.is_empty() {
-                let words = words(&idle, &rule);
-                tracing::info!(worker = %key, idle = words, "worker's GPU idle state changed");
-                outbox.update_now(&key, |report| report.idle = words);
+                let description = describe_idle(&idle, &rule);
+                tracing::info!(worker = %key, idle = description, "worker's GPU idle state changed");
+                outbox.update_now(&key, |report| report.idle = description);
             }
         }
     }
@@ -60,30 +63,33 @@ impl IdleDetector {
 
 /// Adds `sample` to the device's window and returns whether the device is idle under `rule`.
 fn is_idle(
-    seen: &mut BTreeMap<String, UtilizationWindow>,
+    windows: &mut BTreeMap<String, UtilizationWindow>,
     sample: &DeviceSample,
     rule: &IdleRule,
     was_idle: bool,
 ) -> bool {
-    let recent = seen
+    let window = windows
         .entry(sample.uuid.clone())
         .or_insert_with(|| UtilizationWindow::new(DurationMs(rule.after_ms)));
-    recent.add(sample);
-    let below = f64::from(rule.below_permille) / 1_000.0;
+    window.add(sample);
+
+    let threshold = f64::from(rule.below_permille) / 1_000.0;
     // Hysteresis: a device at the threshold would otherwise change state every second.
-    let steady = if was_idle { below.min(1.0 - below) / 2.0 } else { 0.0 };
-    recent.busy().is_some_and(|busy| busy < below + steady)
+    let hysteresis = if was_idle { threshold.min(1.0 - threshold) / 2.0 } else { 0.0 };
+    window.busy().is_some_and(|busy| busy < threshold + hysteresis)
 }
 
 /// Describes the idle devices by driver index. Returns an empty string if there are none.
-fn words(idle: &[u32], rule: &IdleRule) -> String {
-    let after = duration(rule.after_ms);
+fn describe_idle(idle: &[u32], rule: &IdleRule) -> String {
+    let period = duration(rule.after_ms);
     let percent = f64::from(rule.below_permille) / 10.0;
-    let all: Vec<String> = idle.iter().map(ToString::to_string).collect();
-    match all.as_slice() {
+    let indices: Vec<String> = idle.iter().map(ToString::to_string).collect();
+    match indices.as_slice() {
         [] => String::new(),
-        [one] => format!("GPU {one} was busy for less than {percent}% of {after}"),
-        more => format!("GPUs {} were busy for less than {percent}% of {after}", more.join(", ")),
+        [index] => format!("GPU {index} was busy for less than {percent}% of {period}"),
+        several => {
+            format!("GPUs {} were busy for less than {percent}% of {period}", several.join(", "))
+        }
     }
 }
 
@@ -114,8 +120,8 @@ mod tests {
     #[test]
     fn idle_devices_are_named() {
         let rule = IdleRule { after_ms: 1_800_000, below_permille: 50 };
-        assert_eq!(words(&[], &rule), "");
-        assert_eq!(words(&[3], &rule), "GPU 3 was busy for less than 5% of 30m");
-        assert_eq!(words(&[0, 1], &rule), "GPUs 0, 1 were busy for less than 5% of 30m");
+        assert_eq!(describe_idle(&[], &rule), "");
+        assert_eq!(describe_idle(&[3], &rule), "GPU 3 was busy for less than 5% of 30m");
+        assert_eq!(describe_idle(&[0, 1], &rule), "GPUs 0, 1 were busy for less than 5% of 30m");
     }
 }

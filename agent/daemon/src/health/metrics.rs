@@ -60,15 +60,16 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, AgentErro
 /// Serves `/metrics` until the agent stops, limiting the number and lifetime of connections.
 pub(crate) async fn serve(ctx: Arc<MetricsContext>, tasks: TaskSpawner, listener: TcpListener) {
     let router = Router::new().route("/metrics", get(metrics)).with_state(ctx);
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+
     // The semaphore is never closed.
-    while let Ok(place) = places.clone().acquire_owned().await {
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let router = router.clone();
                 tasks.spawn_io("scrape", async move {
-                    answer(router, stream).await;
-                    drop(place);
+                    serve_scrape(router, stream).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -80,7 +81,7 @@ pub(crate) async fn serve(ctx: Arc<MetricsContext>, tasks: TaskSpawner, listener
 }
 
 /// Serves a single request on a connection.
-async fn answer(router: Router, stream: TcpStream) {
+async fn serve_scrape(router: Router, stream: TcpStream) {
     let service = TowerToHyperService::new(router);
     let mut server = http1::Builder::new();
     let connection = server.keep_alive(false).serve_connection(TokioIo::new(stream), service);
@@ -90,31 +91,37 @@ async fn answer(router: Router, stream: TcpStream) {
 
 async fn metrics(
     State(ctx): State<Arc<MetricsContext>>,
-    Query(wanted): Query<BTreeMap<String, String>>,
+    Query(query): Query<BTreeMap<String, String>>,
 ) -> Response {
-    let mut all = PrometheusEncoder::default();
-    all.gauge("runyard_build_info", "The version of this agent.")
+    let mut encoder = PrometheusEncoder::default();
+    encoder
+        .gauge("runyard_build_info", "The version of this agent.")
         .sample(&[("version", env!("CARGO_PKG_VERSION"))], 1.0);
-    all.gauge("runyard_agent_connected", "Whether this agent is connected to a coordinator.")
+    encoder
+        .gauge("runyard_agent_connected", "Whether this agent is connected to a coordinator.")
         .sample(&[], f64::from(u8::from(*ctx.connected.borrow())));
+
     let phases = ctx.outbox.phases();
-    let mut family = all.gauge("runyard_agent_workers", "Workers on this node, by phase.");
+    let mut family = encoder.gauge("runyard_agent_workers", "Workers on this node, by phase.");
     for phase in PHASES {
         let name = phase.as_str_name().trim_start_matches("PHASE_").to_lowercase();
         family.sample(&[("phase", &name)], phases.get(&phase).copied().unwrap_or_default() as f64);
     }
+
     let help = "Free space on the disk that holds the agent's state directory.";
-    let mut family = all.gauge("runyard_disk_free_bytes", help);
+    let mut family = encoder.gauge("runyard_disk_free_bytes", help);
     if let Some(free) = host::free_bytes(&ctx.state_dir) {
         family.sample(&[("disk", "agent")], free as f64);
     }
+
     let node = ctx.node.as_str();
     let devices = gpus::inventory(&ctx.devices);
-    let seen: Vec<GpuMetrics> =
-        devices.into_iter().filter_map(|one| GpuMetrics::new(node, one)).collect();
-    runyard_telemetry::gpus(&seen, &mut all);
-    if wanted.get("names").is_some_and(|names| names == "dcgm") {
-        runyard_telemetry::dcgm(&seen, &mut all);
+    let gpu_metrics: Vec<GpuMetrics> =
+        devices.into_iter().filter_map(|device| GpuMetrics::new(node, device)).collect();
+    runyard_telemetry::gpus(&gpu_metrics, &mut encoder);
+    if query.get("names").is_some_and(|names| names == "dcgm") {
+        runyard_telemetry::dcgm(&gpu_metrics, &mut encoder);
     }
-    ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], all.into_text()).into_response()
+
+    ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], encoder.into_text()).into_response()
 }

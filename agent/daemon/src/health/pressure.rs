@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_devices::DeviceManager;
+use runyard_transport::task::{BlockingTask, blocking};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 
 use crate::cache::{self, CacheContext};
 use crate::host::DiskUsage;
@@ -39,40 +39,49 @@ pub(crate) async fn watch_pressure(
 ) {
     let mut tick = tokio::time::interval(POLL_INTERVAL);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut short, mut largest) = (String::new(), String::new());
-    let mut owners: Option<JoinHandle<String>> = None;
+    let mut shortage = String::new();
+    let mut largest_users = String::new();
+    let mut usage_scan: Option<BlockingTask<String>> = None;
     let mut eviction = EvictionTask::default();
+
     loop {
         tick.tick().await;
-        if let Some(found) = owners.take_if(|owners| owners.is_finished())
-            && let Ok(found) = found.await
-            && !short.is_empty()
+        if let Some(scan) = usage_scan.take_if(|scan| scan.is_finished())
+            && let Ok(description) = scan.await
+            && !shortage.is_empty()
         {
-            largest = found;
+            largest_users = description;
         }
-        let (one, was_short) = (cache.clone(), !short.is_empty());
+
+        let ctx = cache.clone();
+        let was_short = !shortage.is_empty();
         // The disk may hang.
-        let looked =
-            tokio::task::spawn_blocking(move || disk_full_reason(&one.paths.root, was_short)).await;
+        let measured = blocking(move || disk_full_reason(&ctx.paths.root, was_short)).await;
         // Update only on a transition, so the message keeps the figures from that moment.
-        if let Ok(Some(now)) = looked
-            && !eviction.evict_before_reporting(&cache, now.is_empty(), was_short)
-            && now.is_empty() != short.is_empty()
+        if let Ok(Some(new_shortage)) = measured
+            && !eviction.evict_before_reporting(&cache, new_shortage.is_empty(), was_short)
+            && new_shortage.is_empty() != shortage.is_empty()
         {
-            (short, largest) = (now, String::new());
+            shortage = new_shortage;
+            largest_users = String::new();
             // Walking all directories is slow, so report the pressure first and the largest
             // consumers later.
-            let one = cache.clone();
-            owners = (!short.is_empty())
-                .then(|| tokio::task::spawn_blocking(move || cache::largest_disk_users(&one)));
+            let ctx = cache.clone();
+            usage_scan =
+                (!shortage.is_empty()).then(|| blocking(move || cache::largest_disk_users(&ctx)));
         }
-        let parts = [Some(short.clone()), Some(disk.borrow().clone()), devices.drains()];
+
+        let parts = [Some(shortage.clone()), Some(disk.borrow().clone()), devices.drains()];
         let parts: Vec<String> =
             parts.into_iter().flatten().filter(|part| !part.is_empty()).collect();
-        let room = NodePressure { trouble: parts.join("; "), owners: largest.clone() };
-        if room != *latest.borrow() {
-            tracing::warn!(room.trouble, room.owners, "node pressure changed");
-            latest.send_replace(room);
+        let pressure = NodePressure { trouble: parts.join("; "), owners: largest_users.clone() };
+        if pressure != *latest.borrow() {
+            tracing::warn!(
+                room.trouble = pressure.trouble,
+                room.owners = pressure.owners,
+                "node pressure changed"
+            );
+            latest.send_replace(pressure);
         }
     }
 }
@@ -80,7 +89,7 @@ pub(crate) async fn watch_pressure(
 /// The background cache eviction for a full disk. It may take long, for example if the container
 /// engine hangs.
 #[derive(Debug, Default)]
-struct EvictionTask(Option<(Instant, JoinHandle<()>)>);
+struct EvictionTask(Option<(Instant, BlockingTask<()>)>);
 
 impl EvictionTask {
     /// Starts an eviction pass if the disk is full and one is due. Returns whether to delay
@@ -88,35 +97,37 @@ impl EvictionTask {
     fn evict_before_reporting(
         &mut self,
         cache: &Arc<CacheContext>,
-        has_room: bool,
-        is_told: bool,
+        has_space: bool,
+        is_reported: bool,
     ) -> bool {
-        if has_room {
+        if has_space {
             self.0.take_if(|(_, work)| work.is_finished());
             return false;
         }
-        let is_over = |(begun, work): &(Instant, JoinHandle<()>)| {
-            work.is_finished() && begun.elapsed() >= EVICTION_RETRY_INTERVAL
+
+        let is_retry_due = |(started_at, work): &(Instant, BlockingTask<()>)| {
+            work.is_finished() && started_at.elapsed() >= EVICTION_RETRY_INTERVAL
         };
-        if self.0.as_ref().is_none_or(is_over) {
-            let one = cache.clone();
-            let missing = move || DiskUsage::of(&one.paths.root)?.missing();
-            let one = cache.clone();
-            let work = tokio::task::spawn_blocking(move || cache::free_disk_space(&one, missing));
+        if self.0.as_ref().is_none_or(is_retry_due) {
+            let ctx = cache.clone();
+            let bytes_to_free = move || DiskUsage::of(&ctx.paths.root)?.missing();
+            let ctx = cache.clone();
+            let work = blocking(move || cache::free_disk_space(&ctx, bytes_to_free));
             self.0 = Some((Instant::now(), work));
         }
-        let is_at_it = |(begun, work): &(Instant, JoinHandle<()>)| {
-            !work.is_finished() && begun.elapsed() < EVICTION_GRACE_PERIOD
+
+        let is_in_grace_period = |(started_at, work): &(Instant, BlockingTask<()>)| {
+            !work.is_finished() && started_at.elapsed() < EVICTION_GRACE_PERIOD
         };
-        !is_told && self.0.as_ref().is_some_and(is_at_it)
+        !is_reported && self.0.as_ref().is_some_and(is_in_grace_period)
     }
 }
 
 /// Returns a message if the disk is too full for new work, an empty string if it is not, or `None`
 /// if its usage cannot be read.
 fn disk_full_reason(root: &Path, was_short: bool) -> Option<String> {
-    let Some(short) = DiskUsage::of(root)?.shortage_message(was_short) else {
+    let Some(shortage) = DiskUsage::of(root)?.shortage_message(was_short) else {
         return Some(String::new());
     };
-    Some(format!("disk full: {short} in {}", root.display()))
+    Some(format!("disk full: {shortage} in {}", root.display()))
 }

@@ -46,11 +46,11 @@ impl DiskUsage {
 
     /// Returns the bytes and inodes that must be free. A disk that was short needs twice as much,
     /// so that the state does not flap with every file.
-    fn needs(&self, was_short: bool) -> (u64, u64) {
-        let times = if was_short { 2 } else { 1 };
+    fn required_free(&self, was_short: bool) -> (u64, u64) {
+        let factor = if was_short { 2 } else { 1 };
         (
-            FREE_BYTES_MIN.min(self.bytes.0 / SMALL_DISK_DIVISOR) * times,
-            FREE_INODES_MIN.min(self.inodes.0 / SMALL_DISK_DIVISOR) * times,
+            FREE_BYTES_MIN.min(self.bytes.0 / SMALL_DISK_DIVISOR) * factor,
+            FREE_INODES_MIN.min(self.inodes.0 / SMALL_DISK_DIVISOR) * factor,
         )
     }
 
@@ -58,16 +58,18 @@ impl DiskUsage {
     /// nothing is.
     pub(crate) fn missing(&self) -> Option<u64> {
         self.shortage_message(true)?;
-        Some(self.needs(true).0.saturating_sub(self.bytes.1).max(1))
+        Some(self.required_free(true).0.saturating_sub(self.bytes.1).max(1))
     }
 
     pub(crate) fn shortage_message(&self, was_short: bool) -> Option<String> {
-        let ((_, bytes), (all, inodes)) = (self.bytes, self.inodes);
-        let (needed, needed_inodes) = self.needs(was_short);
-        if bytes < needed {
-            Some(format!("{} free, {} needed", ByteSize(bytes), ByteSize(needed)))
+        let (_, bytes) = self.bytes;
+        let (total_inodes, inodes) = self.inodes;
+        let (needed_bytes, needed_inodes) = self.required_free(was_short);
+
+        if bytes < needed_bytes {
+            Some(format!("{} free, {} needed", ByteSize(bytes), ByteSize(needed_bytes)))
         // File systems that allocate inodes dynamically report 0 of 0.
-        } else if all > 0 && inodes < needed_inodes {
+        } else if total_inodes > 0 && inodes < needed_inodes {
             Some(format!("{inodes} inodes free, {needed_inodes} needed"))
         } else {
             None

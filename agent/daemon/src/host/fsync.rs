@@ -16,8 +16,8 @@ pub enum SyncScope {
 pub type SyncFile = fn(&File, SyncScope) -> io::Result<()>;
 
 /// The default `SyncFile`, which calls fsync or syncfs.
-pub(crate) fn sync(file: &File, extent: SyncScope) -> io::Result<()> {
-    match extent {
+pub(crate) fn sync(file: &File, scope: SyncScope) -> io::Result<()> {
+    match scope {
         SyncScope::One => file.sync_all(),
         SyncScope::All => Ok(nix::unistd::syncfs(file)?),
     }

@@ -6,27 +6,29 @@ use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 
 /// Returns the interface names and addresses, IPv4 first. IPv6 link-local addresses are omitted.
 pub(crate) fn interfaces() -> Vec<(String, IpAddr)> {
-    let Ok(all) = getifaddrs() else { return Vec::new() };
-    let of = |one: InterfaceAddress| {
-        let address = one.address?;
+    let Ok(entries) = getifaddrs() else { return Vec::new() };
+    let name_and_ip = |entry: InterfaceAddress| {
+        let address = entry.address?;
         let ip = match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
             (Some(v4), _) => IpAddr::V4(v4.ip()),
             (None, Some(v6)) if !v6.ip().is_unicast_link_local() => IpAddr::V6(v6.ip()),
             (None, _) => return None,
         };
-        Some((one.interface_name, ip))
+        Some((entry.interface_name, ip))
     };
-    let mut found: Vec<_> = all.filter_map(of).collect();
-    found.sort_by_key(|(_, address)| address.is_ipv6());
-    found
+
+    let mut addresses: Vec<_> = entries.filter_map(name_and_ip).collect();
+    addresses.sort_by_key(|(_, address)| address.is_ipv6());
+    addresses
 }
 
 /// Returns the name of the interface that has `address`, an IP address or host name. May block on
 /// name resolution.
 pub(crate) fn interface_with_address(address: &str) -> Option<String> {
-    let wanted: Vec<IpAddr> = (address, 0).to_socket_addrs().ok()?.map(|one| one.ip()).collect();
-    let mut all = interfaces().into_iter();
-    all.find(|(_, address)| wanted.contains(address)).map(|(name, _)| name)
+    let resolved: Vec<IpAddr> =
+        (address, 0).to_socket_addrs().ok()?.map(|socket| socket.ip()).collect();
+    let mut candidates = interfaces().into_iter();
+    candidates.find(|(_, address)| resolved.contains(address)).map(|(name, _)| name)
 }
 
 #[cfg(test)]

@@ -10,13 +10,14 @@ use runyard_blobs::segment::SegmentRecord;
 use runyard_proto::agent::Channel;
 use runyard_runtime::WorkerError;
 use runyard_runtime::spool::{OutputStream, RecordBody, SpoolReader};
+use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::LogContext;
 use super::upload::{self, LogSegment, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::worker::WorkerHandle;
 
 /// Bytes read from a spool at a time.
@@ -35,23 +36,25 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
         ctx: ctx.clone(),
         job: job.clone(),
         spool: job.shim_path(&ctx.paths).join("spool"),
-        at: 0,
+        offset: 0,
         reader: None,
         prune_to: 0,
-        head: job.spec().log_quota_bytes / 2,
+        head_bytes: job.spec().log_quota_bytes / 2,
     };
+
     // Part of an adopted worker's log may already be sealed; resume from there.
     if job.is_adopted() {
         match upload::sealed_to(ctx, &job.key, Channel::Log).await {
-            Ok(at) => log.move_to(at),
+            Ok(offset) => log.move_to(offset),
             Err(SegmentSealError::Unknown) => return false,
             Err(SegmentSealError::OffsetMismatch) => {}
         }
     }
+
     loop {
         log.wait().await;
-        let over = job.is_finished();
-        match log.seal(over).await {
+        let has_ended = job.is_finished();
+        match log.seal(has_ended).await {
             Ok(true) => return true,
             Ok(false) => {}
             Err(SegmentSealError::Unknown) => return false,
@@ -63,12 +66,12 @@ pub(crate) async fn follow(ctx: &Arc<LogContext>, job: &Arc<WorkerHandle>) -> bo
 /// Marks as complete the log of a worker that has no spool on this node.
 pub(crate) async fn close(ctx: &Arc<LogContext>, key: &WorkerKey) {
     loop {
-        let at = match upload::sealed_to(ctx, key, Channel::Log).await {
-            Ok(at) => at,
+        let offset = match upload::sealed_to(ctx, key, Channel::Log).await {
+            Ok(offset) => offset,
             Err(SegmentSealError::OffsetMismatch) => 0,
             Err(SegmentSealError::Unknown) => return,
         };
-        match upload::close(ctx, key, Channel::Log, at).await {
+        match upload::close(ctx, key, Channel::Log, offset).await {
             Ok(_) | Err(SegmentSealError::Unknown) => return,
             Err(SegmentSealError::OffsetMismatch) => tokio::time::sleep(POLL_INTERVAL).await,
         }
@@ -80,7 +83,7 @@ struct LogShipper {
     job: Arc<WorkerHandle>,
     spool: PathBuf,
     /// The log is sealed up to this offset.
-    at: u64,
+    offset: u64,
     /// Kept between consecutive rounds, so that reading resumes without rescanning the spool
     /// segment.
     reader: Option<SpoolReader>,
@@ -89,13 +92,13 @@ struct LogShipper {
     prune_to: u64,
     /// Half the log quota, or 0 without a quota. Output beyond this offset is shipped only after
     /// the worker ends, when it is known what the quota retains.
-    head: u64,
+    head_bytes: u64,
 }
 
 impl LogShipper {
-    fn move_to(&mut self, at: u64) {
-        self.at = at;
-        self.job.set_sealed_to(at);
+    fn move_to(&mut self, offset: u64) {
+        self.offset = offset;
+        self.job.set_sealed_to(offset);
     }
 
     /// Waits until there is something to seal.
@@ -104,27 +107,31 @@ impl LogShipper {
         let mut deadline: Option<Instant> = None;
         // A worker started by this agent has been watched from the start, so no event means no
         // output.
-        let mut silent = self.at == 0 && !self.job.is_adopted() && *output.borrow_and_update() == 0;
+        let mut is_silent =
+            self.offset == 0 && !self.job.is_adopted() && *output.borrow_and_update() == 0;
+
         loop {
             output.mark_unchanged();
             if self.job.is_finished() {
                 return;
             }
+
             // Output beyond the head of a log with a quota waits for the worker to end.
-            let may_seal = self.head == 0 || self.at < self.head;
-            let size = if std::mem::take(&mut silent) { 0 } else { self.spool_bytes() };
+            let may_seal = self.head_bytes == 0 || self.offset < self.head_bytes;
+            let size = if std::mem::take(&mut is_silent) { 0 } else { self.spool_bytes() };
             if may_seal && size > 0 {
                 let due = *deadline.get_or_insert_with(|| Instant::now() + SEAL_AFTER);
                 if size >= SEGMENT_BYTES as u64 || Instant::now() >= due {
                     return;
                 }
             }
+
             let until = deadline.unwrap_or_else(|| Instant::now() + FALLBACK_POLL_INTERVAL);
             let until = until.min(Instant::now() + FALLBACK_POLL_INTERVAL);
             // Cancel-safe: the branches only observe counters and a timer.
             tokio::select! {
                 () = self.job.ended() => return,
-                () = grown(&mut output) => {}
+                () = wait_for_growth(&mut output) => {}
                 () = tokio::time::sleep_until(until) => {}
             }
         }
@@ -132,8 +139,8 @@ impl LogShipper {
 
     /// Estimates the unsealed bytes in the spool, including framing.
     fn spool_bytes(&self) -> u64 {
-        let Ok(list) = std::fs::read_dir(&self.spool) else { return 0 };
-        let mut segments: Vec<(u64, u64)> = list
+        let Ok(entries) = std::fs::read_dir(&self.spool) else { return 0 };
+        let mut segments: Vec<(u64, u64)> = entries
             .flatten()
             .filter_map(|entry| {
                 let name = entry.file_name();
@@ -142,60 +149,70 @@ impl LogShipper {
             })
             .collect();
         segments.sort_unstable();
+
         // Count the spool segments after the sealed offset, plus an estimate of the rest of the
         // segment that contains it.
-        let beyond: u64 = segments.iter().filter(|(start, _)| *start >= self.at).map(|s| s.1).sum();
-        let holding = segments.iter().rev().find(|(start, _)| *start < self.at);
-        beyond + holding.map_or(0, |(start, len)| (start + len).saturating_sub(self.at) / 2)
+        let later_bytes: u64 = segments
+            .iter()
+            .filter(|(start, _)| *start >= self.offset)
+            .map(|segment_range| segment_range.1)
+            .sum();
+        let containing = segments.iter().rev().find(|(start, _)| *start < self.offset);
+        later_bytes
+            + containing.map_or(0, |(start, len)| (start + len).saturating_sub(self.offset) / 2)
     }
 
-    /// Seals the available output; with `over`, the whole log. Returns `true` once the log is
+    /// Seals the available output; with `has_ended`, the whole log. Returns `true` once the log is
     /// complete and acknowledged.
-    async fn seal(&mut self, over: bool) -> Result<bool, SegmentSealError> {
+    async fn seal(&mut self, has_ended: bool) -> Result<bool, SegmentSealError> {
         // The shim recorded an empty log, so there is nothing to read.
-        if over
-            && self.at == 0
+        if has_ended
+            && self.offset == 0
             && self.natural_exit_status().is_some_and(|status| status.log_end == 0)
         {
             return Ok(true);
         }
+
         loop {
-            let round = match self.read(over).await {
-                Ok(round) => round,
+            let batch = match self.read(has_ended).await {
+                Ok(batch) => batch,
                 Err(fault) => {
                     tracing::warn!(worker = %self.job.key, reason = fault.reason, "spool");
                     tokio::time::sleep(FALLBACK_POLL_INTERVAL).await;
                     return Ok(false);
                 }
             };
-            let ShipBatch { part, ended } = round;
-            let sealed = match part {
-                Some(part) => {
+
+            let ShipBatch { segment, is_last } = batch;
+            let sealed = match segment {
+                Some(segment) => {
                     upload::upload_and_seal_segment(
                         &self.ctx,
                         &self.job.key,
                         Channel::Log,
-                        &part,
-                        ended,
+                        &segment,
+                        is_last,
                     )
                     .await
                 }
-                None if ended => return self.close().await,
+                None if is_last => return self.close().await,
                 None => return Ok(false),
             };
+
             match sealed {
-                Ok(to) => self.advance(to).await,
+                Ok(end) => self.advance(end).await,
                 Err(SegmentSealError::OffsetMismatch) => {
-                    let at = upload::sealed_to(&self.ctx, &self.job.key, Channel::Log).await?;
-                    self.move_to(at);
+                    let offset = upload::sealed_to(&self.ctx, &self.job.key, Channel::Log).await?;
+                    self.move_to(offset);
                     return Err(SegmentSealError::OffsetMismatch);
                 }
-                Err(unknown) => return Err(unknown),
+                Err(error) => return Err(error),
             }
-            if ended {
+
+            if is_last {
                 return Ok(true);
             }
-            if !over && self.head > 0 && self.at >= self.head {
+            if !has_ended && self.head_bytes > 0 && self.offset >= self.head_bytes {
                 return Ok(false);
             }
         }
@@ -204,10 +221,10 @@ impl LogShipper {
     /// Marks the log complete at the sealed offset. A worker that exited normally with an empty log
     /// says so in its report, which saves an RPC.
     async fn close(&mut self) -> Result<bool, SegmentSealError> {
-        if self.at == 0 && self.natural_exit_status().is_some() {
+        if self.offset == 0 && self.natural_exit_status().is_some() {
             return Ok(true);
         }
-        upload::close(&self.ctx, &self.job.key, Channel::Log, self.at).await.map(|_| true)
+        upload::close(&self.ctx, &self.job.key, Channel::Log, self.offset).await.map(|_| true)
     }
 
     /// Returns the exit status if the worker exited on its own.
@@ -216,10 +233,12 @@ impl LogShipper {
         (status.reason == runyard_runtime::ExitReason::Exit).then_some(status)
     }
 
-    async fn read(&mut self, over: bool) -> Result<ShipBatch, WorkerFailure> {
-        let at = self.at;
-        let kept = self.reader.take().filter(|reader| reader.offset() == at);
-        let reader = kept.unwrap_or_else(|| SpoolReader::open(&self.spool).read_from(at));
+    async fn read(&mut self, has_ended: bool) -> Result<ShipBatch, WorkerFailure> {
+        let offset = self.offset;
+        let previous_reader = self.reader.take().filter(|reader| reader.offset() == offset);
+        let reader =
+            previous_reader.unwrap_or_else(|| SpoolReader::open(&self.spool).read_from(offset));
+
         let status = match self.job.status(&self.ctx.paths) {
             Ok(status) => status,
             // The status holds the log's length; ending the log without it could truncate it.
@@ -228,62 +247,64 @@ impl LogShipper {
             Err(_) => None,
         };
         let log_end = status.map(|status| status.log_end);
-        let (round, reader) = blocking(move || read(reader, at, over, log_end)).await?;
+
+        let (batch, reader) = blocking(move || read(reader, offset, has_ended, log_end)).await??;
         // Drop an idle reader to free its buffer.
-        self.reader = round.part.is_some().then_some(reader);
-        Ok(round)
+        self.reader = batch.segment.is_some().then_some(reader);
+        Ok(batch)
     }
 
-    async fn advance(&mut self, to: u64) {
-        let prune_to = std::mem::replace(&mut self.prune_to, to);
-        self.move_to(to);
+    async fn advance(&mut self, end: u64) {
+        let prune_to = std::mem::replace(&mut self.prune_to, end);
+        self.move_to(end);
         self.ctx
             .outbox
-            .update_later(&self.job.key, |report| report.log_end = report.log_end.max(to));
+            .update_later(&self.job.key, |report| report.log_end = report.log_end.max(end));
+
         let spool = self.spool.clone();
         let pruned = blocking(move || {
             SpoolReader::open(spool)
                 .prune(prune_to)
                 .map_err(|error| WorkerFailure::with_cause_chain(&error))
         });
-        if let Err(fault) = pruned.await {
+        if let Err(fault) = WorkerFailure::flatten(pruned.await) {
             tracing::warn!(worker = %self.job.key, reason = fault.reason, "failed to prune log spool");
         }
     }
 }
 
 struct ShipBatch {
-    part: Option<LogSegment>,
-    ended: bool,
+    segment: Option<LogSegment>,
+    is_last: bool,
 }
 
 fn read(
     mut reader: SpoolReader,
-    at: u64,
-    over: bool,
+    offset: u64,
+    has_ended: bool,
     log_end: Option<u64>,
 ) -> Result<(ShipBatch, SpoolReader), WorkerFailure> {
-    let (mut draft, mut bytes) = (SegmentBuilder::new(at), 0);
+    let mut builder = SegmentBuilder::new(offset);
+    let mut bytes = 0;
     // Read in small pieces and compress each before the next, so that a verbose worker costs no
     // more memory than its segment.
     while bytes < SEGMENT_BYTES && !reader.ended() {
-        let room = READ_BYTES.min(SEGMENT_BYTES - bytes);
-        let records = match over {
-            true => reader.poll_final(room, log_end),
-            false => reader.poll_new(room),
-        };
+        let limit = READ_BYTES.min(SEGMENT_BYTES - bytes);
+        let records =
+            if has_ended { reader.poll_final(limit, log_end) } else { reader.poll_new(limit) };
         let records = records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if records.is_empty() {
             break;
         }
         for record in records.into_iter().map(record) {
             bytes += record.data.len();
-            draft.push(&record).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            builder.push(&record).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         }
     }
-    let part = draft.finish().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+
+    let segment = builder.finish().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     // The end is final only once the writer has gone.
-    Ok((ShipBatch { part, ended: over && reader.ended() }, reader))
+    Ok((ShipBatch { segment, is_last: has_ended && reader.ended() }, reader))
 }
 
 /// Converts a spool record to a segment record.
@@ -312,7 +333,7 @@ pub(super) async fn changed(counter: &mut watch::Receiver<u64>) {
 
 /// Waits until the spool has grown, then a little longer. Most workers with little output end
 /// during the delay, and a constantly growing spool is not polled constantly.
-async fn grown(counter: &mut watch::Receiver<u64>) {
+async fn wait_for_growth(counter: &mut watch::Receiver<u64>) {
     changed(counter).await;
     tokio::time::sleep(POLL_INTERVAL).await;
 }

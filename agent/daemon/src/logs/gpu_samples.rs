@@ -31,20 +31,24 @@ impl GpuSampler {
             let Some(index) = devices.iter().position(|uuid| *uuid == sample.uuid) else {
                 continue;
             };
+
             let at_ms = sample.at.0;
-            let starting = || GpuInterval { from_ms: at_ms, last_ms: at_ms, ..Default::default() };
-            let interval = self.0.entry(index).or_insert_with(starting);
+            let new_interval =
+                || GpuInterval { from_ms: at_ms, last_ms: at_ms, ..Default::default() };
+            let interval = self.0.entry(index).or_insert_with(new_interval);
             // This skips the first reading too, which may predate the worker.
             if std::mem::replace(&mut interval.last_ms, at_ms) == at_ms {
                 continue;
             }
+
             if let Some(ratio) = sample.utilization_ratio {
                 interval.utilization_sum += ratio;
                 interval.utilization_count += 1;
             }
-            interval.memory_peak = interval.memory_peak.max(sample.memory_used.map(|it| it.get()));
+            interval.memory_peak =
+                interval.memory_peak.max(sample.memory_used.map(|bytes| bytes.get()));
             if at_ms.abs_diff(interval.from_ms) >= INTERVAL_MS {
-                std::mem::replace(interval, starting()).write(index, &mut lines);
+                std::mem::replace(interval, new_interval()).write(index, &mut lines);
             }
         }
         lines

@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use runyard_proto::agent::{Channel, WorkerReport};
 use runyard_runtime::clock;
+use runyard_transport::task::blocking;
 
 use super::LogContext;
 use super::gpu_samples::GpuSampler;
 use super::seal_schedule::SealSchedule;
 use super::series_queue::{SeriesPosition, SeriesQueue};
 use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::worker::{
     self, MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_BYTES_MAX, WorkerHandle,
 };
@@ -50,21 +51,23 @@ async fn ship(
         let offset = upload::sealed_to(ctx, &job.key, Channel::Metrics).await?;
         sealed = SeriesPosition::load(&job.folder(&ctx.paths), offset);
     }
-    let mut series = MetricsShipper::new(ctx, job, sealed);
+
+    let mut shipper = MetricsShipper::new(ctx, job, sealed);
     loop {
-        let over = tokio::time::timeout(POLL_INTERVAL, job.ended()).await.is_ok();
-        let has_read = series.read_stage_file().await?;
-        let has_merged = series.merge(over).await;
+        let has_ended = tokio::time::timeout(POLL_INTERVAL, job.ended()).await.is_ok();
+        let has_read = shipper.read_stage_file().await?;
+        let has_merged = shipper.merge(has_ended).await;
         if has_read || has_merged {
-            series.report();
+            shipper.report();
         }
-        series.queue_merged(over).await?;
-        if over {
-            let is_empty = series.queue.end().offset == 0;
-            return if is_empty { Ok(()) } else { series.seal(true).await };
+
+        shipper.queue_merged(has_ended).await?;
+        if has_ended {
+            let is_empty = shipper.queue.end().offset == 0;
+            return if is_empty { Ok(()) } else { shipper.seal(true).await };
         }
-        if series.schedule.is_due(&ctx.early_seals, Instant::now()) {
-            series.seal(false).await?;
+        if shipper.schedule.is_due(&ctx.early_seals, Instant::now()) {
+            shipper.seal(false).await?;
         }
     }
 }
@@ -102,54 +105,66 @@ impl MetricsShipper {
     async fn read_stage_file(&mut self) -> Result<bool, SegmentSealError> {
         let file = self.job.workspace(&self.ctx.paths).metrics().symlink_metadata();
         let size = file.ok().filter(|meta| meta.is_file()).map_or(0, |meta| meta.len());
-        let before = self.read_to;
+
+        let previous_end = self.read_to;
         while self.read_to < size {
-            let (root, from) = (self.job.folder(&self.ctx.paths).join("space"), self.read_to);
+            let root = self.job.folder(&self.ctx.paths).join("space");
+            let from = self.read_to;
             let bytes = blocking(move || worker::read_metrics_chunk(&root, from)).await;
-            let Some(bytes) = self.or_log(bytes).filter(|bytes| !bytes.is_empty()) else { break };
+            let Some(bytes) =
+                self.or_log(WorkerFailure::flatten(bytes)).filter(|bytes| !bytes.is_empty())
+            else {
+                break;
+            };
             self.metrics.push(&bytes);
             self.queue.push_stage(from, &bytes, clock::utc_ms());
             self.read_to += bytes.len() as u64;
             self.note_queued(true).await?;
         }
-        Ok(self.read_to > before)
+        Ok(self.read_to > previous_end)
     }
 
     /// Merges what is new in the other sources. Returns whether there were metrics among it.
-    async fn merge(&mut self, over: bool) -> bool {
-        let (paths, spec) = (&self.ctx.paths, self.job.spec());
-        let merged = if over {
+    async fn merge(&mut self, has_ended: bool) -> bool {
+        let paths = &self.ctx.paths;
+        let spec = self.job.spec();
+        let merged = if has_ended {
             worker::merge_all_metrics(paths, &self.job).await
         } else {
-            let gpu_lines = match spec.devices.is_empty() {
-                true => Vec::new(),
-                false => self.gpus.take(&spec.devices, &self.ctx.devices.samples()),
+            let gpu_lines = if spec.devices.is_empty() {
+                Vec::new()
+            } else {
+                self.gpus.take(&spec.devices, &self.ctx.devices.samples())
             };
             worker::merge_new_metrics(paths, &self.job, gpu_lines).await
         };
         let Some(merged) = self.or_log(merged) else { return false };
+
         let has_metrics = merged.metric_bytes > self.merged.metric_bytes;
         self.merged = merged;
         has_metrics
     }
 
     fn report(&mut self) {
-        let mut found = WorkerReport {
+        let mut latest = WorkerReport {
             metrics: self.metrics.last().clone(),
             rungs: self.metrics.rungs().cloned(),
             ..WorkerReport::default()
         };
-        self.merged.add_to(&mut found, false);
-        let rungs = found.rungs.as_ref().map_or(0, |rungs| rungs.values.len());
+        self.merged.add_to(&mut latest, false);
+
+        let rungs = latest.rungs.as_ref().map_or(0, |rungs| rungs.values.len());
         let end = (self.read_to + self.merged.metric_bytes).min(SERIES_BYTES_MAX);
         let update = |report: &mut WorkerReport| {
             // When the worker ends, the whole file is read again; do not overwrite those final
             // values.
             if report.exit.is_none() {
-                (report.metrics, report.rungs, report.metrics_end) =
-                    (found.metrics, found.rungs, end);
+                report.metrics = latest.metrics;
+                report.rungs = latest.rungs;
+                report.metrics_end = end;
             }
         };
+
         // The leader may stop the trial at a new rung, so that report does not wait.
         if rungs > std::mem::replace(&mut self.rungs_reported, rungs) {
             self.ctx.outbox.update_soon(&self.job.key, update);
@@ -158,17 +173,20 @@ impl MetricsShipper {
         }
     }
 
-    async fn queue_merged(&mut self, over: bool) -> Result<(), SegmentSealError> {
+    async fn queue_merged(&mut self, has_ended: bool) -> Result<(), SegmentSealError> {
         let end = self.merged.bytes;
-        if over {
+        if has_ended {
             self.queue.finish_stage(self.queue.end().merged < end, clock::utc_ms());
         }
+
         while self.queue.accepts_merged() && self.queue.end().merged < end {
-            let (folder, from) = (self.job.folder(&self.ctx.paths), self.queue.end().merged);
+            let folder = self.job.folder(&self.ctx.paths);
+            let from = self.queue.end().merged;
             let lines = blocking(move || {
-                merged_lines(&folder, from, end).map_err(|it| WorkerFailure::with_cause_chain(&it))
+                merged_lines(&folder, from, end)
+                    .map_err(|error| WorkerFailure::with_cause_chain(&error))
             });
-            let lines = lines.await;
+            let lines = WorkerFailure::flatten(lines.await);
             let Some(lines) = self.or_log(lines) else { break };
             self.queue.push_merged(lines, clock::utc_ms());
             self.note_queued(from < self.merged.metric_bytes).await?;
@@ -186,32 +204,37 @@ impl MetricsShipper {
         Ok(())
     }
 
-    async fn seal(&mut self, last: bool) -> Result<(), SegmentSealError> {
+    async fn seal(&mut self, is_last: bool) -> Result<(), SegmentSealError> {
         let (from, end) = (self.queue.start(), self.queue.end());
         self.schedule.sealed();
-        let mut draft = SegmentBuilder::new(from);
-        let pushed = self.queue.take().iter().try_for_each(|record| draft.push(record));
+
+        let mut builder = SegmentBuilder::new(from);
+        let pushed = self.queue.take().iter().try_for_each(|record| builder.push(record));
         let (ctx, key) = (&self.ctx, &self.job.key);
-        let part = pushed.and_then(|()| draft.finish()).map_err(|error| {
+        let segment = pushed.and_then(|()| builder.finish()).map_err(|error| {
             tracing::warn!(worker = %key, %error, "failed to build metrics segment");
             SegmentSealError::OffsetMismatch
         })?;
+
         // Without merged points, an offset in the series is the same in `$RUNYARD_METRICS`.
         if end.merged > 0 {
             let folder = self.job.folder(&ctx.paths);
-            let save = move || end.save(&folder).map_err(|it| WorkerFailure::with_cause_chain(&it));
-            let saved = blocking(save).await;
+            let save =
+                move || end.save(&folder).map_err(|error| WorkerFailure::with_cause_chain(&error));
+            let saved = WorkerFailure::flatten(blocking(save).await);
             self.or_log(saved);
         }
-        let sealed = match part {
-            Some(part) => {
-                upload::upload_and_seal_segment(ctx, key, Channel::Metrics, &part, last).await?
+
+        let sealed_to = match segment {
+            Some(segment) => {
+                upload::upload_and_seal_segment(ctx, key, Channel::Metrics, &segment, is_last)
+                    .await?
             }
-            None if last => upload::close(ctx, key, Channel::Metrics, from).await?,
+            None if is_last => upload::close(ctx, key, Channel::Metrics, from).await?,
             None => return Ok(()),
         };
         // A seal of the previous agent process may have arrived late.
-        if sealed == end.offset { Ok(()) } else { Err(SegmentSealError::OffsetMismatch) }
+        if sealed_to == end.offset { Ok(()) } else { Err(SegmentSealError::OffsetMismatch) }
     }
 
     /// Logs a failure to read or write a file. The next poll tries again.
@@ -227,8 +250,8 @@ impl MetricsShipper {
 fn merged_lines(folder: &Path, from: u64, end: u64) -> std::io::Result<Bytes> {
     let mut bytes = vec![0; (end - from).min(READ_BYTES) as usize];
     fs_err::File::open(folder.join(MERGED_POINTS_FILE))?.file().read_exact_at(&mut bytes, from)?;
-    if let Some(last) = bytes.iter().rposition(|byte| *byte == b'\n') {
-        bytes.truncate(last + 1);
+    if let Some(last_newline) = bytes.iter().rposition(|byte| *byte == b'\n') {
+        bytes.truncate(last_newline + 1);
     }
     Ok(bytes.into())
 }

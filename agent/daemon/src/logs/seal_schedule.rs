@@ -44,10 +44,11 @@ impl SealSchedule {
     }
 
     pub(super) fn is_due(&self, limit: &EarlySealLimit, now: Instant) -> bool {
-        let has_waited = |since: Option<Instant>, wait| since.is_some_and(|it| it + wait <= now);
-        let early = EARLY_WAITS.get(self.metric_seals);
+        let has_waited =
+            |since: Option<Instant>, wait| since.is_some_and(|start| start + wait <= now);
+        let early_wait = EARLY_WAITS.get(self.metric_seals);
         has_waited(self.any_since, SEAL_AFTER)
-            || early.is_some_and(|wait| has_waited(self.metrics_since, *wait))
+            || early_wait.is_some_and(|wait| has_waited(self.metrics_since, *wait))
                 && limit.try_acquire(now)
     }
 

@@ -19,16 +19,19 @@ const PARTIAL_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SeriesPosition {
     pub(super) offset: u64,
+    /// The offset in `$RUNYARD_METRICS`.
     pub(super) stage: u64,
+    /// The offset in the file of merged points.
     pub(super) merged: u64,
 }
 
 impl SeriesPosition {
     /// Returns the position of a series that is sealed up to `offset`. Blocks.
     pub(super) fn load(folder: &Path, offset: u64) -> Self {
-        let before = saved_positions(folder).into_iter().filter(|it| it.offset <= offset);
-        let before = before.max_by_key(|it| it.offset).unwrap_or_default();
-        Self { offset, stage: before.stage + (offset - before.offset), merged: before.merged }
+        let earlier =
+            saved_positions(folder).into_iter().filter(|position| position.offset <= offset);
+        let earlier = earlier.max_by_key(|position| position.offset).unwrap_or_default();
+        Self { offset, stage: earlier.stage + (offset - earlier.offset), merged: earlier.merged }
     }
 
     /// Saves the end of a segment that is about to be sealed. Blocks.
@@ -79,14 +82,16 @@ impl SeriesQueue {
     /// Takes the next bytes of `$RUNYARD_METRICS`, which start at offset `from` of that file.
     pub(super) fn push_stage(&mut self, from: u64, bytes: &[u8], at_ms: u64) {
         let sealed = usize::try_from(self.end.stage.saturating_sub(from)).unwrap_or(usize::MAX);
-        let (sealed, new) = bytes.split_at(sealed.min(bytes.len()));
+        let (sealed, unsealed) = bytes.split_at(sealed.min(bytes.len()));
         if let Some(last) = sealed.last() {
             self.is_mid_line = *last != b'\n';
         }
-        self.partial.extend_from_slice(new);
-        let whole = self.partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        let is_overlong = self.partial.len() - whole > PARTIAL_BYTES_MAX;
-        self.queue_stage(if is_overlong { self.partial.len() } else { whole }, at_ms);
+
+        self.partial.extend_from_slice(unsealed);
+        let complete_len =
+            self.partial.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let is_overlong = self.partial.len() - complete_len > PARTIAL_BYTES_MAX;
+        self.queue_stage(if is_overlong { self.partial.len() } else { complete_len }, at_ms);
     }
 
     /// Queues a last line of `$RUNYARD_METRICS` that has no newline. With `has_more`, ends it so that
@@ -102,6 +107,7 @@ impl SeriesQueue {
         if count == 0 {
             return;
         }
+
         let rest = self.partial.split_off(count);
         let bytes = std::mem::replace(&mut self.partial, rest);
         self.is_mid_line = !bytes.ends_with(b"\n");
@@ -122,8 +128,8 @@ impl SeriesQueue {
 
     fn queue(&mut self, mut data: Bytes, at_ms: u64) {
         // Cap the series so that one worker cannot exhaust the store or its readers.
-        let room = SERIES_BYTES_MAX.saturating_sub(self.end.offset);
-        data.truncate(usize::try_from(room).unwrap_or(usize::MAX));
+        let remaining = SERIES_BYTES_MAX.saturating_sub(self.end.offset);
+        data.truncate(usize::try_from(remaining).unwrap_or(usize::MAX));
         if !data.is_empty() {
             let offset = self.end.offset;
             self.end.offset += data.len() as u64;

@@ -11,6 +11,7 @@ use runyard_proto::v1::LogPart;
 use runyard_runtime::spool::{CutReason, RecordBody, SpoolReader};
 use runyard_runtime::{WorkerDir, WorkerDirState};
 use runyard_transport::retry::{Backoff, retry};
+use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, WorkerKey};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::follow::{READ_BYTES, changed, record};
 use crate::agent_log::AgentLogBuffer;
 use crate::client::CoordinatorClient;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 use crate::worker::{WorkerHandle, WorkerRegistry};
 
@@ -47,41 +48,45 @@ pub(crate) struct TailContext {
 /// Serves one tail request until it ends.
 pub(crate) async fn tail(ctx: &Arc<TailContext>, request: TailRequest) {
     let call = || async {
-        let (send, receive) = mpsc::channel(PARTS_WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(PARTS_WAITING_MAX);
         let mut client = AgentClient::new(ctx.client.channels.tails());
         // Run both to completion. The RPC ends once the feed has ended and all parts have arrived.
         // If the reader ends the RPC, it accepts no more parts, which ends the feed.
-        tokio::join!(client.tail(ReceiverStream::new(receive)), feed(ctx, &request, send)).0
+        tokio::join!(client.tail(ReceiverStream::new(receiver)), feed(ctx, &request, sender)).0
     };
+
     // Retrying is safe: a ticket is valid for only one RPC.
     if let Err(status) = retry(RETRY_BACKOFF, call).await {
         tracing::debug!(ticket = request.ticket, %status, "log tail ended with an error");
     }
 }
 
-async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<TailChunk>) {
+async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, sender: mpsc::Sender<TailChunk>) {
     let chunk = |part| TailChunk { ticket: request.ticket.clone(), part };
     // The first chunk identifies the ticket, even if there is nothing to send.
-    if send.send(chunk(None)).await.is_err() {
+    if sender.send(chunk(None)).await.is_err() {
         return;
     }
     if request.system {
-        return stream_agent_log(&ctx.agent_log, request, send).await;
+        return stream_agent_log(&ctx.agent_log, request, sender).await;
     }
-    let Some(job) = find(&ctx.registry, request) else { return };
-    let mut tail = LogTailer { at: request.from, job, reader: None };
+
+    let Some(job) = find_worker(&ctx.registry, request) else { return };
+    let mut tail = LogTailer { offset: request.from, job, reader: None };
     let mut output = tail.job.events.output.subscribe();
     let mut state = tail.job.events.state.subscribe();
+
     loop {
         output.mark_unchanged();
         state.mark_unchanged();
-        let Ok(round) = tail.read(&ctx.paths).await else { return };
-        for record in round.records {
-            if send.send(chunk(Some(part(record)))).await.is_err() {
+        let Ok(batch) = tail.read(&ctx.paths).await else { return };
+        for record in batch.records {
+            if sender.send(chunk(Some(to_log_part(record)))).await.is_err() {
                 return;
             }
         }
-        match round.next {
+
+        match batch.next {
             TailAction::More => {}
             TailAction::End => return,
             TailAction::Wait if !request.follow => return,
@@ -90,7 +95,7 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
                 () = changed(&mut output) => {}
                 () = changed(&mut state) => {}
                 () = tokio::time::sleep(FALLBACK_POLL_INTERVAL) => {}
-                () = send.closed() => return,
+                () = sender.closed() => return,
             },
         }
     }
@@ -100,36 +105,37 @@ async fn feed(ctx: &Arc<TailContext>, request: &TailRequest, send: mpsc::Sender<
 async fn stream_agent_log(
     log: &AgentLogBuffer,
     request: &TailRequest,
-    send: mpsc::Sender<TailChunk>,
+    sender: mpsc::Sender<TailChunk>,
 ) {
     let mut written = log.written();
-    let mut at = request.from;
+    let mut offset = request.from;
     loop {
         written.mark_unchanged();
-        for part in log.from(at) {
-            at = part.offset + part.data.len() as u64;
+        for part in log.from(offset) {
+            offset = part.offset + part.data.len() as u64;
             let chunk = TailChunk { ticket: request.ticket.clone(), part: Some(part) };
-            if send.send(chunk).await.is_err() {
+            if sender.send(chunk).await.is_err() {
                 return;
             }
         }
+
         if !request.follow {
             return;
         }
         tokio::select! {
             // Cancel-safe: the branches only observe a counter and channel closure.
             changed = written.changed() => if changed.is_err() { return },
-            () = send.closed() => return,
+            () = sender.closed() => return,
         }
     }
 }
 
-fn find(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<WorkerHandle>> {
+fn find_worker(registry: &WorkerRegistry, request: &TailRequest) -> Option<Arc<WorkerHandle>> {
     let project = ProjectName::new(&request.project).ok()?;
     registry.get(&WorkerKey::parse(&project, &request.worker).ok()?)
 }
 
-fn part(record: SegmentRecord) -> LogPart {
+fn to_log_part(record: SegmentRecord) -> LogPart {
     LogPart {
         offset: record.offset,
         at_ms: record.at_ms,
@@ -141,8 +147,8 @@ fn part(record: SegmentRecord) -> LogPart {
 
 struct LogTailer {
     job: Arc<WorkerHandle>,
-    at: u64,
-    /// Positioned at `at`, so that reading resumes without rescanning the spool segment.
+    offset: u64,
+    /// Positioned at `offset`, so that reading resumes without rescanning the spool segment.
     reader: Option<SpoolReader>,
 }
 
@@ -166,18 +172,21 @@ impl LogTailer {
         let Some(worker) = shim else {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         };
-        let spool = || SpoolReader::open(worker.path().join("spool")).read_from(self.at);
-        let reader = self.reader.take().unwrap_or_else(spool);
-        let round = blocking(move || read(&worker, reader)).await?;
+
+        let open_spool = || SpoolReader::open(worker.path().join("spool")).read_from(self.offset);
+        let reader = self.reader.take().unwrap_or_else(open_spool);
+        let batch = blocking(move || read(&worker, reader)).await??;
+
         // Sealed data may have been pruned from the spool. The client then reads it from the store
         // and requests a new tail for the rest.
         let sealed_to = self.job.sealed_to();
-        if round.lost_at.is_some_and(|lost| lost < sealed_to) {
+        if batch.lost_at.is_some_and(|lost_at| lost_at < sealed_to) {
             return Ok(TailBatch { records: Vec::new(), next: TailAction::End });
         }
-        self.at = round.reader.offset();
-        self.reader = Some(round.reader);
-        Ok(TailBatch { records: round.records, next: round.next })
+
+        self.offset = batch.reader.offset();
+        self.reader = Some(batch.reader);
+        Ok(TailBatch { records: batch.records, next: batch.next })
     }
 }
 
@@ -197,51 +206,61 @@ fn read(worker: &WorkerDir, mut reader: SpoolReader) -> Result<TailRead, WorkerF
         let state = worker.state().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         if matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. }) {
             let end = worker.status().ok().flatten().map(|status| status.log_end);
-            let last = reader.poll_final(READ_BYTES, end);
-            records = last.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+            let final_records = reader.poll_final(READ_BYTES, end);
+            records = final_records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         }
     }
-    let lost = |body: &RecordBody| matches!(body, RecordBody::Cut { reason: CutReason::Lost, .. });
-    let lost_at = records.iter().find(|one| lost(&one.body)).map(|one| one.offset);
+
+    let is_lost =
+        |body: &RecordBody| matches!(body, RecordBody::Cut { reason: CutReason::Lost, .. });
+    let lost_at = records.iter().find(|record| is_lost(&record.body)).map(|record| record.offset);
     let next = match (reader.ended(), records.is_empty()) {
         (true, _) => TailAction::End,
         (false, true) => TailAction::Wait,
         (false, false) => TailAction::More,
     };
-    let records = joined(records.into_iter().map(record));
+    let records = merge_adjacent(records.into_iter().map(record));
     Ok(TailRead { records, reader, lost_at, next })
 }
 
 /// Merges adjacent records of the same stream and millisecond. Readers see no difference, and a
 /// stage that writes line by line does not cost one message per line.
-fn joined(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRecord> {
-    let mut joined: Vec<SegmentRecord> = Vec::new();
+fn merge_adjacent(records: impl Iterator<Item = SegmentRecord>) -> Vec<SegmentRecord> {
+    let mut merged: Vec<SegmentRecord> = Vec::new();
     let mut run: Vec<Bytes> = Vec::new();
     let mut run_bytes = 0;
-    let close = |joined: &mut Vec<SegmentRecord>, run: &mut Vec<Bytes>| {
-        if let (Some(last), true) = (joined.last_mut(), run.len() > 1) {
+    let flush_run = |merged: &mut Vec<SegmentRecord>, run: &mut Vec<Bytes>| {
+        if let Some(last) = merged.last_mut()
+            && run.len() > 1
+        {
             last.data = run.concat().into();
         }
         run.clear();
     };
-    for record in records.filter(|one| one.end() > one.offset) {
-        let follows = joined.last().is_some_and(|last| {
-            let plain = last.cut_bytes == 0 && record.cut_bytes == 0;
-            let same = (last.at_ms, last.stderr) == (record.at_ms, record.stderr);
+
+    for record in records.filter(|record| record.end() > record.offset) {
+        let continues_run = merged.last().is_some_and(|last| {
+            let has_no_cut = last.cut_bytes == 0 && record.cut_bytes == 0;
+            let is_same_source = (last.at_ms, last.stderr) == (record.at_ms, record.stderr);
             let end = last.offset + run_bytes as u64;
-            plain && same && end == record.offset && run_bytes + record.data.len() <= READ_BYTES
+            has_no_cut
+                && is_same_source
+                && end == record.offset
+                && run_bytes + record.data.len() <= READ_BYTES
         });
-        run_bytes = record.data.len() + if follows { run_bytes } else { 0 };
-        if !follows {
-            close(&mut joined, &mut run);
+
+        run_bytes = record.data.len() + if continues_run { run_bytes } else { 0 };
+        if !continues_run {
+            flush_run(&mut merged, &mut run);
             run.push(record.data.clone());
-            joined.push(record);
+            merged.push(record);
         } else {
             run.push(record.data);
         }
     }
-    close(&mut joined, &mut run);
-    joined
+
+    flush_run(&mut merged, &mut run);
+    merged
 }
 
 #[cfg(test)]
@@ -276,7 +295,7 @@ mod tests {
             cut,
             data(18, 8, false, "after"),
         ];
-        assert_eq!(joined(records.into_iter()), expected);
+        assert_eq!(merge_adjacent(records.into_iter()), expected);
     }
 
     #[test]
@@ -289,9 +308,9 @@ mod tests {
             data: half.clone(),
             cut_bytes: 0,
         };
-        let joined = joined((0..5).map(piece));
-        let sizes: Vec<usize> = joined.iter().map(|one| one.data.len()).collect();
+        let merge_adjacent = merge_adjacent((0..5).map(piece));
+        let sizes: Vec<usize> = merge_adjacent.iter().map(|one| one.data.len()).collect();
         assert_eq!(sizes, [READ_BYTES, READ_BYTES, READ_BYTES / 2]);
-        assert_eq!(joined[1].offset, READ_BYTES as u64);
+        assert_eq!(merge_adjacent[1].offset, READ_BYTES as u64);
     }
 }

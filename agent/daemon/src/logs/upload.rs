@@ -86,66 +86,68 @@ pub(super) async fn upload_and_seal_segment(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
-    part: &LogSegment,
-    last: bool,
+    segment: &LogSegment,
+    is_last: bool,
 ) -> Result<u64, SegmentSealError> {
     /// Maximum number of times that one segment is uploaded.
     const UPLOADS_MAX: u32 = 5;
     for _ in 1..UPLOADS_MAX {
-        match upload_and_seal_once(ctx, key, channel, part, last).await {
+        match upload_and_seal_once(ctx, key, channel, segment, is_last).await {
             // The offset was right, so the segment may have been collected before it was sealed.
             Err(SegmentSealError::OffsetMismatch)
-                if sealed_to(ctx, key, channel).await? == part.from => {}
+                if sealed_to(ctx, key, channel).await? == segment.from => {}
             sealed => return sealed,
         }
     }
-    upload_and_seal_once(ctx, key, channel, part, last).await
+    upload_and_seal_once(ctx, key, channel, segment, is_last).await
 }
 
 async fn upload_and_seal_once(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
-    part: &LogSegment,
-    last: bool,
+    segment: &LogSegment,
+    is_last: bool,
 ) -> Result<u64, SegmentSealError> {
     let remote = ctx.client.remote(&key.attempt.task.project);
-    let mut failed = 0;
+    let mut failures = 0;
     let digest = loop {
-        let (remote, bytes) = (remote.clone(), part.bytes.clone());
+        let (remote, bytes) = (remote.clone(), segment.bytes.clone());
         let put = move || async move { remote.put_blob(bytes).await };
         match ctx.client.transfers.log(&ctx.stop, put).await {
             Ok(Ok(digest)) => break digest,
-            Ok(Err(error)) => pause(key, &mut failed, &status(&error)).await,
+            Ok(Err(error)) => back_off(key, &mut failures, &to_status(&error)).await,
             Err(error) => {
                 let cancelled =
                     Status::cancelled(format!("failed to upload the log segment: {error}"));
-                pause(key, &mut failed, &cancelled).await;
+                back_off(key, &mut failures, &cancelled).await;
             }
         }
     };
+
     let request = SealRequest {
         project: key.attempt.task.project.to_string(),
         worker: key.to_string(),
         channel: channel as i32,
-        from: part.from,
-        to: part.to,
+        from: segment.from,
+        to: segment.to,
         segment: Bytes::copy_from_slice(digest.as_bytes()),
-        last,
-        lines: part.lines,
-        cut_bytes: part.cut_bytes,
+        last: is_last,
+        lines: segment.lines,
+        cut_bytes: segment.cut_bytes,
     };
     seal(ctx, key, request).await
 }
 
-/// Marks the log as ending at offset `at`.
+/// Marks the log as ending at offset `offset`.
 pub(super) async fn close(
     ctx: &LogContext,
     key: &WorkerKey,
     channel: Channel,
-    at: u64,
+    offset: u64,
 ) -> Result<u64, SegmentSealError> {
-    let request = SealRequest { from: at, to: at, last: true, ..empty(key, channel) };
+    let request =
+        SealRequest { from: offset, to: offset, last: true, ..empty_request(key, channel) };
     seal(ctx, key, request).await
 }
 
@@ -156,10 +158,10 @@ pub(super) async fn sealed_to(
     channel: Channel,
 ) -> Result<u64, SegmentSealError> {
     // An empty seal at offset 0 changes nothing, and its response carries the sealed offset.
-    seal(ctx, key, empty(key, channel)).await
+    seal(ctx, key, empty_request(key, channel)).await
 }
 
-fn empty(key: &WorkerKey, channel: Channel) -> SealRequest {
+fn empty_request(key: &WorkerKey, channel: Channel) -> SealRequest {
     SealRequest {
         project: key.attempt.task.project.to_string(),
         worker: key.to_string(),
@@ -173,39 +175,40 @@ async fn seal(
     key: &WorkerKey,
     request: SealRequest,
 ) -> Result<u64, SegmentSealError> {
-    let mut failed = 0;
+    let mut failures = 0;
     loop {
         let client = AgentClient::new(ctx.client.channels.unary());
-        let answer = retry::retry(RETRY_BACKOFF, || {
+        let response = retry::retry(RETRY_BACKOFF, || {
             let (mut client, request) = (client.clone(), request.clone());
             async move { client.seal(retry::request(request, RPC_TIMEOUT)).await }
         });
-        let status = match answer.await {
-            Ok(answer) => return Ok(answer.into_inner().sealed_to),
+        let status = match response.await {
+            Ok(response) => return Ok(response.into_inner().sealed_to),
             Err(status) => status,
         };
+
         match status.code() {
             Code::NotFound => return Err(SegmentSealError::Unknown),
             Code::FailedPrecondition | Code::AlreadyExists => {
                 tracing::debug!(worker = %key, %status, "log segment rejected: offset mismatch");
                 return Err(SegmentSealError::OffsetMismatch);
             }
-            _ => pause(key, &mut failed, &status).await,
+            _ => back_off(key, &mut failures, &status).await,
         }
     }
 }
 
 /// Backs off before a retry. No error abandons a log, since any cause may be fixed later.
-async fn pause(key: &WorkerKey, failed: &mut u32, status: &Status) {
-    let delay = RETRY_BACKOFF.delay(*failed, rand::random());
-    if matches!(classify(status), RetryDecision::Final) || *failed > 5 {
+async fn back_off(key: &WorkerKey, failures: &mut u32, status: &Status) {
+    let delay = RETRY_BACKOFF.delay(*failures, rand::random());
+    if matches!(classify(status), RetryDecision::Final) || *failures > 5 {
         tracing::warn!(worker = %key, %status, "failed to upload or seal log segment; retrying");
     }
-    *failed += 1;
+    *failures += 1;
     tokio::time::sleep(delay).await;
 }
 
-fn status(error: &TransferError) -> Status {
+fn to_status(error: &TransferError) -> Status {
     match error {
         TransferError::Remote { source, .. } => source.clone(),
         other => Status::unknown(other.to_string()),

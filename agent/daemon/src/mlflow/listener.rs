@@ -55,13 +55,16 @@ impl MlflowListener {
             Ok(listener) => listener,
             Err(_) => bind(0).await.map_err(AgentError::Mlflow)?,
         };
-        let (port, key) = (listener.local_addr().map_err(AgentError::Mlflow)?.port(), saved.key);
+
+        let port = listener.local_addr().map_err(AgentError::Mlflow)?.port();
+        let key = saved.key;
         if port != saved.port {
             let text = serde_json::to_vec(&SavedEndpoint { port, key }).map_err(Into::into);
             if let Err(error) = text.and_then(|text| replace(&path, &text)) {
                 tracing::warn!(%error, "failed to save the MLflow endpoint; running stages will lose it if the agent restarts");
             }
         }
+
         let former_port = Some(saved.port).filter(|former| ![0, port].contains(former));
         Ok(Self { listener, former_port, access: Arc::new(MlflowAccess { port, key }) })
     }
@@ -72,9 +75,13 @@ async fn bind(port: u16) -> std::io::Result<TcpListener> {
 }
 
 /// Serves the endpoint until the agent stops. The workers must have been adopted.
-pub(crate) async fn serve(ctx: Arc<MlflowContext>, bound: MlflowListener) {
-    let former = async {
-        let Some(port) = bound.former_port.filter(|_| ctx.registry.has_workers()) else { return };
+pub(crate) async fn serve(ctx: Arc<MlflowContext>, endpoint: MlflowListener) {
+    let serve_former_port = async {
+        let Some(port) = endpoint.former_port else { return };
+        if !ctx.registry.has_workers() {
+            return;
+        }
+
         tracing::warn!(
             port,
             "the port of the MLflow endpoint is taken; adopted stages cannot log to it until it is free"
@@ -86,19 +93,20 @@ pub(crate) async fn serve(ctx: Arc<MlflowContext>, bound: MlflowListener) {
             }
         }
     };
-    tokio::join!(accept(&ctx, &bound.listener), former);
+
+    tokio::join!(accept(&ctx, &endpoint.listener), serve_former_port);
 }
 
 async fn accept(ctx: &Arc<MlflowContext>, listener: &TcpListener) {
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     // The semaphore is never closed.
-    while let Ok(place) = places.clone().acquire_owned().await {
+    while let Ok(permit) = permits.clone().acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let own = ctx.clone();
+                let connection_ctx = ctx.clone();
                 ctx.tasks.spawn_io("mlflow-client", async move {
-                    serve_connection(own, stream).await;
-                    drop(place);
+                    serve_connection(connection_ctx, stream).await;
+                    drop(permit);
                 });
             }
             Err(error) => {
@@ -118,6 +126,7 @@ async fn serve_connection(ctx: Arc<MlflowContext>, stream: TcpStream) {
             async move { Ok::<_, Infallible>(super::respond(&ctx, request.map(Body::new)).await) },
         )
     });
+
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
     // The client sees a broken connection itself, and tries again.

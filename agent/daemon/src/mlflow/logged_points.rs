@@ -7,15 +7,16 @@ use serde_json::Value;
 use crate::worker::{MlflowPoint, MlflowRecord};
 
 /// Returns the points of a `log-metric` or `log-batch` request that arrived at `at_ms`.
-pub(super) fn of_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
+pub(super) fn from_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
     let request: Value = serde_json::from_slice(body).ok()?;
-    let ids = ["run_id", "run_uuid", "runId", "runUuid"];
-    let run = ids.iter().find_map(|key| request[key].as_str().filter(|id| !id.is_empty()))?;
+    let id_keys = ["run_id", "run_uuid", "runId", "runUuid"];
+    let run = id_keys.iter().find_map(|key| request[key].as_str().filter(|id| !id.is_empty()))?;
     let metrics = match request["metrics"].as_array() {
         Some(batch) => batch.as_slice(),
         None if request["key"].is_null() => &[],
         None => std::slice::from_ref(&request),
     };
+
     let point = |metric: &Value| {
         let value = metric["value"].as_f64().or_else(|| from_text(&metric["value"]))?;
         let time = integer(&metric["timestamp"]).and_then(|ms| u64::try_from(ms).ok());
@@ -31,7 +32,7 @@ pub(super) fn of_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
 }
 
 /// Returns the record of the run in the response to a `runs/create` that arrived at `at_ms`.
-pub(super) fn of_created_run(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
+pub(super) fn from_created_run(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {
     let response: Value = serde_json::from_slice(body).ok()?;
     let run = response["run"]["info"]["run_id"].as_str()?.to_owned();
     Some(MlflowRecord { run, at_ms, points: Vec::new() })
@@ -54,7 +55,7 @@ mod tests {
         let shown = |it: &MlflowPoint| {
             format!("{} {} {} {}", it.name, it.step, it.at_ms, f64::from_bits(it.bits))
         };
-        Some(of_request(body.as_bytes(), 9)?.points.iter().map(shown).collect())
+        Some(from_request(body.as_bytes(), 9)?.points.iter().map(shown).collect())
     }
 
     #[test]

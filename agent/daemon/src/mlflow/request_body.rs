@@ -40,7 +40,9 @@ impl RequestBody {
         if !matches!(next, Ok(Some(_))) {
             self.chunks = None;
         }
-        next.map_err(|why| EndpointError::BadRequest(format!("failed to read the request: {why}")))
+        next.map_err(|reason| {
+            EndpointError::BadRequest(format!("failed to read the request: {reason}"))
+        })
     }
 
     /// Reads until the end, or until there are more than `limit` bytes.

@@ -58,7 +58,8 @@ pub(super) async fn call(
             CALL_BYTES_MAX >> 20
         )));
     }
-    let answer = retry::retry(RETRY_BACKOFF, || async {
+
+    let result = retry::retry(RETRY_BACKOFF, || async {
         let (head, mut rest) = open(ctx.client.channels.tracking(), head, &request, None).await?;
         let mut response = Vec::new();
         while let Some(chunk) = next_chunk(&mut rest).await? {
@@ -66,7 +67,7 @@ pub(super) async fn call(
         }
         Ok((head, response))
     });
-    let (head, response) = answer.await?;
+    let (head, response) = result.await?;
     Ok(CompletedCall { request, head, response: response.into() })
 }
 
@@ -78,56 +79,60 @@ pub(super) async fn transfer_artifact(
     body: &mut RequestBody,
     permits: [Option<OwnedSemaphorePermit>; 2],
 ) -> Result<Response, EndpointError> {
-    let start = body.read_start(CHUNK_BYTES).await?;
+    let prefix = body.read_start(CHUNK_BYTES).await?;
     let channel = || ctx.client.channels.artifacts();
     let (head, rest) = if body.has_ended() {
-        retry::retry(RETRY_BACKOFF, || open(channel(), head, &start, None)).await?
+        retry::retry(RETRY_BACKOFF, || open(channel(), head, &prefix, None)).await?
     } else {
         // Only the client can repeat a streamed body, so do not start without a leader.
         let mut connected = ctx.client.connected.subscribe();
         let wait = async { connected.wait_for(|is_connected| *is_connected).await.is_ok() };
         let _ = tokio::time::timeout(RETRY_BACKOFF.budget, wait).await;
-        let (send, receive) = mpsc::channel(2);
+
+        let (sender, receiver) = mpsc::channel(2);
         // Cancel-safe: an upload that is dropped lacks its end marker, and is discarded.
         tokio::select! {
-            answer = open(channel(), head, &start, Some(receive)) => answer?,
-            Err(error) = send_rest(body, send) => return Err(error),
+            result = open(channel(), head, &prefix, Some(receiver)) => result?,
+            Err(error) = send_rest(body, sender) => return Err(error),
         }
     };
-    let (send, receive) = mpsc::channel(2);
+
+    let (sender, receiver) = mpsc::channel(2);
     ctx.tasks.spawn_io("mlflow-download", async move {
-        relay_response(rest, send).await;
+        relay_response(rest, sender).await;
         drop(permits);
     });
+
     // Without the end marker the connection is aborted, so the client cannot keep half a file.
-    let chunks = stream::unfold(receive, |mut receive| async {
-        let next = receive.recv().await.ok_or_else(|| std::io::Error::other("download aborted"));
-        next.transpose().map(|chunk| (chunk, receive))
+    let chunks = stream::unfold(receiver, |mut receiver| async {
+        let next = receiver.recv().await.ok_or_else(|| std::io::Error::other("download aborted"));
+        next.transpose().map(|chunk| (chunk, receiver))
     });
     Ok(http_response(&head, Body::from_stream(chunks)))
 }
 
-/// Starts the RPC with the `start` of the body, and returns the response's head. Without `rest`,
+/// Starts the RPC with the `prefix` of the body, and returns the response's head. Without `rest`,
 /// that is the whole body.
 async fn open(
     channel: Channel,
     head: &TrackRequestHead,
-    start: &Bytes,
+    prefix: &Bytes,
     rest: Option<mpsc::Receiver<TrackRequest>>,
 ) -> Result<(TrackResponseHead, Streaming<TrackResponse>), Status> {
-    let mut first = vec![message(RequestPart::Head(head.clone()))];
-    first.extend(body_messages(start));
+    let mut initial = vec![message(RequestPart::Head(head.clone()))];
+    initial.extend(body_messages(prefix));
     let rest = rest.unwrap_or_else(|| {
-        first.push(message(RequestPart::End(TrackRequestEnd {})));
+        initial.push(message(RequestPart::End(TrackRequestEnd {})));
         mpsc::channel(1).1
     });
-    let messages = stream::iter(first).chain(ReceiverStream::new(rest));
+    let messages = stream::iter(initial).chain(ReceiverStream::new(rest));
+
     let mut client = AgentClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let mut response = client.track(messages).await?.into_inner();
     match response.message().await?.and_then(|message| message.part) {
         Some(ResponsePart::Head(head)) if [429, 503].contains(&head.status) => {
-            let said = next_chunk(&mut response).await?.unwrap_or_default();
-            Err(Status::unavailable(String::from_utf8_lossy(&said)))
+            let error_text = next_chunk(&mut response).await?.unwrap_or_default();
+            Err(Status::unavailable(String::from_utf8_lossy(&error_text)))
         }
         Some(ResponsePart::Head(head)) => Ok((head, response)),
         _ => Err(Status::unavailable("the response has no head")),
@@ -136,17 +141,17 @@ async fn open(
 
 async fn send_rest(
     body: &mut RequestBody,
-    send: mpsc::Sender<TrackRequest>,
+    sender: mpsc::Sender<TrackRequest>,
 ) -> Result<(), EndpointError> {
     // If the RPC no longer takes messages, its response says why.
     while let Some(bytes) = body.next().await? {
         for message in body_messages(&bytes) {
-            if send.send(message).await.is_err() {
+            if sender.send(message).await.is_err() {
                 return Ok(());
             }
         }
     }
-    let _ = send.send(message(RequestPart::End(TrackRequestEnd {}))).await;
+    let _ = sender.send(message(RequestPart::End(TrackRequestEnd {}))).await;
     Ok(())
 }
 
@@ -161,10 +166,13 @@ fn message(part: RequestPart) -> TrackRequest {
 
 /// Passes on a response's chunks, and then `None`. Gives up on a client that stops reading, since
 /// its unread data would block the connection that all workers share.
-async fn relay_response(mut response: Streaming<TrackResponse>, send: mpsc::Sender<Option<Bytes>>) {
+async fn relay_response(
+    mut response: Streaming<TrackResponse>,
+    sender: mpsc::Sender<Option<Bytes>>,
+) {
     while let Ok(next) = next_chunk(&mut response).await {
         let is_last = next.is_none();
-        if send.send_timeout(next, STALL_TIMEOUT).await.is_err() || is_last {
+        if sender.send_timeout(next, STALL_TIMEOUT).await.is_err() || is_last {
             return;
         }
     }
@@ -180,9 +188,11 @@ async fn next_chunk(response: &mut Streaming<TrackResponse>) -> Result<Option<By
 /// Builds the HTTP response from the coordinator's head.
 pub(super) fn http_response(head: &TrackResponseHead, body: Body) -> Response {
     let mut response = Response::new(body);
-    let status = u16::try_from(head.status).ok().and_then(|it| StatusCode::from_u16(it).ok());
+    let status = u16::try_from(head.status).ok().and_then(|code| StatusCode::from_u16(code).ok());
     *response.status_mut() = status.unwrap_or(StatusCode::BAD_GATEWAY);
-    if let Some(value) = HeaderValue::from_str(&head.content_type).ok().filter(|it| !it.is_empty())
+
+    if let Some(value) =
+        HeaderValue::from_str(&head.content_type).ok().filter(|value| !value.is_empty())
     {
         response.headers_mut().insert(CONTENT_TYPE, value);
     }

@@ -14,7 +14,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::lstat;
 
-use super::walk::{WalkProgress, find};
+use super::walk::{WalkProgress, fingerprint};
 
 /// Opcodes from `linux/fuse.h`: the two that are handled, and `FORGET`, which takes no reply.
 const GETATTR: u32 = 3;
@@ -73,7 +73,8 @@ fn mount_scan_bypasses_kernel_attribute_cache() {
             runyard_testkit::skip(format!("no file system can be mounted here: {error}"));
             return;
         }
-        let looked = || find(&root, false, &WalkProgress::default(), &|| true).expect("it is read");
+        let looked =
+            || fingerprint(&root, false, &WalkProgress::default(), &|| true).expect("it is read");
         let before = looked();
         assert_eq!(lstat(&root).expect("it is there").st_size, 1);
         size.store(2, Ordering::SeqCst);

@@ -7,7 +7,7 @@ use rustix::fs::{StatFs, fstatfs, statfs};
 
 /// The statfs(2) magic numbers of network file systems. FUSE is excluded because it could be backed
 /// by anything.
-const SERVERS: [u32; 14] = [
+const NETWORK_FS_MAGICS: [u32; 14] = [
     0x6969,      // NFS
     0x517b,      // SMB
     0xfe53_4d42, // SMB 2
@@ -25,16 +25,16 @@ const SERVERS: [u32; 14] = [
 ];
 
 /// Returns whether `path` is on a network file system. If statfs fails, the path counts as local.
-pub(super) fn has(path: &Path) -> bool {
-    statfs(path).is_ok_and(|found| is_server(&found))
+pub(super) fn is_on_network_fs(path: &Path) -> bool {
+    statfs(path).is_ok_and(|stats| is_network_fs(&stats))
 }
 
 /// Returns whether an open directory is on a network file system.
 pub(super) fn is_open_dir_on_network_fs(folder: impl AsFd) -> bool {
-    fstatfs(folder).is_ok_and(|found| is_server(&found))
+    fstatfs(folder).is_ok_and(|stats| is_network_fs(&stats))
 }
 
-fn is_server(found: &StatFs) -> bool {
+fn is_network_fs(stats: &StatFs) -> bool {
     // On some architectures `f_type` is wider and sign-extended.
-    SERVERS.contains(&(found.f_type as u32))
+    NETWORK_FS_MAGICS.contains(&(stats.f_type as u32))
 }

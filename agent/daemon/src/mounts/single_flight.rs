@@ -44,31 +44,31 @@ struct ScanQueue {
 /// The progress of the current scan of a mount.
 #[derive(Debug, Default)]
 pub(super) struct ScanProgress {
-    pub(super) seen: WalkProgress,
+    pub(super) walk: WalkProgress,
     /// The sequence number of the current scan.
-    turn: AtomicU64,
+    sequence: AtomicU64,
 }
 
 /// A requester's position in a scan queue.
 #[derive(Debug)]
 pub(super) struct ScanTicket {
-    pub(super) answer: watch::Receiver<Option<ScanResult>>,
+    pub(super) result: watch::Receiver<Option<ScanResult>>,
     pub(super) progress: Arc<ScanProgress>,
-    turn: u64,
+    sequence: u64,
 }
 
 impl ScanProgress {
     fn begin_next(&self) {
-        self.seen.files.store(0, Ordering::Relaxed);
-        self.seen.bytes.store(0, Ordering::Relaxed);
-        self.turn.fetch_add(1, Ordering::Relaxed);
+        self.walk.files.store(0, Ordering::Relaxed);
+        self.walk.bytes.store(0, Ordering::Relaxed);
+        self.sequence.fetch_add(1, Ordering::Relaxed);
     }
 }
 
 impl ScanTicket {
     /// Returns whether the scan that serves this ticket has started.
-    pub(super) fn has_begun(&self) -> bool {
-        self.progress.turn.load(Ordering::Relaxed) >= self.turn
+    pub(super) fn has_started(&self) -> bool {
+        self.progress.sequence.load(Ordering::Relaxed) >= self.sequence
     }
 }
 
@@ -76,47 +76,52 @@ impl ScanQueues {
     /// Joins the queue for `mount`. A caller that also gets a [`ScanResultSender`] must run the
     /// scan and then call [`next`](Self::next). Returns `None` if too many mounts are being
     /// scanned.
-    pub(super) fn enter(
+    pub(super) fn join(
         &self,
         mount: &ScanTarget,
     ) -> Option<(ScanTicket, Option<ScanResultSender>)> {
-        self.with(|lines| {
-            if let Some(line) = lines.get_mut(mount) {
-                let next = line.next.get_or_insert_with(|| watch::Sender::new(None));
-                let turn = line.progress.turn.load(Ordering::Relaxed) + 1;
-                let place = ScanTicket {
-                    answer: next.subscribe(),
-                    progress: Arc::clone(&line.progress),
-                    turn,
+        self.with_queues(|queues| {
+            if let Some(queue) = queues.get_mut(mount) {
+                let next = queue.next.get_or_insert_with(|| watch::Sender::new(None));
+                let sequence = queue.progress.sequence.load(Ordering::Relaxed) + 1;
+                let ticket = ScanTicket {
+                    result: next.subscribe(),
+                    progress: Arc::clone(&queue.progress),
+                    sequence,
                 };
-                return Some((place, None));
+                return Some((ticket, None));
             }
-            if lines.len() >= CONCURRENT_SCANS_MAX {
+            if queues.len() >= CONCURRENT_SCANS_MAX {
                 return None;
             }
-            let (asked, progress) = (watch::Sender::new(None), Arc::<ScanProgress>::default());
-            let place =
-                ScanTicket { answer: asked.subscribe(), progress: Arc::clone(&progress), turn: 0 };
-            lines.insert(mount.clone(), ScanQueue { progress, next: None });
-            Some((place, Some(asked)))
+
+            let sender = watch::Sender::new(None);
+            let progress = Arc::<ScanProgress>::default();
+            let ticket = ScanTicket {
+                result: sender.subscribe(),
+                progress: Arc::clone(&progress),
+                sequence: 0,
+            };
+            queues.insert(mount.clone(), ScanQueue { progress, next: None });
+            Some((ticket, Some(sender)))
         })
     }
 
     /// Returns the result channel for the next scan of `mount`. If none was requested, removes the
     /// queue and returns `None`.
     pub(super) fn next(&self, mount: &ScanTarget) -> Option<ScanResultSender> {
-        self.with(|lines| {
-            let line = lines.get_mut(mount)?;
-            let next = line.next.take();
+        self.with_queues(|queues| {
+            let queue = queues.get_mut(mount)?;
+            let next = queue.next.take();
             match next {
-                Some(_) => line.progress.begin_next(),
-                None => drop(lines.remove(mount)),
+                Some(_) => queue.progress.begin_next(),
+                None => drop(queues.remove(mount)),
             }
             next
         })
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut BTreeMap<ScanTarget, ScanQueue>) -> T) -> T {
+    fn with_queues<T>(&self, f: impl FnOnce(&mut BTreeMap<ScanTarget, ScanQueue>) -> T) -> T {
         f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -131,35 +136,35 @@ mod tests {
 
     #[test]
     fn requests_during_a_mount_scan_share_the_next_scan() {
-        let lines = ScanQueues::default();
+        let queues = ScanQueues::default();
         let data = mount("/data");
-        let (first, looks) = lines.enter(&data).expect("a place");
-        assert!(looks.is_some() && first.has_begun());
-        let (second, none) = lines.enter(&data).expect("a place");
-        assert!(none.is_none() && !second.has_begun(), "what was seen by then may have changed");
-        let (third, _) = lines.enter(&data).expect("a place");
-        assert!(second.answer.same_channel(&third.answer));
-        assert!(!second.answer.same_channel(&first.answer));
+        let (first, looks) = queues.join(&data).expect("a place");
+        assert!(looks.is_some() && first.has_started());
+        let (second, none) = queues.join(&data).expect("a place");
+        assert!(none.is_none() && !second.has_started(), "what was seen by then may have changed");
+        let (third, _) = queues.join(&data).expect("a place");
+        assert!(second.result.same_channel(&third.result));
+        assert!(!second.result.same_channel(&first.result));
         // A content scan of the same mount has its own queue, as another mount would.
         let read = ScanTarget { content: true, ..data.clone() };
-        assert!(lines.enter(&read).expect("a place").1.is_some());
+        assert!(queues.join(&read).expect("a place").1.is_some());
 
-        let next = lines.next(&data).expect("two wait");
-        assert!(second.has_begun() && third.has_begun());
+        let next = queues.next(&data).expect("two wait");
+        assert!(second.has_started() && third.has_started());
         assert_eq!(next.receiver_count(), 2);
-        assert!(lines.next(&data).is_none());
-        assert!(lines.enter(&data).expect("a place").1.is_some(), "the line was over");
+        assert!(queues.next(&data).is_none());
+        assert!(queues.join(&data).expect("a place").1.is_some(), "the line was over");
     }
 
     #[test]
     fn dead_file_servers_cost_a_bounded_number_of_threads() {
-        let lines = ScanQueues::default();
+        let queues = ScanQueues::default();
         for number in 0..CONCURRENT_SCANS_MAX {
-            assert!(lines.enter(&mount(&format!("/dead/{number}"))).is_some());
+            assert!(queues.join(&mount(&format!("/dead/{number}"))).is_some());
         }
-        assert!(lines.enter(&mount("/data")).is_none());
-        assert!(lines.enter(&mount("/dead/0")).is_some(), "it is no further one");
-        lines.next(&mount("/dead/1"));
-        assert!(lines.enter(&mount("/data")).is_some());
+        assert!(queues.join(&mount("/data")).is_none());
+        assert!(queues.join(&mount("/dead/0")).is_some(), "it is no further one");
+        queues.next(&mount("/dead/1"));
+        assert!(queues.join(&mount("/data")).is_some());
     }
 }

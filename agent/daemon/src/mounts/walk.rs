@@ -28,16 +28,16 @@ const DEPTH_MAX: usize = 128;
 /// Maximum number of names held in memory at once.
 const NAMES_MAX: usize = 1_000_000;
 /// Number of entries whose metadata is fetched in one batch, by at most eight threads.
-const TOGETHER: usize = 256;
+const BATCH_ENTRIES: usize = 256;
 /// Bytes read from a file at a time.
 const READ_BYTES: usize = 1 << 20;
 /// The hash context. Increment its number whenever identical files would get a different digest.
-const CONTEXT: &str = "runyard mount survey 1";
+const HASH_CONTEXT: &str = "runyard mount survey 1";
 
-const FOLDER: OFlag =
+const DIR_FLAGS: OFlag =
     OFlag::O_RDONLY.union(OFlag::O_CLOEXEC).union(OFlag::O_NOFOLLOW).union(OFlag::O_DIRECTORY);
 /// Open flags that never block, even if the file has been replaced by something else.
-const REGULAR: OFlag = OFlag::O_RDONLY
+const FILE_FLAGS: OFlag = OFlag::O_RDONLY
     .union(OFlag::O_CLOEXEC)
     .union(OFlag::O_NOFOLLOW)
     .union(OFlag::O_NONBLOCK)
@@ -74,57 +74,69 @@ pub(super) enum WalkError {
     #[error(
         "`{}` is a symlink to `{}`, outside the mount, where changes cannot be detected; mount a directory \
          that contains both",
-        link.display(), to.display()
+        link.display(), resolved.display()
     )]
-    LeadsOut { link: PathBuf, to: PathBuf },
+    SymlinkEscapes { link: PathBuf, resolved: PathBuf },
     #[error("`{}` was modified during the scan", path.display())]
     Changing { path: PathBuf },
-    #[error("`{}` contains {what}", path.display())]
-    TooLarge { path: PathBuf, what: &'static str },
+    #[error("`{}` contains {excess}", path.display())]
+    TooLarge { path: PathBuf, excess: &'static str },
     #[error("the scan was cancelled")]
-    Unwanted,
+    Cancelled,
 }
 
 /// Computes the fingerprint of `root`, which must be a canonical path.
 ///
 /// The digest covers each entry's relative path and type. For a file it covers the size and
-/// modification time, or with `content` the bytes. For a symlink it covers the target text.
-/// `wanted` is polled frequently, and the walk aborts when it returns `false`.
-pub(super) fn find(
+/// modification time, or with `hashes_content` the bytes. For a symlink it covers the target text.
+/// `is_awaited` is polled frequently, and the walk aborts when it returns `false`.
+pub(super) fn fingerprint(
     root: &Path,
-    content: bool,
-    seen: &WalkProgress,
-    wanted: &dyn Fn() -> bool,
+    hashes_content: bool,
+    progress: &WalkProgress,
+    is_awaited: &dyn Fn() -> bool,
 ) -> Result<MountFingerprint, WalkError> {
-    let buffer = vec![0; if content { READ_BYTES } else { 0 }];
-    let hash = blake3::Hasher::new_derive_key(CONTEXT);
-    let (shared, device) = (network_fs::has(root), (0, 0));
-    let mut walk =
-        MountWalker { root, content, seen, wanted, hash, buffer, names: 0, shared, device };
-    let now =
+    let buffer = vec![0; if hashes_content { READ_BYTES } else { 0 }];
+    let hash = blake3::Hasher::new_derive_key(HASH_CONTEXT);
+    let shared = network_fs::is_on_network_fs(root);
+    let device = (0, 0);
+    let mut walk = MountWalker {
+        root,
+        hashes_content,
+        progress,
+        is_awaited,
+        hash,
+        buffer,
+        names: 0,
+        shared,
+        device,
+    };
+
+    let metadata =
         EntryMetadata::at(CWD, root).map_err(|error| walk.unreadable(Path::new(""), error))?;
-    walk.device = now.device;
-    if now.kind == S_IFDIR {
-        let top = Dir::open(root, FOLDER, Mode::empty());
+    walk.device = metadata.device;
+    if metadata.kind == S_IFDIR {
+        let top = Dir::open(root, DIR_FLAGS, Mode::empty());
         let top = top.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
-        walk.all(top)?;
+        walk.walk_tree(top)?;
     } else {
         // Open a single file through its parent directory, like any other entry.
         let parent = root.parent().unwrap_or(Path::new("/"));
-        let folder = Dir::open(parent, FOLDER, Mode::empty());
+        let folder = Dir::open(parent, DIR_FLAGS, Mode::empty());
         let folder = folder.map_err(|errno| walk.unreadable(Path::new(""), errno))?;
         let name = CString::new(root.file_name().unwrap_or_default().as_bytes());
-        walk.entry(&folder, &name.unwrap_or_default(), Ok(now), Path::new(""))?;
+        walk.hash_entry(&folder, &name.unwrap_or_default(), Ok(metadata), Path::new(""))?;
     }
+
     let digest = Digest::from_bytes(*walk.hash.finalize().as_bytes());
     Ok(MountFingerprint { digest, shared: walk.shared })
 }
 
 struct MountWalker<'a> {
     root: &'a Path,
-    content: bool,
-    seen: &'a WalkProgress,
-    wanted: &'a dyn Fn() -> bool,
+    hashes_content: bool,
+    progress: &'a WalkProgress,
+    is_awaited: &'a dyn Fn() -> bool,
     hash: blake3::Hasher,
     buffer: Vec<u8>,
     /// Number of names currently held.
@@ -142,37 +154,38 @@ struct WalkFrame {
     count: usize,
     names: std::vec::IntoIter<CString>,
     /// The current batch of entries, with their metadata.
-    next: std::vec::IntoIter<(CString, io::Result<EntryMetadata>)>,
+    batch: std::vec::IntoIter<(CString, io::Result<EntryMetadata>)>,
 }
 
 impl WalkFrame {
     fn next(&mut self) -> Option<(CString, io::Result<EntryMetadata>)> {
-        if self.next.len() == 0 {
-            let names: Vec<_> = self.names.by_ref().take(TOGETHER).collect();
-            let entries = EntryMetadata::all(self.dir.as_fd(), &names);
-            self.next = names.into_iter().zip(entries).collect::<Vec<_>>().into_iter();
+        if self.batch.len() == 0 {
+            let names: Vec<_> = self.names.by_ref().take(BATCH_ENTRIES).collect();
+            let entries = EntryMetadata::of_entries(self.dir.as_fd(), &names);
+            self.batch = names.into_iter().zip(entries).collect::<Vec<_>>().into_iter();
         }
-        self.next.next()
+        self.batch.next()
     }
 }
 
 impl MountWalker<'_> {
     /// Walks everything under `top`, using an explicit stack rather than recursion.
-    fn all(&mut self, top: Dir) -> Result<(), WalkError> {
-        let mut open = vec![self.list(top, PathBuf::new())?];
-        while let Some(folder) = open.last_mut() {
-            let Some((name, now)) = folder.next() else {
-                self.names -= folder.count;
-                open.pop();
+    fn walk_tree(&mut self, top: Dir) -> Result<(), WalkError> {
+        let mut stack = vec![self.list(top, PathBuf::new())?];
+        while let Some(frame) = stack.last_mut() {
+            let Some((name, metadata)) = frame.next() else {
+                self.names -= frame.count;
+                stack.pop();
                 continue;
             };
-            let path = folder.path.join(OsStr::from_bytes(name.to_bytes()));
-            if let Some(below) = self.entry(&folder.dir, &name, now, &path)? {
-                if open.len() >= DEPTH_MAX {
-                    let what = "too many levels of directories";
-                    return Err(WalkError::TooLarge { path: self.root.join(path), what });
+
+            let path = frame.path.join(OsStr::from_bytes(name.to_bytes()));
+            if let Some(child) = self.hash_entry(&frame.dir, &name, metadata, &path)? {
+                if stack.len() >= DEPTH_MAX {
+                    let excess = "too many levels of directories";
+                    return Err(WalkError::TooLarge { path: self.root.join(path), excess });
                 }
-                open.push(self.list(below, path)?);
+                stack.push(self.list(child, path)?);
             }
         }
         Ok(())
@@ -188,53 +201,60 @@ impl MountWalker<'_> {
                 names.push(name.to_owned());
             }
             if self.names + names.len() > NAMES_MAX {
-                let what = "too many files";
-                return Err(WalkError::TooLarge { path: self.root.join(path), what });
+                let excess = "too many files";
+                return Err(WalkError::TooLarge { path: self.root.join(path), excess });
             }
             if names.len() % 1024 == 0 {
-                self.check()?;
+                self.check_cancelled()?;
             }
         }
+
         names.sort_unstable();
         self.names += names.len();
-        let (count, next) = (names.len(), Vec::new().into_iter());
-        Ok(WalkFrame { dir, path, count, names: names.into_iter(), next })
+        Ok(WalkFrame {
+            dir,
+            path,
+            count: names.len(),
+            names: names.into_iter(),
+            batch: Vec::new().into_iter(),
+        })
     }
 
     /// Hashes one entry. If it is a directory, returns it opened.
-    fn entry(
+    fn hash_entry(
         &mut self,
         dir: &Dir,
         name: &CString,
-        now: io::Result<EntryMetadata>,
+        metadata: io::Result<EntryMetadata>,
         path: &Path,
     ) -> Result<Option<Dir>, WalkError> {
-        self.check()?;
-        self.seen.files.fetch_add(1, Ordering::Relaxed);
-        let now = now.map_err(|error| self.unreadable(path, error))?;
-        self.field(path.as_os_str().as_bytes());
-        self.hash.update(&now.kind.to_le_bytes());
-        match now.kind {
+        self.check_cancelled()?;
+        self.progress.files.fetch_add(1, Ordering::Relaxed);
+        let metadata = metadata.map_err(|error| self.unreadable(path, error))?;
+
+        self.hash_field(path.as_os_str().as_bytes());
+        self.hash.update(&metadata.kind.to_le_bytes());
+        match metadata.kind {
             S_IFDIR => {
-                let below = Dir::openat(dir, name.as_c_str(), FOLDER, Mode::empty());
-                let below = below.map_err(|errno| self.unreadable(path, errno))?;
+                let child = Dir::openat(dir, name.as_c_str(), DIR_FLAGS, Mode::empty());
+                let child = child.map_err(|errno| self.unreadable(path, errno))?;
                 // The directory may be the mount point of another file system.
-                if self.shared && now.device != self.device {
-                    (self.shared, self.device) =
-                        (network_fs::is_open_dir_on_network_fs(&below), now.device);
+                if self.shared && metadata.device != self.device {
+                    self.shared = network_fs::is_open_dir_on_network_fs(&child);
+                    self.device = metadata.device;
                 }
-                return Ok(Some(below));
+                return Ok(Some(child));
             }
             S_IFLNK => {
                 let target = readlinkat(dir, name.as_c_str());
                 let target = target.map_err(|errno| self.unreadable(path, errno))?;
                 self.check_symlink_inside_tree(path)?;
-                self.field(target.as_bytes());
+                self.hash_field(target.as_bytes());
             }
-            S_IFREG if self.content => self.bytes(dir, name, path)?,
+            S_IFREG if self.hashes_content => self.hash_contents(dir, name, path)?,
             S_IFREG => {
-                let (seconds, nanoseconds) = now.written;
-                self.hash.update(&now.size.to_le_bytes());
+                let (seconds, nanoseconds) = metadata.modified;
+                self.hash.update(&metadata.size.to_le_bytes());
                 self.hash.update(&seconds.to_le_bytes());
                 self.hash.update(&u64::from(nanoseconds).to_le_bytes());
             }
@@ -245,27 +265,29 @@ impl MountWalker<'_> {
     }
 
     /// Hashes a file's contents. Fails if the file changes while it is read.
-    fn bytes(&mut self, dir: &Dir, name: &CString, path: &Path) -> Result<(), WalkError> {
-        let opened = openat(dir, name.as_c_str(), REGULAR, Mode::empty());
+    fn hash_contents(&mut self, dir: &Dir, name: &CString, path: &Path) -> Result<(), WalkError> {
+        let opened = openat(dir, name.as_c_str(), FILE_FLAGS, Mode::empty());
         let mut file = File::from(opened.map_err(|errno| self.unreadable(path, errno))?);
-        let before = EntryMetadata::of(&file).map_err(|error| self.unreadable(path, error))?;
+        let before = EntryMetadata::of_file(&file).map_err(|error| self.unreadable(path, error))?;
+
         let mut hash = blake3::Hasher::new();
         let mut size = 0_u64;
         loop {
-            self.check()?;
-            let got = match file.read(&mut self.buffer) {
+            self.check_cancelled()?;
+            let len = match file.read(&mut self.buffer) {
                 Ok(0) => break,
-                Ok(got) => got,
+                Ok(len) => len,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(source) => {
                     return Err(WalkError::Unreadable { path: self.root.join(path), source });
                 }
             };
-            hash.update(&self.buffer[..got]);
-            size += got as u64;
-            self.seen.bytes.fetch_add(got as u64, Ordering::Relaxed);
+            hash.update(&self.buffer[..len]);
+            size += len as u64;
+            self.progress.bytes.fetch_add(len as u64, Ordering::Relaxed);
         }
-        let after = EntryMetadata::of(&file).map_err(|error| self.unreadable(path, error))?;
+
+        let after = EntryMetadata::of_file(&file).map_err(|error| self.unreadable(path, error))?;
         if before != after || after.size != size {
             return Err(WalkError::Changing { path: self.root.join(path) });
         }
@@ -279,29 +301,27 @@ impl MountWalker<'_> {
         let link = self.root.join(path);
         match link.canonicalize() {
             Ok(real) if real.starts_with(self.root) => Ok(()),
-            Ok(to) => Err(WalkError::LeadsOut { link, to }),
+            Ok(resolved) => Err(WalkError::SymlinkEscapes { link, resolved }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             Err(error) if error.raw_os_error() == Some(Errno::ELOOP as i32) => Ok(()),
             Err(source) => Err(WalkError::Unreadable { path: link, source }),
         }
     }
 
-    fn check(&self) -> Result<(), WalkError> {
-        if (self.wanted)() { Ok(()) } else { Err(WalkError::Unwanted) }
+    fn check_cancelled(&self) -> Result<(), WalkError> {
+        if (self.is_awaited)() { Ok(()) } else { Err(WalkError::Cancelled) }
     }
 
     /// Hashes a variable-length field with a length prefix, so that field boundaries affect the
     /// digest.
-    fn field(&mut self, bytes: &[u8]) {
+    fn hash_field(&mut self, bytes: &[u8]) {
         self.hash.update(&(bytes.len() as u64).to_le_bytes());
         self.hash.update(bytes);
     }
 
     fn unreadable(&self, path: &Path, source: impl Into<io::Error>) -> WalkError {
-        let path = match path.as_os_str().is_empty() {
-            true => self.root.to_owned(),
-            false => self.root.join(path),
-        };
+        let path =
+            if path.as_os_str().is_empty() { self.root.to_owned() } else { self.root.join(path) };
         WalkError::Unreadable { path, source: source.into() }
     }
 }
@@ -340,7 +360,7 @@ mod tests {
 
     fn looked(root: &Path, content: bool) -> Result<Digest, WalkError> {
         let root = root.canonicalize().expect("it is there");
-        find(&root, content, &WalkProgress::default(), &|| true).map(|found| found.digest)
+        fingerprint(&root, content, &WalkProgress::default(), &|| true).map(|found| found.digest)
     }
 
     /// Returns the listing digest and the content digest.
@@ -427,7 +447,7 @@ mod tests {
         assert_eq!(seen.len(), 5);
         symlink(outside.path(), &link).expect("linked");
         let refused = looked(dir.path(), false).expect_err("it leads out");
-        assert!(matches!(refused, WalkError::LeadsOut { .. }), "{refused}");
+        assert!(matches!(refused, WalkError::SymlinkEscapes { .. }), "{refused}");
         // A symlink is allowed if the mount contains both it and its target.
         let above = tempfile::tempdir().expect("a folder");
         fs_err::create_dir(above.path().join("x")).expect("made");
@@ -457,22 +477,22 @@ mod tests {
         mode(&dir.path().join("deep"), 0o755);
         let message = refused.to_string();
         assert!(message.starts_with("failed to read `") && message.contains("deep`"), "{message}");
-        let unwanted = find(dir.path(), false, &WalkProgress::default(), &|| false);
-        assert!(matches!(unwanted, Err(WalkError::Unwanted)), "{unwanted:?}");
+        let unwanted = fingerprint(dir.path(), false, &WalkProgress::default(), &|| false);
+        assert!(matches!(unwanted, Err(WalkError::Cancelled)), "{unwanted:?}");
     }
 
     #[test]
     fn mount_digest_covers_every_file_across_batches() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = |number: usize| dir.path().join(format!("{number:05}"));
-        let count = TOGETHER + 300;
+        let count = BATCH_ENTRIES + 300;
         for number in 0..count {
             fs_err::write(path(number), "").expect("written");
             touch(&path(number), 1_000);
         }
         let mut seen = std::collections::BTreeSet::new();
         seen.insert(looked(dir.path(), false).expect("a digest"));
-        for number in [0, 100, TOGETHER - 1, TOGETHER, count - 1] {
+        for number in [0, 100, BATCH_ENTRIES - 1, BATCH_ENTRIES, count - 1] {
             touch(&path(number), 1_001);
             assert!(seen.insert(looked(dir.path(), false).expect("a digest")), "{number}");
             touch(&path(number), 1_000);

@@ -2,8 +2,7 @@
 
 use runyard_runtime::WorkerDir;
 use runyard_runtime::spool::{OutputStream, RecordBody, SpoolReader};
-
-use crate::fault::chain;
+use runyard_support::error_chain;
 
 /// Bytes read from the spool at a time.
 const READ_BYTES: usize = 256 << 10;
@@ -21,7 +20,7 @@ pub(super) struct LogSearch {
 impl LogSearch {
     /// Starts after the notices that the shim writes first, which are not the replica's output.
     pub(super) fn open(worker: &WorkerDir) -> Result<Self, String> {
-        let notices = worker.spec().map_err(|error| chain(&error))?.notices;
+        let notices = worker.spec().map_err(|error| error_chain(&error))?.notices;
         let start: usize = notices.iter().map(|line| "runyard: \n".len() + line.len()).sum();
         Ok(Self {
             reader: SpoolReader::open(worker.path().join("spool")).read_from(start as u64),
@@ -33,10 +32,11 @@ impl LogSearch {
     /// Reads the new output and returns whether `text` has appeared. Blocks.
     pub(super) fn finds(&mut self, text: &str) -> Result<bool, String> {
         for _ in 0..READS_MAX {
-            let records = self.reader.poll_new(READ_BYTES).map_err(|error| chain(&error))?;
+            let records = self.reader.poll_new(READ_BYTES).map_err(|error| error_chain(&error))?;
             if records.is_empty() {
                 break;
             }
+
             for record in records {
                 let RecordBody::Data(data) = record.body else {
                     // A match cannot span a gap.
@@ -61,9 +61,9 @@ struct StreamSearch(Vec<u8>);
 impl StreamSearch {
     fn finds(&mut self, text: &str, chunk: &[u8]) -> bool {
         self.0.extend_from_slice(chunk);
-        let found = String::from_utf8_lossy(&self.0).contains(text);
+        let has_match = String::from_utf8_lossy(&self.0).contains(text);
         self.0.drain(..self.0.len().saturating_sub(text.len()));
-        found
+        has_match
     }
 }
 

@@ -31,9 +31,10 @@ impl HostServices {
         // Set up cgroups before starting any child process, which would otherwise have to be moved
         // too.
         let cgroups = match &config.workers_cgroup {
-            Some(beside) => CgroupLayout::detect_with_sibling_cgroup(beside),
+            Some(sibling) => CgroupLayout::detect_with_sibling_cgroup(sibling),
             None => CgroupLayout::detect(),
         };
+
         // The container engine and the GPU driver are slow to respond, so probe them in the
         // background.
         let containers = ContainerManager::begin();
@@ -44,6 +45,7 @@ impl HostServices {
             devices.exe.clone_from(exe);
         }
         let devices = DeviceManager::begin(&devices)?;
+
         let launcher = match &config.exe {
             Some(exe) => Launcher::new(exe)?,
             None => Launcher::from_this_binary()?,
@@ -53,10 +55,12 @@ impl HostServices {
         {
             tracing::warn!(%error, cgroup = %cgroup.display(), "failed to set shim cgroup; shims remain in the agent's cgroup");
         }
-        let probe: PathBuf = paths.root.join("probe");
-        let _ = fs_err::remove_dir_all(&probe);
-        fs_err::create_dir(&probe).map_err(AgentError::io("create directory", &probe))?;
-        let isolation = Isolation::probe_with(&launcher, &probe, cgroups)?;
+
+        let probe_dir: PathBuf = paths.root.join("probe");
+        let _ = fs_err::remove_dir_all(&probe_dir);
+        fs_err::create_dir(&probe_dir).map_err(AgentError::io("create directory", &probe_dir))?;
+        let isolation = Isolation::probe_with(&launcher, &probe_dir, cgroups)?;
+
         let users = &config.stage_users;
         if users.has_accounts() {
             grant_stage_user_access(paths, users)
@@ -64,9 +68,9 @@ impl HostServices {
         }
         for account in users.accounts() {
             let path = paths.spaces();
-            let refused = Isolation::probe_user(&launcher, &probe, &account.user, &path)?;
-            if let Some(why) = refused {
-                return Err(AgentError::StageUser { user: account.name.clone(), why, path });
+            let failure = Isolation::probe_user(&launcher, &probe_dir, &account.user, &path)?;
+            if let Some(reason) = failure {
+                return Err(AgentError::StageUser { user: account.name.clone(), reason, path });
             }
         }
         if isolation.root && users.others.is_none() {
@@ -74,10 +78,11 @@ impl HostServices {
                 "stages run as root; use --stage-user NAME to run them as a separate user"
             );
         }
-        let _ = fs_err::remove_dir_all(&probe);
+        let _ = fs_err::remove_dir_all(&probe_dir);
         if !isolation.missing.is_empty() {
             tracing::info!(missing = isolation.missing.join("; "), "isolation");
         }
+
         let (shims, spaces) = (paths.workers(), paths.spaces());
         Ok(Self {
             processes: ProcessHost {
@@ -89,7 +94,7 @@ impl HostServices {
                 isolation,
             },
             file_cache: BlobCache::open(&paths.cached_files(), config.cache_bytes)?,
-            environments: environments(config, paths)?,
+            environments: open_environments(config, paths)?,
             containers,
             devices: Arc::new(devices),
             inventory: StaticInventory::detect(config),
@@ -99,7 +104,10 @@ impl HostServices {
 
 /// Opens the environment cache by its canonical path, because a stage with a private `/tmp` cannot
 /// see symlinks in the host's `/tmp`.
-fn environments(config: &AgentConfig, paths: &AgentPaths) -> Result<EnvironmentCache, AgentError> {
+fn open_environments(
+    config: &AgentConfig,
+    paths: &AgentPaths,
+) -> Result<EnvironmentCache, AgentError> {
     let dir = config.environments.clone().unwrap_or_else(|| paths.environments());
     fs_err::create_dir_all(&dir).map_err(AgentError::io("create directory", &dir))?;
     let dir = dir.canonicalize().map_err(AgentError::io("open directory", &dir))?;

@@ -30,6 +30,7 @@ pub(crate) async fn stop_when_drained(
 ) {
     leave.cancelled().await;
     tracing::info!("host is shutting down; draining workers");
+
     let mut empty_since = Instant::now();
     while empty_since.elapsed() < QUIET_PERIOD {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -37,5 +38,6 @@ pub(crate) async fn stop_when_drained(
             empty_since = Instant::now();
         }
     }
+
     stop.cancel();
 }

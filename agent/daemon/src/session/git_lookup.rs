@@ -8,10 +8,11 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{GitLookup, Secret, SurveyReport};
 use runyard_runtime::Account;
 use runyard_runtime::git_refs::GitRefQuery;
+use runyard_transport::task::blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::client::AgentChannels;
-use crate::fault::blocking;
+use crate::fault::WorkerFailure;
 
 /// Timeout for one `git ls-remote`.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,25 +36,32 @@ pub(super) async fn handle(
         is_trusted: !lookup.fork,
         timeout: TIMEOUT,
     };
+
     // Kill git however this function exits.
-    let over = CancellationToken::new();
-    let _ends = over.clone().drop_guard();
-    let mut resolved = std::pin::pin!(blocking(move || Ok(query.resolve(|| over.is_cancelled()))));
+    let cancel = CancellationToken::new();
+    let _cancel_on_exit = cancel.clone().drop_guard();
+    let mut resolved = blocking(move || query.resolve(|| cancel.is_cancelled()));
+
     let mut client = AgentClient::new(channels.unary());
     loop {
-        let answer = tokio::time::timeout(PROGRESS_INTERVAL, &mut resolved).await.ok();
-        let is_over = answer.is_some();
+        let result = tokio::time::timeout(PROGRESS_INTERVAL, &mut resolved).await.ok();
+        let is_finished = result.is_some();
         let mut report = SurveyReport { ticket: ticket.clone(), ..SurveyReport::default() };
-        match answer {
+        match result {
             None => {}
             Some(Ok(Ok(commit))) => report.commit = commit,
             Some(Ok(Err(error))) => {
-                (report.refused, report.passing) = (error.message, error.is_transient)
+                report.refused = error.message;
+                report.passing = error.is_transient;
             }
-            Some(Err(fault)) => (report.refused, report.passing) = (fault.reason, true),
+            Some(Err(error)) => {
+                report.refused = WorkerFailure::from(error).reason;
+                report.passing = true;
+            }
         }
+
         match client.surveyed(report).await {
-            Ok(done) if !is_over && !done.get_ref().unwanted => {}
+            Ok(response) if !is_finished && !response.get_ref().unwanted => {}
             Ok(_) => return,
             Err(status) => {
                 // The next leader repeats the request.

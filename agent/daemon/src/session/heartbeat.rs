@@ -30,13 +30,13 @@ use crate::tasks::LoopWatchdog;
 const RPC_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The agent counts as stuck after this many heartbeat intervals without a control loop tick,
 /// normally two minutes.
-const STUCK_AFTER: u32 = 60;
+const STUCK_AFTER_INTERVALS: u32 = 60;
 
 /// The session ID, interval and channel for heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct HeartbeatConfig {
     pub(crate) session: String,
-    pub(crate) every: Duration,
+    pub(crate) interval: Duration,
     pub(crate) channel: Channel,
 }
 
@@ -60,55 +60,64 @@ pub(crate) struct HeartbeatContext {
 /// connection opened on it.
 pub(crate) fn start(
     ctx: &Arc<HeartbeatContext>,
-    beats: watch::Receiver<Option<HeartbeatConfig>>,
+    configs: watch::Receiver<Option<HeartbeatConfig>>,
 ) -> Result<Handle, AgentError> {
-    let failed = || AgentError::io("start the heartbeat thread for", &ctx.state_dir);
+    let start_error = || AgentError::io("start the heartbeat thread for", &ctx.state_dir);
     let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed())?;
-    let (agent, handle) = (ctx.clone(), runtime.handle().clone());
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(start_error())?;
+
+    let agent = ctx.clone();
+    let handle = runtime.handle().clone();
     let thread = std::thread::Builder::new().name("heartbeat".into());
-    let beating = move || {
+    let run = move || {
         runtime.block_on(async {
             // Cancel-safe: losing one heartbeat is harmless.
             tokio::select! {
-                () = beat(&agent, beats) => {}
+                () = send_periodically(&agent, configs) => {}
                 () = agent.stop.cancelled() => {}
             }
         });
     };
-    thread.spawn(beating).map(|_| handle).map_err(failed())
+    thread.spawn(run).map(|_| handle).map_err(start_error())
 }
 
-async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<HeartbeatConfig>>) {
+async fn send_periodically(
+    ctx: &HeartbeatContext,
+    mut configs: watch::Receiver<Option<HeartbeatConfig>>,
+) {
     let node = ctx.node.to_string();
-    let (mut was_stuck, mut ahead_ms) = (false, 0);
+    let mut was_stuck = false;
+    let mut ahead_ms = 0;
     loop {
-        let Some(beat) = beats.borrow_and_update().clone() else {
-            if beats.changed().await.is_err() {
+        let Some(config) = configs.borrow_and_update().clone() else {
+            if configs.changed().await.is_err() {
                 return;
             }
             continue;
         };
-        let every = beat.every;
-        let is_stuck = ctx.watchdog.since_last_tick() >= every * STUCK_AFTER;
+
+        let interval = config.interval;
+        let is_stuck = ctx.watchdog.since_last_tick() >= interval * STUCK_AFTER_INTERVALS;
         if is_stuck != std::mem::replace(&mut was_stuck, is_stuck) {
-            match is_stuck {
-                true => tracing::error!(
+            if is_stuck {
+                tracing::error!(
                     state_dir = %ctx.state_dir.display(),
                     "agent stalled, possibly because the state directory's disk hangs; workers keep \
                      running, but no new work is accepted until it recovers"
-                ),
-                false => tracing::info!("agent recovered from stall"),
+                );
+            } else {
+                tracing::info!("agent recovered from stall");
             }
         }
         if !is_stuck {
-            send(ctx, &node, beat, &beats, &mut ahead_ms).await;
+            send(ctx, &node, config, &configs, &mut ahead_ms).await;
         }
+
         // Cancel-safe: a timer, a watched value, and a notification that persists until it is
         // consumed.
         tokio::select! {
-            () = tokio::time::sleep(every) => {}
-            _ = beats.changed() => {}
+            () = tokio::time::sleep(interval) => {}
+            _ = configs.changed() => {}
             () = ctx.heartbeat_now.notified() => {}
         }
     }
@@ -117,33 +126,36 @@ async fn beat(ctx: &HeartbeatContext, mut beats: watch::Receiver<Option<Heartbea
 async fn send(
     ctx: &HeartbeatContext,
     node: &str,
-    beat: HeartbeatConfig,
-    beats: &watch::Receiver<Option<HeartbeatConfig>>,
+    config: HeartbeatConfig,
+    configs: &watch::Receiver<Option<HeartbeatConfig>>,
     ahead_ms: &mut i64,
 ) {
     let request = HeartbeatRequest {
         node: node.to_owned(),
-        session: beat.session.clone(),
+        session: config.session.clone(),
         sent_boottime_ms: clock::boottime_ms(),
         clock_ahead_ms: *ahead_ms,
     };
-    let mut client = AgentClient::new(beat.channel);
+    let mut client = AgentClient::new(config.channel);
     let sent_ms = clock::utc_ms();
-    let answer = client.heartbeat(retry::request(request, beat.every.max(RPC_TIMEOUT_MIN))).await;
-    if let Ok(answer) = &answer {
-        *ahead_ms = ahead(*ahead_ms, sent_ms, answer.get_ref().now_ms, clock::utc_ms());
+    let response =
+        client.heartbeat(retry::request(request, config.interval.max(RPC_TIMEOUT_MIN))).await;
+
+    if let Ok(response) = &response {
+        *ahead_ms = estimate_skew(*ahead_ms, sent_ms, response.get_ref().now_ms, clock::utc_ms());
     }
-    match answer {
-        Ok(answer) if !answer.get_ref().known => {
+    match response {
+        Ok(response) if !response.get_ref().known => {
             // Either the leader changed or the session was taken over. A new hello resolves both.
-            let still = beats.borrow().as_ref().is_some_and(|now| now.session == beat.session);
-            if still {
+            let is_current_session =
+                configs.borrow().as_ref().is_some_and(|current| current.session == config.session);
+            if is_current_session {
                 ctx.session_rejected.notify_one();
             }
         }
         // If the inbox is full, drop the acknowledgement; the next one supersedes it.
-        Ok(answer) => {
-            let sent_ms = answer.get_ref().sent_boottime_ms;
+        Ok(response) => {
+            let sent_ms = response.get_ref().sent_boottime_ms;
             ctx.inbox.try_send_input(CoreInput::Heard { sent_ms });
         }
         Err(status) => tracing::debug!(%status, "heartbeat not acknowledged"),
@@ -151,17 +163,19 @@ async fn send(
 }
 
 /// Updates the estimate of how far the local clock is ahead of the coordinator's, in ms. The
-/// coordinator read `theirs_ms` between the local times `sent_ms` and `back_ms`. The previous
+/// coordinator read `coordinator_ms` between the local times `sent_ms` and `received_ms`. The previous
 /// estimate is clamped to the range consistent with that, so a slow response changes it only as far
 /// as it is certainly wrong.
-fn ahead(known_ms: i64, sent_ms: u64, theirs_ms: u64, back_ms: u64) -> i64 {
+fn estimate_skew(estimate_ms: i64, sent_ms: u64, coordinator_ms: u64, received_ms: u64) -> i64 {
     // An older coordinator sends no time, and the local clock may have stepped backwards during the
     // request.
-    if theirs_ms == 0 || back_ms < sent_ms {
-        return known_ms;
+    if coordinator_ms == 0 || received_ms < sent_ms {
+        return estimate_ms;
     }
-    let at = |ours_ms: u64| ours_ms.cast_signed().saturating_sub(theirs_ms.cast_signed());
-    known_ms.clamp(at(sent_ms), at(back_ms))
+
+    let skew_at =
+        |local_ms: u64| local_ms.cast_signed().saturating_sub(coordinator_ms.cast_signed());
+    estimate_ms.clamp(skew_at(sent_ms), skew_at(received_ms))
 }
 
 #[cfg(test)]
@@ -170,11 +184,15 @@ mod tests {
 
     #[test]
     fn clock_skew_estimate_allows_for_heartbeat_round_trip() {
-        assert_eq!(ahead(0, 10_000, 9_950, 10_100), 50);
-        assert_eq!(ahead(0, 10_000, 22_050, 10_100), -11_950);
-        assert_eq!(ahead(0, 10_000, 10_900, 11_800), 0, "it may be the answer that was slow");
-        assert_eq!(ahead(-12_000, 10_000, 10_900, 11_800), -900, "it was put right since");
-        assert_eq!(ahead(7, 10_000, 22_050, 9_000), 7, "ours was put back meanwhile");
-        assert_eq!(ahead(7, 10_000, 0, 10_100), 7);
+        assert_eq!(estimate_skew(0, 10_000, 9_950, 10_100), 50);
+        assert_eq!(estimate_skew(0, 10_000, 22_050, 10_100), -11_950);
+        assert_eq!(
+            estimate_skew(0, 10_000, 10_900, 11_800),
+            0,
+            "it may be the answer that was slow"
+        );
+        assert_eq!(estimate_skew(-12_000, 10_000, 10_900, 11_800), -900, "it was put right since");
+        assert_eq!(estimate_skew(7, 10_000, 22_050, 9_000), 7, "ours was put back meanwhile");
+        assert_eq!(estimate_skew(7, 10_000, 0, 10_100), 7);
     }
 }

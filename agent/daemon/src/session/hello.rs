@@ -1,6 +1,6 @@
 //! Builds the inventory of resources that this node offers in its hello.
 
-use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
+use std::net::{ToSocketAddrs, UdpSocket};
 
 use runyard_proto::agent as wire;
 use runyard_runtime::environment::find_python;
@@ -30,6 +30,7 @@ impl StaticInventory {
             }
             Err(_) => system,
         };
+
         Self {
             cpu_milli: config.cpu.map_or(cores * 1_000, |cpu| cpu.0),
             memory_bytes: config.memory.map_or_else(host_memory_bytes, |memory| memory.0),
@@ -42,19 +43,21 @@ impl StaticInventory {
         let config = &ctx.config;
         let address = config.advertised_address().to_owned();
         let gateway = ctx.gateway.as_ref().map(|gateway| {
-            let at = gateway.address();
-            match at.ip().is_unspecified() {
-                true => format!("{address}:{}", at.port()),
-                false => at.to_string(),
+            let listen = gateway.address();
+            if listen.ip().is_unspecified() {
+                format!("{address}:{}", listen.port())
+            } else {
+                listen.to_string()
             }
         });
+
         wire::Inventory {
             cpu_milli: self.cpu_milli,
             memory_bytes: self.memory_bytes,
             devices: gpus::inventory(&ctx.devices),
             labels: config.labels.clone(),
             networks: config.networks.clone(),
-            isolation: isolation(ctx),
+            isolation: describe_isolation(ctx),
             address,
             gateway: gateway.unwrap_or_default(),
             gateway_url: config.gateway_url.as_ref().map(ToString::to_string).unwrap_or_default(),
@@ -63,48 +66,50 @@ impl StaticInventory {
             mounts: config.mounts.iter().map(|path| path.display().to_string()).collect(),
             until_ms: config.until_ms,
             taints: config.taints.iter().map(ToString::to_string).collect(),
-            interfaces: interfaces().into_iter().map(interface).collect(),
+            interfaces: interfaces()
+                .into_iter()
+                .map(|(name, address)| wire::Interface { name, address: address.to_string() })
+                .collect(),
         }
     }
 }
 
-fn interface((name, address): (String, IpAddr)) -> wire::Interface {
-    wire::Interface { name, address: address.to_string() }
-}
-
-fn isolation(ctx: &SessionContext) -> String {
+fn describe_isolation(ctx: &SessionContext) -> String {
     let isolation = &ctx.host.isolation;
     let mut text = format!("process: {}", isolation.promise());
+
     let mut missing = isolation.missing.clone();
     if ctx.config.stage_users.others.is_none() {
-        let who = match isolation.root {
-            true => {
-                "stages run as root and can read this agent's key and undo their isolation (use `agent \
-                 --stage-user NAME`)"
-            }
-            false => "stages run as the agent's user and can read its key",
+        let risk = if isolation.root {
+            "stages run as root and can read this agent's key and undo their isolation (use `agent \
+             --stage-user NAME`)"
+        } else {
+            "stages run as the agent's user and can read its key"
         };
-        missing.push(format!("stage user: {who}"));
+        missing.push(format!("stage user: {risk}"));
     }
     if !missing.is_empty() {
         text = format!("{text} (missing: {})", missing.join("; "));
     }
-    let (users, containers) = (&ctx.config.stage_users, ctx.containers.describe());
+
+    let users = &ctx.config.stage_users;
+    let containers = ctx.containers.describe();
     format!("{text}; {users}; containers: {containers}")
 }
 
 /// Returns the local address of the route to the coordinators, without sending any packet to them.
 pub(crate) fn local_route_address(addresses: &[String]) -> String {
-    let found = addresses.iter().find_map(|text| {
+    let local = addresses.iter().find_map(|text| {
         let text = text.trim().trim_start_matches("https://").trim_end_matches('/');
         let with_port = format!("{text}:7443");
-        let to = text.to_socket_addrs().or_else(|_| with_port.to_socket_addrs()).ok()?.next()?;
-        let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-        let socket = UdpSocket::bind(any).ok()?;
-        socket.connect(to).ok()?;
+        let coordinator =
+            text.to_socket_addrs().or_else(|_| with_port.to_socket_addrs()).ok()?.next()?;
+        let wildcard = if coordinator.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+        let socket = UdpSocket::bind(wildcard).ok()?;
+        socket.connect(coordinator).ok()?;
         socket.local_addr().ok()
     });
-    found.map_or_else(|| "127.0.0.1".into(), |address| address.ip().to_string())
+    local.map_or_else(|| "127.0.0.1".into(), |address| address.ip().to_string())
 }
 
 #[cfg(test)]

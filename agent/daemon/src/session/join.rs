@@ -27,23 +27,24 @@ pub(crate) struct JoinedIdentity {
 pub(crate) async fn identity(
     config: &AgentConfig,
     paths: &AgentPaths,
-    memory: &mut PersistedAgentState,
+    persisted: &mut PersistedAgentState,
 ) -> Result<JoinedIdentity, AgentError> {
     let path = paths.identity();
     if path.exists() {
         let identity = AgentIdentity::load(&path)?;
-        record_ca_pins(memory, &identity);
-        check(config, paths, memory, &identity)?;
+        record_ca_pins(persisted, &identity);
+        check_identity(config, paths, persisted, &identity)?;
         remove_join_key(paths);
-        return Ok(JoinedIdentity { addresses: addresses(config, memory), identity });
+        return Ok(JoinedIdentity { addresses: addresses(config, persisted), identity });
     }
-    let identity = join(config, paths, memory).await?;
-    record_ca_pins(memory, &identity);
-    memory.save(paths)?;
+
+    let identity = join(config, paths, persisted).await?;
+    record_ca_pins(persisted, &identity);
+    persisted.save(paths)?;
     identity.save(&path)?;
     remove_join_key(paths);
     tracing::info!(node = %identity.node(), "joined");
-    Ok(JoinedIdentity { addresses: addresses(config, memory), identity })
+    Ok(JoinedIdentity { addresses: addresses(config, persisted), identity })
 }
 
 /// Removes the temporary join key, which is now part of the identity. If the agent exits just
@@ -52,42 +53,44 @@ fn remove_join_key(paths: &AgentPaths) {
     let _ = fs_err::remove_file(paths.joining());
 }
 
-/// Adds the identity's CA pins to `memory`. They are persisted with the next session.
-fn record_ca_pins(memory: &mut PersistedAgentState, identity: &AgentIdentity) {
-    memory.pins.extend(identity.pins().iter().map(ToString::to_string));
+/// Adds the identity's CA pins to `persisted`. They are persisted with the next session.
+fn record_ca_pins(persisted: &mut PersistedAgentState, identity: &AgentIdentity) {
+    persisted.pins.extend(identity.pins().iter().map(ToString::to_string));
 }
 
-fn check(
+fn check_identity(
     config: &AgentConfig,
     paths: &AgentPaths,
-    memory: &PersistedAgentState,
+    persisted: &PersistedAgentState,
     identity: &AgentIdentity,
 ) -> Result<(), AgentError> {
     if *identity.node() != config.node {
         return Err(AgentError::OtherNode {
             path: paths.root.clone(),
-            found: identity.node().to_string(),
-            wanted: config.node.to_string(),
+            stored: identity.node().to_string(),
+            configured: config.node.to_string(),
         });
     }
-    if config.join.as_ref().is_some_and(|token| !memory.pins.contains(&token.pin.to_string())) {
-        return Err(AgentError::OtherGroup(paths.root.clone()));
+    if config.join.as_ref().is_some_and(|token| !persisted.pins.contains(&token.pin.to_string())) {
+        return Err(AgentError::OtherCluster(paths.root.clone()));
     }
     Ok(())
 }
 
 /// Merges the configured and remembered coordinator addresses. The configured ones come first,
 /// since the operator knows best.
-fn addresses(config: &AgentConfig, memory: &PersistedAgentState) -> Vec<String> {
-    let mut all = config.addresses.clone();
-    all.extend(memory.addresses.iter().filter(|one| !config.addresses.contains(one)).cloned());
-    all
+fn addresses(config: &AgentConfig, persisted: &PersistedAgentState) -> Vec<String> {
+    let mut merged = config.addresses.clone();
+    merged.extend(
+        persisted.addresses.iter().filter(|address| !config.addresses.contains(address)).cloned(),
+    );
+    merged
 }
 
 async fn join(
     config: &AgentConfig,
     paths: &AgentPaths,
-    memory: &mut PersistedAgentState,
+    persisted: &mut PersistedAgentState,
 ) -> Result<AgentIdentity, AgentError> {
     let token = config.join.as_ref().ok_or(AgentError::NotJoined)?;
     // This handshake verifies the pin and the next one verifies the CA, so the token is sent only
@@ -95,6 +98,7 @@ async fn join(
     let ca = fetch_ca(&config.addresses, token.pin).await?;
     let channel =
         ClusterTarget::user(&config.addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
+
     // Persist the key, so that the token can be reused even if the response is lost and the agent
     // crashes.
     let key = AgentKey::kept(&paths.joining())?;
@@ -105,38 +109,41 @@ async fn join(
         csr_der: key.signing_request()?.into(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
+
     // Joining with the same key is idempotent, so retry if the coordinator is overloaded or the
     // response is lost.
-    let answer = retry::retry(Backoff::default(), || {
+    let response = retry::retry(Backoff::default(), || {
         let (mut enrol, request) = (EnrolClient::new(channel.clone()), request.clone());
         async move { enrol.join(retry::request(request, JOIN_TIMEOUT)).await }
     })
     .await;
-    let answer = answer.map_err(|status| refused(&status))?;
-    let answer = answer.into_inner();
-    if answer.ca_der.as_ref() != ca.as_ref() {
+    let response = response.map_err(|status| join_error(&status))?;
+    let response = response.into_inner();
+
+    if response.ca_der.as_ref() != ca.as_ref() {
         return Err(AgentError::Refused(
             "the CA in the response differs from the one the coordinator presented".into(),
         ));
     }
-    let named = NodeName::new(&answer.node).ok();
-    if named.as_ref() != Some(&config.node) {
+    let returned_name = NodeName::new(&response.node).ok();
+    if returned_name.as_ref() != Some(&config.node) {
         return Err(AgentError::Refused(format!(
             "the coordinator returned a different node name, `{}`",
-            answer.node
+            response.node
         )));
     }
-    memory.addresses = answer.addresses;
-    let identity = key.with_certificate(answer.certificate_der.to_vec().into(), ca)?;
-    let authorities = answer.authorities_der.iter().map(|one| one.to_vec().into()).collect();
+
+    persisted.addresses = response.addresses;
+    let identity = key.with_certificate(response.certificate_der.to_vec().into(), ca)?;
+    let authorities = response.authorities_der.iter().map(|der| der.to_vec().into()).collect();
     Ok(identity.trusting(authorities)?)
 }
 
-fn refused(status: &Status) -> AgentError {
-    let why = status.message().to_owned();
+fn join_error(status: &Status) -> AgentError {
+    let reason = status.message().to_owned();
     match status.code() {
-        Code::AlreadyExists => AgentError::NameTaken(why),
-        _ => AgentError::Refused(why),
+        Code::AlreadyExists => AgentError::NameTaken(reason),
+        _ => AgentError::Refused(reason),
     }
 }
 
@@ -152,9 +159,9 @@ mod tests {
 
     #[test]
     fn join_distinguishes_taken_name_from_used_token() {
-        let taken = refused(&Status::already_exists("there is a node `gpu-7` already"));
+        let taken = join_error(&Status::already_exists("there is a node `gpu-7` already"));
         assert!(matches!(taken, AgentError::NameTaken(_)), "{taken:?}");
-        let over = refused(&Status::permission_denied("the join token was used"));
+        let over = join_error(&Status::permission_denied("the join token was used"));
         assert!(matches!(over, AgentError::Refused(_)), "{over:?}");
     }
 
@@ -177,7 +184,7 @@ mod tests {
         let mut config = AgentConfig::new(folder.path().into(), Vec::new(), node);
         for (ca, is_known) in [(&old, true), (&new, true), (&other, false)] {
             config.join = Some(JoinToken::generate(ca.pin()));
-            let checked = check(&config, &dir.paths, &memory, &identity);
+            let checked = check_identity(&config, &dir.paths, &memory, &identity);
             assert_eq!(checked.is_ok(), is_known, "{checked:?}");
         }
     }

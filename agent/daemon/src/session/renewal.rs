@@ -6,13 +6,14 @@ use std::time::Duration;
 use runyard_proto::agent::RenewRequest;
 use runyard_proto::agent::agent_client::AgentClient;
 use runyard_runtime::clock;
+use runyard_support::error_chain;
 use runyard_transport::identity::IdentityError;
 use runyard_transport::retry::{self, Backoff};
+use runyard_transport::task::blocking;
 use runyard_transport::{AgentIdentity, CertValidity, ClusterTarget};
 use tonic::{Code, Status};
 
 use crate::client::CoordinatorClient;
-use crate::fault::chain;
 use crate::state_dir::AgentPaths;
 use crate::tasks::TaskSpawner;
 
@@ -22,8 +23,7 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(30);
 /// the host may suspend.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Retry policy while the cluster is unreachable.
-const RETRY_BACKOFF: Backoff =
-    Backoff { base: Duration::from_secs(1), max: Duration::from_secs(600), budget: Duration::MAX };
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(600));
 /// Delay before retrying a rejected renewal, whose cause an operator may fix.
 const DELAY_AFTER_REFUSAL: Duration = Duration::from_secs(600);
 /// Minimum delay between renewals, however short-lived the certificates are.
@@ -33,7 +33,7 @@ const DELAY_AFTER_SUCCESS: Duration = Duration::from_secs(60);
 const ON_DEMAND_ATTEMPTS: u32 = 3;
 /// Renewals are jittered over `1 / SPREAD` of the certificate's lifetime, so that nodes that joined
 /// together do not renew at once.
-const SPREAD: u64 = 60;
+const JITTER_DIVISOR: u64 = 60;
 
 /// The reason why a renewal failed.
 #[derive(Debug)]
@@ -41,13 +41,13 @@ enum RenewalError {
     /// The cluster rejected the request or returned an unusable certificate. Not transient.
     Refused(String),
     /// The cluster was unreachable.
-    Unreached(Status),
+    Unreachable(Status),
     /// The new certificate could not be saved, so it is not used.
-    NotKept(IdentityError),
+    NotSaved(IdentityError),
 }
 
 /// The message logged for the operator, once per rejection reason.
-const REFUSED: &str = "the cluster refused to renew this agent's certificate; when it expires, the node is disconnected and \
+const REFUSED_MESSAGE: &str = "the cluster refused to renew this agent's certificate; when it expires, the node is disconnected and \
      its workers keep running. If the node was removed, stop this agent; otherwise give it a new state \
      directory and a new token from `runyard token create agent`";
 
@@ -56,10 +56,10 @@ const REFUSED: &str = "the cluster refused to renew this agent's certificate; wh
 struct LastRenewalError(Option<String>);
 
 impl LastRenewalError {
-    fn is_news(&mut self, reason: &str) -> bool {
-        let news = self.0.as_deref() != Some(reason);
+    fn record_if_new(&mut self, reason: &str) -> bool {
+        let is_new = self.0.as_deref() != Some(reason);
         self.0 = Some(reason.to_owned());
-        news
+        is_new
     }
 }
 
@@ -76,13 +76,14 @@ pub(crate) async fn renew_periodically(
     target: ClusterTarget,
     mut identity: AgentIdentity,
 ) {
-    let (mut failed, mut last_error) = (0, LastRenewalError::default());
+    let mut failures = 0;
+    let mut last_error = LastRenewalError::default();
     loop {
         // Subscribe before loading the identity, so that a concurrent on-demand renewal is not
         // missed.
         let mut renewals = ctx.client.channels.renewals();
-        if let Some(kept) = load_identity(&ctx).await {
-            identity = kept;
+        if let Some(saved) = load_identity(&ctx).await {
+            identity = saved;
         }
         let validity = match identity.validity() {
             Ok(validity) => validity,
@@ -91,38 +92,41 @@ pub(crate) async fn renew_periodically(
                 return;
             }
         };
+
         tokio::select! {
             // Cancel-safe: a timer and a watched value.
             () = wait_until_renewal_due(&ctx, validity, rand::random()) => {}
             _ = renewals.changed() => continue,
         }
+
         let pause = match renew_once(&ctx, &target, &identity).await {
             Ok(renewed) => {
                 identity = renewed;
-                (failed, last_error) = (0, LastRenewalError::default());
+                failures = 0;
+                last_error = LastRenewalError::default();
                 DELAY_AFTER_SUCCESS
             }
-            Err(RenewalError::Unreached(status)) => {
+            Err(RenewalError::Unreachable(status)) => {
                 tracing::info!(%status, hours_left = hours_left(validity), "failed to renew certificate; retrying");
-                failed += 1;
-                RETRY_BACKOFF.delay(failed, rand::random())
+                failures += 1;
+                RETRY_BACKOFF.delay(failures, rand::random())
             }
             Err(RenewalError::Refused(reason)) => {
-                if last_error.is_news(&reason) {
+                if last_error.record_if_new(&reason) {
                     tracing::error!(
-                        node = %identity.node(), reason, hours_left = hours_left(validity), "{REFUSED}"
+                        node = %identity.node(), reason, hours_left = hours_left(validity), "{REFUSED_MESSAGE}"
                     );
                 }
                 DELAY_AFTER_REFUSAL
             }
-            Err(RenewalError::NotKept(error)) => {
+            Err(RenewalError::NotSaved(error)) => {
                 tracing::error!(
-                    error = chain(&error),
+                    error = error_chain(&error),
                     hours_left = hours_left(validity),
                     "failed to save renewed certificate; keeping the old one and retrying"
                 );
-                failed += 1;
-                RETRY_BACKOFF.delay(failed, rand::random())
+                failures += 1;
+                RETRY_BACKOFF.delay(failures, rand::random())
             }
         };
         tokio::time::sleep(pause).await;
@@ -136,8 +140,8 @@ pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: 
     tasks.spawn("renewal-now", async move {
         for _ in 0..ON_DEMAND_ATTEMPTS {
             let Some(identity) = load_identity(&agent).await else { return };
-            let Err(failed) = renew_once(&agent, &target, &identity).await else { return };
-            tracing::warn!(?failed, "requested certificate renewal failed");
+            let Err(error) = renew_once(&agent, &target, &identity).await else { return };
+            tracing::warn!(failed = ?error, "requested certificate renewal failed");
             // Certificate times are whole seconds, so a second certificate issued in the same
             // second would expire no later.
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -148,10 +152,10 @@ pub(super) fn renew_now(ctx: &Arc<RenewalContext>, tasks: &TaskSpawner, target: 
 /// Loads the identity from disk, as a restart would.
 async fn load_identity(ctx: &RenewalContext) -> Option<AgentIdentity> {
     let path = ctx.paths.identity();
-    let loaded = tokio::task::spawn_blocking(move || AgentIdentity::load(&path)).await.ok()?;
+    let loaded = blocking(move || AgentIdentity::load(&path)).await.ok()?;
     loaded
         .inspect_err(|error| {
-            tracing::warn!(error = chain(error), "failed to load saved identity");
+            tracing::warn!(error = error_chain(error), "failed to load saved identity");
         })
         .ok()
 }
@@ -162,36 +166,41 @@ async fn renew_once(
     target: &ClusterTarget,
     identity: &AgentIdentity,
 ) -> Result<AgentIdentity, RenewalError> {
-    let unusable = |error: IdentityError| RenewalError::Refused(chain(&error));
+    let unusable = |error: IdentityError| RenewalError::Refused(error_chain(&error));
     let csr_der = identity.signing_request().map_err(unusable)?.into();
     let request = retry::request(RenewRequest { csr_der }, RPC_TIMEOUT);
-    let answer =
+    let response =
         AgentClient::new(target.lazy()).renew(request).await.map_err(classify_renewal_error)?;
-    let answer = answer.into_inner();
-    let certificate = answer.certificate_der.to_vec().into();
-    let authorities = answer.authorities_der.iter().map(|one| one.to_vec().into()).collect();
+    let response = response.into_inner();
+
+    let certificate = response.certificate_der.to_vec().into();
+    let authorities = response.authorities_der.iter().map(|der| der.to_vec().into()).collect();
     let renewed = identity.with_certificate(certificate).and_then(|new| new.trusting(authorities));
     let renewed = renewed.map_err(unusable)?;
+
     let (old, new) =
         (identity.validity().map_err(unusable)?, renewed.validity().map_err(unusable)?);
     // A certificate issued while a clock was ahead expires too late, so its replacement may expire
     // earlier.
-    let is_news = is_early(old) || renewed.authorities() != identity.authorities();
-    if new.not_after_ms <= old.not_after_ms && !is_news {
+    let may_expire_earlier =
+        is_not_yet_valid(old) || renewed.authorities() != identity.authorities();
+    if new.not_after_ms <= old.not_after_ms && !may_expire_earlier {
         return Err(RenewalError::Refused(
             "the new certificate expires no later than the current one; check the coordinator's clock".into(),
         ));
     }
-    let (kept, path) = (renewed.clone(), ctx.paths.identity());
-    let saved = tokio::task::spawn_blocking(move || kept.save(&path)).await;
+
+    let (to_save, path) = (renewed.clone(), ctx.paths.identity());
+    let saved = blocking(move || to_save.save(&path)).await;
     match saved {
-        Ok(saved) => saved.map_err(RenewalError::NotKept)?,
+        Ok(saved) => saved.map_err(RenewalError::NotSaved)?,
         Err(error) => {
             let message = format!("failed to save the renewed certificate: {error}");
-            return Err(RenewalError::Unreached(Status::cancelled(message)));
+            return Err(RenewalError::Unreachable(Status::cancelled(message)));
         }
     }
-    target.show(&renewed).map_err(|error| RenewalError::Refused(chain(&error)))?;
+
+    target.show(&renewed).map_err(|error| RenewalError::Refused(error_chain(&error)))?;
     ctx.client.channels.renew(target);
     tracing::info!(node = %renewed.node(), hours = hours_left(new), "certificate renewed");
     Ok(renewed)
@@ -205,15 +214,15 @@ fn classify_renewal_error(status: Status) -> RenewalError {
         | Code::InvalidArgument
         | Code::FailedPrecondition
         | Code::Unimplemented => RenewalError::Refused(status.message().to_owned()),
-        _ => RenewalError::Unreached(status),
+        _ => RenewalError::Unreachable(status),
     }
 }
 
 /// Returns the renewal time in UTC ms. `jitter` may be any `u32`.
 fn due_ms(validity: CertValidity, jitter: u32) -> u64 {
-    let spread = u128::from(validity.lifetime_ms() / SPREAD);
-    let late = (spread * u128::from(jitter)) >> u32::BITS;
-    validity.renew_at_ms().saturating_add(u64::try_from(late).unwrap_or(0))
+    let spread = u128::from(validity.lifetime_ms() / JITTER_DIVISOR);
+    let delay_ms = (spread * u128::from(jitter)) >> u32::BITS;
+    validity.renew_at_ms().saturating_add(u64::try_from(delay_ms).unwrap_or(0))
 }
 
 fn hours_left(validity: CertValidity) -> u64 {
@@ -222,7 +231,7 @@ fn hours_left(validity: CertValidity) -> u64 {
 
 /// Returns whether the certificate is not yet valid, which means that a clock is wrong or was wrong
 /// when it was issued.
-fn is_early(validity: CertValidity) -> bool {
+fn is_not_yet_valid(validity: CertValidity) -> bool {
     clock::utc_ms() < validity.not_before_ms
 }
 
@@ -231,11 +240,11 @@ fn is_early(validity: CertValidity) -> bool {
 async fn wait_until_renewal_due(ctx: &RenewalContext, validity: CertValidity, jitter: u32) {
     let at_ms = due_ms(validity, jitter);
     loop {
-        let left = Duration::from_millis(at_ms.saturating_sub(clock::utc_ms()));
-        if left.is_zero() || (is_early(validity) && !*ctx.client.connected.borrow()) {
+        let remaining = Duration::from_millis(at_ms.saturating_sub(clock::utc_ms()));
+        if remaining.is_zero() || (is_not_yet_valid(validity) && !*ctx.client.connected.borrow()) {
             return;
         }
-        tokio::time::sleep(left.min(POLL_INTERVAL)).await;
+        tokio::time::sleep(remaining.min(POLL_INTERVAL)).await;
     }
 }
 
@@ -258,7 +267,7 @@ mod tests {
     fn repeated_renewal_error_is_logged_once() {
         let mut last_error = LastRenewalError::default();
         let news =
-            ["removed", "removed", "other key", "removed"].map(|one| last_error.is_news(one));
+            ["removed", "removed", "other key", "removed"].map(|one| last_error.record_if_new(one));
         assert_eq!(news, [true, false, true, true]);
     }
 
@@ -271,7 +280,10 @@ mod tests {
         }
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::ResourceExhausted] {
             assert!(
-                matches!(classify_renewal_error(Status::new(code, "")), RenewalError::Unreached(_)),
+                matches!(
+                    classify_renewal_error(Status::new(code, "")),
+                    RenewalError::Unreachable(_)
+                ),
                 "{code:?}"
             );
         }

@@ -51,7 +51,8 @@ impl RequestHandlers {
 
     /// Runs the host diagnostics, or a node-to-node probe.
     pub(super) fn check(&self, request: CheckRequest) {
-        let (ctx, is_probe) = (self.diagnostics.clone(), request.way.is_some());
+        let ctx = self.diagnostics.clone();
+        let is_probe = request.way.is_some();
         let work = async move { diagnostics::handle_check_request(&ctx, request).await };
         if is_probe {
             // A probe measures throughput, so it transfers a lot of data.

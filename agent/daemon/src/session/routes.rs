@@ -10,20 +10,21 @@ use serde::de::DeserializeOwned;
 /// Converts the routes of a desired set. A malformed route is logged and skipped so that it does
 /// not break the others.
 pub(crate) fn routes(routes: &[wire::Route]) -> Vec<Route> {
-    let converted = routes.iter().filter_map(|one| match route(one) {
+    let converted = routes.iter().filter_map(|message| match parse_route(message) {
         Ok(route) => Some(route),
         Err(error) => {
-            tracing::warn!(deployment = one.deployment, error, "skipping malformed route");
+            tracing::warn!(deployment = message.deployment, error, "skipping malformed route");
             None
         }
     });
     converted.collect()
 }
 
-fn route(route: &wire::Route) -> Result<Route, String> {
+fn parse_route(route: &wire::Route) -> Result<Route, String> {
     let project = ProjectName::new(&route.project).map_err(|error| error.to_string())?;
     let deployment = DeploymentName::new(&route.deployment).map_err(|error| error.to_string())?;
-    let revisions = route.revisions.iter().map(|one| revision(&project, one));
+    let revisions = route.revisions.iter().map(|message| parse_revision(&project, message));
+
     Ok(Route {
         revisions: revisions.collect::<Result<_, _>>()?,
         project: project.clone(),
@@ -32,14 +33,14 @@ fn route(route: &wire::Route) -> Result<Route, String> {
         serving: route.serving,
         drain_ms: route.drain_ms,
         requires_key: route.requires_key,
-        keys: route.keys.iter().filter_map(key).collect(),
+        keys: route.keys.iter().filter_map(parse_key).collect(),
         hosts: route.hosts.clone(),
         gateways: route.gateways,
     })
 }
 
 /// Converts a key. A malformed one is skipped so that the others keep working.
-fn key(key: &wire::RouteKey) -> Option<RouteKey> {
+fn parse_key(key: &wire::RouteKey) -> Option<RouteKey> {
     let digest = Digest::parse(&key.digest)
         .inspect_err(|error| tracing::warn!(key = key.name, %error, "skipping malformed API key"))
         .ok()?;
@@ -47,47 +48,51 @@ fn key(key: &wire::RouteKey) -> Option<RouteKey> {
     Some(RouteKey { name: key.name.clone(), digest, rate: (rate.requests > 0).then_some(rate) })
 }
 
-fn settings<T: DeserializeOwned + Default>(json: &str) -> Result<T, String> {
+fn parse_settings<T: DeserializeOwned + Default>(json: &str) -> Result<T, String> {
     if json.is_empty() {
         return Ok(T::default());
     }
     serde_json::from_str(json).map_err(|error| format!("invalid settings: {error}"))
 }
 
-fn revision(project: &ProjectName, one: &wire::RouteRevision) -> Result<RouteRevision, String> {
-    let replicas = one.replicas.iter().map(|replica| {
+fn parse_revision(
+    project: &ProjectName,
+    message: &wire::RouteRevision,
+) -> Result<RouteRevision, String> {
+    let replicas = message.replicas.iter().map(|replica| {
         let task = TaskKey::parse(project, &replica.task).map_err(|error| error.to_string())?;
         Ok(Replica { task, address: replica.address.clone() })
     });
+
     Ok(RouteRevision {
-        number: one.number,
-        weight_permille: one.weight_permille,
+        number: message.number,
+        weight_permille: message.weight_permille,
         replicas: replicas.collect::<Result<_, String>>()?,
         ready: ReadinessProbe {
-            path: one.ready_path.clone(),
-            within_ms: one.ready_within_ms,
-            warm_up: one.warm_up.to_vec(),
-            health_service: one.health_service.clone(),
-            checked_by_agent: one.checked_by_agent,
+            path: message.ready_path.clone(),
+            within_ms: message.ready_within_ms,
+            warm_up: message.warm_up.to_vec(),
+            health_service: message.health_service.clone(),
+            checked_by_agent: message.checked_by_agent,
         },
-        baseline_requests: one.baseline_requests,
-        baseline_errors: one.baseline_errors,
-        baseline_revision: one.baseline_revision,
-        mirror_permille: one.mirror_permille,
-        grpc: one.grpc,
-        autoscaled: one.autoscaled,
-        started: one.started,
-        on_trial: one.on_trial,
-        watch_epoch: one.watch_epoch,
-        traffic: settings(&one.traffic_json)?,
-        watch: settings(&one.watch_json)?,
+        baseline_requests: message.baseline_requests,
+        baseline_errors: message.baseline_errors,
+        baseline_revision: message.baseline_revision,
+        mirror_permille: message.mirror_permille,
+        grpc: message.grpc,
+        autoscaled: message.autoscaled,
+        started: message.started,
+        on_trial: message.on_trial,
+        watch_epoch: message.watch_epoch,
+        traffic: parse_settings(&message.traffic_json)?,
+        watch: parse_settings(&message.watch_json)?,
     })
 }
 
 /// Returns the gateway's report on each revision.
 pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionReport> {
     let bounds = runyard_gateway::LATENCY_BUCKETS_MS.map(|ms| ms.try_into().unwrap_or(u32::MAX));
-    let all = gateway.reports().into_iter().map(|report| wire::RevisionReport {
+    let reports = gateway.reports().into_iter().map(|report| wire::RevisionReport {
         project: report.project.to_string(),
         deployment: report.deployment.to_string(),
         revision: report.revision,
@@ -108,7 +113,7 @@ pub(crate) fn reports(gateway: &runyard_gateway::Gateway) -> Vec<wire::RevisionR
         signals: report.signals.into_iter().map(signal).collect(),
         latency_ms: bounds.into_iter().chain([u32::MAX]).zip(report.latency).collect(),
     });
-    all.collect()
+    reports.collect()
 }
 
 fn signal(WatchSignal { name, samples, evidence, detail }: WatchSignal) -> v1::WatchSignal {

@@ -11,6 +11,7 @@ use runyard_proto::agent::agent_client::AgentClient;
 use runyard_proto::agent::{FromAgent, Hello, ToAgent, from_agent, to_agent};
 use runyard_proto::{MESSAGE_BYTES_MAX, SESSION_PROTOCOL, v1};
 use runyard_runtime::clock;
+use runyard_support::error_chain;
 use runyard_transport::retry::Backoff;
 use runyard_transport::{ClusterTarget, task};
 use tokio::runtime::Handle;
@@ -21,7 +22,6 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
 use super::{HeartbeatConfig, RequestHandlers, SessionContext, StaticInventory, drain, routes};
-use crate::fault::chain;
 use crate::gpus;
 use crate::health::NodePressure;
 use crate::state_dir::PersistedAgentState;
@@ -34,8 +34,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const HELLO_TIMEOUT: Duration = Duration::from_secs(20);
 /// Backoff between connection attempts. It starts short to recover quickly, for example from a
 /// coordinator restart.
-const RECONNECT_BACKOFF: Backoff =
-    Backoff { base: Duration::from_millis(50), max: Duration::from_secs(3), budget: Duration::MAX };
+const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(3));
 /// A session that lasted this long resets the backoff. Leaders can change within seconds, as during
 /// an upgrade, and clients that follow a log wait for each reconnect.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(1);
@@ -62,61 +61,70 @@ pub(crate) struct CoordinatorSession {
 
 /// Keeps a session open until the agent stops.
 pub(crate) async fn run(mut session: CoordinatorSession) {
-    let mut failed = 0;
+    let mut failures = 0;
     loop {
-        let mut opened = None;
-        let ended = session.once(&mut opened).await;
+        let mut opened_at = None;
+        let result = session.run_once(&mut opened_at).await;
         session.ctx.client.connected.send_replace(false);
         session.beats.send_replace(None);
-        failed = consecutive_failures(failed, opened.as_ref().map(Instant::elapsed));
-        match ended {
-            Ok(why) => tracing::info!(why, "session ended"),
-            Err(status) => tracing::info!(%status, failed, "session failed; reconnecting"),
+
+        failures = consecutive_failures(failures, opened_at.as_ref().map(Instant::elapsed));
+        match result {
+            Ok(reason) => tracing::info!(why = reason, "session ended"),
+            Err(status) => {
+                tracing::info!(%status, failed = failures, "session failed; reconnecting")
+            }
         }
-        tokio::time::sleep(RECONNECT_BACKOFF.delay(failed, rand::random())).await;
-        failed = failed.saturating_add(1);
+        tokio::time::sleep(RECONNECT_BACKOFF.delay(failures, rand::random())).await;
+        failures = failures.saturating_add(1);
     }
 }
 
-/// Returns the count of consecutive failures after an attempt. `open` is how long its session
+/// Returns the count of consecutive failures after an attempt. `open_for` is how long its session
 /// lasted, if one was opened.
-fn consecutive_failures(failed: u32, open: Option<Duration>) -> u32 {
-    if open.is_some_and(|open| open >= BACKOFF_RESET_AFTER) { 0 } else { failed }
+fn consecutive_failures(failures: u32, open_for: Option<Duration>) -> u32 {
+    if open_for.is_some_and(|open_for| open_for >= BACKOFF_RESET_AFTER) { 0 } else { failures }
 }
 
 impl CoordinatorSession {
-    /// Runs one session. Sets `opened` when the hello is acknowledged, which may take long on an
+    /// Runs one session. Sets `opened_at` when the hello is acknowledged, which may take long on an
     /// overloaded coordinator.
-    async fn once(&mut self, opened: &mut Option<Instant>) -> Result<&'static str, Status> {
+    async fn run_once(&mut self, opened_at: &mut Option<Instant>) -> Result<&'static str, Status> {
         // Subscribe before connecting, so that a concurrent renewal is not missed.
         let mut renewals = self.ctx.client.channels.renewals();
-        let mut engines = self.ctx.containers.changes();
+        let mut engine_changes = self.ctx.containers.changes();
         let channel = self.connect().await?;
-        let (send, receive) = mpsc::channel(OUTGOING_MAX);
+
+        let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
         let hello = self.hello();
-        let has_devices = hello.inventory.as_ref().is_some_and(|all| !all.devices.is_empty());
+        let has_devices =
+            hello.inventory.as_ref().is_some_and(|inventory| !inventory.devices.is_empty());
         let hello = FromAgent { message: Some(from_agent::Message::Hello(hello)) };
         // Does not block: the queue is still empty.
-        let _ = send.send(hello).await;
+        let _ = sender.send(hello).await;
+
         let mut client =
             AgentClient::new(channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let opening = client.session(ReceiverStream::new(receive));
-        let late = |_| Status::deadline_exceeded("timed out waiting for the response to the hello");
+        let opening = client.session(ReceiverStream::new(receiver));
+        let timed_out =
+            |_| Status::deadline_exceeded("timed out waiting for the response to the hello");
         let mut incoming =
-            tokio::time::timeout(HELLO_TIMEOUT, opening).await.map_err(late)??.into_inner();
-        *opened = Some(Instant::now());
+            tokio::time::timeout(HELLO_TIMEOUT, opening).await.map_err(timed_out)??.into_inner();
+        *opened_at = Some(Instant::now());
+
         // The other connections may still lead to a former leader, which would then receive the
         // responses to this leader's requests.
         self.ctx.client.channels.reopen(&self.target);
         // Must precede this session's heartbeats and desired sets.
         self.ctx.inbox.send_input(CoreInput::Connected).await;
+
         // Cancel-safe: the first branch to finish ends the session, and the next hello marks every
         // report as unsent again.
         tokio::select! {
-            ended = self.listen(&mut incoming, &channel) => ended.map(|()| "closed by the coordinator"),
-            ended = self.send_reports(send) => ended.map(|()| "report stream ended"),
+            result = self.handle_messages(&mut incoming, &channel) => result.map(|()| "closed by the coordinator"),
+            result = self.send_reports(sender) => result.map(|()| "report stream ended"),
             _ = renewals.changed() => Ok("reconnecting with the renewed certificate"),
-            _ = engines.changed() => Ok("reconnecting to report a container engine change"),
+            _ = engine_changes.changed() => Ok("reconnecting to report a container engine change"),
             // The driver may respond only after the hello. Until a cluster's upgrade is finalized,
             // it accepts new devices only in a hello.
             () = wait_for_devices(self.devices.clone()), if !has_devices => {
@@ -136,7 +144,7 @@ impl CoordinatorSession {
             task::spawn("connect", async move { target.connect().await })
         };
         let connected = connecting.await.map_err(|_| Status::cancelled("the agent is stopping"))?;
-        connected.map_err(|error| Status::unavailable(chain(&error)))
+        connected.map_err(|error| Status::unavailable(error_chain(&error)))
     }
 
     fn hello(&mut self) -> Hello {
@@ -147,14 +155,15 @@ impl CoordinatorSession {
         if let Err(error) = self.memory.save(&ctx.paths) {
             tracing::warn!(%error, "failed to save session counter");
         }
-        let seen = ctx.paths.load_desired_set_version();
+
+        let applied = ctx.paths.load_desired_set_version();
         Hello {
             node: ctx.config.node.to_string(),
             boot_id: clock::boot_id(),
             process_nonce: self.nonce,
             session_counter: self.memory.session_counter,
-            generation: seen.generation,
-            index: seen.index,
+            generation: applied.generation,
+            index: applied.index,
             inventory: Some(self.inventory.wire(ctx)),
             workers: ctx.outbox.hello(),
             version: ctx.config.version.clone(),
@@ -171,7 +180,7 @@ impl CoordinatorSession {
         }
     }
 
-    async fn listen(
+    async fn handle_messages(
         &self,
         incoming: &mut Streaming<ToAgent>,
         channel: &Channel,
@@ -179,7 +188,7 @@ impl CoordinatorSession {
         while let Some(message) = incoming.message().await? {
             match message.message {
                 Some(to_agent::Message::Welcome(welcome)) => self.welcome(&welcome, channel),
-                Some(to_agent::Message::Desired(set)) => self.desired(set).await,
+                Some(to_agent::Message::Desired(set)) => self.apply_desired_set(set).await,
                 Some(to_agent::Message::Tail(request)) => self.handlers.tail(request),
                 Some(to_agent::Message::Check(request)) => self.handlers.check(request),
                 Some(to_agent::Message::Cache(request)) => self.handlers.cache(request),
@@ -200,24 +209,25 @@ impl CoordinatorSession {
         self.target.learn(&welcome.addresses);
         self.save_addresses();
         self.ctx.client.connected.send_replace(true);
-        let every = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));
+
+        let interval = Duration::from_millis(welcome.heartbeat_ms.clamp(100, 60_000));
         let (session, channel) = (welcome.session.clone(), channel.clone());
-        self.beats.send_replace(Some(HeartbeatConfig { session, every, channel }));
+        self.beats.send_replace(Some(HeartbeatConfig { session, interval, channel }));
     }
 
     /// Saves the current coordinator addresses. By the next restart, all earlier addresses may be
     /// gone.
     fn save_addresses(&self) {
-        let memory =
+        let updated =
             PersistedAgentState { addresses: self.target.addresses(), ..self.memory.clone() };
-        if memory.addresses != self.memory.addresses
-            && let Err(error) = memory.save(&self.ctx.paths)
+        if updated.addresses != self.memory.addresses
+            && let Err(error) = updated.save(&self.ctx.paths)
         {
             tracing::warn!(%error, "failed to save new coordinator addresses");
         }
     }
 
-    async fn desired(&self, mut set: wire::DesiredSet) {
+    async fn apply_desired_set(&self, mut set: wire::DesiredSet) {
         let ctx = &self.ctx;
         let routes = std::mem::take(&mut set.routes);
         let DecodedDesiredSet { set, specs, saves } = parse_desired_set(set);
@@ -227,6 +237,7 @@ impl CoordinatorSession {
             tracing::warn!(at = ?set.at, "ignoring stale desired set");
             return;
         }
+
         for (key, spec) in specs {
             ctx.registry.upsert_worker(&key, spec);
         }
@@ -242,58 +253,64 @@ impl CoordinatorSession {
     }
 
     /// Sends urgent reports immediately, and other reports and telemetry every second.
-    async fn send_reports(&self, send: mpsc::Sender<FromAgent>) -> Result<(), Status> {
+    async fn send_reports(&self, sender: mpsc::Sender<FromAgent>) -> Result<(), Status> {
         let ctx = &self.ctx;
         let mut tick = tokio::time::interval(REPORT_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut devices = self.devices.clone();
         let (mut pressure, mut upgrade) = (self.pressure.clone(), self.upgrade.clone());
         let mut revisions = ctx.gateway.as_deref().map(runyard_gateway::Gateway::changes);
-        let mut told = Vec::new();
+        let mut reported_revisions = Vec::new();
+
         loop {
             // Cancel-safe: each branch only observes.
-            let (all, gateway) = tokio::select! {
+            let (is_tick, is_gateway_due) = tokio::select! {
                 () = ctx.outbox.urgent() => (false, false),
                 () = gateway_changed(&mut revisions) => (false, true),
                 _ = tick.tick() => (true, true),
             };
+
             let mut extra = wire::Report::default();
-            if all && devices.has_changed().unwrap_or(false) {
+            if is_tick && devices.has_changed().unwrap_or(false) {
                 devices.mark_unchanged();
                 extra.devices = gpus::inventory(&ctx.devices);
             }
             // Repeat the shutdown notice on every tick: the coordinator may fail to apply it, and
             // time is short.
             let is_leaving = ctx.config.leave.is_cancelled();
-            let is_news =
+            let has_health_changed =
                 pressure.has_changed().unwrap_or(false) || upgrade.has_changed().unwrap_or(false);
-            if all && (is_leaving || is_news) {
+            if is_tick && (is_leaving || has_health_changed) {
                 extra.health = Some(health(ctx, &mut pressure, &mut upgrade));
             }
-            if gateway && let Some(gateway) = &ctx.gateway {
+            if is_gateway_due && let Some(gateway) = &ctx.gateway {
                 let replicas_in_use = gateway.replicas_in_use();
                 extra.gateway = Some(wire::GatewayStatus { replicas_in_use });
-                let now = routes::reports(gateway);
-                if now != told {
-                    extra.revisions.clone_from(&now);
-                    told = now;
+                let current = routes::reports(gateway);
+                if current != reported_revisions {
+                    extra.revisions.clone_from(&current);
+                    reported_revisions = current;
                 }
             }
-            let mut next = ctx.outbox.take(all);
+
+            let mut next = ctx.outbox.take(is_tick);
             if extra != wire::Report::default() {
                 let report = next.get_or_insert_with(wire::Report::default);
-                (report.devices, report.revisions) = (extra.devices, extra.revisions);
-                (report.health, report.gateway) = (extra.health, extra.gateway);
+                report.devices = extra.devices;
+                report.revisions = extra.revisions;
+                report.health = extra.health;
+                report.gateway = extra.gateway;
             }
+
             while let Some(mut report) = next {
                 if frees_unhealthy_device(&report, &ctx.devices.inventory()) {
                     report.devices = gpus::inventory(&ctx.devices);
                 }
                 let message = FromAgent { message: Some(from_agent::Message::Report(report)) };
-                if send.send(message).await.is_err() {
+                if sender.send(message).await.is_err() {
                     return Err(Status::unavailable("the coordinator closed the report stream"));
                 }
-                next = ctx.outbox.take(all);
+                next = ctx.outbox.take(is_tick);
             }
         }
     }
@@ -302,9 +319,10 @@ impl CoordinatorSession {
 /// Returns whether `report` is about to free a device that may be faulty. The leader must learn of
 /// the fault by then, since other tasks are waiting for the device.
 fn frees_unhealthy_device(report: &wire::Report, devices: &[DeviceInfo]) -> bool {
-    let is_ill = devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
+    let has_faulty_device =
+        devices.iter().any(|device| matches!(device.health, HealthStatus::Faulty(_)));
     report.workers.iter().any(|worker| {
-        !worker.struck.is_empty() || (is_ill && worker.phase() == wire::Phase::Released)
+        !worker.struck.is_empty() || (has_faulty_device && worker.phase() == wire::Phase::Released)
     })
 }
 
@@ -314,17 +332,17 @@ fn health(
     pressure: &mut watch::Receiver<NodePressure>,
     upgrade: &mut watch::Receiver<Option<wire::UpgradeReport>>,
 ) -> wire::NodeHealth {
-    let (pressure, upgrade) =
-        (pressure.borrow_and_update().clone(), upgrade.borrow_and_update().clone());
+    let pressure = pressure.borrow_and_update().clone();
+    let upgrade = upgrade.borrow_and_update().clone();
     let leaving = ctx.config.leave.is_cancelled();
-    let trouble = if leaving { drain::REASON.to_owned() } else { pressure.trouble };
-    wire::NodeHealth { trouble, leaving, upgrade, owners: pressure.owners }
+    let problem = if leaving { drain::REASON.to_owned() } else { pressure.trouble };
+    wire::NodeHealth { trouble: problem, leaving, upgrade, owners: pressure.owners }
 }
 
 /// Waits until the inventory has at least one device.
 async fn wait_for_devices(mut devices: watch::Receiver<Vec<v1::Device>>) {
-    let are_named = devices.wait_for(|all| !all.is_empty()).await.is_ok();
-    if !are_named {
+    let has_any = devices.wait_for(|inventory| !inventory.is_empty()).await.is_ok();
+    if !has_any {
         // The GPU monitor has exited, so the agent is stopping.
         std::future::pending().await
     }

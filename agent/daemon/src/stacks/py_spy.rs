@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use runyard_runtime::StageProcess;
 use runyard_text::shorten;
+use runyard_transport::task::blocking;
 use serde::Deserialize;
 
 use super::ranks::is_python;
@@ -46,6 +47,7 @@ pub(super) async fn dump(
     if !is_python(process) {
         return Err("the rank is not a Python process".to_owned());
     }
+
     let argv = std::iter::once(PROGRAM.to_owned()).chain(arguments(process.inner_pid));
     let output = exec::capture_in_worker(ctx, job, argv.collect()).await;
     let is_missing = output.as_ref().is_ok_and(|output| output.code == NOT_FOUND);
@@ -53,9 +55,10 @@ pub(super) async fn dump(
         Ok(frames) => return Ok(frames),
         Err(error) => error,
     };
+
     // The host may forbid the stage to trace its own processes, and a container does not see the
     // host's programs.
-    match tokio::task::spawn_blocking(host_program).await.ok().flatten() {
+    match blocking(host_program).await.ok().flatten() {
         Some(program) => {
             let mut command = tokio::process::Command::new(program);
             command.args(arguments(process.pid)).env_clear();
@@ -87,24 +90,26 @@ fn host_program() -> Option<PathBuf> {
 }
 
 fn root_controlled(path: &Path) -> Option<PathBuf> {
-    let is_roots = |part: &Path| {
+    let is_root_controlled = |part: &Path| {
         part.symlink_metadata().is_ok_and(|meta| meta.uid() == 0 && meta.mode() & 0o022 == 0)
     };
-    path.canonicalize().ok().filter(|real| real.ancestors().all(is_roots))
+    path.canonicalize().ok().filter(|real| real.ancestors().all(is_root_controlled))
 }
 
 fn frames(output: &CapturedOutput) -> Result<Vec<String>, String> {
     if output.code != 0 {
         let message = String::from_utf8_lossy(&output.stderr);
-        let first = shorten(message.lines().next().unwrap_or_default(), ERROR_CHARS_MAX);
-        return Err(format!("exit status {}: {first}", output.code));
+        let first_line = shorten(message.lines().next().unwrap_or_default(), ERROR_CHARS_MAX);
+        return Err(format!("exit status {}: {first_line}", output.code));
     }
+
     let threads: Vec<ThreadDump> = serde_json::from_slice(&output.stdout)
         .map_err(|_| "its output is not a list of threads".to_owned())?;
     // Threads have names only once `threading` is imported. The oldest is listed last.
-    let named = threads.iter().find(|it| it.thread_name.as_deref() == Some("MainThread"));
+    let named = threads.iter().find(|thread| thread.thread_name.as_deref() == Some("MainThread"));
     let main = named.or(threads.last()).filter(|main| !main.frames.is_empty());
     let main = main.ok_or("the main thread runs no Python code")?;
+
     let describe = |frame: &FrameDump| {
         let file = frame.short_filename.as_ref().unwrap_or(&frame.filename);
         shorten(&format!("{} ({file}:{})", frame.name, frame.line), FRAME_CHARS_MAX)

@@ -21,37 +21,42 @@ pub(super) struct Rank<'a> {
 /// The processes of one worker.
 pub(super) struct ProcessTree<'a> {
     /// The oldest comes first.
-    all: &'a [StageProcess],
+    processes: &'a [StageProcess],
     by_pid: BTreeMap<i32, &'a StageProcess>,
 }
 
 impl<'a> ProcessTree<'a> {
-    pub(super) fn new(all: &'a [StageProcess]) -> Self {
-        Self { all, by_pid: all.iter().map(|process| (process.pid, process)).collect() }
+    pub(super) fn new(processes: &'a [StageProcess]) -> Self {
+        Self { processes, by_pid: processes.iter().map(|process| (process.pid, process)).collect() }
     }
 
     /// Returns the ranks of the worker with rank `node_rank`, in order.
     pub(super) fn ranks(&self, node_rank: u32) -> Vec<Rank<'a>> {
         // A launcher may have inherited a rank, but it gives its children other values.
         let mut launchers = BTreeSet::new();
-        for process in self.all.iter().filter(|process| global_rank(process).is_some()) {
-            let differing = self.ancestors(process).filter(|it| it.numbers != process.numbers);
-            launchers.extend(differing.map(|it| it.pid));
+        for process in self.processes.iter().filter(|process| global_rank(process).is_some()) {
+            let differing =
+                self.ancestors(process).filter(|ancestor| ancestor.numbers != process.numbers);
+            launchers.extend(differing.map(|ancestor| ancestor.pid));
         }
-        let launched = self.group_by(|it| global_rank(it).filter(|_| !launchers.contains(&it.pid)));
+
+        let launched = self.group_by(|process| {
+            if launchers.contains(&process.pid) { None } else { global_rank(process) }
+        });
         if !launched.is_empty() {
             return launched;
         }
+
         // Lightning's first process is a rank too, and starts the others with only a local rank.
-        let local = self.group_by(|it| Some(variable(it, LOCAL_RANK).unwrap_or(0)));
+        let local = self.group_by(|process| Some(variable(process, LOCAL_RANK).unwrap_or(0)));
         numbered(local.iter().map(|rank| rank.process).collect(), node_rank)
     }
 
     /// Returns the children of a process that waits in `torch.multiprocessing.spawn`.
     pub(super) fn spawned_ranks(&self, parent: &StageProcess, node_rank: u32) -> Vec<Rank<'a>> {
-        let children = self.all.iter().filter(|it| it.parent == parent.pid);
-        let ranks = children.filter(|it| {
-            it.command_line.contains("spawn_main") || it.command_line == parent.command_line
+        let children = self.processes.iter().filter(|child| child.parent == parent.pid);
+        let ranks = children.filter(|child| {
+            child.command_line.contains("spawn_main") || child.command_line == parent.command_line
         });
         numbered(ranks.collect(), node_rank)
     }
@@ -60,31 +65,34 @@ impl<'a> ProcessTree<'a> {
     pub(super) fn family(&self, rank: &Rank<'_>, ranks: &[Rank<'_>]) -> Vec<&'a StageProcess> {
         let is_member = |process: &&'a StageProcess| {
             let mut upwards = std::iter::once(*process).chain(self.ancestors(process));
-            let nearest = upwards.find(|it| ranks.iter().any(|rank| rank.process.pid == it.pid));
-            nearest.is_some_and(|it| it.pid == rank.process.pid)
+            let nearest =
+                upwards.find(|ancestor| ranks.iter().any(|rank| rank.process.pid == ancestor.pid));
+            nearest.is_some_and(|ancestor| ancestor.pid == rank.process.pid)
         };
-        self.all.iter().filter(is_member).collect()
+        self.processes.iter().filter(is_member).collect()
     }
 
     /// Picks one process for each number: the topmost Python process, whose children are its
     /// helpers. Of several it is the youngest, since a script starts its background services first.
-    fn group_by(&self, number: impl Fn(&StageProcess) -> Option<u32>) -> Vec<Rank<'a>> {
+    fn group_by(&self, number_of: impl Fn(&StageProcess) -> Option<u32>) -> Vec<Rank<'a>> {
         let mut chosen = BTreeMap::new();
-        for process in self.all {
-            let Some(own) = number(process) else { continue };
+        for process in self.processes {
+            let Some(number) = number_of(process) else { continue };
             let is_helper = is_library_helper(process)
-                || self.ancestors(process).any(|it| is_python(it) && number(it) == Some(own));
-            if is_python(process) && !is_helper || !chosen.contains_key(&own) {
-                chosen.insert(own, process);
+                || self
+                    .ancestors(process)
+                    .any(|ancestor| is_python(ancestor) && number_of(ancestor) == Some(number));
+            if is_python(process) && !is_helper || !chosen.contains_key(&number) {
+                chosen.insert(number, process);
             }
         }
         chosen.into_iter().map(|(number, process)| Rank { number, process }).collect()
     }
 
     fn ancestors(&self, process: &'a StageProcess) -> impl Iterator<Item = &'a StageProcess> {
-        let parent = |it: &&'a StageProcess| self.by_pid.get(&it.parent).copied();
+        let parent = |child: &&'a StageProcess| self.by_pid.get(&child.parent).copied();
         // A reused PID could form a cycle.
-        std::iter::successors(Some(process), parent).skip(1).take(self.all.len())
+        std::iter::successors(Some(process), parent).skip(1).take(self.processes.len())
     }
 }
 
@@ -100,7 +108,7 @@ fn global_rank(process: &StageProcess) -> Option<u32> {
 }
 
 fn variable(process: &StageProcess, name: &str) -> Option<u32> {
-    process.numbers.get(name).copied().filter(|_| !is_library_helper(process))
+    if is_library_helper(process) { None } else { process.numbers.get(name).copied() }
 }
 
 fn is_library_helper(process: &StageProcess) -> bool {

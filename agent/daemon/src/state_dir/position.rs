@@ -13,7 +13,7 @@ use std::sync::{Mutex, PoisonError};
 use runyard_agent_core::DesiredSetVersion;
 
 /// File offsets of the two records.
-const AT: [u64; 2] = [0, 512];
+const RECORD_OFFSETS: [u64; 2] = [0, 512];
 /// Size of a record, `GENERATION INDEX CHECKSUM\n`, with zero-padded numbers.
 const RECORD_BYTES: usize = 20 + 1 + 20 + 1 + 8 + 1;
 
@@ -21,14 +21,14 @@ const RECORD_BYTES: usize = 20 + 1 + 20 + 1 + 8 + 1;
 #[derive(Debug)]
 pub(crate) struct PositionFile {
     file: File,
-    now: Mutex<StoredPosition>,
+    stored: Mutex<StoredPosition>,
 }
 
 #[derive(Debug)]
 struct StoredPosition {
-    at: DesiredSetVersion,
-    /// The record to write next, which is never the record holding `at`.
-    next: usize,
+    version: DesiredSetVersion,
+    /// The record to write next, which is never the record holding `version`.
+    next_record: usize,
 }
 
 impl PositionFile {
@@ -36,61 +36,64 @@ impl PositionFile {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
         let mut options = File::options();
         let file = options.read(true).write(true).create(true).truncate(false).open(path)?;
-        let mut bytes = vec![0; AT[1] as usize + RECORD_BYTES];
+
+        let mut bytes = vec![0; RECORD_OFFSETS[1] as usize + RECORD_BYTES];
         let mut len = 0;
         while len < bytes.len() {
             match file.read_at(&mut bytes[len..], len as u64)? {
                 0 => break,
-                got => len += got,
+                count => len += count,
             }
         }
         bytes.truncate(len);
-        let records = AT.map(|at| bytes.get(at as usize..).and_then(decode));
+
+        let records = RECORD_OFFSETS.map(|offset| bytes.get(offset as usize..).and_then(decode));
         let newest = usize::from(records[1] > records[0]);
-        let now = match records[newest] {
-            Some(at) => StoredPosition { at, next: 1 - newest },
+        let stored = match records[newest] {
+            Some(version) => StoredPosition { version, next_record: 1 - newest },
             // Accept the format of earlier versions, `GENERATION INDEX\n`, only in a file shorter
             // than a record. A corrupt number that is too high would make the agent ignore all
             // desired sets.
             None => {
-                let plain = decode_plain(&bytes).filter(|_| len < RECORD_BYTES);
-                StoredPosition { at: plain.unwrap_or_default(), next: 1 }
+                let plain = if len < RECORD_BYTES { decode_plain(&bytes) } else { None };
+                StoredPosition { version: plain.unwrap_or_default(), next_record: 1 }
             }
         };
-        Ok(Self { file, now: Mutex::new(now) })
+        Ok(Self { file, stored: Mutex::new(stored) })
     }
 
     /// Returns the highest version recorded.
     pub(crate) fn get(&self) -> DesiredSetVersion {
-        self.now.lock().unwrap_or_else(PoisonError::into_inner).at
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).version
     }
 
     /// Records a version, unless a higher one is recorded. There is no fsync: losing the write in a
     /// power failure only lets an older set through, which can neither stop nor repeat a worker.
-    pub(crate) fn set(&self, at: DesiredSetVersion) -> io::Result<()> {
-        let mut now = self.now.lock().unwrap_or_else(PoisonError::into_inner);
-        if at <= now.at {
+    pub(crate) fn set(&self, version: DesiredSetVersion) -> io::Result<()> {
+        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        if version <= stored.version {
             return Ok(());
         }
+
         // Update memory first, so that this process rejects older sets even if the write fails.
-        now.at = at;
-        self.file.write_all_at(&encode(at), AT[now.next])?;
-        now.next = 1 - now.next;
+        stored.version = version;
+        self.file.write_all_at(&encode(version), RECORD_OFFSETS[stored.next_record])?;
+        stored.next_record = 1 - stored.next_record;
         Ok(())
     }
 }
 
-fn encode(at: DesiredSetVersion) -> Vec<u8> {
-    let numbers = format!("{:020} {:020}", at.generation, at.index);
-    let sum = crc32c::crc32c(numbers.as_bytes());
-    format!("{numbers} {sum:08x}\n").into_bytes()
+fn encode(version: DesiredSetVersion) -> Vec<u8> {
+    let numbers = format!("{:020} {:020}", version.generation, version.index);
+    let checksum = crc32c::crc32c(numbers.as_bytes());
+    format!("{numbers} {checksum:08x}\n").into_bytes()
 }
 
 fn decode(bytes: &[u8]) -> Option<DesiredSetVersion> {
     let text = std::str::from_utf8(bytes.get(..RECORD_BYTES)?).ok()?;
-    let (numbers, sum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
-    let sum = u32::from_str_radix(sum, 16).ok()?;
-    (crc32c::crc32c(numbers.as_bytes()) == sum).then(|| decode_plain(numbers.as_bytes()))?
+    let (numbers, checksum) = text.strip_suffix('\n')?.rsplit_once(' ')?;
+    let checksum = u32::from_str_radix(checksum, 16).ok()?;
+    (crc32c::crc32c(numbers.as_bytes()) == checksum).then(|| decode_plain(numbers.as_bytes()))?
 }
 
 fn decode_plain(bytes: &[u8]) -> Option<DesiredSetVersion> {
@@ -131,7 +134,7 @@ mod tests {
         file.set(largest).expect("written");
         assert_eq!(PositionFile::open(&path).expect("opened").get(), largest);
         let size = path.metadata().expect("there").len();
-        assert_eq!(size, AT[1] + RECORD_BYTES as u64, "it grows");
+        assert_eq!(size, RECORD_OFFSETS[1] + RECORD_BYTES as u64, "it grows");
     }
 
     #[test]
@@ -143,7 +146,7 @@ mod tests {
             file.set(at(7, index)).expect("written");
         }
         let whole = std::fs::read(&path).expect("read");
-        for from in AT {
+        for from in RECORD_OFFSETS {
             for byte in from as usize..from as usize + RECORD_BYTES - 1 {
                 let mut torn = whole.clone();
                 torn[byte] ^= 0x15;

@@ -47,12 +47,13 @@ pub(crate) fn start(
     let handle = runtime.handle().clone();
     let (stop, tracker) = (stop.clone(), tracker.clone());
     let watchdog = LoopWatchdog::new();
-    let own = watchdog.clone();
+    let thread_watchdog = watchdog.clone();
+
     std::thread::Builder::new().name("control".into()).spawn(move || {
         runtime.block_on(async {
             // Cancel-safe: only a timer and a token.
             while tokio::time::timeout(TICK_INTERVAL, stop.cancelled()).await.is_err() {
-                own.tick();
+                thread_watchdog.tick();
             }
             tracker.wait().await;
         });

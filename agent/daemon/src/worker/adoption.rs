@@ -8,27 +8,30 @@ use runyard_proto::agent as wire;
 use runyard_runtime::container::published;
 use runyard_runtime::workspace::remove_all;
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
+use runyard_support::error_chain;
 use runyard_types::{ProjectName, WorkerKey};
 
 use super::handle::{AdoptedWorker, open_shim_dir, uid};
 use super::{WorkerContext, directory, publish, ready_files};
-use crate::fault::chain;
 use crate::state_dir::{AgentPaths, is_non_worker_dir};
 
 /// Scans all worker directories, registers their workers and returns the state of each. A worker
 /// that never started is removed; it is prepared again if it is still wanted.
 pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>> {
-    let mut found = Vec::new();
+    let mut recovered = Vec::new();
     for entry in fs_err::read_dir(ctx.paths.spaces())? {
         let path = entry?.path();
         if path.file_name().is_some_and(is_non_worker_dir) {
             continue;
         }
+
         // A read error is fatal: without the spec, the directory's worker is unknown, and failing
         // to start is better than overlooking a running worker.
-        let known = directory::wanted(&path)?.and_then(|wanted| Some((key(&wanted)?, wanted)));
-        let Some((key, wanted)) = known.filter(|(key, _)| is_own(ctx, key, &path)) else {
-            if may_live(&ctx.paths.workers().join(path.file_name().unwrap_or_default())) {
+        let identified =
+            directory::wanted(&path)?.and_then(|desired| Some((parse_key(&desired)?, desired)));
+        let Some((key, desired)) = identified.filter(|(key, _)| is_dir_of_worker(ctx, key, &path))
+        else {
+            if may_be_alive(&ctx.paths.workers().join(path.file_name().unwrap_or_default())) {
                 tracing::warn!(path = %path.display(), "keeping unrecognized worker directory; its shim may still be running");
                 continue;
             }
@@ -36,13 +39,15 @@ pub(crate) fn scan(ctx: &WorkerContext) -> std::io::Result<Vec<RecoveredWorker>>
             remove(&path);
             continue;
         };
-        match step(ctx, &key, &path, wanted) {
-            Some(step) => found.push(RecoveredWorker { key, step }),
+
+        match adopt(ctx, &key, &path, desired) {
+            Some(step) => recovered.push(RecoveredWorker { key, step }),
             None => remove(&path),
         }
     }
+
     remove_stray_shim_dirs(&ctx.paths)?;
-    Ok(found)
+    Ok(recovered)
 }
 
 fn remove(folder: &Path) {
@@ -54,18 +59,19 @@ fn remove(folder: &Path) {
 /// Removes shim directories that have no worker directory, which are left if the agent dies just
 /// after creating one.
 fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
-    let Ok(all) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
-    for worker in all {
+    let Ok(shims) = WorkerDir::scan(&paths.workers()) else { return Ok(()) };
+    for worker in shims {
         // If the check fails, assume that the directory exists.
         if paths.spaces().join(worker.uid()).try_exists().unwrap_or(true) {
             continue;
         }
+
         match worker.state() {
             Ok(WorkerDirState::Prepared | WorkerDirState::Released) => {
                 if let Err(error) = worker.remove() {
                     tracing::warn!(
                         uid = worker.uid(),
-                        error = chain(&error),
+                        error = error_chain(&error),
                         "failed to remove worker directory"
                     );
                 }
@@ -77,8 +83,8 @@ fn remove_stray_shim_dirs(paths: &AgentPaths) -> std::io::Result<()> {
 }
 
 /// Returns `true` unless the shim in this directory is known to be dead or absent.
-fn may_live(shim: &Path) -> bool {
-    match open_shim_dir(shim).and_then(|shim| shim.map(|one| one.state()).transpose()) {
+fn may_be_alive(shim: &Path) -> bool {
+    match open_shim_dir(shim).and_then(|shim| shim.map(|dir| dir.state()).transpose()) {
         Ok(
             None
             | Some(WorkerDirState::Prepared | WorkerDirState::Released | WorkerDirState::Lost { .. }),
@@ -87,24 +93,24 @@ fn may_live(shim: &Path) -> bool {
     }
 }
 
-fn key(wanted: &wire::DesiredWorker) -> Option<WorkerKey> {
-    let project = ProjectName::new(&wanted.project).ok()?;
-    WorkerKey::parse(&project, &wanted.key).ok()
+fn parse_key(desired: &wire::DesiredWorker) -> Option<WorkerKey> {
+    let project = ProjectName::new(&desired.project).ok()?;
+    WorkerKey::parse(&project, &desired.key).ok()
 }
 
-fn is_own(ctx: &WorkerContext, key: &WorkerKey, path: &Path) -> bool {
+fn is_dir_of_worker(ctx: &WorkerContext, key: &WorkerKey, path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy() == uid(&ctx.registry.agent_id, key))
 }
 
-fn step(
+fn adopt(
     ctx: &WorkerContext,
     key: &WorkerKey,
     path: &Path,
-    wanted: wire::DesiredWorker,
+    desired: wire::DesiredWorker,
 ) -> Option<RecoveredStep> {
     let shim = open_shim_dir(&ctx.paths.workers().join(uid(&ctx.registry.agent_id, key)));
     let (worker, state) = match shim
-        .and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose())
+        .and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose())
     {
         Ok(None) => return None,
         Ok(Some((WorkerDirState::Prepared, worker))) => match worker.remove() {
@@ -112,31 +118,36 @@ fn step(
             Ok(()) => return None,
             Err(WorkerError::Alive { .. }) => (Some(worker), WorkerDirState::Running),
             Err(error) => {
-                tracing::warn!(%key, error = chain(&error), "failed to remove worker directory");
+                tracing::warn!(%key, error = error_chain(&error), "failed to remove worker directory");
                 return None;
             }
         },
         Ok(Some((state, worker))) => (Some(worker), state),
         // The shim may be alive. The supervising task checks again.
         Err(error) => {
-            let error = chain(&error);
+            let error = error_chain(&error);
             tracing::warn!(%key, error, "failed to read worker state; assuming it is running");
             (None, WorkerDirState::Running)
         }
     };
-    let port = wanted.master_port;
-    let job = ctx.registry.upsert_worker(key, Arc::new(wanted));
-    let runs = matches!(state, WorkerDirState::Running);
-    job.set_adopted(AdoptedWorker { runs, uses: directory::load_device_usage(path) });
+
+    let port = desired.master_port;
+    let job = ctx.registry.upsert_worker(key, Arc::new(desired));
+    let is_running = matches!(state, WorkerDirState::Running);
+    job.set_adopted(AdoptedWorker { runs: is_running, uses: directory::load_device_usage(path) });
     if let Some(worker) = &worker {
         ctx.registry.watcher.watch(worker);
     }
+
     let spec = worker.as_ref().and_then(|worker| worker.spec().ok());
     // Pin the environment again: the previous agent's lock ended with its process.
-    let mut shown = spec.iter().flat_map(|spec| &spec.read_only);
-    job.set_environment_pin(shown.find_map(|(path, _)| ctx.stores.environments.pin(path)));
+    let mut read_only_mounts = spec.iter().flat_map(|spec| &spec.read_only);
+    job.set_environment_pin(
+        read_only_mounts.find_map(|(path, _)| ctx.stores.environments.pin(path)),
+    );
+
     let spec_port = spec.and_then(|spec| port_of(&spec));
-    let kept = directory::load_report(path);
+    let saved_report = directory::load_report(path);
     // Use the start time that the shim recorded, since the directory's files may predate the
     // worker.
     let started_ms = worker.as_ref().and_then(|worker| worker.started_ms().ok().flatten());
@@ -150,14 +161,15 @@ fn step(
         } else if job.spec().nnodes > 1 && job.spec().rank == 0 {
             report.port = port;
         }
-        if let Some(kept) = &kept {
-            publish::merge(report, kept.clone());
+        if let Some(saved_report) = &saved_report {
+            publish::merge(report, saved_report.clone());
         }
     });
-    if let Some(kept) = &kept {
-        publish::note_left(&job, kept);
+    if let Some(saved_report) = &saved_report {
+        publish::note_left(&job, saved_report);
     }
-    Some(match (state, kept) {
+
+    Some(match (state, saved_report) {
         // A report with outputs is saved only on success.
         (WorkerDirState::Released, Some(_)) => {
             RecoveredStep::Finished(outcome_from_wire(&wire::Result {

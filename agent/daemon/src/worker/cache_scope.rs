@@ -29,6 +29,7 @@ pub(super) fn open(
     if !is_scoped(&spec) {
         return Ok(None);
     }
+
     let home = job.workspace(&ctx.paths).home();
     let created = match (fs_err::create_dir(&home), ctx.stage_user(job)) {
         (Err(error), _) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -53,11 +54,13 @@ pub(super) fn build<T: Send>(
     if !is_scoped(&job.spec()) || !can_confine_builds(ctx, job) {
         return Ok(work());
     }
+
     // The build writes to the environment cache, whose finished entries belong to root.
     let mut paths = shared_paths(ctx, job, None);
     paths.retain(|path| !ctx.stores.environments.folder().starts_with(path));
     let frameworks = FrameworkCaches::of(&ctx.paths);
     paths.extend(frameworks.folder().canonicalize().ok());
+
     with_read_only_paths(&paths, work).map_err(|error| {
         WorkerFailure::error(format!("failed to make the shared caches read-only: {error}"))
     })
@@ -88,11 +91,13 @@ pub(super) fn shared_paths(
     let libraries = operator_settings().iter().filter(|(name, _)| is_cache_directory(name));
     paths.extend(libraries.map(|(_, path)| PathBuf::from(path)));
     paths.extend(venv.map(Path::to_path_buf));
+
     // Read-only mounts are recursive, and the worker's own directory must stay writable.
-    let own = job.folder(&ctx.paths);
-    let real = paths.iter().filter_map(|path| path.canonicalize().ok());
-    let mut paths: Vec<_> =
-        real.filter(|path| !own.starts_with(path) && !path.starts_with(&own)).collect();
+    let worker_dir = job.folder(&ctx.paths);
+    let canonical = paths.iter().filter_map(|path| path.canonicalize().ok());
+    let mut paths: Vec<_> = canonical
+        .filter(|path| !worker_dir.starts_with(path) && !path.starts_with(&worker_dir))
+        .collect();
     paths.sort();
     paths.dedup_by(|inner, outer| inner.starts_with(outer));
     paths
@@ -107,6 +112,7 @@ pub(super) fn warning(
     if !is_scoped(&job.spec()) || status.reason == ExitReason::NotStarted {
         return None;
     }
+
     let had_mounts = status.isolation.split(' ').any(|word| word == "read-only-mounts");
     let cause = match ctx.stage_user(job) {
         None => "stages run as the agent's user",

@@ -24,9 +24,11 @@ use folder::FolderWatcher;
 use pin::PinnedCheckpoint;
 use runyard_blobs::{RelPath, Uploader};
 use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint, WorkerSpec};
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 
 use super::publish::retry_until_stored;
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Interval between scans for checkpoints. A scan costs a few system calls, regardless of
@@ -68,17 +70,23 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
     if keep == 0 {
         return;
     }
-    let mut place = job.checkpoint_dir.lock().await;
-    *place = match place.take().or_else(|| adopt(ctx, job)) {
-        Some(CheckpointWatcher::Entries(shelf)) => {
-            let shelf = Box::pin(save_entries(ctx, job, shelf, keep)).await;
-            if let Some(shelf) = &shelf {
-                let empty =
-                    || status::nothing_written(ctx, job).filter(|_| shelf.told().is_empty());
-                let warning = shelf.warning().or_else(empty).unwrap_or_default();
+
+    let mut watcher = job.checkpoint_dir.lock().await;
+    *watcher = match watcher.take().or_else(|| adopt(ctx, job)) {
+        Some(CheckpointWatcher::Entries(dir)) => {
+            let dir = Box::pin(save_entries(ctx, job, dir, keep)).await;
+            if let Some(dir) = &dir {
+                let empty = || {
+                    if dir.saved_checkpoints().is_empty() {
+                        status::nothing_written(ctx, job)
+                    } else {
+                        None
+                    }
+                };
+                let warning = dir.warning().or_else(empty).unwrap_or_default();
                 status::report(ctx, job, CheckpointStatus { warning, ..Default::default() });
             }
-            shelf.map(CheckpointWatcher::Entries)
+            dir.map(CheckpointWatcher::Entries)
         }
         Some(CheckpointWatcher::Folder(mut folder)) => {
             Box::pin(folder.save(ctx, job)).await;
@@ -92,57 +100,59 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
 async fn save_entries(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
-    mut shelf: Box<CheckpointDir>,
+    mut dir: Box<CheckpointDir>,
     keep: usize,
 ) -> Option<Box<CheckpointDir>> {
-    let looked = blocking(move || {
-        let ripe = shelf.look();
-        Ok((shelf, ripe))
+    let scanned = blocking(move || {
+        let completed = dir.scan_completed();
+        (dir, completed)
     });
-    let (mut shelf, ripe) = match looked.await {
-        Ok((shelf, Ok(ripe))) => (shelf, ripe),
-        Ok((mut shelf, Err(error))) => {
+    let (mut dir, completed) = match scanned.await.map_err(WorkerFailure::from) {
+        Ok((dir, Ok(completed))) => (dir, completed),
+        Ok((mut dir, Err(error))) => {
             // The error may persist for the whole run, so log it only once.
-            if shelf.record_scan_error(&error) {
+            if dir.record_scan_error(&error) {
                 tracing::warn!(worker = %job.key, %error, "failed to scan checkpoints");
             }
-            return Some(shelf);
+            return Some(dir);
         }
         Err(fault) => {
             tracing::warn!(worker = %job.key, reason = fault.reason, "failed to scan checkpoints");
             return None;
         }
     };
+
     // If the stage writes checkpoints faster than they can be uploaded, skip all but the newest
     // `keep`.
-    let late = ripe.len().saturating_sub(keep);
-    for one in ripe.into_iter().skip(late) {
-        match publish(ctx, job, &shelf, &one).await {
+    let skipped = completed.len().saturating_sub(keep);
+    for checkpoint in completed.into_iter().skip(skipped) {
+        match publish(ctx, job, &dir, &checkpoint).await {
             Ok(saved) => {
-                shelf.record_saved_checkpoint(&one, saved, keep);
-                shelf.remember(&job.folder(&ctx.paths));
-                let told = shelf.told();
-                ctx.outbox.update_soon(&job.key, |report| report.checkpoints = told);
+                dir.record_saved_checkpoint(&checkpoint, saved, keep);
+                dir.persist_index(&job.folder(&ctx.paths));
+                let saved_checkpoints = dir.saved_checkpoints();
+                ctx.outbox.update_soon(&job.key, |report| report.checkpoints = saved_checkpoints);
             }
             // A stage may delete its old checkpoints at any time; the next scan finds any
             // replacement.
             Err(fault) => {
-                tracing::warn!(worker = %job.key, step = one.step, reason = fault.reason, "failed to save checkpoint");
-                match shelf.is_unchanged(&one) {
-                    true => shelf.refuse(&one, &fault.reason),
-                    false => shelf.skip_checkpoint(&one),
+                tracing::warn!(worker = %job.key, step = checkpoint.step, reason = fault.reason, "failed to save checkpoint");
+                if dir.is_unchanged(&checkpoint) {
+                    dir.refuse(&checkpoint, &fault.reason);
+                } else {
+                    dir.skip_checkpoint(&checkpoint);
                 }
             }
         }
     }
-    Some(shelf)
+    Some(dir)
 }
 
 /// Returns a warning for the user about the checkpoints of a worker that has ended, if any.
-pub(super) async fn complaint(job: &WorkerHandle) -> Option<String> {
+pub(super) async fn final_warning(job: &WorkerHandle) -> Option<String> {
     match job.checkpoint_dir.lock().await.as_ref()? {
-        CheckpointWatcher::Entries(shelf) => shelf.complaint(),
-        CheckpointWatcher::Folder(folder) => folder.complaint(),
+        CheckpointWatcher::Entries(dir) => dir.final_warning(),
+        CheckpointWatcher::Folder(folder) => folder.final_warning(),
     }
 }
 
@@ -154,53 +164,58 @@ fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointWatcher> {
     if saves_folder(&job.spec()) {
         return Some(CheckpointWatcher::Folder(Box::new(FolderWatcher::adopt(ctx, job, path))));
     }
+
     let work = job.workspace(&ctx.paths).work();
-    let shelf = CheckpointDir::adopt(&work, path, &job.folder(&ctx.paths));
-    let told = shelf.told();
-    if !told.is_empty() {
-        ctx.outbox.update_later(&job.key, |report| report.checkpoints = told);
+    let dir = CheckpointDir::adopt(&work, path, &job.folder(&ctx.paths));
+    let saved_checkpoints = dir.saved_checkpoints();
+    if !saved_checkpoints.is_empty() {
+        ctx.outbox.update_later(&job.key, |report| report.checkpoints = saved_checkpoints);
     }
-    Some(CheckpointWatcher::Entries(Box::new(shelf)))
+    Some(CheckpointWatcher::Entries(Box::new(dir)))
 }
 
 async fn publish(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
-    shelf: &CheckpointDir,
-    one: &CompletedCheckpoint,
+    dir: &CheckpointDir,
+    checkpoint: &CompletedCheckpoint,
 ) -> Result<SavedCheckpoint, WorkerFailure> {
-    let name =
-        RelPath::parse(&one.step).map_err(|error| WorkerFailure::failure(error.to_string()))?;
-    let root = Arc::new(shelf.open().map_err(|error| WorkerFailure::failure(chain(&error)))?);
-    let (from, own, step) = (root.clone(), job.folder(&ctx.paths), name.clone());
-    let pinned = blocking(move || PinnedCheckpoint::new(&from, &step, &own)).await?;
+    let name = RelPath::parse(&checkpoint.step)
+        .map_err(|error| WorkerFailure::failure(error.to_string()))?;
+    let root = Arc::new(dir.open().map_err(|error| WorkerFailure::failure(error_chain(&error)))?);
+    let source = root.clone();
+    let worker_dir = job.folder(&ctx.paths);
+    let step = name.clone();
+    let pinned = blocking(move || PinnedCheckpoint::new(&source, &step, &worker_dir)).await??;
     let changed = || WorkerFailure::failure("it was replaced or removed");
-    if !shelf.is_unchanged(one) {
+    if !dir.is_unchanged(checkpoint) {
         return Err(changed());
     }
+
     let listing = pinned.as_ref().map(|(_, listing)| listing.clone());
-    let warning = status::UploadWarning::new(ctx, job, &one.step);
-    let what = format!("checkpoint {}", one.step);
+    let warning = status::UploadWarning::new(ctx, job, &checkpoint.step);
+    let label = format!("checkpoint {}", checkpoint.step);
     let names = [name];
-    let publish = async move |to: Uploader| {
+    let publish = async move |uploader: Uploader| {
         // A checkpoint that cannot be pinned is read in place. Its directory stays open during the
         // upload, so the path cannot be redirected.
         let published = match listing {
-            Some(listing) => to.publish(listing).await,
-            None => to.publish_paths(&root.proc_fd_path(), &names).await,
+            Some(listing) => uploader.publish(listing).await,
+            None => uploader.publish_paths(&root.proc_fd_path(), &names).await,
         };
         published.inspect_err(|error| warning.report(error))
     };
-    let tree = retry_until_stored(ctx, job, &what, publish).await?;
-    if pinned.is_none() && !shelf.is_unchanged(one) {
+    let tree = retry_until_stored(ctx, job, &label, publish).await?;
+    if pinned.is_none() && !dir.is_unchanged(checkpoint) {
         return Err(changed());
     }
+
     let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
-    tracing::info!(worker = %job.key, step = one.step, bytes, sent, "checkpoint saved");
+    tracing::info!(worker = %job.key, step = checkpoint.step, bytes, sent, "checkpoint saved");
     Ok(SavedCheckpoint {
-        step: one.step.clone(),
+        step: checkpoint.step.clone(),
         root: tree.root.to_string(),
         bytes,
-        saved_ms: one.saved_ms,
+        saved_ms: checkpoint.saved_ms,
     })
 }

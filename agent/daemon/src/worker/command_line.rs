@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 
 use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::workspace::Workspace;
+use runyard_text::shell_quote;
 
-use super::shell_words::{quoted, shell_script};
+use super::shell_words::shell_script;
 use super::{launcher, ranks};
 
 /// Runs `$1` with bash, or with `sh` if there is none. The stage's own `PATH` and file system
@@ -43,35 +44,38 @@ pub(super) struct CommandLine {
 /// asked to save a checkpoint.
 pub(super) fn command_line(
     spec: &WorkerSpec,
-    space: &Workspace,
+    workspace: &Workspace,
     save_marker: &Path,
 ) -> CommandLine {
-    let given = || spec.argv.iter().map(OsString::from).collect::<Vec<_>>();
+    let spec_argv = || spec.argv.iter().map(OsString::from).collect::<Vec<_>>();
     let is_torchrun = ranks::is_torchrun(spec);
     let CommandLine { argv, script } = if !spec.argv.is_empty() && !is_torchrun {
-        CommandLine { argv: given(), script: None }
+        CommandLine { argv: spec_argv(), script: None }
     } else if spec.pipeline_version < 2 {
         let argv = ["/bin/sh", "-c", &spec.command].map(OsString::from).into();
         CommandLine { argv, script: None }
     } else {
-        interpreted(spec, space)
+        interpreted(spec, workspace)
     };
     if !spec.launcher.is_empty() {
-        return CommandLine { argv: launcher::wrap(spec, space, save_marker, argv), script };
+        return CommandLine { argv: launcher::wrap(spec, workspace, save_marker, argv), script };
     }
-    let waits = ranks::waits_for_saves(spec);
-    let rank = if waits { ranks::waiting_for_saves(argv, save_marker) } else { argv };
+
+    let waits_for_saves = ranks::waits_for_saves(spec);
+    let rank_argv =
+        if waits_for_saves { ranks::waiting_for_saves(argv, save_marker) } else { argv };
     let argv = if spec.per_gpu {
-        ranks::per_gpu(spec, rank)
+        ranks::per_gpu(spec, rank_argv)
     } else if !is_torchrun {
-        rank
+        rank_argv
     } else if spec.pipeline_version >= 2 {
-        [given(), rank].concat()
+        [spec_argv(), rank_argv].concat()
     } else {
         // In version 1, the wrapper's last argument is a shell command.
-        let mut wrapper = given();
-        if let Some(command) = wrapper.last_mut().filter(|_| waits) {
-            let words: Vec<_> = rank.iter().map(|word| quoted(&word.to_string_lossy())).collect();
+        let mut wrapper = spec_argv();
+        if waits_for_saves && let Some(command) = wrapper.last_mut() {
+            let words: Vec<_> =
+                rank_argv.iter().map(|word| shell_quote(&word.to_string_lossy())).collect();
             *command = format!("exec {}", words.join(" ")).into();
         }
         wrapper
@@ -80,19 +84,21 @@ pub(super) fn command_line(
 }
 
 /// Returns the command line that passes a version 2 command to its interpreter.
-fn interpreted(spec: &WorkerSpec, space: &Workspace) -> CommandLine {
+fn interpreted(spec: &WorkerSpec, workspace: &Workspace) -> CommandLine {
     let mut words = interpreter(spec);
     if words.is_empty() {
         return CommandLine { argv: shell_script(DEFAULT_SHELL, [&spec.command]), script: None };
     }
+
     // A `#!` line is taken literally, as the kernel would.
     match words.as_slice() {
-        [one] if !spec.shell.is_empty() && file_name(one) == "bash" => {
+        [shell] if !spec.shell.is_empty() && file_name(shell) == "bash" => {
             words.extend(["-eo", "pipefail"]);
         }
-        [one] if !spec.shell.is_empty() && file_name(one) == "sh" => words.push("-e"),
+        [shell] if !spec.shell.is_empty() && file_name(shell) == "sh" => words.push("-e"),
         _ => {}
     }
+
     // Shells get the command as an argument, so that they treat it and its signals as the default
     // shell does.
     let program = words.iter().find(|word| file_name(word) != "env" && !word.starts_with('-'));
@@ -101,10 +107,12 @@ fn interpreted(spec: &WorkerSpec, space: &Workspace) -> CommandLine {
         words.extend(["-c", &spec.command]);
         return CommandLine { argv: shell_script(INTERPRETER, words), script: None };
     }
+
     let is_python = words.iter().any(|word| file_name(word).starts_with("python"));
-    let (wrapper, script) = match is_python {
-        true => (format!("{IMPORT_FROM_WORK}{INTERPRETER}"), space.script().with_extension("py")),
-        false => (INTERPRETER.to_owned(), space.script()),
+    let (wrapper, script) = if is_python {
+        (format!("{IMPORT_FROM_WORK}{INTERPRETER}"), workspace.script().with_extension("py"))
+    } else {
+        (INTERPRETER.to_owned(), workspace.script())
     };
     let mut argv = shell_script(&wrapper, words);
     argv.push(script.clone().into());
@@ -129,13 +137,15 @@ pub(super) fn direct(spec: &WorkerSpec) -> Vec<OsString> {
     if !spec.argv.is_empty() || has_ranks || !spec.shell.is_empty() {
         return Vec::new();
     }
-    let plain = |c: char| c.is_ascii_alphanumeric() || " /._-+:@%,=".contains(c);
+
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || " /._-+:@%,=".contains(c);
     let words: Vec<&str> = spec.command.split(' ').filter(|word| !word.is_empty()).collect();
     // A word without `/` may be a shell builtin, and a word with `=` is an assignment.
     let is_path = words.first().is_some_and(|word| word.contains('/') && !word.contains('='));
-    match is_path && spec.command.chars().all(plain) {
-        true => words.into_iter().map(OsString::from).collect(),
-        false => Vec::new(),
+    if is_path && spec.command.chars().all(is_plain) {
+        words.into_iter().map(OsString::from).collect()
+    } else {
+        Vec::new()
     }
 }
 

@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use runyard_agent_core::CoreInput;
-use runyard_proto::agent::WorkerSpec as Wanted;
+use runyard_proto::agent::WorkerSpec as DesiredSpec;
 use runyard_runtime::container::{BindMount, ContainerEngine, ContainerSpec, NetworkMode};
 use runyard_runtime::{Account, CgroupLimits, ExitReason, ExitStatus, IsolationMode, WorkerSpec};
+use runyard_transport::task::blocking;
 use runyard_types::ImageRef;
 
 use super::env_vars::{fixed_container_port, server_bind_address};
@@ -20,21 +21,21 @@ use super::prepare::PreparedWorker;
 use super::start::{PIDS_MAX, share};
 use super::{WorkerContext, WorkerHandle, directory};
 use crate::containers::ContainerManager;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::host::host_memory_bytes;
 use crate::state_dir::AgentPaths;
 
 /// Exit statuses that the engine's client itself uses: it failed, or the image has no shell.
-const CLIENTS_OWN: std::ops::RangeInclusive<i32> = 125..=127;
+const CLIENT_EXIT_CODES: std::ops::RangeInclusive<i32> = 125..=127;
 /// The exit status of a client that lost its daemon.
-const LOST: i32 = 125;
+const LOST_DAEMON_EXIT_CODE: i32 = 125;
 /// Interval between attempts to remove a container.
 const REMOVE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum time that a worker's result waits for its container to be removed.
 const RESULT_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Returns the image that a worker runs in, or `None` for a host process.
-pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
+pub(super) fn image(spec: &DesiredSpec) -> Result<Option<ImageRef>, WorkerFailure> {
     match spec.image.as_str() {
         "" => Ok(None),
         name => ImageRef::parse(name)
@@ -43,37 +44,53 @@ pub(super) fn image(spec: &Wanted) -> Result<Option<ImageRef>, WorkerFailure> {
     }
 }
 
-/// Builds the shim spec that runs the stage's command and environment in a container, through the
-/// engine's client. `other` is the [`root_squash_user`], and `caches` are further mounts.
+/// What a stage runs inside its container.
+pub(super) struct ContainerCommand<'a> {
+    pub(super) argv: Vec<OsString>,
+    pub(super) env: Vec<(OsString, OsString)>,
+    /// See [`root_squash_user`].
+    pub(super) squash_user: Option<&'a Account>,
+    /// Mounts besides the workspace and the inputs.
+    pub(super) caches: Vec<BindMount>,
+}
+
+/// Builds the shim spec that runs `command` in a container, through the engine's client.
 pub(super) fn shim_spec(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
     image: &ImageRef,
-    (argv, mut inner): (Vec<OsString>, Vec<(OsString, OsString)>),
-    (other, caches): (Option<&Account>, Vec<BindMount>),
+    command: ContainerCommand<'_>,
     limits: CgroupLimits,
 ) -> Result<WorkerSpec, WorkerFailure> {
+    let ContainerCommand { argv, mut env, squash_user, caches } = command;
     let engine = ctx.stores.containers.engine()?;
-    let space = job.workspace(&ctx.paths);
-    if let Some(account) = other {
+    let workspace = job.workspace(&ctx.paths);
+    if let Some(account) = squash_user {
         tracing::info!(worker = %job.key, user = account.name, "file server denies root access to a mount; running the container as the stage user");
-        space.give_to(&account.user).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-        introduce(&mut inner, &account.name);
+        workspace
+            .give_to(&account.user)
+            .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+        add_user_variables(&mut env, &account.name);
     }
-    let own = BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
-    let doors = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
-    fs_err::create_dir_all(&doors.path).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+
+    let workspace_mount =
+        BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
+    let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
+    fs_err::create_dir_all(&exec_env_mount.path)
+        .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let mounts = prepared.mounts.iter();
     // Symlinks in the workspace point to host paths, so mount each at the same path in the
     // container.
     let mounts = mounts.map(|(host, _)| BindMount { path: host.clone(), read_only: true });
-    let mut binds: Vec<BindMount> = [own, doors].into_iter().chain(mounts).collect();
+    let mut binds: Vec<BindMount> =
+        [workspace_mount, exec_env_mount].into_iter().chain(mounts).collect();
     for cache in caches {
         if binds.iter().all(|bind| bind.path != cache.path) {
             binds.push(cache);
         }
     }
+
     let spec = job.spec();
     let memory_bytes = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
     let is_real = |uuid: &&String| !ctx.devices.is_simulated(uuid);
@@ -82,20 +99,20 @@ pub(super) fn shim_spec(
         port,
         at: SocketAddrV4::new(server_bind_address(ctx.config.advertised_address()), prepared.port),
     });
-    let work = space.work();
+    let work = workspace.work();
     let container = ContainerSpec {
         uid: &job.uid,
         agent: &ctx.registry.agent_id,
         image,
         argv,
         // An image's default command expects the image's working directory.
-        cwd: prepared.program.as_ref().map_or(&work, |own| &own.cwd),
-        begun: &space.begun(),
+        cwd: prepared.program.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
+        begun: &workspace.begun(),
         binds,
-        tmp: &space.tmp(),
+        tmp: &workspace.tmp(),
         network,
         gpus: spec.devices.iter().filter(is_real).cloned().collect(),
-        user: other.map(|account| &account.user),
+        user: squash_user.map(|account| &account.user),
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
         cpu_milli: share(&spec),
         pids: limits.pids.unwrap_or(PIDS_MAX),
@@ -103,12 +120,13 @@ pub(super) fn shim_spec(
         shm_bytes: host_memory_bytes() / 2,
         cgroups: (&cgroups, &job.folder(&ctx.paths).join("hooks")),
     };
+
     let argv =
         engine.command(&container).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     Ok(WorkerSpec {
         argv,
         env: client_environment(),
-        inner,
+        inner: env,
         cwd: "/".into(),
         // The engine tracks its containers by host PIDs and mounts, so its client must not be
         // isolated.
@@ -126,22 +144,22 @@ pub(super) fn root_squash_user<'a>(
     job: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Option<&'a Account> {
-    let mounts = || prepared.mounts.iter().map(|(host, _)| host);
-    ctx.stage_user(job).filter(|_| mounts().any(|path| has_root_squash(path)))
+    let user = ctx.stage_user(job)?;
+    prepared.mounts.iter().any(|(host, _)| has_root_squash(host)).then_some(user)
 }
 
 /// Returns whether a file system treats root as an ordinary user. Denied write access counts too,
 /// because a world-readable directory may still contain files that root cannot read.
 fn has_root_squash(path: &Path) -> bool {
-    let refused = |what| access(path, what) == Err(Errno::EACCES);
-    refused(AccessFlags::R_OK) || refused(AccessFlags::W_OK)
+    let is_denied = |mode| access(path, mode) == Err(Errno::EACCES);
+    is_denied(AccessFlags::R_OK) || is_denied(AccessFlags::W_OK)
 }
 
 /// Sets a user name and a writable home for a user that the image does not define. Some programs
 /// fail without them.
-fn introduce(variables: &mut Vec<(OsString, OsString)>, name: &str) {
+fn add_user_variables(variables: &mut Vec<(OsString, OsString)>, name: &str) {
     for (variable, value) in [("HOME", "/tmp"), ("USER", name), ("LOGNAME", name)] {
-        if !variables.iter().any(|(known, _)| known == variable) {
+        if !variables.iter().any(|(listed, _)| listed == variable) {
             variables.push((variable.into(), value.into()));
         }
     }
@@ -171,11 +189,12 @@ pub(crate) fn client_environment() -> Vec<(OsString, OsString)> {
         "NO_PROXY",
     ];
     const PREFIXES: [&str; 5] = ["XDG_", "CONTAINER", "DOCKER_", "STORAGE_", "_CONTAINERS_"];
-    let is_its = |name: &str| {
-        NAMES.iter().any(|known| name.eq_ignore_ascii_case(known))
+
+    let is_for_engine = |name: &str| {
+        NAMES.iter().any(|listed| name.eq_ignore_ascii_case(listed))
             || PREFIXES.iter().any(|prefix| name.starts_with(prefix))
     };
-    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_its)).collect()
+    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_engine)).collect()
 }
 
 /// What a daemon-based engine reported about a container before it was removed.
@@ -186,35 +205,48 @@ pub(super) struct ContainerExitInfo {
 }
 
 /// Translates the exit status of the engine's client into the stage's. The client reports a fatal
-/// signal as 128 + N, like a shell. `told` is present for a daemon-based engine, whose client may
+/// signal as 128 + N, like a shell. `exit_info` is present for a daemon-based engine, whose client may
 /// have lost the container that it waited for.
-pub(super) fn status(seen: ExitStatus, began: bool, told: Option<ContainerExitInfo>) -> ExitStatus {
-    let seen = match told {
+pub(super) fn status(
+    client_status: ExitStatus,
+    has_started: bool,
+    exit_info: Option<ContainerExitInfo>,
+) -> ExitStatus {
+    let client_status = match exit_info {
         // The shim measured only the client, not the container.
-        Some(told) => ExitStatus {
-            oom_kills: told.ran_out_of_memory.into(),
+        Some(exit_info) => ExitStatus {
+            oom_kills: exit_info.ran_out_of_memory.into(),
             peak_memory_bytes: 0,
             cpu_ms: 0,
-            ..seen
+            ..client_status
         },
-        None => seen,
+        None => client_status,
     };
-    match seen.code {
-        Some(code) if seen.reason == ExitReason::Exit && !began && CLIENTS_OWN.contains(&code) => {
+
+    match client_status.code {
+        Some(code)
+            if client_status.reason == ExitReason::Exit
+                && !has_started
+                && CLIENT_EXIT_CODES.contains(&code) =>
+        {
             let error = format!(
                 "container failed to start (exit status {code}); see the last lines of the log"
             );
-            ExitStatus { reason: ExitReason::NotStarted, error: Some(error), ..seen }
+            ExitStatus { reason: ExitReason::NotStarted, error: Some(error), ..client_status }
         }
         // A stage that itself exits with 125 is retried needlessly, which is better than losing its
         // work by blaming it for a lost container.
-        Some(LOST) if seen.reason == ExitReason::Exit && began && told.is_some() => {
+        Some(LOST_DAEMON_EXIT_CODE)
+            if client_status.reason == ExitReason::Exit && has_started && exit_info.is_some() =>
+        {
             let error =
                 "container lost, possibly because the Docker daemon restarted (exit status 125)";
-            ExitStatus { error: Some(error.to_owned()), ..seen }
+            ExitStatus { error: Some(error.to_owned()), ..client_status }
         }
-        Some(code @ 129..=159) => ExitStatus { code: None, signal: Some(code - 128), ..seen },
-        _ => seen,
+        Some(code @ 129..=159) => {
+            ExitStatus { code: None, signal: Some(code - 128), ..client_status }
+        }
+        _ => client_status,
     }
 }
 
@@ -254,8 +286,8 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
-        let noted = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
-        if let Err(error) = noted {
+        let recorded = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
+        if let Err(error) = recorded {
             tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
         }
     }
@@ -268,20 +300,22 @@ pub(super) async fn clear(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let status = job.status(&ctx.paths).ok().flatten();
     let is_clean = |status: &ExitStatus| {
         status.reason == ExitReason::Exit
-            && status.code.is_some_and(|code| !CLIENTS_OWN.contains(&code))
+            && status.code.is_some_and(|code| !CLIENT_EXIT_CODES.contains(&code))
     };
     let has_daemon = worker_container_engine(&ctx.paths, &ctx.stores.containers, job)
         .is_ok_and(|engine| engine.has_daemon());
     if !has_daemon && status.as_ref().is_some_and(is_clean) {
         return;
     }
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     loop {
-        let (agent, one) = (ctx.clone(), job.clone());
-        let removed = blocking(move || remove(&agent, &one));
-        let Err(fault) = removed.await else { return };
+        let (agent, handle) = (ctx.clone(), job.clone());
+        let removed = blocking(move || remove(&agent, &handle));
+        let Err(fault) = WorkerFailure::flatten(removed.await) else { return };
+
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to remove container; retrying");
-        if begun.elapsed() >= RESULT_DELAY_MAX {
+        if started_at.elapsed() >= RESULT_DELAY_MAX {
             let text = format!("failed to remove the container: {}", fault.reason);
             ctx.outbox.update_now(&job.key, |report| report.wedged = text);
             ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
@@ -296,7 +330,8 @@ mod tests {
 
     #[test]
     fn a14_agent_rejects_malicious_image_names() {
-        let read = |name: &str| image(&Wanted { image: name.into(), ..Wanted::default() });
+        let read =
+            |name: &str| image(&DesiredSpec { image: name.into(), ..DesiredSpec::default() });
         assert_eq!(read("").expect("a process of this host"), None);
         assert!(read("busybox:1").expect("a name").is_some());
         for name in ["--privileged", "-v=/:/host", "busybox -v /:/host", "busybox\n", "../x", "/x"]
@@ -347,7 +382,7 @@ mod tests {
     #[test]
     fn container_user_gets_user_logname_and_home_variables() {
         let mut all = vec![("HOME".into(), "/data".into())];
-        introduce(&mut all, "runyard-stage");
+        add_user_variables(&mut all, "runyard-stage");
         let names: Vec<_> =
             all.iter().map(|(name, value)| (name.to_str(), value.to_str())).collect();
         let user = Some("runyard-stage");

@@ -2,9 +2,11 @@
 
 use std::ffi::OsString;
 
+use runyard_text::shell_quote;
+
 use super::gpu_numbers::GpuNumbers;
 use super::library_setup::CacheDefault;
-use super::shell_words::{quoted, shell_script};
+use super::shell_words::shell_script;
 
 const FUNCTIONS: &str = r#"
 exists() { for path; do [ ! -e "$path" ] || return 0; done; return 1; }
@@ -22,20 +24,22 @@ pub(super) fn with_defaults(
     for CacheDefault { name, shipped, variables } in caches {
         lines.push(format!(r#"if [ -z "${name}" ] && ! exists {shipped}; then"#));
         let unless_set = |(name, value): &(String, String)| {
-            format!(r#"[ -n "${name}" ] || export {name}={}"#, quoted(value))
+            format!(r#"[ -n "${name}" ] || export {name}={}"#, shell_quote(value))
         };
         lines.extend(variables.iter().map(unless_set));
         lines.push("fi".into());
     }
+
     // NVIDIA's runtime can add every GPU to a container, whatever the agent asked for.
     if let Some(gpus) = gpus {
-        let files = gpus.other_files.iter().map(|file| quoted(&file.to_string_lossy()));
+        let files = gpus.other_files.iter().map(|file| shell_quote(&file.to_string_lossy()));
         let files = files.collect::<Vec<_>>().join(" ");
         lines.extend(gpus.variables.iter().map(|(name, value)| {
-            let value = quoted(&value.to_string_lossy());
+            let value = shell_quote(&value.to_string_lossy());
             format!("exists {files} || export {}={value}", name.display())
         }));
     }
+
     if lines.is_empty() {
         return argv;
     }

@@ -8,9 +8,9 @@ use runyard_agent_core::CoreInput;
 use runyard_devices::DeviceManager;
 use runyard_devices::health::WorkloadImpact;
 use runyard_runtime::{ExitReason, kill_marked};
+use runyard_transport::task::blocking;
 
 use super::{WorkerContext, WorkerHandle, gpu_share};
-use crate::fault::{WorkerFailure, blocking};
 use crate::gpus;
 
 /// Leftovers that remain this long after the worker's end are considered stuck.
@@ -35,69 +35,73 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
     if uuids.iter().all(|uuid| ctx.devices.is_simulated(uuid)) {
         return;
     }
+
     let is_share = job.spec().gpu_share.is_some();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     refresh(&ctx.devices).await;
     let status = job.status(&ctx.paths).ok().flatten();
     if status.as_ref().is_none_or(|status| status.code != Some(0))
-        && ctx.devices.work(&job.key).is_none_or(|(work, _)| work == WorkloadImpact::Untouched)
+        && ctx.devices.work(&job.key).is_none_or(|(impact, _)| impact == WorkloadImpact::Untouched)
     {
-        let failed = status.is_some_and(|status| status.reason == ExitReason::Exit);
+        let has_failed = status.is_some_and(|status| status.reason == ExitReason::Exit);
         // The driver reports no error for a stage that failed because CUDA does not start.
         let (devices, probed) = (ctx.devices.clone(), uuids.clone());
         let probe = blocking(move || {
-            if failed {
+            if has_failed {
                 devices.probe_cuda(&probed);
             }
-            Ok(())
         });
         // The probe fails only by panicking, which is logged.
         let _ = tokio::join!(probe, tokio::time::sleep(ERROR_REPORT_DELAY));
         refresh(&ctx.devices).await;
     }
+
     loop {
-        let is_wedged = begun.elapsed() >= WEDGED_AFTER;
-        let left = uuids.iter().filter_map(|uuid| match is_share {
-            true => gpu_share::own_processes_left(ctx, job, uuid),
-            false => left_on(&ctx.devices, uuid, is_wedged),
+        let is_wedged = started_at.elapsed() >= WEDGED_AFTER;
+        let leftovers = uuids.iter().filter_map(|uuid| {
+            if is_share {
+                gpu_share::own_processes_left(ctx, job, uuid)
+            } else {
+                describe_leftovers(&ctx.devices, uuid, is_wedged)
+            }
         });
-        let left: Vec<String> = left.collect();
-        if left.is_empty() {
+        let leftovers: Vec<String> = leftovers.collect();
+        if leftovers.is_empty() {
             break;
         }
-        if begun.elapsed() >= RESULT_DELAY_MAX {
+
+        if started_at.elapsed() >= RESULT_DELAY_MAX {
             ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
         }
         if is_wedged {
-            let text = left.join("; ");
+            let text = leftovers.join("; ");
             if ctx.outbox.get(&job.key).is_none_or(|report| report.wedged != text) {
                 ctx.outbox.update_now(&job.key, |report| report.wedged = text);
             }
         }
+
         let uid = job.uid.clone();
-        let killed = blocking(move || {
-            kill_marked(&uid);
-            Ok(())
-        });
         // A failure is retried in the next iteration.
-        let _ = killed.await;
+        let _ = blocking(move || kill_marked(&uid)).await;
         tokio::time::sleep(if is_wedged { WEDGED_POLL_INTERVAL } else { POLL_INTERVAL }).await;
         refresh(&ctx.devices).await;
     }
+
     // Run the self-test now, so that its outcome is reported with the result. A job that ran this
     // long can afford the wait.
-    let Some(every) = ctx.config.gpu_checks else { return };
+    let Some(interval) = ctx.config.gpu_checks else { return };
     // A self-test needs an idle device.
     if is_share && uuids.iter().any(|uuid| ctx.devices.has_other_holder(uuid, &job.key)) {
         return;
     }
-    let began_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
+
+    let started_ms = ctx.outbox.get(&job.key).map_or(0, |report| report.started_ms);
     let spec = job.spec();
-    let mut checked =
-        std::pin::pin!(gpus::check_after_work(&ctx.devices, &spec.devices, began_ms, every));
-    if tokio::time::timeout(CHECK_TIMEOUT, &mut checked).await.is_err() {
+    let mut self_test =
+        std::pin::pin!(gpus::check_after_work(&ctx.devices, &spec.devices, started_ms, interval));
+    if tokio::time::timeout(CHECK_TIMEOUT, &mut self_test).await.is_err() {
         ctx.inbox.send_input(CoreInput::Wedged { key: job.key.clone() }).await;
-        checked.await;
+        self_test.await;
     }
 }
 
@@ -106,30 +110,26 @@ pub(super) async fn wait_until_devices_free(ctx: &Arc<WorkerContext>, job: &Arc<
 ///
 /// An invisible process may be one of the worker's that is exiting. If it persists (`is_wedged`),
 /// it belongs to another user whose processes are hidden from the agent.
-fn left_on(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
-    let (processes, words) = devices.left_on(uuid)?;
-    let is_elses = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
+fn describe_leftovers(devices: &DeviceManager, uuid: &str, is_wedged: bool) -> Option<String> {
+    let (processes, description) = devices.left_on(uuid)?;
+    let is_foreign = |pid: u32| match std::fs::read(format!("/proc/{pid}/environ")) {
         // An exiting process has an empty environment.
-        Ok(environ) => !environ.is_empty() && !is_ours(&environ),
+        Ok(environ) => !environ.is_empty() && !is_worker_environ(&environ),
         Err(error) if error.kind() == ErrorKind::NotFound => is_wedged,
         Err(error) => error.kind() == ErrorKind::PermissionDenied,
     };
-    let is_free = !processes.is_empty() && processes.iter().all(|process| is_elses(process.pid));
-    (!is_free).then(|| format!("device {uuid} is still in use ({words})"))
+    let is_free = !processes.is_empty() && processes.iter().all(|process| is_foreign(process.pid));
+    (!is_free).then(|| format!("device {uuid} is still in use ({description})"))
 }
 
 /// Returns whether an environment belongs to a worker's process.
-fn is_ours(environ: &[u8]) -> bool {
+fn is_worker_environ(environ: &[u8]) -> bool {
     let mark = format!("{}=", runyard_runtime::MARK);
     environ.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
 }
 
 async fn refresh(devices: &Arc<DeviceManager>) {
     let devices = devices.clone();
-    let looked = blocking(move || {
-        devices.look();
-        Ok::<(), WorkerFailure>(())
-    });
     // The task fails only by panicking, which is logged.
-    let _ = looked.await;
+    let _ = blocking(move || devices.look()).await;
 }

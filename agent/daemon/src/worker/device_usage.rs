@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use runyard_devices::{DeviceManager, WorkerDeviceUsage};
 use runyard_proto::v1;
+use runyard_transport::task::blocking;
 use runyard_types::NodeName;
 
 use super::handle::AdoptedWorker;
@@ -36,9 +37,12 @@ impl DeviceUsageRecorder {
     /// Saves the current usage.
     pub(crate) async fn save(&self) {
         let Self { paths, devices, registry } = self.clone();
-        let kept = tokio::task::spawn_blocking(move || {
+        let saved = blocking(move || {
             for job in registry.device_holders().iter().filter_map(|key| registry.get(key)) {
-                match directory::save_device_usage(&job.folder(&paths), &uses(&devices, &job)) {
+                match directory::save_device_usage(
+                    &job.folder(&paths),
+                    &current_usage(&devices, &job),
+                ) {
                     // The worker is still being prepared.
                     Err(error) if error.kind() == ErrorKind::NotFound => {}
                     Err(error) => {
@@ -48,13 +52,14 @@ impl DeviceUsageRecorder {
                 }
             }
         });
-        if let Err(error) = kept.await {
+
+        if let Err(error) = saved.await {
             tracing::error!(%error, "failed to save device usage");
         }
     }
 }
 
-fn uses(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsage {
+fn current_usage(devices: &DeviceManager, job: &WorkerHandle) -> WorkerDeviceUsage {
     match job.adopted() {
         // The worker ended while no agent was running, so later activity on its devices is not its
         // own.
@@ -69,22 +74,22 @@ pub(super) fn to_wire(
     node: &NodeName,
     job: &WorkerHandle,
 ) -> Vec<v1::DeviceUse> {
-    let told = uses(devices, job).sums().into_iter().map(|one| v1::DeviceUse {
+    let messages = current_usage(devices, job).sums().into_iter().map(|usage| v1::DeviceUse {
         worker: job.key.to_string(),
         node: node.to_string(),
-        device: one.uuid,
-        time_ms: one.time.0,
-        unread_ms: one.unread.0,
-        utilization_ratio: one.utilization_ratio,
-        utilization_parts: one
+        device: usage.uuid,
+        time_ms: usage.time.0,
+        unread_ms: usage.unread.0,
+        utilization_ratio: usage.utilization_ratio,
+        utilization_parts: usage
             .utilization_parts
             .into_iter()
             .map(|part| part.unwrap_or(f64::NAN))
             .collect(),
-        memory_peak_bytes: one.memory_peak.map(|bytes| bytes.get()),
-        energy_joules: one.energy_joules,
-        slowed_ms: one.slowed.map(|slowed| slowed.0),
+        memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.get()),
+        energy_joules: usage.energy_joules,
+        slowed_ms: usage.slowed.map(|slowed| slowed.0),
         share_thousandths: job.spec().gpu_share.map(|share| share.thousandths),
     });
-    told.collect()
+    messages.collect()
 }

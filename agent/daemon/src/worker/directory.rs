@@ -23,11 +23,13 @@ use runyard_devices::WorkerDeviceUsage;
 use runyard_proto::agent::{DesiredWorker, WorkerReport};
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint, remove_all};
 use runyard_runtime::{WorkerDir, WorkerError};
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 use super::directory_pool::write_file_hidden_from_stages;
 use super::{WorkerContext, WorkerHandle, WorkspacePool};
-use crate::fault::{WorkerFailure, chain};
+use crate::fault::WorkerFailure;
 use crate::state_dir::replace;
 
 pub(super) const WORKER: &str = "worker";
@@ -47,30 +49,32 @@ const OVER_SHARE: &str = "over-share";
 /// the workspace was modified. Returns `None` if the pool has none or `folder` already exists.
 /// Costs one write and one rename, less than a handoff to another thread.
 pub(super) fn take_pooled_directory(
-    spares: &WorkspacePool,
+    pool: &WorkspacePool,
     folder: &Path,
-    wanted: &DesiredWorker,
+    desired: &DesiredWorker,
 ) -> Option<(Workspace, WorkspaceFingerprint)> {
     let is_free = folder.symlink_metadata().is_err_and(|e| e.kind() == ErrorKind::NotFound);
-    is_free.then(|| spares.take(folder, &wanted.encode_to_vec())).flatten()
+    is_free.then(|| pool.take(folder, &desired.encode_to_vec())).flatten()
 }
 
 /// Creates the worker's directory, first removing any left by an earlier preparation that never
 /// started.
-pub(super) fn make(folder: &Path, wanted: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
-    let failed = |error: std::io::Error| {
+pub(super) fn make(folder: &Path, desired: &DesiredWorker) -> Result<Workspace, WorkerFailure> {
+    let create_error = |error: std::io::Error| {
         WorkerFailure::error(format!("failed to create the worker directory: {error}"))
     };
     match fs::create_dir(folder) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            remove_all(folder).map_err(failed)?;
-            fs::create_dir(folder).map_err(failed)?;
+            remove_all(folder).map_err(create_error)?;
+            fs::create_dir(folder).map_err(create_error)?;
         }
-        other => other.map_err(failed)?,
+        other => other.map_err(create_error)?,
     }
+
     // No fsync: a worker that never ran is prepared again, and a worker that ran is never
     // restarted.
-    write_file_hidden_from_stages(&folder.join(WORKER), &wanted.encode_to_vec()).map_err(failed)?;
+    write_file_hidden_from_stages(&folder.join(WORKER), &desired.encode_to_vec())
+        .map_err(create_error)?;
     Workspace::create(&folder.join(SPACE)).map_err(|error| WorkerFailure::with_cause_chain(&error))
 }
 
@@ -97,14 +101,14 @@ pub(super) fn load_report(folder: &Path) -> Option<WorkerReport> {
 }
 
 /// Saves a worker's device usage so far.
-pub(super) fn save_device_usage(folder: &Path, uses: &WorkerDeviceUsage) -> std::io::Result<()> {
-    replace(&folder.join(USES), &serde_json::to_vec(uses)?)
+pub(super) fn save_device_usage(folder: &Path, usage: &WorkerDeviceUsage) -> std::io::Result<()> {
+    replace(&folder.join(USES), &serde_json::to_vec(usage)?)
 }
 
 /// Loads the saved device usage. Returns empty usage if there is none.
 pub(super) fn load_device_usage(folder: &Path) -> WorkerDeviceUsage {
-    let kept = fs::read(folder.join(USES)).ok();
-    kept.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+    let saved = fs::read(folder.join(USES)).ok();
+    saved.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
 }
 
 /// Saves the reason for stopping a worker that exceeded its share of GPU memory.
@@ -122,9 +126,9 @@ pub(super) fn load_over_share(folder: &Path) -> Option<String> {
 pub(super) fn time_since_last_write(folder: &Path, shim: &Path) -> Option<Duration> {
     let spool = shim.join("spool");
     let segments = std::fs::read_dir(&spool).into_iter().flatten().flatten();
-    let kept = [folder.join(REPORT), folder.join(WORKER), shim.join("status"), spool];
-    let written = kept.into_iter().chain(segments.map(|segment| segment.path()));
-    written.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max()?.elapsed().ok()
+    let paths = [folder.join(REPORT), folder.join(WORKER), shim.join("status"), spool];
+    let candidates = paths.into_iter().chain(segments.map(|segment| segment.path()));
+    candidates.filter_map(|path| fs::metadata(path).ok()?.modified().ok()).max()?.elapsed().ok()
 }
 
 /// Time spent collecting removed workers into one cleanup batch. Nothing waits for the cleanup.
@@ -141,11 +145,14 @@ pub(crate) async fn clean_up_directories(
         while let Ok(next) = cleanup_rx.try_recv() {
             jobs.push(next);
         }
+
         let agent = ctx.clone();
-        let removed = ctx
-            .tasks
-            .tracker
-            .spawn_blocking(move || jobs.iter().for_each(|job| remove(&agent, job)));
+        // The token makes the agent's shutdown wait for the removal.
+        let token = ctx.tasks.tracker.token();
+        let removed = blocking(move || {
+            jobs.iter().for_each(|job| remove(&agent, job));
+            drop(token);
+        });
         if let Err(error) = removed.await {
             tracing::error!(%error, "failed to remove worker directories; they remain until the agent restarts");
         }
@@ -154,23 +161,24 @@ pub(crate) async fn clean_up_directories(
 
 /// Deletes a worker's directories, or returns them to the pools if that is safe. Blocks.
 fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
-    let (shim, folder) = (job.shim(&ctx.paths), job.folder(&ctx.paths));
+    let shim = job.shim(&ctx.paths);
+    let folder = job.folder(&ctx.paths);
     let uid = &job.uid;
     // Reuse directories only if the kernel cleared the worker's PID namespace, so that no process
     // can still hold them open. An adopted worker's are never reused, since its shim may be of
     // another version. Nor are those of a fork's worker.
     let is_process = job.spec().image.is_empty();
     let is_trusted = job.spec().cache_scope.is_empty() && !job.is_adopted();
-    let cleared = ctx.host.isolation.pid_namespace && is_process && is_trusted;
-    let over = |shim: WorkerDir| match cleared {
-        true => ctx.host.shim_pool.take_back(&shim),
-        false => shim.remove(),
+    let is_reusable = ctx.host.isolation.pid_namespace && is_process && is_trusted;
+
+    let release_shim_dir = |shim: WorkerDir| {
+        if is_reusable { ctx.host.shim_pool.take_back(&shim) } else { shim.remove() }
     };
-    match shim.and_then(|shim| shim.map(over).transpose()) {
+    match shim.and_then(|shim| shim.map(release_shim_dir).transpose()) {
         Ok(_) => {}
         // The next agent start checks both directories again.
         Err(error @ WorkerError::Alive { .. }) => {
-            let error = chain(&error);
+            let error = error_chain(&error);
             tracing::warn!(
                 uid,
                 error,
@@ -179,20 +187,22 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) {
             return;
         }
         Err(error) => {
-            tracing::warn!(uid, error = chain(&error), "failed to remove worker directory");
+            tracing::warn!(uid, error = error_chain(&error), "failed to remove worker directory");
         }
     }
-    let is_kept = match job.take_workspace_fingerprint() {
-        Some(marks) if cleared => ctx.host.workspace_pool.take_back(&folder, marks),
+
+    let is_pooled = match job.take_workspace_fingerprint() {
+        Some(fingerprint) if is_reusable => ctx.host.workspace_pool.take_back(&folder, fingerprint),
         Some(_) => {
             ctx.host.workspace_pool.lost();
             false
         }
         None => false,
     };
-    if is_kept {
+    if is_pooled {
         return;
     }
+
     if let Err(error) = remove_all(&folder) {
         tracing::warn!(uid, %error, "failed to remove workspace");
     }

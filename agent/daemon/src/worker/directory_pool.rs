@@ -30,7 +30,7 @@ pub(crate) struct WorkspacePool {
     /// Never reuse a directory. Set when stages run as separate users, so that one user's directory
     /// is not given to another.
     once: bool,
-    inner: Mutex<WorkspacePoolState>,
+    state: Mutex<WorkspacePoolState>,
 }
 
 #[derive(Debug, Default)]
@@ -52,40 +52,41 @@ struct PooledWorkspace {
 impl WorkspacePool {
     /// Creates the pool under `root`, the parent of all worker directories. Removes pooled and
     /// half-finished directories of an earlier agent process.
-    pub(crate) fn open(root: &Path, once: bool) -> io::Result<Self> {
+    pub(crate) fn open(root: &Path, never_reuses: bool) -> io::Result<Self> {
         for entry in fs::read_dir(root)? {
             let entry = entry?;
             if is_non_worker_dir(&entry.file_name()) {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
-        let inner = WorkspacePoolState { wanted: SPARES_MIN, ..WorkspacePoolState::default() };
-        let this = Self { root: root.to_path_buf(), once, inner: Mutex::new(inner) };
-        this.fill();
-        Ok(this)
+
+        let state = WorkspacePoolState { wanted: SPARES_MIN, ..WorkspacePoolState::default() };
+        let pool = Self { root: root.to_path_buf(), once: never_reuses, state: Mutex::new(state) };
+        pool.fill();
+        Ok(pool)
     }
 
-    /// Renames a pooled directory to `folder` and writes the encoded spec `wanted` into it. Returns
+    /// Renames a pooled directory to `folder` and writes the encoded spec `encoded_spec` into it. Returns
     /// `None` if there is no directory whose fingerprint is old enough to reveal every change.
     pub(super) fn take(
         &self,
         folder: &Path,
-        wanted: &[u8],
+        encoded_spec: &[u8],
     ) -> Option<(Workspace, WorkspaceFingerprint)> {
         let spare = {
-            let mut inner = self.lock();
+            let mut state = self.lock();
             let now = SystemTime::now();
-            let settled =
-                inner.free.iter().position(|spare| spare.marks.has_stable_timestamps(now));
-            let Some(at) = settled else {
-                inner.wanted = (inner.wanted + 1).min(SPARES_MAX);
+            let stable = state.free.iter().position(|spare| spare.marks.has_stable_timestamps(now));
+            let Some(index) = stable else {
+                state.wanted = (state.wanted + 1).min(SPARES_MAX);
                 return None;
             };
-            inner.free.remove(at)
+            state.free.remove(index)
         };
+
         // The file is already empty. Truncating it again would make ext4 flush it to disk on close.
         let file = fs::OpenOptions::new().write(true).open(spare.path.join(WORKER));
-        let filled = file.and_then(|mut file| file.write_all(wanted));
+        let filled = file.and_then(|mut file| file.write_all(encoded_spec));
         match filled.and_then(|()| fs::rename(&spare.path, folder)) {
             Ok(()) => Some((Workspace::open(&folder.join(SPACE)), spare.marks)),
             Err(_) => {
@@ -96,15 +97,15 @@ impl WorkspacePool {
         }
     }
 
-    /// Returns a removed worker's directory to the pool if its workspace still matches `marks` and
+    /// Returns a removed worker's directory to the pool if its workspace still matches `fingerprint` and
     /// it holds nothing else. On `false`, the directory has left the pool and the caller must
     /// delete it.
-    pub(super) fn take_back(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
-        let is_kept = self.keep(folder, marks);
-        if !is_kept {
+    pub(super) fn take_back(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
+        let is_pooled = self.return_to_pool(folder, fingerprint);
+        if !is_pooled {
             self.lost();
         }
-        is_kept
+        is_pooled
     }
 
     /// Records that a directory has left the pool for good.
@@ -112,23 +113,27 @@ impl WorkspacePool {
         self.lock().made -= 1;
     }
 
-    fn keep(&self, folder: &Path, marks: WorkspaceFingerprint) -> bool {
-        let same = Workspace::open(&folder.join(SPACE)).marks().is_ok_and(|now| now == marks);
-        // With `once`: another stage of the same user may still have one of its subdirectories
+    fn return_to_pool(&self, folder: &Path, fingerprint: WorkspaceFingerprint) -> bool {
+        let is_unchanged = Workspace::open(&folder.join(SPACE))
+            .marks()
+            .is_ok_and(|current| current == fingerprint);
+        // With `never_reuses`: another stage of the same user may still have one of its subdirectories
         // open.
-        if self.once || !same || !has_only_spec_and_workspace(folder).unwrap_or(false) {
+        if self.once || !is_unchanged || !has_only_spec_and_workspace(folder).unwrap_or(false) {
             return false;
         }
+
         // Erase the spec now rather than at the next use, since it contains the worker's
         // environment.
         if fs::write(folder.join(WORKER), b"").is_err() {
             return false;
         }
-        let path = self.name(&mut self.lock());
+
+        let path = self.next_path(&mut self.lock());
         if fs::rename(folder, &path).is_err() {
             return false;
         }
-        self.lock().free.push(PooledWorkspace { path, marks });
+        self.lock().free.push(PooledWorkspace { path, marks: fingerprint });
         true
     }
 
@@ -137,15 +142,17 @@ impl WorkspacePool {
     pub(crate) fn fill(&self) {
         loop {
             let path = {
-                let mut inner = self.lock();
-                if inner.made >= inner.wanted {
+                let mut state = self.lock();
+                if state.made >= state.wanted {
                     return;
                 }
-                inner.made += 1;
-                self.name(&mut inner)
+                state.made += 1;
+                self.next_path(&mut state)
             };
-            match make(&path) {
-                Ok(marks) => self.lock().free.push(PooledWorkspace { path, marks }),
+            match create_spare(&path) {
+                Ok(fingerprint) => {
+                    self.lock().free.push(PooledWorkspace { path, marks: fingerprint })
+                }
                 Err(_) => {
                     let _ = fs::remove_dir_all(&path);
                     self.lost();
@@ -156,18 +163,18 @@ impl WorkspacePool {
     }
 
     /// Returns a new directory name that no stage can guess.
-    fn name(&self, inner: &mut WorkspacePoolState) -> PathBuf {
-        inner.named += 1;
-        self.root.join(format!(".spare-{}-{:032x}", inner.named, rand::random::<u128>()))
+    fn next_path(&self, state: &mut WorkspacePoolState) -> PathBuf {
+        state.named += 1;
+        self.root.join(format!(".spare-{}-{:032x}", state.named, rand::random::<u128>()))
     }
 
     fn lock(&self) -> MutexGuard<'_, WorkspacePoolState> {
         // No code panics while holding this lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn make(path: &Path) -> io::Result<WorkspaceFingerprint> {
+fn create_spare(path: &Path) -> io::Result<WorkspaceFingerprint> {
     fs::create_dir(path)?;
     write_file_hidden_from_stages(&path.join(WORKER), b"")?;
     Workspace::create(&path.join(SPACE)).map_err(io::Error::other)?.marks()

@@ -16,7 +16,7 @@ use crate::host;
 
 /// Prefixes of the variables that the coordinator sets as part of the stage contract, as opposed to
 /// the stage's own `env`.
-const GIVEN: [&str; 6] = [
+const CONTRACT_PREFIXES: [&str; 6] = [
     "RUNYARD_PARAM_",
     "RUNYARD_MATRIX_",
     "RUNYARD_TRIAL",
@@ -49,28 +49,34 @@ pub(super) struct NodeEnvContext<'a> {
 /// Returns a worker's environment, sorted by name.
 pub(super) fn variables(
     spec: &WorkerSpec,
-    space: &Workspace,
+    workspace: &Workspace,
     prepared: &PreparedWorker,
-    here: &NodeEnvContext<'_>,
+    node: &NodeEnvContext<'_>,
 ) -> Result<Vec<(OsString, OsString)>, WorkerFailure> {
-    let is_given = |name: &str| GIVEN.iter().any(|prefix| name.starts_with(prefix));
-    let (given, own): (Vec<_>, Vec<_>) =
-        spec.env.iter().map(|(k, v)| (k.clone(), v.clone())).partition(|(k, _)| is_given(k));
-    let own = prepend_python_path(own, &prepared.sources)?;
-    let mut of_host = match here.user {
-        _ if here.container => network_environment(),
+    let is_from_contract =
+        |name: &str| CONTRACT_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    let (contract_env, stage_env): (Vec<_>, Vec<_>) = spec
+        .env
+        .iter()
+        .map(|(k, v)| (k.clone(), v.clone()))
+        .partition(|(k, _)| is_from_contract(k));
+    let stage_env = prepend_python_path(stage_env, &prepared.sources)?;
+
+    let mut host_env = match node.user {
+        _ if node.container => network_environment(),
         Some((name, home)) => user_environment(name, home),
         None => host_environment().to_vec(),
     };
     // `libraries` has the operator's `HF_HOME` if it applies. Later entries replace earlier ones of
     // the same name.
-    of_host.retain(|(name, _)| name != "HF_HOME");
-    of_host.extend(here.libraries.iter().map(|(name, value)| (name.into(), value.into())));
+    host_env.retain(|(name, _)| name != "HF_HOME");
+    host_env.extend(node.libraries.iter().map(|(name, value)| (name.into(), value.into())));
     if is_scoped(spec) {
-        of_host.extend(private_cache_variables(&space.home()));
+        host_env.extend(private_cache_variables(&workspace.home()));
     }
-    let devices = here.numbered_devices.unwrap_or(&spec.devices);
-    let from = StageEnv {
+
+    let devices = node.numbered_devices.unwrap_or(&spec.devices);
+    let sources = StageEnv {
         run: &spec.run,
         stage: &spec.stage,
         task: &spec.task,
@@ -78,19 +84,20 @@ pub(super) fn variables(
         inputs: prepared.inputs.clone(),
         devices: devices.to_vec(),
         venv: prepared.venv.as_deref(),
-        gang: Some(gang(spec, prepared, here)),
+        gang: Some(gang(spec, prepared, node)),
         fencing_token: Some(spec.fencing_token).filter(|token| *token > 0),
-        own,
-        host: &of_host,
-        private_tmp: here.private_tmp,
-        checkpoint: spec.checkpoints.as_ref().map(|rule| space.work().join(&rule.path)),
+        own: stage_env,
+        host: &host_env,
+        private_tmp: node.private_tmp,
+        checkpoint: spec.checkpoints.as_ref().map(|rule| workspace.work().join(&rule.path)),
         ..StageEnv::default()
     };
     let mut env =
-        space.stage_env(&from).map_err(|error| WorkerFailure::failure(error.to_string()))?;
-    let has = |env: &[(OsString, OsString)], name: &str| env.iter().any(|(k, _)| k == name);
+        workspace.stage_env(&sources).map_err(|error| WorkerFailure::failure(error.to_string()))?;
+
+    let is_set = |env: &[(OsString, OsString)], name: &str| env.iter().any(|(k, _)| k == name);
     let mut add = |name: &str, value: OsString| env.push((name.into(), value));
-    for (name, value) in given {
+    for (name, value) in contract_env {
         add(&name, value.into());
     }
     if !devices.is_empty() {
@@ -98,12 +105,18 @@ pub(super) fn variables(
         add("RUNYARD_DEVICES", devices.join(",").into());
     }
     if let Some(serve) = &spec.serve {
-        let ports = (fixed_container_port(spec), prepared.port);
-        for (name, value) in replica(serve, prepared.model.as_deref(), ports, here) {
+        for (name, value) in replica_variables(
+            serve,
+            prepared.model.as_deref(),
+            fixed_container_port(spec),
+            prepared.port,
+            node,
+        ) {
             add(name, value);
         }
     }
-    if here.container && !spec.env.contains_key("PATH") {
+
+    if node.container && !spec.env.contains_key("PATH") {
         // Use the image's `PATH`.
         env.retain(|(name, _)| name != "PATH");
     }
@@ -111,23 +124,26 @@ pub(super) fn variables(
         built.activation.apply(&mut env, |name| spec.env.contains_key(name));
     }
     if let Some(share) = &spec.gpu_share {
-        let limits = super::gpu_share::variables(share, |name| has(&env, name));
+        let limits = super::gpu_share::variables(share, |name| is_set(&env, name));
         env.extend(limits.into_iter().map(|(name, value)| (name.into(), value.into())));
     }
-    if !has(&env, "PYTHONUNBUFFERED") {
+    if !is_set(&env, "PYTHONUNBUFFERED") {
         env.push(("PYTHONUNBUFFERED".into(), "1".into()));
     }
+
     env.sort();
     Ok(env)
 }
 
 /// Returns the host's environment with the user-specific variables replaced or removed.
 fn user_environment(name: &str, home: &Path) -> Vec<(OsString, OsString)> {
-    const OWN: [&str; 3] = ["HOME", "USER", "LOGNAME"];
-    let others = host_environment().iter().filter(|(known, _)| !OWN.iter().any(|own| known == own));
-    let own = [("HOME", home.into()), ("USER", name.into()), ("LOGNAME", name.into())];
-    let own = own.map(|(name, value): (_, OsString)| (name.into(), value));
-    others.cloned().chain(own).collect()
+    const USER_VARIABLES: [&str; 3] = ["HOME", "USER", "LOGNAME"];
+    let others = host_environment()
+        .iter()
+        .filter(|(listed, _)| !USER_VARIABLES.iter().any(|variable| listed == variable));
+    let user_env = [("HOME", home.into()), ("USER", name.into()), ("LOGNAME", name.into())];
+    let user_env = user_env.map(|(name, value): (_, OsString)| (name.into(), value));
+    others.cloned().chain(user_env).collect()
 }
 
 /// Returns the host variables that also apply in a container: time zone, proxies and package
@@ -142,38 +158,39 @@ fn network_environment() -> Vec<(OsString, OsString)> {
         "PIP_EXTRA_INDEX_URL",
         "PIP_TRUSTED_HOST",
     ];
-    let holds = |name: &OsString| NAMES.iter().any(|known| name.eq_ignore_ascii_case(known));
-    host_environment().iter().filter(|(name, _)| holds(name)).cloned().collect()
+    let applies = |name: &OsString| NAMES.iter().any(|listed| name.eq_ignore_ascii_case(listed));
+    host_environment().iter().filter(|(name, _)| applies(name)).cloned().collect()
 }
 
 /// Prepends the code's own package directories to the stage's `PYTHONPATH`.
 fn prepend_python_path(
-    mut own: Vec<(String, String)>,
+    mut env: Vec<(String, String)>,
     sources: &[PathBuf],
 ) -> Result<Vec<(String, String)>, WorkerFailure> {
     const PYTHONPATH: &str = "PYTHONPATH";
     if sources.is_empty() {
-        return Ok(own);
+        return Ok(env);
     }
-    let at = own.iter().position(|(name, _)| name == PYTHONPATH);
-    let named = at.map(|at| own.swap_remove(at).1).filter(|text| !text.is_empty());
-    let all = sources.iter().cloned().chain(named.iter().flat_map(std::env::split_paths));
-    let joined = std::env::join_paths(all).map_err(|error| {
+
+    let index = env.iter().position(|(name, _)| name == PYTHONPATH);
+    let configured = index.map(|index| env.swap_remove(index).1).filter(|text| !text.is_empty());
+    let paths = sources.iter().cloned().chain(configured.iter().flat_map(std::env::split_paths));
+    let joined = std::env::join_paths(paths).map_err(|error| {
         WorkerFailure::error(format!("cannot add the agent's directory to PYTHONPATH: {error}"))
     })?;
-    own.push((PYTHONPATH.to_owned(), joined.to_string_lossy().into_owned()));
-    Ok(own)
+    env.push((PYTHONPATH.to_owned(), joined.to_string_lossy().into_owned()));
+    Ok(env)
 }
 
-fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, here: &NodeEnvContext<'_>) -> GangEnv {
-    let alone = spec.nnodes <= 1;
+fn gang(spec: &WorkerSpec, prepared: &PreparedWorker, node: &NodeEnvContext<'_>) -> GangEnv {
+    let is_single_node = spec.nnodes <= 1;
     GangEnv {
         node_rank: spec.rank,
         nodes: spec.nnodes.max(1),
-        master_addr: if alone { "127.0.0.1".into() } else { here.master_addr.to_owned() },
-        master_port: if alone { prepared.port } else { here.master_port },
+        master_addr: if is_single_node { "127.0.0.1".into() } else { node.master_addr.to_owned() },
+        master_port: if is_single_node { prepared.port } else { node.master_port },
         processes_per_node: processes(spec),
-        interface: if alone { None } else { host::interface_with_address(here.own_addr) },
+        interface: if is_single_node { None } else { host::interface_with_address(node.own_addr) },
         // The launcher sets it for each process.
         local_rank: None,
     }
@@ -189,21 +206,26 @@ pub(super) fn server_bind_address(address: &str) -> Ipv4Addr {
 
 /// Returns the fixed port of a server whose container has its own network.
 pub(super) fn fixed_container_port(spec: &WorkerSpec) -> Option<u16> {
-    let serve = spec.serve.as_ref().filter(|_| !spec.image.is_empty())?;
+    if spec.image.is_empty() {
+        return None;
+    }
+    let serve = spec.serve.as_ref()?;
     u16::try_from(serve.port).ok().filter(|port| *port > 0)
 }
 
-fn replica(
+fn replica_variables(
     serve: &Serve,
     model: Option<&Path>,
-    (fixed_container_port, port): (Option<u16>, u16),
-    here: &NodeEnvContext<'_>,
+    fixed_container_port: Option<u16>,
+    port: u16,
+    node: &NodeEnvContext<'_>,
 ) -> Vec<(&'static str, OsString)> {
     let (host, port) = match fixed_container_port {
-        Some(own) => (Ipv4Addr::UNSPECIFIED, own),
-        None => (server_bind_address(here.address), port),
+        Some(fixed) => (Ipv4Addr::UNSPECIFIED, fixed),
+        None => (server_bind_address(node.address), port),
     };
-    let mut all: Vec<(&'static str, OsString)> = vec![
+
+    let mut variables: Vec<(&'static str, OsString)> = vec![
         ("HOST", host.to_string().into()),
         ("PORT", port.to_string().into()),
         ("RUNYARD_REPLICA", serve.replica.to_string().into()),
@@ -212,9 +234,9 @@ fn replica(
         ("RUNYARD_MODEL_DIGEST", serve.model_root.clone().into()),
     ];
     if let Some(model) = model {
-        all.push(("RUNYARD_MODEL", model.into()));
+        variables.push(("RUNYARD_MODEL", model.into()));
     }
-    all
+    variables
 }
 
 #[cfg(test)]

@@ -61,6 +61,7 @@ impl FrameworkCaches {
     pub(super) fn open(&self, project: &str, user: Option<&Account>) -> io::Result<PathBuf> {
         make_dir(&self.dir, 0o711)?;
         let _lock = self.lock()?;
+
         let (entry, mode) = match user {
             Some(user) => (self.dir.join(format!("{project}@{}", user.name)), 0o711),
             None => (self.dir.join(project), 0o700),
@@ -71,20 +72,21 @@ impl FrameworkCaches {
         if let Some(account) = user {
             std::os::unix::fs::lchown(&data, Some(account.user.uid), Some(account.user.gid))?;
         }
+
         File::open(entry)?.set_modified(SystemTime::now())?;
         Ok(data)
     }
 
     /// Lists the entries, least recently used first.
     pub(crate) fn list(&self) -> Vec<FrameworkCache> {
-        let one = |entry: std::fs::DirEntry| {
+        let describe = |entry: std::fs::DirEntry| {
             let name = entry.file_name().into_string().ok()?;
             Some(FrameworkCache { name, used: entry.metadata().ok()?.modified().ok()? })
         };
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let mut all: Vec<_> = entries.filter_map(one).collect();
-        all.sort_by_key(|entry| entry.used);
-        all
+        let mut caches: Vec<_> = entries.filter_map(describe).collect();
+        caches.sort_by_key(|entry| entry.used);
+        caches
     }
 
     /// Returns an entry's size on disk. Walks the entry.
@@ -102,17 +104,18 @@ impl FrameworkCaches {
     pub(crate) fn remove(&self, name: &str, is_in_use: impl Fn(&str) -> bool) -> io::Result<bool> {
         // Rename first, so that no stage sees a partly deleted cache. What an interrupted removal
         // leaves is listed as an entry that no project uses.
-        let aside = self.dir.join(format!("{EVICTED}{:x}", rand::random::<u64>()));
+        let evicted = self.dir.join(format!("{EVICTED}{:x}", rand::random::<u64>()));
         let lock = self.lock()?;
         if is_in_use(Self::project(name)) {
             return Ok(false);
         }
-        match fs_err::rename(self.dir.join(name), &aside) {
+        match fs_err::rename(self.dir.join(name), &evicted) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             renamed => renamed?,
         }
         drop(lock);
-        remove_all(&aside).map(|()| true)
+
+        remove_all(&evicted).map(|()| true)
     }
 
     /// Excludes opening an entry from deciding to remove one.
@@ -125,7 +128,9 @@ impl FrameworkCaches {
 fn make_dir(path: &Path, mode: u32) -> io::Result<()> {
     match DirBuilder::new().mode(mode).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        made => made.and_then(|()| fs_err::set_permissions(path, Permissions::from_mode(mode))),
+        created => {
+            created.and_then(|()| fs_err::set_permissions(path, Permissions::from_mode(mode)))
+        }
     }
 }
 

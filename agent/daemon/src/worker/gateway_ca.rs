@@ -24,9 +24,11 @@ pub(super) fn provide(
     if !job.spec().env.iter().any(is_tls_deployment) {
         return Ok(None);
     }
+
     let identity = AgentIdentity::load(&paths.identity())
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let pem: String = identity.authorities().iter().map(certificate_to_pem).collect();
+
     let file = job.folder(paths).join(directory::SPACE).join("gateway-ca.pem");
     fs_err::write(&file, pem)
         .and_then(|()| fs_err::set_permissions(&file, Permissions::from_mode(0o644)))

@@ -34,22 +34,26 @@ pub(super) fn gpu_numbers(
     if spec.pipeline_version < 2 || spec.devices.is_empty() || inventory.iter().any(is_unknown) {
         return None;
     }
+
     let whole_gpu = |uuid: &String| {
         inventory.iter().find(|gpu| gpu.uuid == *uuid && !gpu.simulated && gpu.slice_of.is_none())
     };
-    let mut own = spec.devices.iter().map(whole_gpu).collect::<Option<Vec<_>>>()?;
-    own.sort_by_key(|gpu| gpu.index);
-    if own.iter().all(|gpu| gpu.pci.is_some()) {
-        own.sort_by_key(|gpu| gpu.pci.as_deref().map(str::to_ascii_lowercase));
+    let mut assigned = spec.devices.iter().map(whole_gpu).collect::<Option<Vec<_>>>()?;
+    assigned.sort_by_key(|gpu| gpu.index);
+    if assigned.iter().all(|gpu| gpu.pci.is_some()) {
+        assigned.sort_by_key(|gpu| gpu.pci.as_deref().map(str::to_ascii_lowercase));
     }
-    all_files.retain(|file| !own.iter().any(|gpu| gpu.files.contains(file)));
-    let numbers: Vec<String> = (0..own.len()).map(|number| number.to_string()).collect();
-    let is_set = |name: &str| spec.env.contains_key(name) || spec.secrets.iter().any(|s| s == name);
+    all_files.retain(|file| !assigned.iter().any(|gpu| gpu.files.contains(file)));
+
+    let numbers: Vec<String> = (0..assigned.len()).map(|number| number.to_string()).collect();
+    let is_set = |name: &str| {
+        spec.env.contains_key(name) || spec.secrets.iter().any(|secret| secret == name)
+    };
     let variables =
         [("CUDA_VISIBLE_DEVICES", numbers.join(",")), ("CUDA_DEVICE_ORDER", "PCI_BUS_ID".into())];
     let variables = variables.into_iter().filter(|(name, _)| !is_set(name));
     Some(GpuNumbers {
-        uuids: own.iter().map(|gpu| gpu.uuid.clone()).collect(),
+        uuids: assigned.iter().map(|gpu| gpu.uuid.clone()).collect(),
         other_files: all_files,
         variables: variables.map(|(name, value)| (name.into(), value.into())).collect(),
     })

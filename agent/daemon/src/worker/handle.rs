@@ -40,7 +40,7 @@ pub(crate) struct WorkerHandle {
     finished: watch::Sender<bool>,
     /// The lease deadline of an exclusive worker, on the boot-time clock. 0 until a lease is
     /// granted.
-    until_ms: watch::Sender<u64>,
+    lease_deadline_ms: watch::Sender<u64>,
     /// The checkpoint state. The lock is held while checkpoints are saved.
     pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointWatcher>>,
     pub(super) merged_metrics: MergedMetrics,
@@ -48,12 +48,12 @@ pub(crate) struct WorkerHandle {
     pub(crate) mlflow_requests: Arc<Semaphore>,
     /// Counts the worker's MLflow requests that show progress.
     pub(crate) mlflow_writes: AtomicU64,
-    inner: Mutex<WorkerHandleState>,
+    state: Mutex<WorkerHandleState>,
 }
 
 #[derive(Debug)]
 struct WorkerHandleState {
-    wanted: Arc<wire::DesiredWorker>,
+    desired: Arc<wire::DesiredWorker>,
     prepared: Option<PreparedWorker>,
     /// The reason, if the shim died without writing a status.
     lost: Option<String>,
@@ -68,7 +68,7 @@ struct WorkerHandleState {
     /// The key of the worker's Python environment, and the pin that protects it from eviction.
     environment: Option<(String, EnvironmentPin)>,
     /// The workspace's fingerprint, if it came from the pool.
-    marks: Option<WorkspaceFingerprint>,
+    fingerprint: Option<WorkspaceFingerprint>,
     gpu_share: ShareState,
 }
 
@@ -121,7 +121,7 @@ impl WorkerHandle {
     pub(super) fn new(
         key: WorkerKey,
         uid: String,
-        wanted: Arc<wire::DesiredWorker>,
+        desired: Arc<wire::DesiredWorker>,
         events: Arc<WorkerEvents>,
         cancel: CancellationToken,
     ) -> Self {
@@ -134,13 +134,13 @@ impl WorkerHandle {
             // the result again.
             skip_optional: CancellationToken::new(),
             finished: watch::Sender::new(false),
-            until_ms: watch::Sender::new(0),
+            lease_deadline_ms: watch::Sender::new(0),
             checkpoint_dir: tokio::sync::Mutex::default(),
             merged_metrics: MergedMetrics::default(),
             mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             mlflow_writes: AtomicU64::new(0),
-            inner: Mutex::new(WorkerHandleState {
-                wanted,
+            state: Mutex::new(WorkerHandleState {
+                desired,
                 prepared: None,
                 lost: None,
                 status: None,
@@ -149,106 +149,134 @@ impl WorkerHandle {
                 save_ms: 0,
                 adopted: None,
                 environment: None,
-                marks: None,
+                fingerprint: None,
                 gpu_share: ShareState::default(),
             }),
         }
     }
-    fn with<T>(&self, f: impl FnOnce(&mut WorkerHandleState) -> T) -> T {
-        f(&mut self.inner.lock().unwrap_or_else(PoisonError::into_inner))
+
+    fn with_state<T>(&self, f: impl FnOnce(&mut WorkerHandleState) -> T) -> T {
+        f(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
+
     pub(crate) fn wanted(&self) -> Arc<wire::DesiredWorker> {
-        self.with(|inner| inner.wanted.clone())
+        self.with_state(|state| state.desired.clone())
     }
-    pub(super) fn set_desired_spec(&self, wanted: Arc<wire::DesiredWorker>) {
-        self.with(|inner| inner.wanted = wanted);
+
+    pub(super) fn set_desired_spec(&self, desired: Arc<wire::DesiredWorker>) {
+        self.with_state(|state| state.desired = desired);
     }
+
     /// Returns the key of the worker's Python environment, if it has one.
     pub(super) fn environment_key(&self) -> Option<String> {
-        self.with(|inner| {
-            let prepared = inner.prepared.as_ref().and_then(PreparedWorker::environment);
-            let own = inner.environment.as_ref().map(|(key, _)| key);
-            prepared.map(|built| &built.key).or(own).cloned()
+        self.with_state(|state| {
+            let prepared = state.prepared.as_ref().and_then(PreparedWorker::environment);
+            let pinned = state.environment.as_ref().map(|(key, _)| key);
+            prepared.map(|built| &built.key).or(pinned).cloned()
         })
     }
+
     /// Returns the worker's spec.
     pub(crate) fn spec(&self) -> SharedWorkerSpec {
         SharedWorkerSpec(self.wanted())
     }
+
     /// Sets the lease deadline, on the boot-time clock.
-    pub(crate) fn set_lease_deadline(&self, until_ms: u64) {
-        self.until_ms.send_replace(until_ms);
+    pub(crate) fn set_lease_deadline(&self, lease_deadline_ms: u64) {
+        self.lease_deadline_ms.send_replace(lease_deadline_ms);
     }
+
     /// Returns a receiver for the current and future lease deadlines.
     pub(crate) fn lease_deadline(&self) -> watch::Receiver<u64> {
-        self.until_ms.subscribe()
+        self.lease_deadline_ms.subscribe()
     }
+
     pub(crate) fn set_prepared(&self, prepared: PreparedWorker) {
-        self.with(|inner| inner.prepared = Some(prepared));
+        self.with_state(|state| state.prepared = Some(prepared));
     }
+
     pub(crate) fn take_prepared(&self) -> Option<PreparedWorker> {
-        self.with(|inner| inner.prepared.take())
+        self.with_state(|state| state.prepared.take())
     }
+
     pub(crate) fn set_environment_pin(&self, environment: Option<(String, EnvironmentPin)>) {
-        self.with(|inner| inner.environment = environment);
+        self.with_state(|state| state.environment = environment);
     }
-    pub(crate) fn set_workspace_fingerprint(&self, marks: Option<WorkspaceFingerprint>) {
-        self.with(|inner| inner.marks = marks);
+
+    pub(crate) fn set_workspace_fingerprint(&self, fingerprint: Option<WorkspaceFingerprint>) {
+        self.with_state(|state| state.fingerprint = fingerprint);
     }
+
     pub(crate) fn take_workspace_fingerprint(&self) -> Option<WorkspaceFingerprint> {
-        self.with(|inner| inner.marks.take())
+        self.with_state(|state| state.fingerprint.take())
     }
+
     /// Reads or changes the observed state of the worker's GPU share.
     pub(super) fn with_share<T>(&self, f: impl FnOnce(&mut ShareState) -> T) -> T {
-        self.with(|inner| f(&mut inner.gpu_share))
+        self.with_state(|state| f(&mut state.gpu_share))
     }
+
     pub(super) fn has_open_mlflow_request(&self) -> bool {
         self.mlflow_requests.available_permits() < MLFLOW_REQUESTS_MAX
     }
+
     pub(crate) fn set_adopted(&self, adopted: AdoptedWorker) {
-        self.with(|inner| inner.adopted = Some(adopted));
+        self.with_state(|state| state.adopted = Some(adopted));
     }
+
     pub(crate) fn is_adopted(&self) -> bool {
-        self.with(|inner| inner.adopted.is_some())
+        self.with_state(|state| state.adopted.is_some())
     }
+
     pub(crate) fn adopted(&self) -> Option<AdoptedWorker> {
-        self.with(|inner| inner.adopted.clone())
+        self.with_state(|state| state.adopted.clone())
     }
-    pub(crate) fn set_lost(&self, why: String) {
-        self.with(|inner| inner.lost = Some(why));
+
+    pub(crate) fn set_lost(&self, reason: String) {
+        self.with_state(|state| state.lost = Some(reason));
     }
+
     pub(crate) fn lost(&self) -> Option<String> {
-        self.with(|inner| inner.lost.clone())
+        self.with_state(|state| state.lost.clone())
     }
-    pub(crate) fn set_sealed_to(&self, to: u64) {
-        self.with(|inner| inner.sealed_to = to);
+
+    pub(crate) fn set_sealed_to(&self, offset: u64) {
+        self.with_state(|state| state.sealed_to = offset);
     }
+
     pub(crate) fn set_save_ms(&self, ms: u64) {
-        self.with(|inner| inner.save_ms = ms);
+        self.with_state(|state| state.save_ms = ms);
     }
+
     pub(crate) fn save_ms(&self) -> u64 {
-        self.with(|inner| inner.save_ms)
+        self.with_state(|state| state.save_ms)
     }
+
     pub(crate) fn sealed_to(&self) -> u64 {
-        self.with(|inner| inner.sealed_to)
+        self.with_state(|state| state.sealed_to)
     }
+
     /// Returns the path of the shim's directory.
     pub(crate) fn shim_path(&self, paths: &AgentPaths) -> PathBuf {
         paths.workers().join(&self.uid)
     }
+
     /// Opens the shim's directory. Returns `None` only if it certainly does not exist. After a
     /// transient error (out of descriptors, a disk glitch), it may still hold a live shim.
     pub(crate) fn shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
         open_shim_dir(&self.shim_path(paths))
     }
+
     /// Records that the worker will certainly write nothing more. Called by the supervising task.
     pub(crate) fn set_finished(&self) {
         self.finished.send_replace(true);
         self.events.state.send_modify(|n| *n = n.wrapping_add(1));
     }
+
     pub(crate) fn is_finished(&self) -> bool {
         *self.finished.borrow()
     }
+
     /// Waits until the worker will write nothing more.
     ///
     /// # Cancel safety
@@ -257,48 +285,54 @@ impl WorkerHandle {
         // Cannot fail, since `self` owns the sender.
         let _ = self.finished.subscribe().wait_for(|finished| *finished).await;
     }
+
     /// Returns the exit status that the shim recorded, or `None` if the worker has not ended or the
     /// shim recorded none.
     pub(crate) fn status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
-        if let Some(known) = self.with(|inner| inner.status.clone()) {
-            return Ok(Some(known));
+        if let Some(cached) = self.with_state(|state| state.status.clone()) {
+            return Ok(Some(cached));
         }
         let Some(shim) = self.shim(paths)? else { return Ok(None) };
         let status = shim.status()?;
-        self.with(|inner| inner.status.clone_from(&status));
+        self.with_state(|state| state.status.clone_from(&status));
         Ok(status)
     }
+
     /// Records that the worker left output that exists only in its directory and is not yet
     /// durable.
     pub(crate) fn set_unsynced(&self) {
-        self.with(|inner| inner.durability = OutputDurability::Unsynced);
+        self.with_state(|state| state.durability = OutputDurability::Unsynced);
     }
+
     /// Decides how to handle the worker's final status, which must not be reported before its
     /// output is durable.
     pub(crate) fn end(&self, status: WorkerStatus) -> CompletionAction {
-        self.with(|inner| match &mut inner.durability {
+        self.with_state(|state| match &mut state.durability {
             OutputDurability::Safe => CompletionAction::Report(status),
             OutputDurability::Syncing(latest) => {
                 *latest = status;
                 CompletionAction::Wait
             }
             OutputDurability::Unsynced => {
-                inner.durability = OutputDurability::Syncing(status);
+                state.durability = OutputDurability::Syncing(status);
                 CompletionAction::Sync
             }
         })
     }
+
     /// Marks the output as durable and returns the status that was held back.
     pub(crate) fn set_synced(&self) -> Option<WorkerStatus> {
-        match self.with(|inner| std::mem::take(&mut inner.durability)) {
+        match self.with_state(|state| std::mem::take(&mut state.durability)) {
             OutputDurability::Syncing(status) => Some(status),
             OutputDurability::Safe | OutputDurability::Unsynced => None,
         }
     }
+
     /// Returns the path of the agent's directory for this worker.
     pub(crate) fn folder(&self, paths: &AgentPaths) -> PathBuf {
         paths.spaces().join(&self.uid)
     }
+
     pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
         Workspace::open(&self.folder(paths).join("space"))
     }
@@ -317,10 +351,10 @@ pub(crate) fn open_shim_dir(path: &Path) -> Result<Option<WorkerDir>, WorkerErro
 pub(crate) fn uid(agent: &str, key: &WorkerKey) -> String {
     let project = &key.attempt.task.project;
     let hash = Digest::of(format!("{agent}/{project}/{key}").as_bytes()).short();
-    let plain = |c: char| {
+    let sanitize = |c: char| {
         if c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-') { c } else { '-' }
     };
-    let text: String = key.to_string().chars().take(96).map(plain).collect();
+    let text: String = key.to_string().chars().take(96).map(sanitize).collect();
     format!("{text}-{hash}")
 }
 

@@ -44,7 +44,8 @@ pub(super) fn link_snapshot(
     hub: &HubSnapshot,
     files: &[(RelPath, PathBuf)],
 ) -> Result<(), WorkerFailure> {
-    let snapshot = root.join(inside(&format!("{}/snapshots/{}", hub.folder, hub.commit))?.as_str());
+    let snapshot =
+        root.join(path_in_cache(&format!("{}/snapshots/{}", hub.folder, hub.commit))?.as_str());
     for (name, file) in files {
         create(&snapshot.join(name.as_str()), |link| fs_err::os::unix::fs::symlink(file, link))?;
     }
@@ -54,7 +55,7 @@ pub(super) fn link_snapshot(
 /// Writes the refs that lead to the pinned commits of `inputs`.
 pub(super) fn write_refs(root: &Path, inputs: &[Input]) -> Result<(), WorkerFailure> {
     for (name, commit) in refs(inputs) {
-        create(&root.join(inside(&name)?.as_str()), |file| fs_err::write(file, commit))?;
+        create(&root.join(path_in_cache(&name)?.as_str()), |file| fs_err::write(file, commit))?;
     }
     Ok(())
 }
@@ -64,17 +65,24 @@ pub(super) fn write_refs(root: &Path, inputs: &[Input]) -> Result<(), WorkerFail
 /// Code that names no revision asks for `main`. If no input names that, it leads to the repository's
 /// only commit. Of several commits, none is chosen silently.
 fn refs(inputs: &[Input]) -> BTreeMap<String, &str> {
-    let (mut refs, mut commits) = (BTreeMap::new(), BTreeMap::<&str, BTreeSet<&str>>::new());
-    for HubSnapshot { folder, revision, commit } in inputs.iter().filter_map(|it| it.hub.as_ref()) {
+    let mut refs = BTreeMap::new();
+    let mut commits = BTreeMap::<&str, BTreeSet<&str>>::new();
+    for HubSnapshot { folder, revision, commit } in
+        inputs.iter().filter_map(|input| input.hub.as_ref())
+    {
         commits.entry(folder).or_default().insert(commit);
         if revision != commit {
             refs.insert(format!("{folder}/refs/{revision}"), commit.as_str());
         }
     }
+
     for (folder, commits) in commits {
         let main = format!("{folder}/refs/{DEFAULT_REVISION}");
         let is_taken = refs.keys().any(|name| Path::new(name).starts_with(&main));
-        if let Some(commit) = commits.first().filter(|_| commits.len() == 1 && !is_taken) {
+        if commits.len() == 1
+            && !is_taken
+            && let Some(commit) = commits.first()
+        {
             refs.insert(main, commit);
         }
     }
@@ -83,9 +91,10 @@ fn refs(inputs: &[Input]) -> BTreeMap<String, &str> {
 
 /// Wraps a command so that it uses the worker's cache, if the worker has one.
 pub(super) fn with_cache(argv: Vec<OsString>, root: &Path, inputs: &[Input]) -> Vec<OsString> {
-    match has_cache(inputs) {
-        true => shell_script(USE_CACHE, [root.join(HUB).into_os_string()].into_iter().chain(argv)),
-        false => argv,
+    if has_cache(inputs) {
+        shell_script(USE_CACHE, [root.join(HUB).into_os_string()].into_iter().chain(argv))
+    } else {
+        argv
     }
 }
 
@@ -97,8 +106,8 @@ pub(super) fn has_cache(inputs: &[Input]) -> bool {
 /// reach the Hub asks it for the ref, and then rewrites the ref's file.
 pub(super) fn moved_ref_warning(root: &Path, inputs: &[Input]) -> Option<String> {
     refs(inputs).into_iter().find_map(|(name, pinned)| {
-        let now = stage_files::read(root, &format!("{HUB}/{name}"), 64).ok()?;
-        (now != pinned.as_bytes()).then(|| {
+        let current = stage_files::read(root, &format!("{HUB}/{name}"), 64).ok()?;
+        (current != pinned.as_bytes()).then(|| {
             format!(
                 "the stage asked the Hub for {name} and got another commit than the pinned {pinned}; \
                  set HF_HUB_OFFLINE=1, or load the input from its path"
@@ -107,7 +116,7 @@ pub(super) fn moved_ref_warning(root: &Path, inputs: &[Input]) -> Option<String>
     })
 }
 
-fn inside(path: &str) -> Result<RelPath, WorkerFailure> {
+fn path_in_cache(path: &str) -> Result<RelPath, WorkerFailure> {
     RelPath::parse(&format!("{HUB}/{path}")).map_err(|error| {
         WorkerFailure::failure(format!(
             "`{path}` cannot be a path in the Hugging Face cache: {error}"

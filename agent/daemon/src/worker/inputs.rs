@@ -6,10 +6,11 @@ use runyard_blobs::{RelPath, Tree};
 use runyard_pipeline::IncludeFilter;
 use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
+use runyard_transport::task::blocking;
 
 use super::prepare::{digest, downloader, refused};
 use super::{WorkerContext, WorkerHandle, directory, hub_cache};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::mounts::{canonical_allowed_path, has_changed};
 
 /// An input of at least this size is reported to the leader, which then prefers this node for it.
@@ -45,11 +46,12 @@ impl PlannedInput {
     /// Places a tree, or a mount if there is none. A tree of one file, requested at a path with the
     /// same extension (`at: data/train.csv`), becomes that file. Any other becomes a directory.
     pub(super) fn new(input: &Input, mut tree: Option<Tree>) -> Result<Self, WorkerFailure> {
-        let at = at(input)?;
-        let (parent, name) = at.split().unwrap_or_default();
+        let destination = destination_of(input)?;
+        let (parent, name) = destination.split().unwrap_or_default();
         let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
-        let mut folder = if tree.is_some() { at.clone() } else { parent.clone() };
+        let mut folder = if tree.is_some() { destination.clone() } else { parent.clone() };
         let mut renamed_from = None;
+
         if let Some(tree) = &mut tree
             && let [file] = tree.files.as_mut_slice()
             && tree.dirs.is_empty()
@@ -58,20 +60,22 @@ impl PlannedInput {
             && extension(name).is_some()
             && extension(name) == extension(file.path.as_str())
         {
-            renamed_from = Some(file.path.clone()).filter(|own| own.as_str() != name);
-            (folder, file.path) = (parent, relative(input, name)?);
+            renamed_from = Some(file.path.clone()).filter(|original| original.as_str() != name);
+            file.path = relative(input, name)?;
+            folder = parent;
         }
-        let told =
+
+        let shared_folder =
             (!input.folder.is_empty()).then(|| relative(input, &input.folder)).transpose()?;
-        let path = (tree.is_some() || !input.at.is_empty()).then_some(at);
+        let path = (tree.is_some() || !input.at.is_empty()).then_some(destination);
         let folder = if path.is_some() { folder } else { RelPath::default() };
-        Ok(Self { name: input.name.clone(), path, folder, told, tree, renamed_from })
+        Ok(Self { name: input.name.clone(), path, folder, told: shared_folder, tree, renamed_from })
     }
 
     /// Returns each file's name in the input's tree, and its absolute path.
     fn files(&self, work: &Path) -> Vec<(RelPath, PathBuf)> {
-        let (folder, files) =
-            (work.join(self.folder.as_str()), self.tree.iter().flat_map(|it| &it.files));
+        let folder = work.join(self.folder.as_str());
+        let files = self.tree.iter().flat_map(|tree| &tree.files);
         let name = |path: &RelPath| self.renamed_from.as_ref().unwrap_or(path).clone();
         files.map(|file| (name(&file.path), folder.join(file.path.as_str()))).collect()
     }
@@ -86,9 +90,9 @@ pub(super) async fn plan(
     let mut planned = Vec::new();
     for input in &spec.inputs {
         let tree = if input.mount.is_empty() {
-            let what = format!("input `{}`", input.name);
-            let listed = downloader(ctx, job, &what).tree(digest(&what, &input.root)?).await;
-            Some(included(listed.map_err(|error| refused(&what, &error))?, input)?)
+            let label = format!("input `{}`", input.name);
+            let listed = downloader(ctx, job, &label).tree(digest(&label, &input.root)?).await;
+            Some(included(listed.map_err(|error| refused(&label, &error))?, input)?)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
             None
@@ -103,13 +107,15 @@ fn included(mut tree: Tree, input: &Input) -> Result<Tree, WorkerFailure> {
     if input.include.is_empty() {
         return Ok(tree);
     }
-    let invalid = |why: &str| WorkerFailure::failure(format!("input `{}`: {why}", input.name));
-    let filter = IncludeFilter::new(&input.include).map_err(|why| invalid(&why))?;
+
+    let invalid =
+        |reason: &str| WorkerFailure::failure(format!("input `{}`: {reason}", input.name));
+    let filter = IncludeFilter::new(&input.include).map_err(|reason| invalid(&reason))?;
     tree.retain_files(|path| filter.matches(path));
-    match tree.files.is_empty() {
-        true => Err(invalid("`include` selects none of its files; check the patterns")),
-        false => Ok(tree),
+    if tree.files.is_empty() {
+        return Err(invalid("`include` selects none of its files; check the patterns"));
     }
+    Ok(tree)
 }
 
 /// Places all of a worker's inputs.
@@ -118,39 +124,48 @@ pub(super) async fn place(
     job: &WorkerHandle,
     spec: &WorkerSpec,
     planned: Vec<PlannedInput>,
-    space: &Workspace,
+    workspace: &Workspace,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
     let root = job.folder(&ctx.paths).join(directory::SPACE);
     // Place outer inputs first, so that an inner one is checked against their symlinks.
-    let mut all: Vec<_> = spec.inputs.iter().zip(planned).collect();
-    all.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
-    for (input, plan) in all {
+    let mut inputs: Vec<_> = spec.inputs.iter().zip(planned).collect();
+    inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
+
+    for (input, plan) in inputs {
         let path = match (&plan.tree, &plan.path) {
-            (Some(tree), Some(at)) => fetch(ctx, job, &plan, (tree, at), &space.work()).await?,
+            (Some(tree), Some(destination)) => {
+                fetch(ctx, job, &plan, tree, destination, &workspace.work()).await?
+            }
             _ => {
-                let (host, path) = mount(ctx, job, input, space).await?;
+                let (host, path) = mount(ctx, job, input, workspace).await?;
                 check_version_unchanged(ctx, job, input).await?;
                 placed.mounts.push((host, path.clone()));
                 path
             }
         };
+
         if let Some(hub) = input.hub.clone() {
-            let (root, files) = (root.clone(), plan.files(&space.work()));
-            blocking(move || hub_cache::link_snapshot(&root, &hub, &files)).await?;
+            let (root, files) = (root.clone(), plan.files(&workspace.work()));
+            blocking(move || hub_cache::link_snapshot(&root, &hub, &files)).await??;
         }
         if let Some(bytes) =
-            plan.tree.as_ref().map(Tree::bytes).filter(|it| *it >= LARGE_INPUT_BYTES)
+            plan.tree.as_ref().map(Tree::bytes).filter(|bytes| *bytes >= LARGE_INPUT_BYTES)
         {
             ctx.outbox.update_later(&job.key, |report| {
                 report.large_inputs.insert(input.root.clone(), bytes);
             });
         }
-        let one = (plan.name, plan.told.map_or(path, |told| space.work().join(told.as_str())));
-        if !placed.inputs.contains(&one) {
-            placed.inputs.push(one);
+
+        let entry = (
+            plan.name,
+            plan.told.map_or(path, |shared_folder| workspace.work().join(shared_folder.as_str())),
+        );
+        if !placed.inputs.contains(&entry) {
+            placed.inputs.push(entry);
         }
     }
+
     hub_cache::write_refs(&root, &spec.inputs)?;
     Ok(placed)
 }
@@ -178,22 +193,24 @@ async fn fetch(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     plan: &PlannedInput,
-    (tree, at): (&Tree, &RelPath),
+    tree: &Tree,
+    destination: &RelPath,
     work: &Path,
 ) -> Result<PathBuf, WorkerFailure> {
-    let what = format!("input `{}`", plan.name);
-    reject_symlink_in_path(&plan.name, at, work)?;
-    let (folder, path) = (work.join(plan.folder.as_str()), work.join(at.as_str()));
+    let label = format!("input `{}`", plan.name);
+    reject_symlink_in_path(&plan.name, destination, work)?;
+    let (folder, path) = (work.join(plan.folder.as_str()), work.join(destination.as_str()));
     if plan.renamed_from.is_some() {
         // It replaces the file of an outer input. Usually there is none.
         let _ = std::fs::remove_file(&path);
     }
-    let downloader = downloader(ctx, job, &what);
+
+    let downloader = downloader(ctx, job, &label);
     let fetched = downloader.fetch_tree(tree, &RelPath::default(), &folder).await;
-    fetched.map(|_| path).map_err(|error| refused(&what, &error))
+    fetched.map(|_| path).map_err(|error| refused(&label, &error))
 }
 
-fn at(input: &Input) -> Result<RelPath, WorkerFailure> {
+fn destination_of(input: &Input) -> Result<RelPath, WorkerFailure> {
     let default = format!("inputs/{}", input.name);
     relative(input, if input.at.is_empty() { &default } else { &input.at })
 }
@@ -210,17 +227,19 @@ async fn mount(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     input: &Input,
-    space: &Workspace,
+    workspace: &Workspace,
 ) -> Result<(PathBuf, PathBuf), WorkerFailure> {
-    let (name, wanted) = (input.name.clone(), PathBuf::from(&input.mount));
-    let (allowed, user) = (ctx.config.mounts.clone(), ctx.stage_user(job).cloned());
-    let link = match input.at.is_empty() {
-        true => None,
-        false => {
-            let at = at(input)?;
-            reject_symlink_in_path(&name, &at, &space.work())?;
-            Some(space.work().join(at.as_str()))
-        }
+    let name = input.name.clone();
+    let host_path = PathBuf::from(&input.mount);
+    let allowed = ctx.config.mounts.clone();
+    let user = ctx.stage_user(job).cloned();
+
+    let link = if input.at.is_empty() {
+        None
+    } else {
+        let destination = destination_of(input)?;
+        reject_symlink_in_path(&name, &destination, &workspace.work())?;
+        Some(workspace.work().join(destination.as_str()))
     };
     if !ctx.host.isolation.read_only_mounts {
         let path = &input.mount;
@@ -230,25 +249,27 @@ async fn mount(
             "read-only mounts are unavailable; the stage can write to this input"
         );
     }
+
     blocking(move || {
-        let check = || check_mount(&name, &wanted, &allowed);
+        let check = || check_mount(&name, &host_path, &allowed);
         // A file server may deny root but allow the stage user.
-        let real = match &user {
+        let canonical = match &user {
             Some(user) => {
                 user.reading(check).map_err(|error| WorkerFailure::error(error.to_string()))??
             }
             None => check()?,
         };
-        let Some(link) = link else { return Ok((real.clone(), real)) };
-        let failed =
+        let Some(link) = link else { return Ok((canonical.clone(), canonical)) };
+
+        let link_error =
             |error: std::io::Error| WorkerFailure::error(format!("input `{name}`: {error}"));
         if let Some(parent) = link.parent() {
-            fs_err::create_dir_all(parent).map_err(failed)?;
+            fs_err::create_dir_all(parent).map_err(link_error)?;
         }
-        fs_err::os::unix::fs::symlink(&real, &link).map_err(failed)?;
-        Ok((real, link))
+        fs_err::os::unix::fs::symlink(&canonical, &link).map_err(link_error)?;
+        Ok((canonical, link))
     })
-    .await
+    .await?
 }
 
 /// Rejects an output path inside a mount: the stage cannot write there, and the host's files there
@@ -257,17 +278,18 @@ fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), W
     if input.at.is_empty() {
         return Ok(());
     }
-    let place = at(input)?;
+
+    let destination = destination_of(input)?;
     for output in outputs {
         let path = RelPath::parse(&output.path);
         // An invalid path is rejected later, when the outputs are collected.
-        if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(place.as_str())) {
+        if path.is_ok_and(|path| Path::new(path.as_str()).starts_with(destination.as_str())) {
             return Err(WorkerFailure::failure(format!(
                 "output `{}`: `{}` is inside `{}`, where input `{}` provides `mount:{}` read-only; change \
                  one of the two paths",
                 output.name,
                 output.path,
-                place.as_str(),
+                destination.as_str(),
                 input.name,
                 input.mount
             )));
@@ -276,31 +298,35 @@ fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), W
     Ok(())
 }
 
-/// Rejects an `at` path that is or passes through a symlink. Files placed there would be written to
+/// Rejects a destination that is or passes through a symlink. Files placed there would be written to
 /// the link's target, which for a mount is a host directory.
 pub(super) fn reject_symlink_in_path(
     name: &str,
-    at: &RelPath,
+    destination: &RelPath,
     work: &Path,
 ) -> Result<(), WorkerFailure> {
     let mut path = work.to_path_buf();
-    for part in at.as_str().split('/') {
+    for part in destination.as_str().split('/') {
         path.push(part);
-        if path.symlink_metadata().is_ok_and(|found| found.is_symlink()) {
+        if path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()) {
             let link = path.strip_prefix(work).unwrap_or(&path).display();
             return Err(WorkerFailure::failure(format!(
                 "input `{name}`: `at: {}`: cannot place files in `{link}`, which is a symlink or a `mount:` \
                  input; use a different `at`",
-                at.as_str()
+                destination.as_str()
             )));
         }
     }
     Ok(())
 }
 
-fn check_mount(name: &str, wanted: &Path, allowed: &[PathBuf]) -> Result<PathBuf, WorkerFailure> {
-    canonical_allowed_path(wanted, allowed)
-        .map_err(|why| WorkerFailure::error(format!("input `{name}`: {why}")))
+fn check_mount(
+    name: &str,
+    host_path: &Path,
+    allowed: &[PathBuf],
+) -> Result<PathBuf, WorkerFailure> {
+    canonical_allowed_path(host_path, allowed)
+        .map_err(|reason| WorkerFailure::error(format!("input `{name}`: {reason}")))
 }
 
 #[cfg(test)]
@@ -378,10 +404,10 @@ mod tests {
     fn a13_input_at_path_cannot_escape_working_directory() {
         for bad in ["/etc", "../x", "a/../../b", "a\0b"] {
             let input = Input { name: "x".into(), at: bad.into(), ..Input::default() };
-            let fault = at(&input).expect_err(bad);
+            let fault = destination_of(&input).expect_err(bad);
             assert!(fault.reason.contains("input `x`"), "{}", fault.reason);
         }
         let input = Input { name: "data".into(), ..Input::default() };
-        assert_eq!(at(&input).expect("fine").as_str(), "inputs/data");
+        assert_eq!(destination_of(&input).expect("fine").as_str(), "inputs/data");
     }
 }

@@ -33,28 +33,28 @@ exit 127
 "#;
 
 /// Writes the program into the workspace.
-pub(super) fn install(space: &Workspace) -> io::Result<()> {
-    let directory = program_directory(space);
+pub(super) fn install(workspace: &Workspace) -> io::Result<()> {
+    let directory = program_directory(workspace);
     fs_err::create_dir_all(&directory)?;
     MODULES.iter().try_for_each(|(name, text)| fs_err::write(directory.join(name), text))
 }
 
-/// Returns the command line that runs `rank` once per device through the worker's launcher.
+/// Returns the command line that runs `rank_argv` once per device through the worker's launcher.
 pub(super) fn wrap(
     spec: &WorkerSpec,
-    space: &Workspace,
+    workspace: &Workspace,
     save_marker: &Path,
-    rank: Vec<OsString>,
+    rank_argv: Vec<OsString>,
 ) -> Vec<OsString> {
     // Accelerate would give even a single rank only one thread.
     let sets_threads = processes(spec) > 1 || spec.launcher == "accelerate";
     let threads = if sets_threads { default_threads(spec) } else { String::new() };
     let script = format!("{threads}\nexport {LAUNCHER_MARK}{RUN_PROGRAM}");
-    let own: [OsString; 3] =
-        [program_directory(space).into(), spec.launcher.as_str().into(), save_marker.into()];
-    shell_script(&script, own.into_iter().chain(rank))
+    let arguments: [OsString; 3] =
+        [program_directory(workspace).into(), spec.launcher.as_str().into(), save_marker.into()];
+    shell_script(&script, arguments.into_iter().chain(rank_argv))
 }
 
-fn program_directory(space: &Workspace) -> PathBuf {
-    space.script().with_file_name("launcher")
+fn program_directory(workspace: &Workspace) -> PathBuf {
+    workspace.script().with_file_name("launcher")
 }

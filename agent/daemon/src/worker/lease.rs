@@ -2,35 +2,40 @@
 
 use std::sync::Arc;
 
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
+
 use super::WorkerHandle;
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 
 /// Sends the latest lease deadline to the shim whenever it changes, until the worker ends. If a
 /// renewal does not arrive, the shim keeps its old deadline and stops the stage when that expires.
 pub(crate) async fn renew_lease(paths: &AgentPaths, job: &Arc<WorkerHandle>) {
-    let mut until = job.lease_deadline();
+    let mut deadlines = job.lease_deadline();
     loop {
         // Cancel-safe: both branches only observe values.
         tokio::select! {
-            changed = until.changed() => if changed.is_err() { return },
+            changed = deadlines.changed() => if changed.is_err() { return },
             () = job.ended() => return,
         }
-        let at = *until.borrow_and_update();
+
+        let deadline_ms = *deadlines.borrow_and_update();
         let shim = match job.shim(paths) {
             Ok(Some(shim)) => shim,
             Ok(None) => return,
             Err(error) => {
-                tracing::warn!(worker = %job.key, error = chain(&error), "failed to renew lease");
+                tracing::warn!(worker = %job.key, error = error_chain(&error), "failed to renew lease");
                 continue;
             }
         };
-        let tell = move || match shim.deadline(at) {
+
+        let renew = move || match shim.deadline(deadline_ms) {
             // The shim has exited; the supervising task reports that.
             Err(_) if !shim.is_alive().unwrap_or(true) => Ok(()),
-            told => told.map_err(|error| WorkerFailure::with_cause_chain(&error)),
+            result => result.map_err(|error| WorkerFailure::with_cause_chain(&error)),
         };
-        if let Err(fault) = blocking(tell).await {
+        if let Err(fault) = WorkerFailure::flatten(blocking(renew).await) {
             tracing::warn!(worker = %job.key, reason = fault.reason, "failed to renew lease");
         }
     }

@@ -66,10 +66,12 @@ pub(super) struct CacheDefault {
 /// Returns a worker's setup. Creates the operator's cache directories if necessary, and blocks.
 pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> LibrarySetup {
     let mut setup = LibrarySetup::default();
-    let (is_container, is_fork) = (!spec.image.is_empty(), !spec.cache_scope.is_empty());
+    let is_container = !spec.image.is_empty();
+    let is_fork = !spec.cache_scope.is_empty();
     // Such a process has always shared the agent's home, and with it the Hugging Face login.
     let shares_login =
         spec.pipeline_version < 2 && !is_container && !is_fork && host.stage_user.is_none();
+
     let mut caches = Vec::new();
     for (name, value) in host.settings {
         let is_path = value.starts_with('/');
@@ -77,9 +79,10 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
             // `HF_HUB_CACHE` and its like would override the stage's own `HF_HOME`.
             let is_overridden = name.starts_with("HF_") && spec.env.contains_key(HF_HOME);
             if !is_fork && !is_overridden && !spec.env.contains_key(name) {
-                caches.extend(match is_container {
-                    true => setup.share_with_container(name, Path::new(value), host),
-                    false => setup.share_with_process(name, value, host),
+                caches.extend(if is_container {
+                    setup.share_with_container(name, Path::new(value), host)
+                } else {
+                    setup.share_with_process(name, value, host)
                 });
             }
         } else if !is_container || !is_path {
@@ -89,29 +92,35 @@ pub(super) fn library_setup(spec: &WorkerSpec, host: &LibraryHost<'_>) -> Librar
             setup.variables.push((name.clone(), value.clone()));
         }
     }
-    let is_set = |caches: &[(String, String)], name: &str| caches.iter().any(|(n, _)| n == name);
+
+    let is_set =
+        |caches: &[(String, String)], name: &str| caches.iter().any(|(listed, _)| listed == name);
     if let Some(dir) = &host.project_cache {
         setup.mounts.push(BindMount { path: dir.clone(), read_only: false });
         for (name, folder, _) in CACHES {
             if !is_set(&caches, name) && !spec.env.contains_key(name) {
-                caches.push((name.to_owned(), text(&dir.join(folder))));
+                caches.push((name.to_owned(), path_text(&dir.join(folder))));
             }
         }
     }
+
     if !shares_login && is_set(&caches, HF_HOME) {
         // Neither read the operator's token, nor leave a stage's login in a shared directory.
-        caches.push((HF_TOKEN_PATH.to_owned(), text(&host.tmp.join(".huggingface/token"))));
+        caches.push((HF_TOKEN_PATH.to_owned(), path_text(&host.tmp.join(".huggingface/token"))));
     }
     if !shares_login && !is_container {
         setup.hidden = token_files(host.settings);
     }
+
     if !is_container {
         setup.variables.extend(caches);
         return setup;
     }
     for (name, _, shipped) in CACHES {
-        let is_its = |of: &str| of == name || (name == HF_HOME && of.starts_with("HF_"));
-        let variables: Vec<_> = caches.iter().filter(|(of, _)| is_its(of)).cloned().collect();
+        let is_for_library =
+            |variable: &str| variable == name || (name == HF_HOME && variable.starts_with("HF_"));
+        let variables: Vec<_> =
+            caches.iter().filter(|(variable, _)| is_for_library(variable)).cloned().collect();
         if !variables.is_empty() {
             setup.image_defaults.push(CacheDefault { name, shipped, variables });
         }
@@ -130,7 +139,7 @@ impl LibrarySetup {
         let path = Path::new(value);
         if path.is_absolute() {
             let is_usable = prepare_directory(path, host);
-            if let Some(user) = host.stage_user.filter(|_| !is_usable) {
+            if !is_usable && let Some(user) = host.stage_user {
                 self.notices.push(format!(
                     "warning: ignoring this node's {name}={value}, because the user {} has no \
                      access to it; the node's operator can change its owner",
@@ -156,6 +165,7 @@ impl LibrarySetup {
         if !path.is_absolute() || (read_only && !is_offline(host.settings)) {
             return Vec::new();
         }
+
         let mut parts = vec![(name, path.to_owned())];
         if name == HF_HOME {
             parts = vec![
@@ -165,11 +175,12 @@ impl LibrarySetup {
             parts.retain(|(part, _)| !host.settings.iter().any(|(set, _)| set == part));
             prepare_directory(path, host);
         }
+
         // The engine would follow a symlink that a stage left in a shared directory.
         let is_plain = |dir: &Path| name != HF_HOME || !dir.is_symlink();
         parts.retain(|(_, dir)| is_plain(dir) && prepare_directory(dir, host));
         self.mounts.extend(parts.iter().map(|(_, dir)| BindMount { path: dir.clone(), read_only }));
-        parts.into_iter().map(|(part, dir)| (part.to_owned(), text(&dir))).collect()
+        parts.into_iter().map(|(part, dir)| (part.to_owned(), path_text(&dir))).collect()
     }
 }
 
@@ -201,7 +212,7 @@ fn token_files(settings: &[(String, String)]) -> Vec<PathBuf> {
     files.filter_map(|file| file.canonicalize().ok()).filter(|file| file.is_file()).collect()
 }
 
-fn text(path: &Path) -> String {
+fn path_text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
 }
 

@@ -10,10 +10,11 @@ use std::time::Duration;
 use runyard_proto::agent::{LoggedError, WorkerReport, WorkerSpec};
 use runyard_runtime::spool::{OutputStream, RecordBody, SpoolRecord};
 use runyard_text::Sanitiser;
+use runyard_transport::task::blocking;
 
 use self::parse::LogLine;
 use super::{WorkerHandle, ranks};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 
 /// How much of the end of a log is searched.
@@ -39,16 +40,20 @@ pub(super) async fn add_logged_error(
     // The kernel's verdict is better than anything in the log.
     let exit = report.exit.as_ref().filter(|exit| !exit.oom && is_distributed(&job.spec()));
     let (Some(exit), Ok(Some(shim))) = (exit, job.shim(paths)) else { return };
-    let (log_end, ended_ms) = (report.log_end, exit.ended_ms);
+
+    let log_end = report.log_end;
+    let ended_ms = exit.ended_ms;
     let signal = exit.signal.or(exit.code.map(|code| code.saturating_sub(128)));
     let has_crashed = signal.is_some_and(|signal| CRASH_SIGNALS.contains(&signal));
-    let found = blocking(move || {
+    let search = blocking(move || {
         let mut reader = shim.output().read_from(log_end.saturating_sub(TAIL_BYTES_MAX as u64));
         let records = reader.poll_final(TAIL_BYTES_MAX, Some(log_end));
         let records = records.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
         Ok(parse::find_error(&lines(&records), ended_ms))
     });
-    report.logged_error = found.await.ok().flatten().filter(|it| !(has_crashed && it.is_lost_peer));
+    let logged = WorkerFailure::flatten(search.await).ok().flatten();
+    report.logged_error = logged.filter(|logged| !(has_crashed && logged.is_lost_peer));
+
     let is_lost_peer = matches!(report.logged_error, Some(LoggedError { is_lost_peer: true, .. }));
     if is_lost_peer && !stopped && job.spec().nnodes > 1 {
         job.skip_optional.run_until_cancelled(tokio::time::sleep(LOST_PEER_DELAY)).await;
@@ -62,10 +67,12 @@ fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
         let last = bytes.trim_ascii_end().rsplit(|byte| *byte == b'\r').next().unwrap_or_default();
         LogLine { at_ms, text: Sanitiser::default().push(last) }
     };
-    let (mut lines, mut open) = (Vec::new(), [(Vec::new(), 0), (Vec::new(), 0)]);
+
+    let mut lines = Vec::new();
+    let mut partial_lines = [(Vec::new(), 0), (Vec::new(), 0)];
     for record in records {
         let RecordBody::Data(data) = &record.body else { continue };
-        let (bytes, at_ms) = &mut open[usize::from(record.stream == OutputStream::Stderr)];
+        let (bytes, at_ms) = &mut partial_lines[usize::from(record.stream == OutputStream::Stderr)];
         *at_ms = record.at_ms;
         for part in data.split_inclusive(|byte| *byte == b'\n') {
             bytes.extend_from_slice(part);
@@ -74,7 +81,8 @@ fn lines(records: &[SpoolRecord]) -> Vec<LogLine> {
             }
         }
     }
-    lines.extend(open.iter().map(|(bytes, at_ms)| line(bytes, *at_ms)));
+
+    lines.extend(partial_lines.iter().map(|(bytes, at_ms)| line(bytes, *at_ms)));
     lines.retain(|line| !line.text.is_empty());
     lines.sort_by_key(|line| line.at_ms);
     lines

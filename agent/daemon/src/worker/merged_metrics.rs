@@ -21,6 +21,8 @@ mod tests;
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use runyard_transport::task::blocking;
+
 pub(crate) use latest::MergedSummary;
 pub(crate) use merger::MERGED_POINTS_FILE;
 pub(crate) use mlflow_inbox::{MlflowPoint, MlflowRecord};
@@ -29,7 +31,7 @@ pub(crate) use point::write_gpu_line;
 use merger::MetricMerger;
 
 use super::WorkerHandle;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 
 /// Maximum number of directory entries that the control thread lists to rule out event files.
@@ -53,6 +55,7 @@ pub(crate) fn has_nothing_to_merge(paths: &AgentPaths, job: &WorkerHandle) -> bo
     if !job.spec().merges_metrics {
         return true;
     }
+
     let Ok(mut state) = job.merged_metrics.0.try_lock() else { return false };
     if matches!(*state, MergeState::Unopened)
         && !job.is_adopted()
@@ -100,6 +103,7 @@ async fn merge(
     if !job.spec().merges_metrics {
         return Ok(MergedSummary::default());
     }
+
     let (paths, job) = (paths.clone(), job.clone());
     blocking(move || {
         let mut state = job.merged_metrics.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -110,6 +114,7 @@ async fn merge(
                 _ => Box::new(open(&paths, &job)?),
             },
         };
+
         if is_final {
             let summary = merger.finish();
             *state = MergeState::Finished(summary.clone());
@@ -119,7 +124,7 @@ async fn merge(
         *state = MergeState::Open(merger);
         Ok(summary)
     })
-    .await
+    .await?
 }
 
 fn open(paths: &AgentPaths, job: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {

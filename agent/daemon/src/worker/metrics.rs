@@ -29,48 +29,49 @@ pub(crate) fn read_metrics_chunk(root: &Path, from: u64) -> Result<Vec<u8>, Work
 #[derive(Debug, Default)]
 pub(crate) struct MetricsTracker {
     lines: Lines,
-    last: LatestMetrics,
+    latest: LatestMetrics,
 }
 
 #[derive(Debug, Default)]
 struct LatestMetrics {
     values: BTreeMap<String, f64>,
-    refused: u64,
-    first_refused: Option<String>,
+    skipped_lines: u64,
+    first_skip_reason: Option<String>,
     rungs: Option<RungTracker>,
 }
 
 impl MetricsTracker {
     /// Creates a tracker that also notes the values at the rungs of `rule`.
     pub(crate) fn new(rule: Option<&RungRule>) -> Self {
-        let last = LatestMetrics { rungs: rule.map(RungTracker::new), ..LatestMetrics::default() };
-        Self { lines: Lines::default(), last }
+        let latest =
+            LatestMetrics { rungs: rule.map(RungTracker::new), ..LatestMetrics::default() };
+        Self { lines: Lines::default(), latest }
     }
 
     /// Returns the values at the rungs, once one is reached.
     pub(crate) fn rungs(&self) -> Option<&RungValues> {
-        self.last.rungs.as_ref()?.reached()
+        self.latest.rungs.as_ref()?.reached()
     }
 
     /// Parses the next bytes of the file.
     pub(crate) fn push(&mut self, bytes: &[u8]) {
-        self.lines.push(bytes, |line| self.last.take(line));
+        self.lines.push(bytes, |line| self.latest.add_line(line));
     }
 
     /// Parses a final line without a newline. Call this once the worker has ended.
     pub(crate) fn finish(&mut self) {
-        self.lines.finish(|line| self.last.take(line));
+        self.lines.finish(|line| self.latest.add_line(line));
     }
 
     /// Returns the latest value of each metric.
     pub(crate) fn last(&self) -> &BTreeMap<String, f64> {
-        &self.last.values
+        &self.latest.values
     }
 
     /// Returns a warning that describes the skipped lines, if any.
     pub(crate) fn complaint(&self) -> Option<String> {
-        let first = self.last.first_refused.as_ref()?;
-        Some(match self.last.refused {
+        let first = self.latest.first_skip_reason.as_ref()?;
+        Some(match self.latest.skipped_lines {
             1 => format!("skipped 1 line of $RUNYARD_METRICS: {first}"),
             count => {
                 format!("skipped {count} lines of $RUNYARD_METRICS, starting with {first}")
@@ -80,21 +81,24 @@ impl MetricsTracker {
 }
 
 impl LatestMetrics {
-    fn take(&mut self, line: Line) {
+    fn add_line(&mut self, line: Line) {
         if let Some(rungs) = &mut self.rungs {
             rungs.take(&line);
         }
-        let mut refused = line.refused;
+
+        let mut skip_reason = line.refused;
         for (name, value) in line.values {
             if self.values.contains_key(&name) || self.values.len() < NAMES_MAX {
                 self.values.insert(name, value);
             } else {
-                refused.get_or_insert_with(|| format!("there are more than {NAMES_MAX} metrics"));
+                skip_reason
+                    .get_or_insert_with(|| format!("there are more than {NAMES_MAX} metrics"));
             }
         }
-        if let Some(why) = refused {
-            self.refused += 1;
-            self.first_refused.get_or_insert_with(|| format!("line {}: {why}", line.number));
+
+        if let Some(reason) = skip_reason {
+            self.skipped_lines += 1;
+            self.first_skip_reason.get_or_insert_with(|| format!("line {}: {reason}", line.number));
         }
     }
 }

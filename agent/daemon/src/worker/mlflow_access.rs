@@ -55,9 +55,10 @@ pub(super) struct MlflowSetup {
 impl MlflowAccess {
     /// Returns a test for whether a worker's uid has `secret`, or `None` if that is malformed.
     pub(crate) fn verifier(&self, secret: &str) -> Option<impl Fn(&str) -> bool + use<>> {
-        let (key, given) = (self.key, blake3::Hash::from_hex(secret.strip_prefix('~')?).ok()?);
+        let key = self.key;
+        let presented = blake3::Hash::from_hex(secret.strip_prefix('~')?).ok()?;
         // Hashes are compared in constant time.
-        Some(move |uid: &str| blake3::keyed_hash(&key, uid.as_bytes()) == given)
+        Some(move |uid: &str| blake3::keyed_hash(&key, uid.as_bytes()) == presented)
     }
 
     /// Returns a worker's secret. Its first character is rare, because the log holds back output
@@ -70,7 +71,8 @@ impl MlflowAccess {
     /// agent's own environment does (`operator_uri`).
     pub(super) fn configure(
         &self,
-        (uid, spec): (&str, &WorkerSpec),
+        uid: &str,
+        spec: &WorkerSpec,
         operator_uri: Option<&str>,
         env: &mut Vec<(OsString, OsString)>,
     ) -> MlflowSetup {
@@ -78,6 +80,7 @@ impl MlflowAccess {
         if !spec.serves_mlflow || get(env, URI).is_some() {
             return setup;
         }
+
         match operator_uri.filter(|uri| !uri.is_empty()) {
             Some(uri) if is_credential(URI, uri) => setup.notices.push(format!(
                 "the agent's {URI} may contain a credential and is withheld, so MLflow logs to Runyard; \
@@ -89,12 +92,14 @@ impl MlflowAccess {
             }
             None => {}
         }
+
         let secret = self.secret(uid);
         let uri = format!("http://127.0.0.1:{}/{secret}", self.port);
         setup.needs_container_script = !spec.image.is_empty();
-        match setup.needs_container_script {
-            true => set(env, CONTAINER_URI, uri.as_str().into()),
-            false => set_variables(&uri, &spec.secrets, env),
+        if setup.needs_container_script {
+            set(env, CONTAINER_URI, uri.as_str().into());
+        } else {
+            set_variables(&uri, &spec.secrets, env);
         }
         // Masking the whole address keeps MLflow 2's "View run at" from looking like a link.
         setup.masked = vec![uri, secret];
@@ -114,16 +119,20 @@ fn set_variables(uri: &str, secrets: &[String], env: &mut Vec<(OsString, OsStrin
     if get(env, HIDE_LINKS).is_none() {
         set(env, HIDE_LINKS, "true".into());
     }
-    let is_set = |name: &&str| get(env, name).is_some() || secrets.iter().any(|it| it == name);
+
+    let is_set = |name: &&str| {
+        get(env, name).is_some() || secrets.iter().any(|secret_name| secret_name == name)
+    };
     if !["http_proxy", "HTTP_PROXY", "all_proxy", "ALL_PROXY"].iter().any(is_set) {
         return;
     }
+
     // Python sends requests for loopback to the proxy too. Programs differ in which of the two
     // spellings they prefer, so each keeps what would have applied.
     let listed = |name| get(env, name).filter(|hosts| !hosts.is_empty());
     let (lower, upper) = (listed("no_proxy"), listed("NO_PROXY"));
-    let both = [("no_proxy", lower.clone().or(upper.clone())), ("NO_PROXY", upper.or(lower))];
-    for (name, hosts) in both {
+    let spellings = [("no_proxy", lower.clone().or(upper.clone())), ("NO_PROXY", upper.or(lower))];
+    for (name, hosts) in spellings {
         let mut hosts = hosts.unwrap_or_default();
         if hosts != "*" {
             hosts.push(if hosts.is_empty() { "127.0.0.1" } else { ",127.0.0.1" });
@@ -133,13 +142,13 @@ fn set_variables(uri: &str, secrets: &[String], env: &mut Vec<(OsString, OsStrin
 }
 
 fn get(env: &[(OsString, OsString)], name: &str) -> Option<OsString> {
-    env.iter().find(|(known, _)| known == name).map(|(_, value)| value.clone())
+    env.iter().find(|(existing, _)| existing == name).map(|(_, value)| value.clone())
 }
 
 fn set(env: &mut Vec<(OsString, OsString)>, name: &str, value: OsString) {
-    env.retain(|(known, _)| known != name);
-    let at = env.partition_point(|(known, _)| known.as_encoded_bytes() < name.as_bytes());
-    env.insert(at, (name.into(), value));
+    env.retain(|(existing, _)| existing != name);
+    let index = env.partition_point(|(existing, _)| existing.as_encoded_bytes() < name.as_bytes());
+    env.insert(index, (name.into(), value));
 }
 
 #[cfg(test)]
@@ -154,7 +163,7 @@ mod tests {
         let given = given.iter().map(|(name, value)| (name.into(), value.into()));
         // In a container, the given variables are the image's, which the agent cannot see.
         let (mut env, of_image): (Vec<_>, Vec<_>) = given.partition(|_| image.is_empty());
-        let setup = ACCESS.configure(("w", &spec), operator, &mut env);
+        let setup = ACCESS.configure("w", &spec, operator, &mut env);
         let show = r#"printf %s "$MLFLOW_TRACKING_URI|$no_proxy|$NO_PROXY|$RUNYARD_MLFLOW_URI$MLFLOW_RUN_ID""#;
         let argv = setup.wrap(["/bin/sh", "-c", show].map(OsString::from).into());
         let mut command = std::process::Command::new(&argv[0]);

@@ -9,7 +9,7 @@ const NCCL_INTERFACE: &str = "NCCL_SOCKET_IFNAME";
 
 /// Returns the operator's settings, without anything that may be a credential. Read once.
 pub(super) fn operator_settings() -> &'static [(String, String)] {
-    static READ: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
+    static SETTINGS: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
         let as_text = |(name, value): (std::ffi::OsString, std::ffi::OsString)| {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         };
@@ -17,21 +17,25 @@ pub(super) fn operator_settings() -> &'static [(String, String)] {
         let nccl_conf = std::fs::read_to_string(file).unwrap_or_default();
         select(std::env::vars_os().filter_map(as_text), &nccl_conf)
     });
-    &READ
+    &SETTINGS
 }
 
 /// Returns the MLflow server that the operator has chosen for stages, if any. Read once.
 pub(super) fn operator_mlflow_uri() -> Option<&'static str> {
-    static READ: LazyLock<Option<String>> =
+    static URI: LazyLock<Option<String>> =
         LazyLock::new(|| std::env::var("MLFLOW_TRACKING_URI").ok());
-    READ.as_deref()
+    URI.as_deref()
 }
 
-fn select(all: impl Iterator<Item = (String, String)>, nccl_conf: &str) -> Vec<(String, String)> {
+fn select(
+    variables: impl Iterator<Item = (String, String)>,
+    nccl_conf: &str,
+) -> Vec<(String, String)> {
     let is_passed = |(name, value): &(String, String)| {
         is_setting(name) && !value.is_empty() && !is_credential(name, value)
     };
-    let mut settings: Vec<_> = all.filter(is_passed).collect();
+    let mut settings: Vec<_> = variables.filter(is_passed).collect();
+
     // NCCL prefers a variable to its file, so Runyard's default would otherwise beat the file.
     let interface = |line: &str| {
         let value = line.strip_prefix(NCCL_INTERFACE)?.strip_prefix('=')?;

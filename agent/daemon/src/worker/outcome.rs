@@ -35,17 +35,19 @@ pub(super) fn warning(status: &ExitStatus, spec: &WorkerSpec) -> String {
     if !spec.image.is_empty() {
         return String::new();
     }
+
     let words = || status.isolation.split_ascii_whitespace();
     if mounts.is_empty()
         || status.reason == ExitReason::NotStarted
-        || words().any(|w| w == READ_ONLY)
+        || words().any(|token| token == READ_ONLY)
     {
         return String::new();
     }
-    let refused = words().find_map(|word| word.strip_prefix("no-read-only-mounts:"));
-    let why = refused.unwrap_or("the stage has no mount namespace");
+
+    let mount_error = words().find_map(|word| word.strip_prefix("no-read-only-mounts:"));
+    let reason = mount_error.unwrap_or("the stage has no mount namespace");
     format!(
-        "the node could not make `mount:` inputs read-only ({why}): check that nothing was modified in \
+        "the node could not make `mount:` inputs read-only ({reason}): check that nothing was modified in \
          input{} {}",
         if mounts.len() == 1 { "" } else { "s" },
         mounts.join(", ")
@@ -57,10 +59,10 @@ const READ_ONLY: &str = "read-only-mounts";
 /// The shell that runs stage commands. Every host has it.
 const SHELL: &str = "/bin/sh";
 
-/// Classifies an exit as a success, a user failure or a system error. `asked` means that the
+/// Classifies an exit as a success, a user failure or a system error. `was_stop_requested` means that the
 /// cluster requested the stop.
-pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Outcome {
-    match fault(status, spec, asked) {
+pub(super) fn outcome(status: &ExitStatus, spec: &WorkerSpec, was_stop_requested: bool) -> Outcome {
+    match classify_failure(status, spec, was_stop_requested) {
         None => Outcome::Succeeded,
         Some(fault) => fault.outcome(),
     }
@@ -71,7 +73,11 @@ pub(super) fn built_in_failure(
     spec: &WorkerSpec,
     report: &mut WorkerReport,
 ) -> Option<WorkerFailure> {
-    let code = report.exit.as_ref()?.code.filter(|_| !spec.preparation.is_empty())?;
+    if spec.preparation.is_empty() {
+        return None;
+    }
+
+    let code = report.exit.as_ref()?.code?;
     let reason = report.values.remove(ERROR_VALUE)?;
     let cause = if code == i32::from(TRANSIENT_EXIT) { Cause::Error } else { Cause::Failure };
     Some(WorkerFailure { cause, reason })
@@ -81,18 +87,22 @@ pub(super) fn built_in_failure(
 /// system error.
 pub(super) fn adjust_for_device_errors(
     outcome: Outcome,
-    shown: Option<(WorkloadImpact, String)>,
+    device_error: Option<(WorkloadImpact, String)>,
 ) -> Outcome {
-    match (outcome, shown) {
+    match (outcome, device_error) {
         (
             Outcome::Ended { cause: Cause::Failure, reason },
-            Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)),
+            Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, description)),
         ) => Outcome::Ended {
             cause: Cause::Error,
-            reason: format!("{words} (the stage ended with: {reason})"),
+            reason: format!("{description} (the stage ended with: {reason})"),
         },
-        (Outcome::Ended { cause: Cause::Failure, reason }, Some((WorkloadImpact::Own, words))) => {
-            let reason = format!("{reason}; {words}, which is usually caused by the application");
+        (
+            Outcome::Ended { cause: Cause::Failure, reason },
+            Some((WorkloadImpact::Own, description)),
+        ) => {
+            let reason =
+                format!("{reason}; {description}, which is usually caused by the application");
             Outcome::Ended { cause: Cause::Failure, reason }
         }
         (outcome, _) => outcome,
@@ -104,10 +114,10 @@ pub(super) fn adjust_for_device_errors(
 /// has used up its time.
 pub(super) fn adjust_for_save_request(
     outcome: Outcome,
-    asked: Option<SaveReason>,
+    save_reason: Option<SaveReason>,
     spec: &WorkerSpec,
 ) -> Outcome {
-    match (asked, outcome) {
+    match (save_reason, outcome) {
         (Some(SaveReason::ForItsPlace), _) => Outcome::Ended {
             cause: Cause::Cancelled,
             reason: "asked to save a checkpoint and exit".into(),
@@ -123,7 +133,11 @@ pub(super) fn adjust_for_save_request(
     }
 }
 
-fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFailure> {
+fn classify_failure(
+    status: &ExitStatus,
+    spec: &WorkerSpec,
+    was_stop_requested: bool,
+) -> Option<WorkerFailure> {
     match status.reason {
         ExitReason::Timeout => {
             let limit = duration(spec.timeout_ms);
@@ -132,7 +146,7 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
         // A replica is wanted until the cluster stops it, and then the cluster already knows.
         // Otherwise it was stopped locally, for example at the end of `runyard dev` or of a Slurm
         // job, and must be replaced.
-        ExitReason::Stopped if !asked || spec.serve.is_some() => {
+        ExitReason::Stopped if !was_stop_requested || spec.serve.is_some() => {
             return Some(WorkerFailure::error("stopped locally on its host"));
         }
         ExitReason::Stopped => {
@@ -148,6 +162,7 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
         ExitReason::NotStarted => return Some(not_started(status, spec)),
         ExitReason::Exit => {}
     }
+
     if let Some(error) = &status.error {
         return Some(WorkerFailure::error(format!("shim failed: {error}")));
     }
@@ -156,7 +171,7 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
     }
     match (status.code, status.signal) {
         (Some(0), _) => None,
-        (Some(code), _) => Some(WorkerFailure::failure(exited(code))),
+        (Some(code), _) => Some(WorkerFailure::failure(describe_exit_code(code))),
         (None, Some(signal)) => {
             Some(WorkerFailure::failure(format!("killed by {}", signal_name(signal))))
         }
@@ -168,8 +183,8 @@ fn fault(status: &ExitStatus, spec: &WorkerSpec, asked: bool) -> Option<WorkerFa
 
 /// Decides whether the user or the host is responsible for a stage that never started.
 fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
-    let why = status.error.clone().unwrap_or_else(|| "no reason was given".into());
-    let text = format!("failed to start: {why}");
+    let reason = status.error.clone().unwrap_or_else(|| "no reason was given".into());
+    let text = format!("failed to start: {reason}");
     let is_shell = spec.per_gpu || spec.argv.first().is_none_or(|program| program == SHELL);
     // An exit code means that a process was created but its exec failed.
     match (spec.image.is_empty(), status.code) {
@@ -182,7 +197,7 @@ fn not_started(status: &ExitStatus, spec: &WorkerSpec) -> WorkerFailure {
     }
 }
 
-fn exited(code: i32) -> String {
+fn describe_exit_code(code: i32) -> String {
     match code {
         126 => "exit status 126 (the command is not executable)".into(),
         127 => "exit status 127 (command not found)".into(),
@@ -194,17 +209,17 @@ fn exited(code: i32) -> String {
 
 fn oom_message(status: &ExitStatus, spec: &WorkerSpec) -> String {
     // Docker does not report the peak.
-    let peak = Some(status.peak_memory_bytes).filter(|bytes| *bytes > 0).map(size);
-    let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
-    match (peak, asked) {
+    let peak = Some(status.peak_memory_bytes).filter(|bytes| *bytes > 0).map(format_size);
+    let requested = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
+    match (peak, requested) {
         (None, 0) => "out of memory; request more with `resources: memory:`".into(),
         (Some(peak), 0) => {
             format!("out of memory (peak {peak}); request more with `resources: memory:`")
         }
-        (peak, asked) => format!(
+        (peak, requested) => format!(
             "out of memory: used {} the {} requested; raise `resources: memory:`",
             peak.map_or("all".into(), |peak| format!("{peak} of")),
-            size(asked)
+            format_size(requested)
         ),
     }
 }
@@ -216,7 +231,7 @@ fn signal_name(number: i32) -> String {
     }
 }
 
-fn size(bytes: u64) -> String {
+fn format_size(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     match UNITS.iter().find(|(_, unit)| bytes >= *unit) {
         Some((name, unit)) => {

@@ -21,27 +21,34 @@ pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
         let line = bytes[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count() + 1;
         format!("line {line} of $RUNYARD_OUTPUT is not UTF-8")
     })?;
+
     let mut values = BTreeMap::new();
     let mut lines = text.lines().enumerate();
     while let Some((number, line)) = lines.next() {
-        let at = |why: String| format!("line {} of $RUNYARD_OUTPUT: {why}", number + 1);
+        let line_error =
+            |reason: String| format!("line {} of $RUNYARD_OUTPUT: {reason}", number + 1);
         if line.trim().is_empty() {
             continue;
         }
-        let heredoc = line.find("<<").filter(|mark| line.find('=').is_none_or(|eq| *mark < eq));
+
+        let heredoc =
+            line.find("<<").filter(|arrows_at| line.find('=').is_none_or(|eq| *arrows_at < eq));
         let (key, value) = match heredoc {
-            Some(mark) => {
-                let (key, end) = (line[..mark].trim(), line[mark + 2..].trim());
-                if end.is_empty() {
-                    return Err(at("missing delimiter after `<<`".into()));
+            Some(arrows_at) => {
+                let (key, delimiter) = (line[..arrows_at].trim(), line[arrows_at + 2..].trim());
+                if delimiter.is_empty() {
+                    return Err(line_error("missing delimiter after `<<`".into()));
                 }
                 let mut value = Vec::new();
                 loop {
                     match lines.next() {
-                        Some((_, line)) if line == end => break,
+                        Some((_, line)) if line == delimiter => break,
                         Some((_, line)) => value.push(line),
                         None => {
-                            return Err(at(format!("missing closing delimiter `{}`", shown(end))));
+                            return Err(line_error(format!(
+                                "missing closing delimiter `{}`",
+                                escape_for_message(delimiter)
+                            )));
                         }
                     }
                 }
@@ -50,26 +57,31 @@ pub(super) fn read(bytes: &[u8]) -> Result<BTreeMap<String, String>, String> {
             None => match line.split_once('=') {
                 Some((key, value)) => (key.trim(), value.to_owned()),
                 None => {
-                    return Err(at(format!("`{}` is not of the form key=value", shown(line))));
+                    return Err(line_error(format!(
+                        "`{}` is not of the form key=value",
+                        escape_for_message(line)
+                    )));
                 }
             },
         };
-        let part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-        if key.is_empty() || key.len() > 128 || !key.chars().all(part) {
-            let key = shown(key);
-            return Err(at(format!(
+
+        let is_key_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+        if key.is_empty() || key.len() > 128 || !key.chars().all(is_key_char) {
+            let key = escape_for_message(key);
+            return Err(line_error(format!(
                 "invalid key `{key}` (expected 1 to 128 characters from a-z, A-Z, 0-9, _ - .)"
             )));
         }
+
         values.insert(key.to_owned(), value);
         if values.len() > VALUES_MAX {
-            return Err(at(format!("there are more than {VALUES_MAX} values")));
+            return Err(line_error(format!("there are more than {VALUES_MAX} values")));
         }
     }
     Ok(values)
 }
 
-fn shown(text: &str) -> String {
+fn escape_for_message(text: &str) -> String {
     text.chars().take(60).flat_map(char::escape_default).collect()
 }
 

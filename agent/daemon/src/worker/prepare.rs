@@ -11,12 +11,14 @@ use runyard_proto::agent as wire;
 use runyard_runtime::container::ImageEntrypoint;
 use runyard_runtime::environment::BuiltEnvironment;
 use runyard_runtime::workspace::Workspace;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, Outcome};
 
 use super::snapshot::{self, SnapshotChanges};
 use super::{WorkerContext, WorkerHandle, checkpoints, container, directory, inputs, python};
 use crate::containers::PullRequester;
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 
 /// The results of preparation that a worker is started with.
 #[derive(Debug, Default)]
@@ -57,11 +59,12 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
         return None;
     }
     let Ok(None) = job.shim(&ctx.paths) else { return None };
-    let (port, listener) = port(&spec, job.wanted().master_port).ok()?;
+
+    let (port, listener) = reserve_port(&spec, job.wanted().master_port).ok()?;
     let folder = job.folder(&ctx.paths);
-    let (_, marks) =
+    let (_, fingerprint) =
         directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &job.wanted())?;
-    job.set_workspace_fingerprint(Some(marks));
+    job.set_workspace_fingerprint(Some(fingerprint));
     Some(mark_worker_prepared(
         job,
         PreparedWorker { port, holds_port: listener, ..PreparedWorker::default() },
@@ -70,8 +73,8 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
 
 fn mark_worker_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInput {
     let spec = job.spec();
-    let told = spec.serve.is_some() || spec.nnodes > 1;
-    let port = if told { prepared.port } else { 0 };
+    let reports_port = spec.serve.is_some() || spec.nnodes > 1;
+    let port = if reports_port { prepared.port } else { 0 };
     job.set_prepared(prepared);
     CoreInput::Prepared { key: job.key.clone(), port }
 }
@@ -79,13 +82,15 @@ fn mark_worker_prepared(job: &WorkerHandle, prepared: PreparedWorker) -> CoreInp
 /// Prepares a worker and sends the result to the reconciler.
 pub(crate) async fn prepare(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     let key = job.key.clone();
-    let stop = WorkerFailure { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
+    let cancelled =
+        WorkerFailure { cause: runyard_types::Cause::Cancelled, reason: "stopped".into() };
     // Cancel-safe: whatever a dropped preparation leaves is removed with the worker's directory.
     // Only an environment build cannot be dropped; it checks the token itself.
     let prepared = tokio::select! {
         prepared = materialise_workspace(ctx, job) => prepared,
-        () = job.cancel.cancelled() => Err(stop),
+        () = job.cancel.cancelled() => Err(cancelled),
     };
+
     match prepared {
         Ok(prepared) => {
             ctx.inbox.send_input(mark_worker_prepared(job, prepared)).await;
@@ -103,14 +108,15 @@ async fn materialise_workspace(
     job: &Arc<WorkerHandle>,
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
-    let (folder, wanted) = (job.folder(&ctx.paths), job.wanted());
+    let folder = job.folder(&ctx.paths);
+    let desired = job.wanted();
     let old_shim = job.shim(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    let quick = match old_shim {
-        None => directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &wanted),
+    let pooled = match old_shim {
+        None => directory::take_pooled_directory(&ctx.host.workspace_pool, &folder, &desired),
         Some(_) => None,
     };
-    let (space, marks) = match quick {
-        Some((space, marks)) => (space, Some(marks)),
+    let (workspace, fingerprint) = match pooled {
+        Some((workspace, fingerprint)) => (workspace, Some(fingerprint)),
         None => {
             blocking(move || {
                 // A shim directory without a shim means that an agent died between creating it and
@@ -118,34 +124,39 @@ async fn materialise_workspace(
                 if let Some(shim) = old_shim {
                     shim.remove().map_err(|error| WorkerFailure::with_cause_chain(&error))?;
                 }
-                directory::make(&folder, &wanted).map(|space| (space, None))
+                directory::make(&folder, &desired).map(|workspace| (workspace, None))
             })
-            .await?
+            .await??
         }
     };
-    job.set_workspace_fingerprint(marks);
-    let mut prepared = match needs_fetching(&spec) {
-        true => {
-            let (agent, one, own) = (ctx.clone(), job.clone(), space.clone());
-            let fetched = move || async move { fetch_all(&agent, &one, &own).await };
-            ctx.client.transfers.data(&job.cancel, fetched).await.map_err(|error| {
-                WorkerFailure::error(format!("failed to fetch the code and inputs: {error}"))
-            })??
-        }
-        false => PreparedWorker::default(),
+    job.set_workspace_fingerprint(fingerprint);
+
+    let mut prepared = if needs_fetching(&spec) {
+        let fetch = {
+            let (ctx, job, workspace) = (ctx.clone(), job.clone(), workspace.clone());
+            move || async move { fetch_all(&ctx, &job, &workspace).await }
+        };
+        ctx.client.transfers.data(&job.cancel, fetch).await.map_err(|error| {
+            WorkerFailure::error(format!("failed to fetch the code and inputs: {error}"))
+        })??
+    } else {
+        PreparedWorker::default()
     };
+
     if let Some(python) = &spec.python {
-        let environment = python::environment(ctx, job, python, &space).await?;
+        let environment = python::environment(ctx, job, python, &workspace).await?;
         prepared.venv = Some(environment.path);
         prepared.built = environment.built;
         prepared.sources = environment.sources;
         prepared.snapshot.notices.extend(environment.notices);
     }
     if prepared.snapshot.has_build_files() {
-        let (changes, work) = (std::mem::take(&mut prepared.snapshot), space.work());
+        let changes = std::mem::take(&mut prepared.snapshot);
+        let work = workspace.work();
         let remove = move || changes.remove_build_files(&work).map(|()| changes);
-        prepared.snapshot = blocking(remove).await?;
+        prepared.snapshot = blocking(remove).await??;
     }
+
     if let Some(image) = container::image(&spec)? {
         let (key, cancel) = (job.key.clone(), job.cancel.clone());
         let requester = PullRequester { key, cancel, outbox: ctx.outbox.clone() };
@@ -155,44 +166,49 @@ async fn materialise_workspace(
             prepared.program = Some(containers.image_entrypoint(&requester, &image).await?);
         }
     }
-    let (port, listener) = port(&spec, job.wanted().master_port)?;
-    (prepared.port, prepared.holds_port) = (port, listener);
+
+    (prepared.port, prepared.holds_port) = reserve_port(&spec, job.wanted().master_port)?;
     Ok(prepared)
 }
 
 fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
-    let model = spec.serve.as_ref().is_some_and(|serve| !serve.model_root.is_empty());
-    let checkpoints = spec.checkpoints.is_some();
-    !spec.code_root.is_empty() || !spec.inputs.is_empty() || model || checkpoints
+    let has_model = spec.serve.as_ref().is_some_and(|serve| !serve.model_root.is_empty());
+    let has_checkpoints = spec.checkpoints.is_some();
+    !spec.code_root.is_empty() || !spec.inputs.is_empty() || has_model || has_checkpoints
 }
 
 /// Downloads the code, inputs, model and checkpoint into the workspace.
 async fn fetch_all(
     ctx: &WorkerContext,
     job: &WorkerHandle,
-    space: &Workspace,
+    workspace: &Workspace,
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
     let mut prepared = PreparedWorker::default();
     let planned = inputs::plan(ctx, job, &spec).await?;
+
     if !spec.code_root.is_empty() {
-        let (downloader, work) = (downloader(ctx, job, "code"), space.work());
+        let downloader = downloader(ctx, job, "code");
+        let work = workspace.work();
         let listed = downloader.tree(digest("code", &spec.code_root)?).await;
         let mut code = listed.map_err(|error| refused("code", &error))?;
         prepared.snapshot = snapshot::select(&mut code, &spec, &planned);
         let fetched = downloader.fetch_tree(&code, &RelPath::default(), &work).await;
         fetched.map_err(|error| refused("code", &error))?;
     }
-    let placed = inputs::place(ctx, job, &spec, planned, space).await?;
-    (prepared.inputs, prepared.mounts) = (placed.inputs, placed.mounts);
+
+    let placed = inputs::place(ctx, job, &spec, planned, workspace).await?;
+    prepared.inputs = placed.inputs;
+    prepared.mounts = placed.mounts;
+
     if let Some(serve) = spec.serve.as_ref().filter(|serve| !serve.model_root.is_empty()) {
         let model = job.folder(&ctx.paths).join("space/model");
-        let what = format!("model {} version {}", serve.model, serve.model_version);
-        fetch(ctx, job, &what, &serve.model_root, &model).await?;
+        let label = format!("model {} version {}", serve.model, serve.model_version);
+        fetch(ctx, job, &label, &serve.model_root, &model).await?;
         prepared.model = Some(model);
     }
     if let Some(rule) = &spec.checkpoints {
-        checkpoints::restore(ctx, job, rule, space).await?;
+        checkpoints::restore(ctx, job, rule, workspace).await?;
     }
     Ok(prepared)
 }
@@ -201,56 +217,62 @@ async fn fetch_all(
 pub(super) async fn fetch(
     ctx: &WorkerContext,
     job: &WorkerHandle,
-    what: &str,
+    label: &str,
     root: &str,
     dest: &std::path::Path,
 ) -> Result<(), WorkerFailure> {
-    let downloader = downloader(ctx, job, what);
-    let root = digest(what, root)?;
+    let downloader = downloader(ctx, job, label);
+    let root = digest(label, root)?;
     let fetched = downloader.fetch(root, dest).await;
-    fetched.map(drop).map_err(|error| refused(what, &error))
+    fetched.map(drop).map_err(|error| refused(label, &error))
 }
 
 /// Creates a downloader for a worker's project that uses the local cache and logs its progress.
-pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, what: &str) -> Downloader {
+pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, label: &str) -> Downloader {
     let project = &job.key.attempt.task.project;
     Downloader::new(ctx.client.remote(project))
         .with_cache(ctx.stores.files.clone())
-        .with_progress(progress(job, what))
+        .with_progress(progress_logger(job, label))
 }
 
 /// Bytes between progress lines; large enough not to flood the log.
 const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
-fn progress(job: &WorkerHandle, what: &str) -> ProgressCallback {
-    let told = std::sync::atomic::AtomicU64::new(0);
-    let (key, what) = (job.key.clone(), what.to_owned());
-    Arc::new(move |now: TransferProgress| {
-        let step = now.wire_bytes / PROGRESS_INTERVAL_BYTES;
-        if told.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
-            let (done, all) = (now.bytes >> 20, now.bytes_total >> 20);
-            tracing::info!(worker = %key, what, done, all, "download progress (MiB)");
+fn progress_logger(job: &WorkerHandle, label: &str) -> ProgressCallback {
+    let logged_step = std::sync::atomic::AtomicU64::new(0);
+    let (key, label) = (job.key.clone(), label.to_owned());
+    Arc::new(move |current: TransferProgress| {
+        let step = current.wire_bytes / PROGRESS_INTERVAL_BYTES;
+        if logged_step.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
+            let (done_mib, total_mib) = (current.bytes >> 20, current.bytes_total >> 20);
+            tracing::info!(worker = %key, what = label, done = done_mib, all = total_mib, "download progress (MiB)");
         }
     })
 }
 
-pub(super) fn digest(what: &str, root: &str) -> Result<Digest, WorkerFailure> {
-    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{what}: `{root}`: {error}")))
+pub(super) fn digest(label: &str, root: &str) -> Result<Digest, WorkerFailure> {
+    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{label}: `{root}`: {error}")))
 }
 
-pub(super) fn refused(what: &str, error: &dyn std::error::Error) -> WorkerFailure {
-    WorkerFailure::error(format!("failed to fetch {what}: {}", chain(error)))
+pub(super) fn refused(label: &str, error: &dyn std::error::Error) -> WorkerFailure {
+    WorkerFailure::error(format!("failed to fetch {label}: {}", error_chain(error)))
 }
 
 /// Picks a free port and returns a listener that reserves it on this host. A gang's first worker
 /// that was prepared before keeps the port that the cluster already knows.
-fn port(spec: &wire::WorkerSpec, known: u32) -> Result<(u16, Option<TcpListener>), WorkerFailure> {
+fn reserve_port(
+    spec: &wire::WorkerSpec,
+    assigned_port: u32,
+) -> Result<(u16, Option<TcpListener>), WorkerFailure> {
     if spec.serve.is_none() && spec.rank != 0 {
         return Ok((0, None));
     }
-    if let (true, Ok(port @ 1..)) = (spec.nnodes > 1, u16::try_from(known)) {
+    if spec.nnodes > 1
+        && let Ok(port @ 1..) = u16::try_from(assigned_port)
+    {
         return Ok((port, None));
     }
+
     let listener = TcpListener::bind(("0.0.0.0", 0))
         .map_err(|error| WorkerFailure::error(format!("cannot find a free port: {error}")))?;
     let port = listener.local_addr().map(|addr| addr.port());

@@ -11,9 +11,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use runyard_proto::agent::Progress;
+use runyard_transport::task::blocking;
 
 use super::{WorkerContext, WorkerHandle, merged_metrics};
-use crate::fault::blocking;
 use crate::state_dir::AgentPaths;
 
 /// A worker is polled ten times per `hang-after`, within these bounds.
@@ -30,20 +30,22 @@ pub(crate) async fn watch_progress(ctx: &WorkerContext, job: &Arc<WorkerHandle>)
     let mut connected = ctx.client.connected.subscribe();
     let interval = Duration::from_millis(poll_ms);
     let mut read = Box::pin(fingerprint(&ctx.paths, job));
+
     while tokio::time::timeout(interval, job.ended()).await.is_err() {
         // The disk that blocks a rank may block this read too, which then shows no progress.
-        let found = tokio::time::timeout(interval, &mut read).await;
-        if found.is_ok() {
+        let result = tokio::time::timeout(interval, &mut read).await;
+        if result.is_ok() {
             read.set(fingerprint(&ctx.paths, job));
         }
-        let fingerprint = found.ok().flatten().or(timer.fingerprint).unwrap_or_default();
+        let fingerprint = result.ok().flatten().or(timer.fingerprint).unwrap_or_default();
+
         let has_reconnected = connected.has_changed().unwrap_or(false);
         // A stage that uses MLflow waits for the coordinator, and its whole gang with it.
         let may_wait_for_cluster =
             !*connected.borrow_and_update() || has_reconnected || job.has_open_mlflow_request();
-        let before = timer.progress;
+        let previous = timer.progress;
         let progress = timer.poll(fingerprint, may_wait_for_cluster);
-        if progress != before {
+        if progress != previous {
             ctx.outbox.update_now(&job.key, |report| report.set_progress(progress));
         }
     }
@@ -61,7 +63,7 @@ struct StallTimer {
 impl StallTimer {
     fn poll(&mut self, fingerprint: u64, may_wait_for_cluster: bool) -> Progress {
         (self.quiet_polls, self.progress) = match self.fingerprint.replace(fingerprint) {
-            Some(before) if before != fingerprint => (0, Progress::Advancing),
+            Some(previous) if previous != fingerprint => (0, Progress::Advancing),
             None => (0, Progress::Unspecified),
             Some(_) if may_wait_for_cluster => (0, Progress::Unspecified),
             Some(_) if self.quiet_polls + 1 >= self.polls_max => {
@@ -77,20 +79,25 @@ impl StallTimer {
 async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64> {
     // The task that normally merges metrics may be waiting for the store.
     let _ = merged_metrics::merge_new_metrics(paths, job, Vec::new()).await;
+
     let (paths, job) = (paths.clone(), job.clone());
     let read = blocking(move || {
-        let (mut hasher, space) = (DefaultHasher::new(), job.workspace(&paths));
+        let mut hasher = DefaultHasher::new();
+        let workspace = job.workspace(&paths);
+
         // The shim also counts output that a full disk has kept out of the spool.
         let shim = job.shim(&paths).ok().flatten();
         shim.and_then(|shim| shim.ping().ok()).map(|ping| ping.log_offset).hash(&mut hasher);
         merged_metrics::event_bytes_read(&job).hash(&mut hasher);
         job.mlflow_writes.load(Ordering::Relaxed).hash(&mut hasher);
-        for file in [space.metrics(), space.heartbeat()] {
+
+        for file in [workspace.metrics(), workspace.heartbeat()] {
             file.symlink_metadata().iter().for_each(|meta| hash_file(meta, &mut hasher));
         }
-        let declared = job.spec().checkpoints.as_ref().map(|rule| space.work().join(&rule.path));
-        hash_directory(declared.unwrap_or_else(|| space.checkpoint()), &mut hasher);
-        Ok(hasher.finish())
+        let declared =
+            job.spec().checkpoints.as_ref().map(|rule| workspace.work().join(&rule.path));
+        hash_directory(declared.unwrap_or_else(|| workspace.checkpoint()), &mut hasher);
+        hasher.finish()
     });
     read.await.ok()
 }
@@ -103,14 +110,18 @@ fn hash_file(meta: &Metadata, hasher: &mut DefaultHasher) {
 fn hash_directory(root: PathBuf, hasher: &mut DefaultHasher) {
     let Some(meta) = root.symlink_metadata().ok().filter(Metadata::is_dir) else { return };
     hash_file(&meta, hasher);
-    let (mut open, mut left) = (BinaryHeap::from([(None, root)]), CHECKPOINT_ENTRIES_MAX);
-    while let Some((_, directory)) = open.pop().filter(|_| left > 0) {
-        for entry in std::fs::read_dir(directory).into_iter().flatten().flatten().take(left) {
-            left -= 1;
+
+    let mut pending = BinaryHeap::from([(None, root)]);
+    let mut budget = CHECKPOINT_ENTRIES_MAX;
+    while budget > 0
+        && let Some((_, directory)) = pending.pop()
+    {
+        for entry in std::fs::read_dir(directory).into_iter().flatten().flatten().take(budget) {
+            budget -= 1;
             let Ok(meta) = entry.metadata() else { continue };
             hash_file(&meta, hasher);
             if meta.is_dir() {
-                open.push((meta.modified().ok(), entry.path()));
+                pending.push((meta.modified().ok(), entry.path()));
             }
         }
     }

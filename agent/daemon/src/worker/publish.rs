@@ -11,6 +11,8 @@ use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_proto::v1::Output;
 use runyard_runtime::workspace::Workspace;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
@@ -18,7 +20,7 @@ use super::{
     device_usage, directory, gpu_share, hub_cache, logged_error, merged_metrics, outcome,
     output_values, result_files, stage_files,
 };
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::mounts;
 use crate::state_dir::AgentPaths;
 
@@ -39,11 +41,13 @@ pub(crate) fn try_publish_inline(
     job: &WorkerHandle,
     stopped: bool,
 ) -> Option<CoreInput> {
-    let (spec, mut report) = (job.spec(), WorkerReport::default());
+    let spec = job.spec();
     if spec.checkpoints.is_some() || hub_cache::has_cache(&spec.inputs) {
         return None;
     }
-    let outcome = ended(ctx, job, &spec, stopped, &mut report).ok()?;
+
+    let mut report = WorkerReport::default();
+    let outcome = determine_outcome(ctx, job, &spec, stopped, &mut report).ok()?;
     if outcome != Outcome::Succeeded && logged_error::is_distributed(&spec) {
         return None;
     }
@@ -51,15 +55,17 @@ pub(crate) fn try_publish_inline(
         return None;
     }
     let no_outputs = spec.serve.is_some() || !has_outputs(&ctx.paths, job, &spec);
-    let surveyed = !stopped && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
-    if outcome == Outcome::Succeeded && (surveyed || !no_outputs) {
+    let has_mounts_to_verify =
+        !stopped && spec.inputs.iter().any(|input| !input.mount_digest.is_empty());
+    if outcome == Outcome::Succeeded && (has_mounts_to_verify || !no_outputs) {
         return None;
     }
     if !merged_metrics::has_nothing_to_merge(&ctx.paths, job) {
         return None;
     }
+
     note_left(job, &report);
-    ctx.outbox.update_later(&job.key, |board| merge(board, report));
+    ctx.outbox.update_later(&job.key, |current| merge(current, report));
     Some(CoreInput::Published { key: job.key.clone(), outcome })
 }
 
@@ -75,82 +81,90 @@ pub(super) fn note_left(job: &WorkerHandle, report: &WorkerReport) {
 /// Collects a worker's result and sends it to the reconciler.
 pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, stopped: bool) {
     // A cancelled worker is never resumed, so its final checkpoints are not saved.
-    let mut complaint = None;
+    let mut checkpoint_warning = None;
     if !stopped || job.save_ms() > 0 {
         checkpoints::save_checkpoints(ctx, job).await;
-        complaint = checkpoints::complaint(job).await;
+        checkpoint_warning = checkpoints::final_warning(job).await;
     }
+
     let mut report = WorkerReport::default();
-    let outcome = match take(ctx, job, stopped, &mut report).await {
+    let outcome = match collect_result(ctx, job, stopped, &mut report).await {
         Ok(()) => Outcome::Succeeded,
         Err(fault) => {
             report.outputs.clear();
             // A worker that was asked to stop is reported as cancelled regardless, so keep the lost
             // shim as a warning.
-            if let Some(why) = job.lost().filter(|_| stopped) {
-                report.warning = why;
+            if stopped && let Some(reason) = job.lost() {
+                report.warning = reason;
             }
             fault.outcome()
         }
     };
-    if let Some(complaint) = complaint {
-        warn(&mut report, complaint);
+    if let Some(checkpoint_warning) = checkpoint_warning {
+        add_warning(&mut report, checkpoint_warning);
     }
+
     if !report.outputs.is_empty() {
-        keep(&ctx.paths, job, &report).await;
+        save_report(&ctx.paths, job, &report).await;
     }
     note_left(job, &report);
-    ctx.outbox.update_later(&job.key, |board| merge(board, report));
+    ctx.outbox.update_later(&job.key, |current| merge(current, report));
     ctx.inbox.send_input(CoreInput::Published { key: job.key.clone(), outcome }).await;
 }
 
 /// Merges the final result into the worker's existing report.
-pub(super) fn merge(board: &mut WorkerReport, found: WorkerReport) {
-    board.exit = found.exit;
-    board.outputs = found.outputs;
-    board.metrics = found.metrics;
-    board.rungs = found.rungs;
-    board.values = found.values;
-    board.summary = found.summary;
-    board.warning = found.warning;
-    board.mounts_held = found.mounts_held;
-    board.mounts_unsure = found.mounts_unsure;
-    board.log_end = board.log_end.max(found.log_end);
-    board.metrics_end = board.metrics_end.max(found.metrics_end);
-    board.detail = found.detail;
-    board.used = found.used;
-    board.logged_error = found.logged_error;
-    if !found.struck.is_empty() {
-        board.struck = found.struck;
+pub(super) fn merge(current: &mut WorkerReport, result: WorkerReport) {
+    current.exit = result.exit;
+    current.outputs = result.outputs;
+    current.metrics = result.metrics;
+    current.rungs = result.rungs;
+    current.values = result.values;
+    current.summary = result.summary;
+    current.warning = result.warning;
+    current.mounts_held = result.mounts_held;
+    current.mounts_unsure = result.mounts_unsure;
+    current.log_end = current.log_end.max(result.log_end);
+    current.metrics_end = current.metrics_end.max(result.metrics_end);
+    current.detail = result.detail;
+    current.used = result.used;
+    current.logged_error = result.logged_error;
+    if !result.struck.is_empty() {
+        current.struck = result.struck;
     }
-    if found.started_ms > 0 {
-        board.started_ms = found.started_ms;
+    if result.started_ms > 0 {
+        current.started_ms = result.started_ms;
     }
 }
 
-async fn take(
+async fn collect_result(
     ctx: &Arc<WorkerContext>,
     job: &Arc<WorkerHandle>,
     stopped: bool,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
     let spec = job.spec();
-    let ended = ended(ctx, job, &spec, stopped, report)?;
+    let outcome = determine_outcome(ctx, job, &spec, stopped, report)?;
+
     // Read metrics, values and the summary even after a failure, since they help to diagnose it.
-    let told = read_stage_files(&ctx.paths, job, report).await;
+    let stage_files_read = read_stage_files(&ctx.paths, job, report).await;
     if let Err(fault) = add_merged_metrics(&ctx.paths, job, stopped, report).await {
-        warn(report, format!("failed to read TensorBoard and MLflow metrics: {}", fault.reason));
+        add_warning(
+            report,
+            format!("failed to read TensorBoard and MLflow metrics: {}", fault.reason),
+        );
     }
-    if let Outcome::Ended { cause, reason } = ended {
+    if let Outcome::Ended { cause, reason } = outcome {
         logged_error::add_logged_error(&ctx.paths, job, stopped, report).await;
-        let described =
-            outcome::built_in_failure(&spec, report).filter(|_| cause == Cause::Failure);
-        return Err(described.unwrap_or(WorkerFailure { cause, reason }));
+        return Err(match outcome::built_in_failure(&spec, report) {
+            Some(described) if cause == Cause::Failure => described,
+            _ => WorkerFailure { cause, reason },
+        });
     }
-    told?;
+    stage_files_read?;
+
     let root = job.folder(&ctx.paths).join(directory::SPACE);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
-        warn(report, warning);
+        add_warning(report, warning);
     }
     if spec.serve.is_some() {
         return Ok(());
@@ -162,29 +176,32 @@ async fn take(
     if stopped {
         return Ok(());
     }
+
     let user = ctx.stage_user(job);
-    let held =
+    let verification =
         mounts::verify_unchanged(&ctx.mount_scanner, user, &spec.inputs, &job.skip_optional).await;
-    (report.mounts_held, report.mounts_unsure) = (held.all, held.unsure);
-    if !held.why.is_empty() {
-        tracing::info!(worker = %job.key, why = held.why, "mounts changed or could not be verified");
-        warn(report, held.why);
+    report.mounts_held = verification.all;
+    report.mounts_unsure = verification.unsure;
+    if !verification.reason.is_empty() {
+        tracing::info!(worker = %job.key, why = verification.reason, "mounts changed or could not be verified");
+        add_warning(report, verification.reason);
     }
+
     if has_outputs(&ctx.paths, job, &spec) {
-        report.outputs = outputs(ctx, job, &spec, report).await?;
+        report.outputs = upload_outputs(ctx, job, &spec, report).await?;
     }
     Ok(())
 }
 
-fn warn(report: &mut WorkerReport, words: String) {
+fn add_warning(report: &mut WorkerReport, message: String) {
     report.warning = match report.warning.as_str() {
-        "" => words,
-        other => format!("{other}; {words}"),
+        "" => message,
+        other => format!("{other}; {message}"),
     };
 }
 
 /// Determines the outcome from the shim's exit status, and fills in `report`.
-fn ended(
+fn determine_outcome(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     spec: &WorkerSpec,
@@ -193,47 +210,50 @@ fn ended(
 ) -> Result<Outcome, WorkerFailure> {
     // Report device usage even if the shim was lost.
     report.used = device_usage::to_wire(&ctx.devices, &ctx.config.node, job);
-    if let Some(why) = job.lost() {
-        return Err(WorkerFailure::error(format!("shim lost: {why}")));
+    if let Some(reason) = job.lost() {
+        return Err(WorkerFailure::error(format!("shim lost: {reason}")));
     }
+
     // This reads one small file, which is not worth a blocking thread.
     let status = job.status(&ctx.paths).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let status =
         status.ok_or_else(|| WorkerFailure::error("shim lost: no exit status was recorded"))?;
-    let status = match spec.image.is_empty() {
-        true => status,
-        false => {
-            let began = job.workspace(&ctx.paths).begun().exists();
-            container::status(
-                status,
-                began,
-                container::told(&ctx.paths, &ctx.stores.containers, job),
-            )
-        }
+    let status = if spec.image.is_empty() {
+        status
+    } else {
+        let has_started = job.workspace(&ctx.paths).begun().exists();
+        let exit_info = container::told(&ctx.paths, &ctx.stores.containers, job);
+        container::status(status, has_started, exit_info)
     };
+
     report.exit = Some(outcome::exit(&status));
     report.warning = super::cache_scope::warning(ctx, job, &status)
         .unwrap_or_else(|| outcome::warning(&status, spec));
     report.log_end = status.log_end;
     report.started_ms = status.started_ms;
-    let struck = ctx.devices.work(&job.key);
-    let mut ended = outcome::outcome(&status, spec, stopped);
+
+    let device_error = ctx.devices.work(&job.key);
+    let mut outcome = outcome::outcome(&status, spec, stopped);
     if !stopped {
-        ended = gpu_share::adjust_outcome(ended, &ctx.paths, job, status.ended_ms);
+        outcome = gpu_share::adjust_outcome(outcome, &ctx.paths, job, status.ended_ms);
     }
     if let Some(warning) = gpu_share::unchecked_warning(job) {
-        warn(report, warning);
+        add_warning(report, warning);
     }
-    if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, words)) = &struck {
-        match ended {
-            Outcome::Succeeded => warn(report, format!("verify this stage's results: {words}")),
+    if let Some((WorkloadImpact::Excused | WorkloadImpact::Stopped, message)) = &device_error {
+        match outcome {
+            Outcome::Succeeded => {
+                add_warning(report, format!("verify this stage's results: {message}"))
+            }
             // The device fault is then the cause of the gang's end, whichever worker ended first.
-            Outcome::Ended { .. } => report.struck.clone_from(words),
+            Outcome::Ended { .. } => report.struck.clone_from(message),
         }
     }
-    let ended = outcome::adjust_for_device_errors(ended, struck);
-    let asked = spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&ctx.paths)));
-    Ok(outcome::adjust_for_save_request(ended, asked, spec))
+
+    let outcome = outcome::adjust_for_device_errors(outcome, device_error);
+    let save_reason =
+        spec.checkpoints.as_ref().and_then(|_| checkpoints::asked(&job.folder(&ctx.paths)));
+    Ok(outcome::adjust_for_save_request(outcome, save_reason, spec))
 }
 
 /// Reads the stage's metrics, output values and summary into `report`.
@@ -242,58 +262,67 @@ async fn read_stage_files(
     job: &Arc<WorkerHandle>,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
-    let space = job.workspace(paths);
+    let workspace = job.workspace(paths);
     let root = job.folder(paths).join("space");
     let tracker = MetricsTracker::new(job.spec().rung_rule.as_ref());
-    let told = blocking(move || {
-        let [metrics, summaries, values] = stage_file_sizes(&space);
-        let mut told = WorkerReport::default();
-        let mut refused = None;
-        if metrics > 0 {
-            match all_metrics(&root, tracker) {
+
+    let read_files = blocking(move || {
+        let [metrics_bytes, summary_bytes, values_bytes] = stage_file_sizes(&workspace);
+        let mut contents = WorkerReport::default();
+        let mut output_error = None;
+
+        if metrics_bytes > 0 {
+            match read_all_metrics(&root, tracker) {
                 Ok((metrics, bytes)) => {
-                    told.metrics = metrics.last().clone();
-                    told.rungs = metrics.rungs().cloned();
-                    told.metrics_end = bytes.min(SERIES_BYTES_MAX);
-                    told.detail = metrics.complaint().unwrap_or_default();
+                    contents.metrics = metrics.last().clone();
+                    contents.rungs = metrics.rungs().cloned();
+                    contents.metrics_end = bytes.min(SERIES_BYTES_MAX);
+                    contents.detail = metrics.complaint().unwrap_or_default();
                     if bytes > SERIES_BYTES_MAX {
-                        told.detail = format!(
+                        contents.detail = format!(
                             "$RUNYARD_METRICS is {}, so its series are truncated at {}; the last values \
                              come from the whole file{}{}",
                             ByteSize(bytes),
                             ByteSize(SERIES_BYTES_MAX),
-                            if told.detail.is_empty() { "" } else { "; " },
-                            told.detail
+                            if contents.detail.is_empty() { "" } else { "; " },
+                            contents.detail
                         );
                     }
                 }
-                Err(why) => told.detail = format!("failed to read $RUNYARD_METRICS: {why}"),
+                Err(reason) => {
+                    contents.detail = format!("failed to read $RUNYARD_METRICS: {reason}")
+                }
             }
         }
-        if summaries > 0 {
-            match summary(&root) {
-                Ok(text) => told.summary = text,
-                Err(why) => told.detail = format!("failed to read $RUNYARD_SUMMARY: {why}"),
+
+        if summary_bytes > 0 {
+            match read_summary(&root) {
+                Ok(text) => contents.summary = text,
+                Err(reason) => {
+                    contents.detail = format!("failed to read $RUNYARD_SUMMARY: {reason}")
+                }
             }
         }
-        if values > 0 {
+
+        if values_bytes > 0 {
             let read = stage_files::read(&root, "run/output", output_values::FILE_BYTES_MAX);
-            let read = read.map_err(|why| format!("failed to read $RUNYARD_OUTPUT: {why}"));
+            let read = read.map_err(|reason| format!("failed to read $RUNYARD_OUTPUT: {reason}"));
             match read.and_then(|bytes| output_values::read(&bytes)) {
-                Ok(values) => told.values = values,
-                Err(why) => refused = Some(why),
+                Ok(values) => contents.values = values,
+                Err(reason) => output_error = Some(reason),
             }
         }
-        Ok((told, refused))
+        (contents, output_error)
     });
-    let (told, refused) = told.await?;
-    report.metrics = told.metrics;
-    report.rungs = told.rungs;
-    report.metrics_end = told.metrics_end;
-    report.values = told.values;
-    report.summary = told.summary;
-    report.detail = told.detail;
-    refused.map_or(Ok(()), |why| Err(WorkerFailure::failure(why)))
+
+    let (contents, output_error) = read_files.await?;
+    report.metrics = contents.metrics;
+    report.rungs = contents.rungs;
+    report.metrics_end = contents.metrics_end;
+    report.values = contents.values;
+    report.summary = contents.summary;
+    report.detail = contents.detail;
+    output_error.map_or(Ok(()), |reason| Err(WorkerFailure::failure(reason)))
 }
 
 /// Adds the stage's TensorBoard and MLflow metrics to `report`.
@@ -306,24 +335,28 @@ async fn add_merged_metrics(
     let merged = merged_metrics::merge_all_metrics(paths, job).await?;
     let was_killed = stopped || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
     for warning in merged.add_to(report, was_killed) {
-        warn(report, warning);
+        add_warning(report, warning);
     }
+
     let bytes = report.metrics_end + merged.metric_bytes;
     if merged.metric_bytes > 0 && bytes > SERIES_BYTES_MAX {
         let limit = ByteSize(SERIES_BYTES_MAX);
-        warn(report, format!("the task's curves end after {limit} of points; log less often"));
+        add_warning(
+            report,
+            format!("the task's curves end after {limit} of points; log less often"),
+        );
     }
     report.metrics_end = bytes.min(SERIES_BYTES_MAX);
     Ok(())
 }
 
 /// Returns the sizes of the metrics, summary and output files. Most stages write none of them.
-fn stage_file_sizes(space: &Workspace) -> [u64; 3] {
+fn stage_file_sizes(workspace: &Workspace) -> [u64; 3] {
     let size = |path: std::path::PathBuf| path.symlink_metadata().map_or(0, |meta| meta.len());
-    [size(space.metrics()), size(space.summary()), size(space.output())]
+    [size(workspace.metrics()), size(workspace.summary()), size(workspace.output())]
 }
 
-fn all_metrics(
+fn read_all_metrics(
     root: &std::path::Path,
     mut metrics: MetricsTracker,
 ) -> Result<(MetricsTracker, u64), String> {
@@ -332,17 +365,17 @@ fn all_metrics(
     let mut bytes = 0;
     let mut buffer = vec![0; 256 << 10];
     loop {
-        let got = file.read(&mut buffer).map_err(|error| error.to_string())?;
-        if got == 0 {
+        let len = file.read(&mut buffer).map_err(|error| error.to_string())?;
+        if len == 0 {
             metrics.finish();
             return Ok((metrics, bytes));
         }
-        metrics.push(&buffer[..got]);
-        bytes += got as u64;
+        metrics.push(&buffer[..len]);
+        bytes += len as u64;
     }
 }
 
-fn summary(root: &std::path::Path) -> Result<String, String> {
+fn read_summary(root: &std::path::Path) -> Result<String, String> {
     use std::io::Read as _;
     let mut bytes = Vec::new();
     let file = stage_files::open_stage_file(root, "run/summary.md")?;
@@ -362,37 +395,43 @@ fn has_outputs(paths: &AgentPaths, job: &WorkerHandle, spec: &WorkerSpec) -> boo
 }
 
 /// Returns whether `$RUNYARD_RESULTS` contains files that should be collected.
-fn wrote_results(spec: &WorkerSpec, space: &Workspace) -> bool {
-    let has_any = || std::fs::read_dir(space.results()).is_ok_and(|mut list| list.next().is_some());
+fn wrote_results(spec: &WorkerSpec, workspace: &Workspace) -> bool {
+    let has_any =
+        || std::fs::read_dir(workspace.results()).is_ok_and(|mut list| list.next().is_some());
     spec.results.is_empty() && (spec.collect_results || spec.collect_outputs) && has_any()
 }
 
 /// Uploads the declared outputs and the results files.
-async fn outputs(
+async fn upload_outputs(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     spec: &WorkerSpec,
     report: &mut WorkerReport,
 ) -> Result<Vec<Output>, WorkerFailure> {
     let mut published = Vec::new();
-    let space = job.workspace(&ctx.paths);
-    for output in spec.outputs.iter().filter(|_| spec.collect_outputs) {
-        let what = format!("output `{}`", output.name);
+    let workspace = job.workspace(&ctx.paths);
+    let declared = if spec.collect_outputs { spec.outputs.as_slice() } else { &[] };
+    for output in declared {
+        let label = format!("output `{}`", output.name);
         let path = RelPath::parse(&output.path)
-            .map_err(|error| WorkerFailure::failure(format!("{what}: `path`: {error}")))?;
-        let work = space.work();
-        let (links, exclude) = (LinkPolicy::keep_if(spec.keep_links), output.exclude.clone());
-        let options = ScanOptions { links, exclude, ..ScanOptions::default() };
-        let publish =
-            async move |to: Uploader| to.with_scan_options(options).publish_dir(&work, &path).await;
-        let tree = retry_until_stored(ctx, job, &what, publish).await?;
+            .map_err(|error| WorkerFailure::failure(format!("{label}: `path`: {error}")))?;
+        let work = workspace.work();
+        let links = LinkPolicy::keep_if(spec.keep_links);
+        let options =
+            ScanOptions { links, exclude: output.exclude.clone(), ..ScanOptions::default() };
+        let publish = async move |uploader: Uploader| {
+            uploader.with_scan_options(options).publish_dir(&work, &path).await
+        };
+
+        let tree = retry_until_stored(ctx, job, &label, publish).await?;
         if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
-            warn(report, format!("{what} has no files; check its `exclude` patterns"));
+            add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
         }
-        published.push(wire(&output.name, &output.kind, &tree));
+        published.push(output_to_wire(&output.name, &output.kind, &tree));
     }
-    if let Some(tree) = results_of(ctx, job, spec, &space).await? {
-        published.push(wire(RESULTS, RESULTS, &tree));
+
+    if let Some(tree) = upload_results(ctx, job, spec, &workspace).await? {
+        published.push(output_to_wire(RESULTS, RESULTS, &tree));
     }
     Ok(published)
 }
@@ -404,19 +443,19 @@ fn for_results(uploader: Uploader) -> Uploader {
     uploader.with_scan_options(ScanOptions { links, ..ScanOptions::default() })
 }
 
-async fn results_of(
+async fn upload_results(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     spec: &WorkerSpec,
-    space: &Workspace,
+    workspace: &Workspace,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
     if spec.results.is_empty() {
-        if !wrote_results(spec, space) {
+        if !wrote_results(spec, workspace) {
             return Ok(None);
         }
-        let folder = space.results();
-        let publish = async move |to: Uploader| {
-            for_results(to).publish_dir(&folder, &RelPath::default()).await
+        let folder = workspace.results();
+        let publish = async move |uploader: Uploader| {
+            for_results(uploader).publish_dir(&folder, &RelPath::default()).await
         };
         return retry_until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish)
             .await
@@ -425,22 +464,25 @@ async fn results_of(
     if !spec.collect_results {
         return Ok(None);
     }
-    let (work, patterns) = (space.work(), spec.results.clone());
-    let found =
+
+    let (work, patterns) = (workspace.work(), spec.results.clone());
+    let files =
         blocking(move || result_files::matching(&work, &patterns).map_err(WorkerFailure::failure));
-    let found = found.await?;
-    if found.is_empty() && spec.rank > 0 {
+    let files = files.await??;
+    if files.is_empty() && spec.rank > 0 {
         // In a gang, it is enough that the first worker has results.
         return Ok(None);
     }
-    if found.is_empty() {
+    if files.is_empty() {
         let patterns = spec.results.join("`, `");
         return Err(WorkerFailure::failure(format!(
             "no results: no file in the stage's working directory matches `{patterns}`"
         )));
     }
-    let work = space.work();
-    let publish = async move |to: Uploader| for_results(to).publish_paths(&work, &found).await;
+
+    let work = workspace.work();
+    let publish =
+        async move |uploader: Uploader| for_results(uploader).publish_paths(&work, &files).await;
     retry_until_stored(ctx, job, "the results files", publish).await.map(Some)
 }
 
@@ -450,7 +492,7 @@ async fn results_of(
 pub(super) async fn retry_until_stored<W>(
     ctx: &WorkerContext,
     job: &WorkerHandle,
-    what: &str,
+    label: &str,
     publish: W,
 ) -> Result<PublishedTree, WorkerFailure>
 where
@@ -459,29 +501,31 @@ where
     let mut failing_since: Option<Instant> = None;
     loop {
         let uploader = Uploader::new(ctx.client.remote(&job.key.attempt.task.project));
-        let one = publish.clone();
-        let tried = ctx.client.transfers.data(&ctx.tasks.stop, move || one(uploader)).await;
-        let error = match tried {
+        let attempt = publish.clone();
+        let result = ctx.client.transfers.data(&ctx.tasks.stop, move || attempt(uploader)).await;
+        let error = match result {
             Ok(Ok(published)) => return Ok(published),
             Ok(Err(error)) => error,
             Err(error) => {
-                return Err(WorkerFailure::error(format!("failed to upload {what}: {error}")));
+                return Err(WorkerFailure::error(format!("failed to upload {label}: {error}")));
             }
         };
-        if let Some(fault) = users(what, &error) {
+        if let Some(fault) = user_failure(label, &error) {
             return Err(fault);
         }
+
         let connected = *ctx.client.connected.borrow();
         let since = *failing_since.get_or_insert_with(Instant::now);
         if !connected {
             failing_since = None;
         } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
             return Err(WorkerFailure::error(format!(
-                "failed to upload {what}: {}",
-                chain(&error)
+                "failed to upload {label}: {}",
+                error_chain(&error)
             )));
         }
-        tracing::warn!(what, error = chain(&error), "upload failed; retrying");
+
+        tracing::warn!(what = label, error = error_chain(&error), "upload failed; retrying");
         tokio::time::sleep(STORE_RETRY_INTERVAL).await;
     }
 }
@@ -491,22 +535,22 @@ fn is_remote(error: &TransferError) -> bool {
 }
 
 /// Returns a user failure that names the output if the stage left it missing or invalid.
-fn users(what: &str, error: &TransferError) -> Option<WorkerFailure> {
+fn user_failure(label: &str, error: &TransferError) -> Option<WorkerFailure> {
     let text = match error {
         TransferError::File(FileError::Missing(path, _)) => {
-            format!("{what} is missing: `{path}` does not exist in the stage's working directory")
+            format!("{label} is missing: `{path}` does not exist in the stage's working directory")
         }
         TransferError::File(FileError::Io { .. }) => return None,
-        TransferError::File(error) => format!("cannot upload {what}: {error}"),
+        TransferError::File(error) => format!("cannot upload {label}: {error}"),
         TransferError::Growing(_) | TransferError::Tree(_) => {
-            format!("cannot upload {what}: {error}")
+            format!("cannot upload {label}: {error}")
         }
         _ => return None,
     };
     Some(WorkerFailure::failure(text))
 }
 
-fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
+fn output_to_wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
     Output {
         name: name.to_owned(),
         kind: kind.to_owned(),
@@ -518,13 +562,13 @@ fn wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {
 }
 
 /// Saves the result before it is reported, since it would be costly to collect again.
-async fn keep(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
+async fn save_report(paths: &AgentPaths, job: &WorkerHandle, report: &WorkerReport) {
     let (folder, report) = (job.folder(paths), report.clone());
-    let kept = blocking(move || {
+    let saved = blocking(move || {
         directory::save_report(&folder, &report)
             .map_err(|error| WorkerFailure::error(error.to_string()))
     });
-    if let Err(fault) = kept.await {
+    if let Err(fault) = WorkerFailure::flatten(saved.await) {
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to save worker result");
     }
 }

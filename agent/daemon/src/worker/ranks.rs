@@ -66,15 +66,15 @@ pub(super) fn waits_for_saves(spec: &WorkerSpec) -> bool {
 }
 
 /// Wraps a rank's command line so that its failure after a checkpoint request spares the others.
-pub(super) fn waiting_for_saves(rank: Vec<OsString>, save_marker: &Path) -> Vec<OsString> {
-    shell_script(WAIT_FOR_SAVES, std::iter::once(OsString::from(save_marker)).chain(rank))
+pub(super) fn waiting_for_saves(rank_argv: Vec<OsString>, save_marker: &Path) -> Vec<OsString> {
+    shell_script(WAIT_FOR_SAVES, std::iter::once(OsString::from(save_marker)).chain(rank_argv))
 }
 
-/// Returns the command line that runs `rank` once per device.
-pub(super) fn per_gpu(spec: &WorkerSpec, rank: Vec<OsString>) -> Vec<OsString> {
+/// Returns the command line that runs `rank_argv` once per device.
+pub(super) fn per_gpu(spec: &WorkerSpec, rank_argv: Vec<OsString>) -> Vec<OsString> {
     match processes(spec) {
-        1 => shell_script(PER_GPU, rank),
-        _ => shell_script(&format!("{}{PER_GPU}", default_threads(spec)), rank),
+        1 => shell_script(PER_GPU, rank_argv),
+        _ => shell_script(&format!("{}{PER_GPU}", default_threads(spec)), rank_argv),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::fault::WorkerFailure;
 use crate::state_dir::{AgentPaths, replace};
 
 /// The record in the worker's directory. It holds the worker's UID, because directories are reused.
-const PASSED: &str = "ready";
+const PASSED_FILE: &str = "ready";
 
 /// Returns whether anything but a directory is at `path` below `work`. Follows no symlink.
 pub(crate) fn exists(work: &Path, path: &str) -> bool {
@@ -38,6 +38,7 @@ pub(super) fn remove_stale(
     if !exists(&work, path) {
         return Ok(None);
     }
+
     RootDir::open(&work)
         .and_then(|root| root.remove_file(&relative))
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
@@ -48,11 +49,12 @@ pub(super) fn remove_stale(
 
 /// Records that the check has passed. It may not pass again, since logs are pruned and files removed.
 pub(crate) fn save_passed(paths: &AgentPaths, job: &WorkerHandle) -> std::io::Result<()> {
-    replace(&job.folder(paths).join(PASSED), job.uid.as_bytes())
+    replace(&job.folder(paths).join(PASSED_FILE), job.uid.as_bytes())
 }
 
 /// Returns whether [`save_passed`] was called for this worker.
 pub(super) fn has_passed(paths: &AgentPaths, job: &WorkerHandle) -> bool {
     job.spec().ready_check.is_some()
-        && std::fs::read_to_string(job.folder(paths).join(PASSED)).is_ok_and(|uid| uid == job.uid)
+        && std::fs::read_to_string(job.folder(paths).join(PASSED_FILE))
+            .is_ok_and(|uid| uid == job.uid)
 }

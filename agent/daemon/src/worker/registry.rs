@@ -49,17 +49,18 @@ impl WorkerRegistry {
     pub(crate) fn upsert_worker(
         &self,
         key: &WorkerKey,
-        wanted: Arc<wire::DesiredWorker>,
+        desired: Arc<wire::DesiredWorker>,
     ) -> Arc<WorkerHandle> {
         let mut jobs = self.lock();
         if let Some(job) = jobs.get(key) {
-            job.set_desired_spec(wanted);
+            job.set_desired_spec(desired);
             return job.clone();
         }
+
         let uid = uid(&self.agent_id, key);
         let events = self.watcher.subscribe(&uid);
         let job =
-            Arc::new(WorkerHandle::new(key.clone(), uid, wanted, events, self.stop.child_token()));
+            Arc::new(WorkerHandle::new(key.clone(), uid, desired, events, self.stop.child_token()));
         jobs.insert(key.clone(), job.clone());
         job
     }
@@ -69,12 +70,12 @@ impl WorkerRegistry {
         self.lock().values().any(|job| job.uid == uid)
     }
 
-    /// Returns the first worker whose uid satisfies `is_wanted`.
+    /// Returns the first worker whose uid satisfies `predicate`.
     pub(crate) fn find_by_uid(
         &self,
-        is_wanted: impl Fn(&str) -> bool,
+        predicate: impl Fn(&str) -> bool,
     ) -> Option<Arc<WorkerHandle>> {
-        self.lock().values().find(|job| is_wanted(&job.uid)).cloned()
+        self.lock().values().find(|job| predicate(&job.uid)).cloned()
     }
 
     /// Returns whether any worker remains that the cluster has not finished with.
@@ -93,8 +94,8 @@ impl WorkerRegistry {
     pub(crate) fn environment_users(&self) -> BTreeMap<String, Vec<String>> {
         let mut users: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for (key, job) in self.lock().iter() {
-            if let Some(built) = job.environment_key() {
-                users.entry(built).or_default().push(key.to_string());
+            if let Some(environment) = job.environment_key() {
+                users.entry(environment).or_default().push(key.to_string());
             }
         }
         users
@@ -115,19 +116,25 @@ impl WorkerRegistry {
     /// Returns the workers that use a project's framework cache.
     pub(crate) fn framework_cache_users(&self, project: &str) -> Vec<String> {
         let jobs = self.lock();
-        let own = jobs.values().filter(|job| job.key.attempt.task.project.as_str() == project);
-        own.filter(|job| uses_framework_cache(&job.spec())).map(|job| job.key.to_string()).collect()
+        let in_project =
+            jobs.values().filter(|job| job.key.attempt.task.project.as_str() == project);
+        in_project
+            .filter(|job| uses_framework_cache(&job.spec()))
+            .map(|job| job.key.to_string())
+            .collect()
     }
 
     /// Returns the key and uid of each released worker.
     pub(crate) fn released(&self, outbox: &ReportOutbox) -> Vec<(WorkerKey, String)> {
         let released = wire::Phase::Released as i32;
         let jobs = self.lock();
-        let all = jobs.iter().map(|(key, job)| (key.clone(), job.uid.clone()));
-        let all: Vec<_> = all.collect();
+        let workers = jobs.iter().map(|(key, job)| (key.clone(), job.uid.clone()));
+        let workers: Vec<_> = workers.collect();
         drop(jobs);
-        let over = |key: &WorkerKey| outbox.get(key).is_some_and(|one| one.phase == released);
-        all.into_iter().filter(|(key, _)| over(key)).collect()
+
+        let is_released =
+            |key: &WorkerKey| outbox.get(key).is_some_and(|report| report.phase == released);
+        workers.into_iter().filter(|(key, _)| is_released(key)).collect()
     }
 
     /// Unregisters a worker.

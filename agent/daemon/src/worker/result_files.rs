@@ -12,15 +12,15 @@ const ENTRIES_MAX: u64 = 1_000_000;
 /// matching one is returned for the upload to resolve.
 pub(super) fn matching(work: &Path, patterns: &[String]) -> Result<Vec<RelPath>, String> {
     let matchers = patterns.iter().map(|text| matcher(text)).collect::<Result<Vec<_>, _>>()?;
-    let mut found = Vec::new();
-    let mut left = ENTRIES_MAX;
-    walk(work, &RelPath::default(), &mut left, &mut |path| {
-        if matchers.iter().any(|one| one.is_match(path.as_str())) {
-            found.push(path.clone());
+    let mut files = Vec::new();
+    let mut entries_left = ENTRIES_MAX;
+    walk(work, &RelPath::default(), &mut entries_left, &mut |path| {
+        if matchers.iter().any(|glob| glob.is_match(path.as_str())) {
+            files.push(path.clone());
         }
     })?;
-    found.sort();
-    Ok(found)
+    files.sort();
+    Ok(files)
 }
 
 fn matcher(text: &str) -> Result<GlobMatcher, String> {
@@ -34,26 +34,27 @@ fn matcher(text: &str) -> Result<GlobMatcher, String> {
 
 fn walk(
     root: &Path,
-    below: &RelPath,
-    left: &mut u64,
+    dir: &RelPath,
+    entries_left: &mut u64,
     visit: &mut impl FnMut(&RelPath),
 ) -> Result<(), String> {
-    let path = root.join(below.as_str());
-    let failed = |error: std::io::Error| format!("cannot list {}: {error}", path.display());
-    for entry in std::fs::read_dir(&path).map_err(failed)? {
-        let entry = entry.map_err(failed)?;
-        *left = left.checked_sub(1).ok_or_else(|| {
+    let path = root.join(dir.as_str());
+    let list_error = |error: std::io::Error| format!("cannot list {}: {error}", path.display());
+    for entry in std::fs::read_dir(&path).map_err(list_error)? {
+        let entry = entry.map_err(list_error)?;
+        *entries_left = entries_left.checked_sub(1).ok_or_else(|| {
             format!(
                 "the working directory has more than {ENTRIES_MAX} entries; list the results files \
                  individually, or write them to $RUNYARD_RESULTS"
             )
         })?;
+
         // Skip names that a stored tree cannot represent. As part of a result, such a name is
         // rejected later.
         let Some(name) = entry.file_name().to_str().map(str::to_owned) else { continue };
-        let Ok(path) = below.join(&name) else { continue };
-        if entry.file_type().map_err(failed)?.is_dir() {
-            walk(root, &path, left, visit)?;
+        let Ok(path) = dir.join(&name) else { continue };
+        if entry.file_type().map_err(list_error)?.is_dir() {
+            walk(root, &path, entries_left, visit)?;
         } else {
             visit(&path);
         }

@@ -26,6 +26,7 @@ impl RungTracker {
         if self.is_resumed && line.step.is_none() {
             return;
         }
+
         self.points += 1;
         let step = line.step.map_or(self.points, |step| u64::try_from(step).unwrap_or(0));
         // A point counts only for the last rung that it reaches. Otherwise a trial that reports

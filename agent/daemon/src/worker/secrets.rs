@@ -55,28 +55,31 @@ pub(super) async fn fetch(
     channels: &AgentChannels,
     job: &WorkerHandle,
 ) -> Result<WorkerSecrets, WorkerFailure> {
-    let wanted = job.spec().secrets.clone();
-    if wanted.is_empty() {
+    let names = job.spec().secrets.clone();
+    if names.is_empty() {
         return Ok(WorkerSecrets::default());
     }
+
     let request = SecretsRequest {
         project: job.key.attempt.task.project.to_string(),
         worker: job.key.to_string(),
     };
-    let answer = retry::retry(RETRY_BACKOFF, || {
+    let response = retry::retry(RETRY_BACKOFF, || {
         let (mut client, request) = (AgentClient::new(channels.unary()), request.clone());
         async move { client.secrets(retry::request(request, RPC_TIMEOUT)).await }
     });
-    let answer = answer.await.map_err(|status| fault(&status))?.into_inner();
+    let response = response.await.map_err(|status| classify_error(&status))?.into_inner();
+
     let mut secrets = WorkerSecrets::default();
-    for one in answer.secrets {
-        let value = String::from_utf8(one.value.into());
+    for secret in response.secrets {
+        let value = String::from_utf8(secret.value.into());
         let value = value.map_err(|_| {
-            WorkerFailure::failure(format!("secret {} is not valid UTF-8", one.name))
+            WorkerFailure::failure(format!("secret {} is not valid UTF-8", secret.name))
         })?;
-        secrets.0.push((one.name, value));
+        secrets.0.push((secret.name, value));
     }
-    match wanted.iter().find(|name| !secrets.0.iter().any(|(known, _)| known == *name)) {
+
+    match names.iter().find(|name| !secrets.0.iter().any(|(received, _)| received == *name)) {
         Some(name) => {
             Err(WorkerFailure::error(format!("the coordinator did not return secret {name}")))
         }
@@ -86,7 +89,7 @@ pub(super) async fn fetch(
 
 /// Classifies an error. A rejection by the cluster is for the user to fix; an unreachable cluster
 /// is not.
-fn fault(status: &Status) -> WorkerFailure {
+fn classify_error(status: &Status) -> WorkerFailure {
     match status.code() {
         Code::FailedPrecondition => WorkerFailure::failure(status.message()),
         _ => WorkerFailure::error(format!("failed to fetch secrets: {}", status.message())),
@@ -113,10 +116,10 @@ mod tests {
 
     #[test]
     fn secret_fetch_distinguishes_missing_secret_from_unreachable_cluster() {
-        let gone = fault(&Status::failed_precondition("project vision has no secret KEY"));
+        let gone = classify_error(&Status::failed_precondition("project vision has no secret KEY"));
         assert_eq!(gone, WorkerFailure::failure("project vision has no secret KEY"));
         for code in [Code::Unavailable, Code::DeadlineExceeded, Code::PermissionDenied] {
-            assert_eq!(fault(&Status::new(code, "x")).cause, runyard_types::Cause::Error);
+            assert_eq!(classify_error(&Status::new(code, "x")).cause, runyard_types::Cause::Error);
         }
     }
 

@@ -10,8 +10,3 @@ pub(super) fn shell_script(
     let shell = ["/bin/sh", "-c", script, "runyard"].map(OsString::from);
     shell.into_iter().chain(arguments.into_iter().map(Into::into)).collect()
 }
-
-/// Quotes a word for the shell.
-pub(super) fn quoted(word: &str) -> String {
-    format!("'{}'", word.replace('\'', r"'\''"))
-}

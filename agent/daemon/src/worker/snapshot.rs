@@ -37,9 +37,10 @@ pub(super) fn select(
 ) -> SnapshotChanges {
     let mut changes = SnapshotChanges::default();
     for input in inputs {
-        changes.notices.extend(make_room(snapshot, input, spec.pipeline_version));
+        changes.notices.extend(remove_replaced(snapshot, input, spec.pipeline_version));
     }
     changes.remove_fresh_paths(snapshot, spec, inputs);
+
     let Tree { dirs, files, links, .. } = snapshot;
     links.retain(|link| {
         dirs.contains(&link.target) || files.iter().any(|file| file.path == link.target)
@@ -49,13 +50,14 @@ pub(super) fn select(
 
 /// Removes the entries that an input replaces. Returns a notice if the stage gets other content
 /// than the snapshot had.
-fn make_room(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> Option<String> {
+fn remove_replaced(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> Option<String> {
     let path = input.path.as_ref()?;
     let folder = input.folder.as_str();
-    let full = |name: &RelPath| match folder {
+    let full_path = |name: &RelPath| match folder {
         "" => name.to_string(),
         _ => format!("{folder}/{name}"),
     };
+
     // Paths at or below which nothing stays, and paths that must be free for a directory.
     let mut replaced = HashSet::new();
     let mut dirs: HashSet<String> = ancestors(folder).map(str::to_owned).collect();
@@ -65,62 +67,79 @@ fn make_room(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> Option<
         replaced.extend([path].into_iter().chain(&input.told).map(RelPath::to_string));
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);
-    if let Some(tree) = input.tree.as_ref().filter(|_| overlaps) {
-        content.extend(tree.files.iter().map(|file| (full(&file.path), file.chunks.as_slice())));
-        replaced.extend(tree.links.iter().map(|link| full(&link.path)));
-        dirs.extend(tree.dirs.iter().map(full));
+    if overlaps && let Some(tree) = &input.tree {
+        content
+            .extend(tree.files.iter().map(|file| (full_path(&file.path), file.chunks.as_slice())));
+        replaced.extend(tree.links.iter().map(|link| full_path(&link.path)));
+        dirs.extend(tree.dirs.iter().map(full_path));
     }
+
     let is_replaced = |path: &RelPath| {
-        ancestors(path.as_str()).any(|one| replaced.contains(one) || content.contains_key(one))
+        ancestors(path.as_str())
+            .any(|ancestor| replaced.contains(ancestor) || content.contains_key(ancestor))
     };
-    let is_in_the_way = |path: &RelPath| is_replaced(path) || dirs.contains(path.as_str());
+    let conflicts = |path: &RelPath| is_replaced(path) || dirs.contains(path.as_str());
     snapshot.dirs.retain(|dir| !is_replaced(dir));
-    snapshot.links.retain(|link| !is_in_the_way(&link.path));
-    let gone = snapshot.files.extract_if(.., |file| is_in_the_way(&file.path));
+    snapshot.links.retain(|link| !conflicts(&link.path));
+    let removed = snapshot.files.extract_if(.., |file| conflicts(&file.path));
     let differs =
         |file: &TreeFile| content.get(file.path.as_str()) != Some(&file.chunks.as_slice());
-    let gone: Vec<_> = gone.filter(differs).map(|file| file.path).collect();
+    let removed: Vec<_> = removed.filter(differs).map(|file| file.path).collect();
+
     let name = &input.name;
-    (!gone.is_empty()).then(|| format!("input `{name}` replaces the snapshot's {}", listed(&gone)))
+    (!removed.is_empty())
+        .then(|| format!("input `{name}` replaces the snapshot's {}", list_files(&removed)))
 }
 
 impl SnapshotChanges {
     fn remove_fresh_paths(&mut self, tree: &mut Tree, spec: &WorkerSpec, inputs: &[PlannedInput]) {
-        let (mut paths, mut globs) = (HashSet::new(), Vec::new());
-        for written in &spec.fresh_paths {
-            if spec.results.contains(written) {
-                globs.extend(glob(written));
+        let mut paths = HashSet::new();
+        let mut globs = Vec::new();
+        for pattern_text in &spec.fresh_paths {
+            if spec.results.contains(pattern_text) {
+                globs.extend(glob(pattern_text));
                 continue;
             }
             // An invalid path is rejected when the outputs are collected.
-            match RelPath::parse(written) {
+            match RelPath::parse(pattern_text) {
                 Ok(path) if path.is_empty() => self.notices.push(format!(
-                    "warning: `{written}` is the whole working directory, so it starts with the \
+                    "warning: `{pattern_text}` is the whole working directory, so it starts with the \
                      snapshot's files; write to a directory of its own"
                 )),
                 Ok(path) => drop(paths.insert(path.to_string())),
                 Err(_) => {}
             }
         }
-        let is_below = |path: &RelPath| ancestors(path.as_str()).any(|one| paths.contains(one));
-        let is_fresh =
-            |path: &RelPath| is_below(path) || globs.iter().any(|one| one.is_match(path.as_str()));
-        let gone = tree.files.iter().map(|file| &file.path).filter(|path| is_fresh(path));
-        let (placeholders, gone): (Vec<RelPath>, Vec<RelPath>) =
-            gone.cloned().partition(|path| PLACEHOLDERS.contains(&name(path)));
-        if !gone.is_empty() {
+
+        let is_below =
+            |path: &RelPath| ancestors(path.as_str()).any(|ancestor| paths.contains(ancestor));
+        let is_fresh = |path: &RelPath| {
+            is_below(path) || globs.iter().any(|matcher| matcher.is_match(path.as_str()))
+        };
+        let removed = tree.files.iter().map(|file| &file.path).filter(|path| is_fresh(path));
+        let (placeholders, removed): (Vec<RelPath>, Vec<RelPath>) =
+            removed.cloned().partition(|path| PLACEHOLDERS.contains(&name(path)));
+        if !removed.is_empty() {
             self.notices.push(format!(
                 "the stage starts without the snapshot's {}, because its outputs, results or \
                  checkpoints go there",
-                listed(&gone)
+                list_files(&removed)
             ));
         }
-        self.build_files = build_files(gone, spec, inputs);
-        let (kept, lent) = (parents(&placeholders), parents(&self.build_files));
-        let goes = |dir: &RelPath| is_below(dir) && !kept.contains(dir.as_str());
-        let is_lent = |dir: &RelPath| lent.contains(dir.as_str());
-        self.build_dirs = tree.dirs.iter().filter(|d| goes(d) && is_lent(d)).cloned().collect();
-        tree.dirs.retain(|dir| !goes(dir) || is_lent(dir));
+
+        self.build_files = build_files(removed, spec, inputs);
+        let (placeholder_dirs, build_file_dirs) =
+            (parents(&placeholders), parents(&self.build_files));
+        let is_removed = |dir: &RelPath| is_below(dir) && !placeholder_dirs.contains(dir.as_str());
+        let holds_build_file = |dir: &RelPath| build_file_dirs.contains(dir.as_str());
+        self.build_dirs = tree
+            .dirs
+            .iter()
+            .filter(|dir| is_removed(dir) && holds_build_file(dir))
+            .cloned()
+            .collect();
+
+        tree.dirs.retain(|dir| !is_removed(dir) || holds_build_file(dir));
         tree.links.retain(|link| !is_fresh(&link.path));
         let build_files: HashSet<_> = self.build_files.iter().collect();
         tree.files.retain(|file| !is_fresh(&file.path) || build_files.contains(&file.path));
@@ -139,6 +158,7 @@ impl SnapshotChanges {
                     .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
             }
         }
+
         for dir in self.build_dirs.iter().rev() {
             // A directory that holds an input or a checkpoint is not empty, and stays.
             if reject_symlink_in_path("", dir, work).is_ok() {
@@ -149,12 +169,14 @@ impl SnapshotChanges {
     }
 }
 
-/// Returns those of the files `gone` that the environment build may read: the requirements file,
+/// Returns the `removed` files that the environment build may read: the requirements file,
 /// and what it may include. Files among the inputs and checkpoints cannot be removed afterwards.
-fn build_files(gone: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]) -> Vec<RelPath> {
-    let main = spec.python.as_ref().and_then(|one| RelPath::parse(&one.requirements_path).ok());
+fn build_files(removed: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]) -> Vec<RelPath> {
+    let main =
+        spec.python.as_ref().and_then(|python| RelPath::parse(&python.requirements_path).ok());
     let Some(main) = main.filter(|path| !path.is_empty()) else { return Vec::new() };
-    let has_main = gone.contains(&main);
+
+    let has_main = removed.contains(&main);
     let may_be_read = |path: &RelPath| {
         let is_named = ["requirements", "constraints", "pyproject.toml"]
             .iter()
@@ -162,13 +184,15 @@ fn build_files(gone: Vec<RelPath>, spec: &WorkerSpec, inputs: &[PlannedInput]) -
         let is_list = [".txt", ".in", ".toml", ".lock"].iter().any(|end| name(path).ends_with(end));
         *path == main || (is_list && (has_main || is_named))
     };
+
     let checkpoint = spec.checkpoints.as_ref().and_then(|rule| RelPath::parse(&rule.path).ok());
-    let taken: Vec<_> =
-        inputs.iter().filter_map(|one| one.path.as_ref()).chain(&checkpoint).collect();
+    let occupied: Vec<_> =
+        inputs.iter().filter_map(|input| input.path.as_ref()).chain(&checkpoint).collect();
     let is_free = |path: &RelPath| {
-        !ancestors(path.as_str()).any(|one| taken.iter().any(|other| other.as_str() == one))
+        !ancestors(path.as_str())
+            .any(|ancestor| occupied.iter().any(|other| other.as_str() == ancestor))
     };
-    gone.into_iter().filter(|path| may_be_read(path) && is_free(path)).collect()
+    removed.into_iter().filter(|path| may_be_read(path) && is_free(path)).collect()
 }
 
 /// Compiles a `results` pattern as the collection of results does, which reports an invalid one.
@@ -179,8 +203,8 @@ fn glob(pattern: &str) -> Option<GlobMatcher> {
 
 /// Returns the directories above `path` and then `path` itself, without the root.
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    let above = path.match_indices('/').map(|(at, _)| &path[..at]);
-    above.chain([path]).filter(|one| !one.is_empty())
+    let directories = path.match_indices('/').map(|(at, _)| &path[..at]);
+    directories.chain([path]).filter(|ancestor| !ancestor.is_empty())
 }
 
 fn parents(files: &[RelPath]) -> HashSet<&str> {
@@ -192,12 +216,12 @@ fn name(path: &RelPath) -> &str {
     path.names().last().unwrap_or_default()
 }
 
-fn listed(files: &[RelPath]) -> String {
-    let shown = |file: &RelPath| format!("`{}`", file.as_str().replace(char::is_control, "?"));
-    let named = files.iter().take(NAMED_MAX).map(shown).collect::<Vec<_>>().join(", ");
+fn list_files(files: &[RelPath]) -> String {
+    let quote = |file: &RelPath| format!("`{}`", file.as_str().replace(char::is_control, "?"));
+    let names = files.iter().take(NAMED_MAX).map(quote).collect::<Vec<_>>().join(", ");
     match files.len().saturating_sub(NAMED_MAX) {
-        0 => named,
-        more => format!("{named} and {more} more"),
+        0 => names,
+        more => format!("{names} and {more} more"),
     }
 }
 

@@ -6,14 +6,13 @@ use std::path::Path;
 
 use runyard_blobs::RelPath;
 use runyard_blobs::files::RootDir;
-
-use crate::fault::chain;
+use runyard_support::error_chain;
 
 /// Opens a regular file under `root` without following symlinks.
 pub(crate) fn open_stage_file(root: &Path, path: &str) -> Result<File, String> {
     let path = RelPath::parse(path).map_err(|error| error.to_string())?;
-    let root = RootDir::open(root).map_err(|error| chain(&error))?;
-    let file = root.read(&path).map_err(|error| chain(&error))?;
+    let root = RootDir::open(root).map_err(|error| error_chain(&error))?;
+    let file = root.read(&path).map_err(|error| error_chain(&error))?;
     let meta = file.metadata().map_err(|error| error.to_string())?;
     if meta.is_file() { Ok(file) } else { Err(format!("`{path}` is not a regular file")) }
 }

@@ -14,6 +14,7 @@ use runyard_runtime::{
     Account, CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN,
     SpoolLimits, UnixUser, WorkerSpec,
 };
+use runyard_transport::task::blocking;
 
 use super::command_line::{CommandLine, command_line, direct};
 use super::container_defaults::with_defaults;
@@ -29,7 +30,7 @@ use super::{
     hub_cache, launcher, ranks, ready_files,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 
 /// Maximum number of processes and threads per worker, which contains a fork bomb.
@@ -37,7 +38,7 @@ pub(super) const PIDS_MAX: u64 = 32_768;
 /// A stage's soft limit on open files, unless the host allows fewer or the stage raises it
 /// (`ulimit -n`). Data loaders use one descriptor per tensor in flight, but some old software
 /// closes every possible descriptor, so the limit is not higher.
-const FILES: u64 = 65_536;
+const OPEN_FILES_LIMIT: u64 = 65_536;
 /// Minimum CPU share of a server, in millicores. The CPU that it requests for placement says little
 /// about what it needs to serve a request.
 const SERVER_CPU_MILLI: u64 = 1_000;
@@ -46,13 +47,13 @@ const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Starts a prepared worker and sends the result to the reconciler.
 pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let started = begin(ctx, job).await;
+    let started = fetch_secrets_and_launch(ctx, job).await;
     let key = job.key.clone();
     let input = match started {
         Ok(()) => {
-            let at = runyard_runtime::clock::utc_ms();
+            let now_ms = runyard_runtime::clock::utc_ms();
             ctx.outbox.update_later(&key, |report| {
-                report.started_ms = at;
+                report.started_ms = now_ms;
                 report.detail.clear();
             });
             CoreInput::Started { key }
@@ -65,10 +66,13 @@ pub(crate) async fn start(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
     ctx.inbox.send_input(input).await;
 }
 
-async fn begin(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) -> Result<(), WorkerFailure> {
+async fn fetch_secrets_and_launch(
+    ctx: &Arc<WorkerContext>,
+    job: &Arc<WorkerHandle>,
+) -> Result<(), WorkerFailure> {
     let secrets = secrets::fetch(&ctx.client.channels, job).await?;
-    let (one, agent) = (job.clone(), ctx.clone());
-    blocking(move || launch(&agent, &one, &secrets)).await
+    let (handle, agent) = (job.clone(), ctx.clone());
+    blocking(move || launch(&agent, &handle, &secrets)).await?
 }
 
 fn launch(
@@ -86,10 +90,12 @@ fn launch(
             .wait_for_first_poll(DRIVER_TIMEOUT)
             .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     }
+
     cache_scope::open(ctx, job)?;
     prepared.snapshot.notices.extend(ready_files::remove_stale(&ctx.paths, job)?);
     let spec = shim_spec(ctx, job, &prepared)?;
-    close(ctx, job, spec.user.as_ref())?;
+    restrict_workspace(ctx, job, spec.user.as_ref())?;
+
     let worker = ctx
         .host
         .shim_pool
@@ -97,11 +103,12 @@ fn launch(
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     ctx.registry.watcher.watch(&worker);
     job.set_environment_pin(prepared.built.take().map(|built| (built.key, built.pin)));
+
     // Release the port so that the stage can bind it.
     drop(prepared);
     ctx.host.launcher.launch(worker.path(), secrets.pairs()).map_err(|error| match error {
-        LaunchError::Refused { why, .. } => {
-            WorkerFailure::error(format!("the shim refused to start: {why}"))
+        LaunchError::Refused { why: reason, .. } => {
+            WorkerFailure::error(format!("the shim refused to start: {reason}"))
         }
         other => WorkerFailure::with_cause_chain(&other),
     })
@@ -109,15 +116,15 @@ fn launch(
 
 /// Restricts a workspace to the worker's user. Stages of other users can learn its name from the
 /// cgroups as soon as it runs.
-fn close(
+fn restrict_workspace(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     user: Option<&UnixUser>,
 ) -> Result<(), WorkerFailure> {
     match user {
         Some(user) => {
-            let space = job.workspace(&ctx.paths);
-            space.give_to(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
+            let workspace = job.workspace(&ctx.paths);
+            workspace.give_to(user).map_err(|error| WorkerFailure::with_cause_chain(&error))
         }
         // Root can still enter, on the host or for a container, inside which other users may use
         // the workspace too.
@@ -135,39 +142,43 @@ fn shim_spec(
     job: &WorkerHandle,
     prepared: &PreparedWorker,
 ) -> Result<WorkerSpec, WorkerFailure> {
-    let (spec, wanted) = (job.spec(), job.wanted());
-    let space = job.workspace(&ctx.paths);
+    let spec = job.spec();
+    let desired = job.wanted();
+    let workspace = job.workspace(&ctx.paths);
     let image = container::image(&spec)?;
     // The engine decides which user a container runs as.
-    let account = ctx.stage_user(job).filter(|_| image.is_none());
+    let account = if image.is_none() { ctx.stage_user(job) } else { None };
     let home = account.map(|account| ctx.paths.home(account, &ctx.config.stage_users));
     let user = match image {
         Some(_) => container::root_squash_user(ctx, job, prepared),
         None => account,
     };
-    let libraries = libraries(ctx, job, user)?;
-    let gpus = match spec.devices.is_empty() {
-        true => None,
-        false => gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_others(&[])),
+
+    let libraries = set_up_libraries(ctx, job, user)?;
+    let gpus = if spec.devices.is_empty() {
+        None
+    } else {
+        gpu_numbers(&spec, &ctx.devices.inventory(), ctx.devices.files_of_others(&[]))
     };
-    let here = NodeEnvContext {
+    let node = NodeEnvContext {
         libraries: &libraries.variables,
         numbered_devices: gpus.as_ref().map(|gpus| gpus.uuids.as_slice()),
         private_tmp: ctx.host.isolation.private_tmp || image.is_some(),
         container: image.is_some(),
         address: ctx.config.advertised_address(),
         user: account.map(|account| account.name.as_str()).zip(home.as_deref()),
-        own_addr: &wanted.own_addr,
-        master_addr: &wanted.master_addr,
-        master_port: u16::try_from(wanted.master_port).unwrap_or(0),
+        own_addr: &desired.own_addr,
+        master_addr: &desired.master_addr,
+        master_port: u16::try_from(desired.master_port).unwrap_or(0),
     };
-    let mut env = variables(&spec, &space, prepared, &here)?;
+    let mut env = variables(&spec, &workspace, prepared, &node)?;
     env.extend(gateway_ca::provide(&ctx.paths, job)?);
-    let mlflow = ctx.mlflow.configure((&job.uid, &spec), operator_mlflow_uri(), &mut env);
+    let mlflow = ctx.mlflow.configure(&job.uid, &spec, operator_mlflow_uri(), &mut env);
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
+
     let argv = match &prepared.program {
-        Some(own) => own.argv.clone(),
+        Some(entrypoint) => entrypoint.argv.clone(),
         None => command(&ctx.paths, job)?,
     };
     let argv =
@@ -180,25 +191,35 @@ fn shim_spec(
     } else {
         (argv, direct(&spec))
     };
+
     let limits = limits(&ctx.host.isolation, &spec);
     let shim = match &image {
         None => {
-            let mut shim = process(ctx, job, prepared, (home, &libraries), limits);
+            let mut shim = host_process_spec(ctx, job, prepared, home, &libraries, limits);
             if let Some(gpus) = gpus {
-                (shim.closed, shim.env_if_closed) = (gpus.other_files, gpus.variables);
+                shim.closed = gpus.other_files;
+                shim.env_if_closed = gpus.variables;
             }
             WorkerSpec { argv, direct, env, ..shim }
         }
         Some(image) => {
             let argv = with_defaults(mlflow.wrap(argv), &libraries.image_defaults, gpus.as_ref());
-            let access = (user, libraries.mounts);
-            container::shim_spec(ctx, job, prepared, image, (argv, env), access, limits)?
+            let command = container::ContainerCommand {
+                argv,
+                env,
+                squash_user: user,
+                caches: libraries.mounts,
+            };
+            container::shim_spec(ctx, job, prepared, image, command, limits)?
         }
     };
-    let half = spec.log_quota_bytes / 2;
-    let spool = match half {
+
+    let half_quota = spec.log_quota_bytes / 2;
+    let spool = match half_quota {
         0 => SpoolLimits::default(),
-        _ => SpoolLimits { head_bytes: half, tail_bytes: half, ..SpoolLimits::default() },
+        _ => {
+            SpoolLimits { head_bytes: half_quota, tail_bytes: half_quota, ..SpoolLimits::default() }
+        }
     };
     let shim = WorkerSpec {
         uid: job.uid.clone(),
@@ -219,43 +240,48 @@ fn shim_spec(
 
 /// Returns the command line of the worker's own command, and creates the files that it needs.
 fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, WorkerFailure> {
-    let (spec, folder) = (job.spec(), job.folder(paths));
-    let failed = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
+    let spec = job.spec();
+    let folder = job.folder(paths);
+    let host_error = |error: std::io::Error| WorkerFailure::with_cause_chain(&error);
     if !spec.preparation.is_empty() {
         let definition = job.workspace(paths).script();
-        fs_err::write(&definition, &spec.preparation).map_err(failed)?;
+        fs_err::write(&definition, &spec.preparation).map_err(host_error)?;
         // The shim is this same binary. The stage's user may have no access to its directory, and an
         // upgrade may have replaced it. No wrapper may come in between, or this path would be its own.
         return Ok(vec!["/proc/self/exe".into(), BUILT_IN_STAGE_VERB.into(), definition.into()]);
     }
+
     let save_marker = folder.join(directory::SAVE_REQUESTED);
     if ranks::waits_for_saves(&spec) {
         let shared = folder.join(directory::EXEC_ENV);
-        fs_err::create_dir_all(&shared).map_err(failed)?;
-        fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(failed)?;
+        fs_err::create_dir_all(&shared).map_err(host_error)?;
+        fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(host_error)?;
     }
     if !spec.launcher.is_empty() {
-        launcher::install(&job.workspace(paths)).map_err(failed)?;
+        launcher::install(&job.workspace(paths)).map_err(host_error)?;
     }
+
     let CommandLine { argv, script } = command_line(&spec, &job.workspace(paths), &save_marker);
     if let Some(script) = script {
-        fs_err::write(script, &spec.command).map_err(failed)?;
+        fs_err::write(script, &spec.command).map_err(host_error)?;
     }
     Ok(argv)
 }
 
 /// Sets up the libraries of a worker that runs as `user`.
-fn libraries(
+fn set_up_libraries(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     user: Option<&Account>,
 ) -> Result<LibrarySetup, WorkerFailure> {
-    let (spec, stage_user) = (job.spec(), ctx.stage_user(job));
+    let spec = job.spec();
+    let stage_user = ctx.stage_user(job);
     let project = job.key.attempt.task.project.as_str();
     let open = || FrameworkCaches::of(&ctx.paths).open(project, user);
     let project_cache = uses_framework_cache(&spec).then(open).transpose().map_err(|error| {
         WorkerFailure::error(format!("failed to open the project's framework cache: {error}"))
     })?;
+
     let host = LibraryHost {
         settings: operator_settings(),
         stage_user,
@@ -268,39 +294,42 @@ fn libraries(
 
 /// Builds the isolation settings and limits for a host process. `home` is the home of its user, if
 /// that is not the agent's own.
-fn process(
+fn host_process_spec(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
-    (home, libraries): (Option<PathBuf>, &LibrarySetup),
+    home: Option<PathBuf>,
+    libraries: &LibrarySetup,
     limits: CgroupLimits,
 ) -> WorkerSpec {
-    let space = job.workspace(&ctx.paths);
-    let to_kill = !ctx.host.isolation.pid_namespace;
+    let workspace = job.workspace(&ctx.paths);
+    let needs_cgroup_to_kill = !ctx.host.isolation.pid_namespace;
     // Use a cgroup only for limits that nothing else can enforce, since creating and entering one
     // is the most expensive step.
-    let in_cgroups = CgroupLimits {
-        pids: limits.pids.filter(|n| !by_namespace(&ctx.host.isolation, *n)),
+    let cgroup_limits = CgroupLimits {
+        pids: limits.pids.filter(|n| !namespace_limits_pids(&ctx.host.isolation, *n)),
         ..limits
     };
-    let mut read_only = read_only(prepared);
+
+    let mut read_only = read_only_paths(prepared);
     if cache_scope::is_scoped(&job.spec()) {
         let shared = cache_scope::shared_paths(ctx, job, prepared.venv.as_deref());
         read_only.extend(shared.into_iter().map(|path| (path.clone(), path)));
     }
     let empty = Path::new("/dev/null");
     read_only.extend(libraries.hidden.iter().map(|file| (empty.to_owned(), file.clone())));
+
     let caches = libraries.mounts.iter().map(|mount| mount.path.clone());
     WorkerSpec {
-        cwd: space.work(),
+        cwd: workspace.work(),
         isolation: IsolationMode::Auto,
         user: ctx.stage_user(job).map(|account| account.user.clone()),
-        tmp: ctx.host.isolation.private_tmp.then(|| space.tmp()),
+        tmp: ctx.host.isolation.private_tmp.then(|| workspace.tmp()),
         private_shm: true,
-        keep: keep(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
+        keep: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
         read_only,
         closed: ctx.devices.files_of_others(&job.spec().devices),
-        cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &in_cgroups, to_kill),
+        cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &cgroup_limits, needs_cgroup_to_kill),
         rlimits: rlimits(),
         ..WorkerSpec::default()
     }
@@ -309,26 +338,27 @@ fn process(
 /// Returns the rlimits for a stage's processes. A stage may raise them up to the host's hard
 /// limits.
 fn rlimits() -> Vec<(i32, u64, u64)> {
-    let raise = |(soft, hard): (u64, u64)| (soft.max(FILES.min(hard)), hard);
+    let raise = |(soft, hard): (u64, u64)| (soft.max(OPEN_FILES_LIMIT.min(hard)), hard);
     // Disable core dumps: that of a training job is as large as its memory, and lands in its
     // workspace.
-    let none = |(_, hard): (u64, u64)| (0, hard);
+    let disable = |(_, hard): (u64, u64)| (0, hard);
     let files = getrlimit(Resource::RLIMIT_NOFILE).map(raise);
-    let core = getrlimit(Resource::RLIMIT_CORE).map(none);
-    let all = [(Resource::RLIMIT_NOFILE, files), (Resource::RLIMIT_CORE, core)];
-    let known = |(which, limit): (Resource, nix::Result<(u64, u64)>)| {
+    let core = getrlimit(Resource::RLIMIT_CORE).map(disable);
+
+    let limits = [(Resource::RLIMIT_NOFILE, files), (Resource::RLIMIT_CORE, core)];
+    let to_rlimit = |(resource, limit): (Resource, nix::Result<(u64, u64)>)| {
         let (soft, hard) = limit.ok()?;
-        Some((which as i32, soft, hard))
+        Some((resource as i32, soft, hard))
     };
-    all.into_iter().filter_map(known).collect()
+    limits.into_iter().filter_map(to_rlimit).collect()
 }
 
 fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
     let cgroups = &isolation.cgroups;
-    let asked = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
-    let memory_bytes = Some(asked).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
-    let holds_pids = cgroups.limits("pids") || by_namespace(isolation, PIDS_MAX);
-    let pids = holds_pids.then_some(PIDS_MAX);
+    let requested = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
+    let memory_bytes = Some(requested).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
+    let can_limit_pids = cgroups.limits("pids") || namespace_limits_pids(isolation, PIDS_MAX);
+    let pids = can_limit_pids.then_some(PIDS_MAX);
     let cpu_milli = cgroups.limits("cpu").then(|| share(spec));
     CgroupLimits { memory_bytes, pids, cpu_milli }
 }
@@ -336,37 +366,37 @@ fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
 /// Returns a worker's CPU share under contention, in millicores. This is not a limit: the worker
 /// may use CPU that others leave idle.
 pub(super) fn share(spec: &wire::WorkerSpec) -> u64 {
-    let asked = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
-    let least = if spec.serve.is_some() { SERVER_CPU_MILLI } else { 1 };
-    asked.max(least)
+    let requested = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
+    let minimum = if spec.serve.is_some() { SERVER_CPU_MILLI } else { 1 };
+    requested.max(minimum)
 }
 
 /// Returns whether the stage's PID namespace can enforce this process limit without a cgroup.
-fn by_namespace(isolation: &Isolation, pids: u64) -> bool {
+fn namespace_limits_pids(isolation: &Isolation, pids: u64) -> bool {
     isolation.pids_by_namespace && pids >= PIDS_BY_NAMESPACE_MIN
 }
 
 /// Returns the host paths that are read-only for the stage: its mounts, and the Python environment
 /// that it shares with others.
-fn read_only(prepared: &PreparedWorker) -> Vec<(PathBuf, PathBuf)> {
+fn read_only_paths(prepared: &PreparedWorker) -> Vec<(PathBuf, PathBuf)> {
     let built = prepared.environment().map(|built| (built.path.clone(), built.path.clone()));
     prepared.mounts.iter().cloned().chain(built).collect()
 }
 
 /// Returns the paths that must stay visible despite the worker's private `/tmp`.
-fn keep(
+fn visible_paths(
     paths: &AgentPaths,
     job: &WorkerHandle,
     prepared: &PreparedWorker,
-    more: impl Iterator<Item = PathBuf>,
+    extra: impl Iterator<Item = PathBuf>,
 ) -> Vec<PathBuf> {
-    let mut keep = vec![job.folder(paths).join("space")];
-    keep.extend(more);
+    let mut visible = vec![job.folder(paths).join("space")];
+    visible.extend(extra);
     if ranks::waits_for_saves(&job.spec()) {
-        keep.push(job.folder(paths).join(directory::EXEC_ENV));
+        visible.push(job.folder(paths).join(directory::EXEC_ENV));
     }
-    keep.extend(prepared.venv.clone());
-    keep.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));
-    keep.retain(|path| path.starts_with("/tmp") || path.starts_with("/var/tmp"));
-    keep
+    visible.extend(prepared.venv.clone());
+    visible.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));
+    visible.retain(|path| path.starts_with("/tmp") || path.starts_with("/var/tmp"));
+    visible
 }

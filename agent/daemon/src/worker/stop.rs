@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
+use runyard_transport::task::blocking;
 
 use super::{WorkerHandle, checkpoints};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
 
 /// Interval between retries of an unacknowledged stop request.
@@ -23,19 +24,24 @@ pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: 
         checkpoints::save_and_exit(paths, job, Duration::from_millis(save_ms)).await;
     }
     checkpoints::note_termination(paths, job);
-    let (grace, mut silence) =
-        (Duration::from_millis(grace_ms - save_ms), UnansweredCalls::default());
+
+    let grace = Duration::from_millis(grace_ms - save_ms);
+    let mut unanswered = UnansweredCalls::default();
     loop {
         let fault = match job.shim(paths) {
             Ok(None) => return,
-            Ok(Some(worker)) => match blocking(move || Ok(silence.after(&worker, grace))).await {
-                Ok((_, Ok(()))) => return,
-                Ok((now, Err(error))) => {
-                    silence = now;
-                    WorkerFailure::with_cause_chain(&error)
+            Ok(Some(worker)) => {
+                let request =
+                    blocking(move || (unanswered.request_stop(&worker, grace), unanswered));
+                match request.await {
+                    Ok((Ok(()), _)) => return,
+                    Ok((Err(error), updated)) => {
+                        unanswered = updated;
+                        WorkerFailure::with_cause_chain(&error)
+                    }
+                    Err(error) => error.into(),
                 }
-                Err(fault) => fault,
-            },
+            }
             Err(error) => WorkerFailure::with_cause_chain(&error),
         };
         tracing::warn!(worker = %job.key, reason = fault.reason, "failed to stop worker; retrying");
@@ -52,39 +58,38 @@ struct UnansweredCalls {
 }
 
 impl UnansweredCalls {
-    /// Sends one stop request, and returns the updated count with the result.
-    fn after(mut self, worker: &WorkerDir, grace: Duration) -> (Self, Result<(), WorkerError>) {
-        let said = self.say(worker, grace);
-        (self, said)
-    }
-
-    fn say(&mut self, worker: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
+    /// Sends one stop request, and kills the shim if it has been unresponsive for too long.
+    fn request_stop(&mut self, worker: &WorkerDir, grace: Duration) -> Result<(), WorkerError> {
         // If the stage has finished, its shim is already cleaning up and needs no request.
         if worker.state()? != WorkerDirState::Running {
             return Ok(());
         }
-        let begun = Instant::now();
+
+        let sent_at = Instant::now();
         let Err(error) = worker.stop(grace) else { return Ok(()) };
-        self.note(&error, begun);
-        let Some(deaf) = self.deaf(grace, Instant::now()) else { return Err(error) };
-        let seconds = deaf.as_secs();
-        let why = format!(
+        self.record_error(&error, sent_at);
+        let Some(unresponsive_for) = self.unresponsive_for(grace, Instant::now()) else {
+            return Err(error);
+        };
+
+        let seconds = unresponsive_for.as_secs();
+        let reason = format!(
             "killed after not responding to a stop request for {seconds} s; check whether the file system \
              that holds its executable is hung"
         );
-        if !worker.kill(&why)? {
+        if !worker.kill(&reason)? {
             return Err(error);
         }
         tracing::warn!(worker = worker.uid(), seconds, "killed unresponsive shim");
         Ok(())
     }
 
-    /// Records the error of a request that was sent at `begun`.
-    fn note(&mut self, error: &WorkerError, begun: Instant) {
+    /// Records the error of a request that was sent at `sent_at`.
+    fn record_error(&mut self, error: &WorkerError, sent_at: Instant) {
         match error {
             WorkerError::Silent { .. } => {
                 self.calls += 1;
-                self.since.get_or_insert(begun);
+                self.since.get_or_insert(sent_at);
             }
             // A refusal shows that the shim is responsive.
             WorkerError::Refused { .. } => *self = Self::default(),
@@ -98,9 +103,9 @@ impl UnansweredCalls {
 
     /// Returns how long the shim has been unresponsive, if that is long enough to kill it. The
     /// stage gets its full grace period even though it was never signalled.
-    fn deaf(&self, grace: Duration, now: Instant) -> Option<Duration> {
-        let long = now.duration_since(self.since?);
-        (self.calls >= UNANSWERED_STOPS_MAX && long >= grace).then_some(long)
+    fn unresponsive_for(&self, grace: Duration, now: Instant) -> Option<Duration> {
+        let elapsed = now.duration_since(self.since?);
+        (self.calls >= UNANSWERED_STOPS_MAX && elapsed >= grace).then_some(elapsed)
     }
 }
 
@@ -117,30 +122,34 @@ mod tests {
         WorkerError::Silent { uid: "w".into(), command: "stop 0".into(), source }
     }
 
-    fn after(errors: impl IntoIterator<Item = WorkerError>, begun: Instant) -> UnansweredCalls {
-        let mut silence = UnansweredCalls::default();
-        errors.into_iter().for_each(|error| silence.note(&error, begun));
-        silence
+    fn after(errors: impl IntoIterator<Item = WorkerError>, sent_at: Instant) -> UnansweredCalls {
+        let mut unanswered = UnansweredCalls::default();
+        errors.into_iter().for_each(|error| unanswered.record_error(&error, sent_at));
+        unanswered
     }
 
     #[test]
     fn f33_shim_is_unresponsive_after_unanswered_stops_and_grace_period() {
-        let begun = Instant::now();
-        let silence = after((0..UNANSWERED_STOPS_MAX).map(|_| silent()), begun);
-        assert_eq!(silence.deaf(GRACE, begun + GRACE / 2), None, "the stage has its grace");
-        assert_eq!(silence.deaf(GRACE, begun + GRACE), Some(GRACE));
+        let sent_at = Instant::now();
+        let unanswered = after((0..UNANSWERED_STOPS_MAX).map(|_| silent()), sent_at);
+        assert_eq!(
+            unanswered.unresponsive_for(GRACE, sent_at + GRACE / 2),
+            None,
+            "the stage has its grace"
+        );
+        assert_eq!(unanswered.unresponsive_for(GRACE, sent_at + GRACE), Some(GRACE));
     }
 
     #[test]
     fn f33_host_pause_or_agent_errors_do_not_mark_shim_unresponsive() {
-        let (begun, day) = (Instant::now(), Duration::from_secs(86_400));
-        assert_eq!(after([silent()], begun).deaf(GRACE, begun + day), None);
+        let (sent_at, day) = (Instant::now(), Duration::from_secs(86_400));
+        assert_eq!(after([silent()], sent_at).unresponsive_for(GRACE, sent_at + day), None);
         let own = || WorkerError::Io(io::Error::from_raw_os_error(nix::libc::EMFILE));
         let errors = (0..100).map(|_| own()).chain([silent()]);
-        assert_eq!(after(errors, begun).deaf(GRACE, begun + day), None);
+        assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None);
         let refused =
             WorkerError::Refused { uid: "w".into(), command: "stop 0".into(), why: "no".into() };
         let errors = (1..UNANSWERED_STOPS_MAX).map(|_| silent()).chain([refused, silent()]);
-        assert_eq!(after(errors, begun).deaf(GRACE, begun + day), None, "it spoke");
+        assert_eq!(after(errors, sent_at).unresponsive_for(GRACE, sent_at + day), None, "it spoke");
     }
 }

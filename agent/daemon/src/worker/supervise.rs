@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use runyard_agent_core::CoreInput;
 use runyard_runtime::{LeftoverProcess, WorkerDir, WorkerDirState};
-use tokio::task::JoinHandle;
+use runyard_support::error_chain;
+use runyard_transport::task::{BlockingTask, blocking};
 
 use super::{WorkerContext, WorkerHandle, container, device_release};
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 
 /// Interval between polls without a notification. Notifications are only hints, and the kernel may
 /// drop them.
@@ -23,24 +24,26 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits for a worker to end and notifies the reconciler.
 pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let mut heard = job.events.state.subscribe();
-    let mut finished: Option<Instant> = None;
-    let mut look = StuckProcessProbe::default();
-    let mut blind = false;
+    let mut state_changes = job.events.state.subscribe();
+    let mut finished_at: Option<Instant> = None;
+    let mut probe = StuckProcessProbe::default();
+    let mut needs_watch = false;
     // A worker started by this agent has been watched from the start, so no event means that it is
     // still running.
-    if !job.is_adopted() && *heard.borrow_and_update() == 0 {
+    if !job.is_adopted() && *state_changes.borrow_and_update() == 0 {
         // Cancel-safe: it only observes a counter and a timer.
-        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
+        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, state_changes.changed()).await;
     }
+
     loop {
-        heard.mark_unchanged();
+        state_changes.mark_unchanged();
         let shim = job.shim(&ctx.paths);
-        let state = shim.and_then(|shim| shim.map(|one| Ok((one.state()?, one))).transpose());
-        if let (true, Ok(Some((_, worker)))) = (blind, &state) {
+        let state = shim.and_then(|shim| shim.map(|dir| Ok((dir.state()?, dir))).transpose());
+        if needs_watch && let Ok(Some((_, worker))) = &state {
             // An earlier error may have prevented the watch from being added.
-            blind = !ctx.registry.watcher.watch(worker);
+            needs_watch = !ctx.registry.watcher.watch(worker);
         }
+
         match state {
             Ok(None) => {
                 job.set_lost(
@@ -54,9 +57,9 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 break;
             }
             Ok(Some((WorkerDirState::Finished, worker))) => {
-                let since = *finished.get_or_insert_with(Instant::now);
+                let since = *finished_at.get_or_insert_with(Instant::now);
                 if since.elapsed() >= WEDGED_AFTER {
-                    wedged(ctx, job, look.remains(&worker).await).await;
+                    report_wedged(ctx, job, probe.remains(&worker).await).await;
                 }
             }
             // The worker's state was unreadable at adoption, and it turns out never to have
@@ -68,7 +71,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                         break;
                     }
                     Err(error) => {
-                        tracing::warn!(worker = %job.key, error = chain(&error), "stays");
+                        tracing::warn!(worker = %job.key, error = error_chain(&error), "stays");
                     }
                 }
             }
@@ -76,21 +79,22 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
                 // The shim was killed but part of it is stuck in the kernel, so no status will be
                 // written.
                 if matches!(worker.is_dying(), Ok(true))
-                    && finished.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
+                    && finished_at.get_or_insert_with(Instant::now).elapsed() >= WEDGED_AFTER
                 {
                     job.set_lost(worker_lost_reason(&worker));
-                    wedged(ctx, job, look.remains(&worker).await).await;
+                    report_wedged(ctx, job, probe.remains(&worker).await).await;
                 }
             }
             // The worker may still be alive, so do not report its end.
             Err(error) => {
-                blind = true;
-                tracing::warn!(worker = %job.key, error = chain(&error), "failed to read worker state");
+                needs_watch = true;
+                tracing::warn!(worker = %job.key, error = error_chain(&error), "failed to read worker state");
             }
         }
         // Cancel-safe: it only observes a counter and a timer.
-        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, heard.changed()).await;
+        let _ = tokio::time::timeout(FALLBACK_POLL_INTERVAL, state_changes.changed()).await;
     }
+
     if !job.spec().image.is_empty() {
         container::clear(ctx, job).await;
     }
@@ -98,6 +102,7 @@ pub(crate) async fn supervise(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>)
     if !job.spec().devices.is_empty() {
         device_release::wait_until_devices_free(ctx, job).await;
     }
+
     ctx.outbox.update_later(&job.key, |report| report.wedged.clear());
     ctx.inbox.send_input(CoreInput::Ended { key: job.key.clone() }).await;
 }
@@ -114,27 +119,32 @@ async fn kill_orphaned_processes(
     worker: WorkerDir,
     rebooted: bool,
 ) {
-    job.set_lost(match rebooted {
-        true => "the host went down while the worker was running".to_owned(),
-        false => worker_lost_reason(&worker),
+    job.set_lost(if rebooted {
+        "the host went down while the worker was running".to_owned()
+    } else {
+        worker_lost_reason(&worker)
     });
-    let begun = Instant::now();
-    let mut look = StuckProcessProbe::default();
+
+    let started_at = Instant::now();
+    let mut probe = StuckProcessProbe::default();
     loop {
-        let one = worker.clone();
+        let dir = worker.clone();
         let work = move || {
-            one.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::with_cause_chain(&error))
+            dir.clean_up(CLEANUP_TIMEOUT).map_err(|error| WorkerFailure::with_cause_chain(&error))
         };
-        let mut left = std::pin::pin!(blocking(work));
-        let left = loop {
-            match tokio::time::timeout(WEDGED_AFTER, &mut left).await {
-                Ok(left) => break left,
-                Err(_) => wedged(ctx, job, look.remains(&worker).await).await,
+        let mut cleanup = blocking(work);
+        let leftovers = loop {
+            match tokio::time::timeout(WEDGED_AFTER, &mut cleanup).await {
+                Ok(joined) => break WorkerFailure::flatten(joined),
+                Err(_) => report_wedged(ctx, job, probe.remains(&worker).await).await,
             }
         };
-        match left {
-            Ok(left) if left.is_empty() => return,
-            Ok(left) if begun.elapsed() >= WEDGED_AFTER => wedged(ctx, job, left).await,
+
+        match leftovers {
+            Ok(leftovers) if leftovers.is_empty() => return,
+            Ok(leftovers) if started_at.elapsed() >= WEDGED_AFTER => {
+                report_wedged(ctx, job, leftovers).await
+            }
             Ok(_) => {}
             Err(fault) => {
                 tracing::warn!(worker = %job.key, reason = fault.reason, "failed to kill leftover processes");
@@ -147,36 +157,40 @@ async fn kill_orphaned_processes(
 /// Inspects stuck processes. If an inspection blocks, the next call waits for it instead of
 /// starting another, so at most one thread is used.
 #[derive(Debug, Default)]
-struct StuckProcessProbe(Option<JoinHandle<Vec<LeftoverProcess>>>);
+struct StuckProcessProbe(Option<BlockingTask<Vec<LeftoverProcess>>>);
 
 impl StuckProcessProbe {
     /// Returns the worker's remaining processes, or an empty list on timeout.
     async fn remains(&mut self, worker: &WorkerDir) -> Vec<LeftoverProcess> {
-        let one = worker.clone();
-        self.at(INSPECT_TIMEOUT, move || one.remains().unwrap_or_default()).await
+        let dir = worker.clone();
+        self.run(INSPECT_TIMEOUT, move || dir.remains().unwrap_or_default()).await
     }
 
-    async fn at(
+    async fn run(
         &mut self,
-        max: Duration,
-        look: impl FnOnce() -> Vec<LeftoverProcess> + Send + 'static,
+        timeout: Duration,
+        inspect: impl FnOnce() -> Vec<LeftoverProcess> + Send + 'static,
     ) -> Vec<LeftoverProcess> {
-        let looking = self.0.get_or_insert_with(|| tokio::task::spawn_blocking(look));
-        let Ok(seen) = tokio::time::timeout(max, looking).await else { return Vec::new() };
+        let inspection = self.0.get_or_insert_with(|| blocking(inspect));
+        let Ok(result) = tokio::time::timeout(timeout, inspection).await else { return Vec::new() };
         self.0 = None;
-        seen.unwrap_or_default()
+        result.unwrap_or_default()
     }
 }
 
 /// Reports that some process cannot be killed. The worker keeps its devices, but its result is
 /// collected without waiting.
-async fn wedged(ctx: &WorkerContext, job: &WorkerHandle, left: Vec<LeftoverProcess>) {
-    let named: Vec<String> =
-        left.iter().map(|one| format!("{} (pid {}, {})", one.name, one.pid, one.state)).collect();
-    let text = match named.is_empty() {
-        true => "the shim has not exited".to_owned(),
-        false => format!("{} survived SIGKILL", named.join(", ")),
+async fn report_wedged(ctx: &WorkerContext, job: &WorkerHandle, leftovers: Vec<LeftoverProcess>) {
+    let descriptions: Vec<String> = leftovers
+        .iter()
+        .map(|process| format!("{} (pid {}, {})", process.name, process.pid, process.state))
+        .collect();
+    let text = if descriptions.is_empty() {
+        "the shim has not exited".to_owned()
+    } else {
+        format!("{} survived SIGKILL", descriptions.join(", "))
     };
+
     if ctx.outbox.get(&job.key).is_none_or(|report| report.wedged != text) {
         ctx.outbox.update_now(&job.key, |report| report.wedged = text);
     }
@@ -199,12 +213,12 @@ mod tests {
             let _ = held.recv();
             vec![stuck()]
         };
-        assert!(look.at(moment, blocked).await.is_empty());
+        assert!(look.run(moment, blocked).await.is_empty());
         let second = || panic!("there is one already");
-        assert!(look.at(moment, second).await.is_empty());
+        assert!(look.run(moment, second).await.is_empty());
         free.send(()).expect("it still waits");
-        let seen = look.at(Duration::from_secs(30), || panic!("that one answers")).await;
+        let seen = look.run(Duration::from_secs(30), || panic!("that one answers")).await;
         assert_eq!(seen.len(), 1, "{seen:?}");
-        assert!(look.at(Duration::from_secs(30), Vec::new).await.is_empty());
+        assert!(look.run(Duration::from_secs(30), Vec::new).await.is_empty());
     }
 }

@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use fs_err as fs;
+use runyard_transport::task::blocking;
 use tokio::sync::Mutex;
 
 use super::{WorkerHandle, open_stage_file};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::host::{SyncFile, SyncScope};
 use crate::state_dir::AgentPaths;
 
@@ -25,16 +26,20 @@ pub(crate) struct SyncBatcher {
     sync: SyncFile,
     root: PathBuf,
     /// Number of calls started.
-    begun: AtomicU64,
+    calls_started: AtomicU64,
     /// The sequence number of the last successful call. The lock is held during a call.
-    ended: Arc<Mutex<u64>>,
+    last_completed: Arc<Mutex<u64>>,
 }
 
 impl SyncBatcher {
     /// Creates a batcher for the file system that holds `root`.
     pub(crate) fn new(sync: SyncFile, root: &Path) -> Self {
-        let (begun, ended) = (AtomicU64::new(0), Arc::default());
-        Self { sync, root: root.to_owned(), begun, ended }
+        Self {
+            sync,
+            root: root.to_owned(),
+            calls_started: AtomicU64::new(0),
+            last_completed: Arc::default(),
+        }
     }
 
     /// Returns once everything written before this call is durable. That takes a `syncfs` that
@@ -42,40 +47,43 @@ impl SyncBatcher {
     ///
     /// One shared `syncfs` is much cheaper than syncing each worker's files and directories, and
     /// its cost barely grows with the number of workers.
-    async fn all(&self) -> Result<(), WorkerFailure> {
-        let before = self.begun.load(Ordering::SeqCst);
-        let mut ended = self.ended.clone().lock_owned().await;
-        if *ended > before {
+    async fn sync_file_system(&self) -> Result<(), WorkerFailure> {
+        let started_before = self.calls_started.load(Ordering::SeqCst);
+        let mut last_completed = self.last_completed.clone().lock_owned().await;
+        if *last_completed > started_before {
             return Ok(());
         }
-        let own = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+
+        let sequence = self.calls_started.fetch_add(1, Ordering::SeqCst) + 1;
         let (sync, root) = (self.sync, self.root.clone());
         // The closure holds the lock until it finishes, even if the caller is cancelled, so calls
         // never overlap.
-        let mut all = move || -> io::Result<()> {
+        let mut syncfs = move || -> io::Result<()> {
             sync(fs::File::open(&root)?.file(), SyncScope::All)?;
-            *ended = own;
+            *last_completed = sequence;
             Ok(())
         };
-        blocking(move || all().map_err(|error| WorkerFailure::with_cause_chain(&error))).await
+        blocking(move || syncfs().map_err(|error| WorkerFailure::with_cause_chain(&error))).await?
     }
 
     /// Returns once the worker's output is durable. A sync error is only logged and the end is
     /// still reported, since the result is known and the log is still being shipped to the store.
     pub(crate) async fn sync_worker(&self, paths: &AgentPaths, job: &WorkerHandle) {
-        let alone = async {
+        let fallback = async {
             tokio::time::sleep(BATCH_TIMEOUT).await;
-            let (shim, own) = (job.shim_path(paths), job.folder(paths));
+            let (shim, worker_dir) = (job.shim_path(paths), job.folder(paths));
             let sync = self.sync;
-            let files = move || sync_files(sync, &shim, &own);
-            blocking(move || files().map_err(|error| WorkerFailure::with_cause_chain(&error))).await
+            let sync_each = move || sync_files(sync, &shim, &worker_dir);
+            blocking(move || sync_each().map_err(|error| WorkerFailure::with_cause_chain(&error)))
+                .await?
         };
+
         // Cancel-safe: an abandoned sync continues, and other callers share it.
-        let done = tokio::select! {
-            done = self.all() => done,
-            done = alone => done,
+        let result = tokio::select! {
+            result = self.sync_file_system() => result,
+            result = fallback => result,
         };
-        if let Err(fault) = done {
+        if let Err(fault) = result {
             tracing::error!(
                 worker = %job.key, reason = fault.reason,
                 "failed to sync worker output; a power failure now could truncate its log"
@@ -85,27 +93,29 @@ impl SyncBatcher {
 }
 
 /// Fsyncs the files and directories needed to find and read a worker's log and metrics.
-fn sync_files(sync: SyncFile, shim: &Path, own: &Path) -> io::Result<()> {
-    let one = |path: &Path| match fs::File::open(path) {
+fn sync_files(sync: SyncFile, shim: &Path, worker_dir: &Path) -> io::Result<()> {
+    let sync_path = |path: &Path| match fs::File::open(path) {
         Ok(file) => sync(file.file(), SyncScope::One),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     };
-    for folder in [&shim.join("spool"), shim, own] {
+
+    for folder in [&shim.join("spool"), shim, worker_dir] {
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
             if entry.file_type()?.is_file() {
-                one(&entry.path())?;
+                sync_path(&entry.path())?;
             }
         }
-        one(folder)?;
+        sync_path(folder)?;
     }
+
     // The stage controls this path. If it is no longer a regular file, there are no metrics to
     // sync.
-    if let Ok(metrics) = open_stage_file(&own.join("space"), "run/metrics.jsonl") {
+    if let Ok(metrics) = open_stage_file(&worker_dir.join("space"), "run/metrics.jsonl") {
         sync(&metrics, SyncScope::One)?;
     }
-    [shim, own].into_iter().filter_map(Path::parent).try_for_each(one)
+    [shim, worker_dir].into_iter().filter_map(Path::parent).try_for_each(sync_path)
 }
 
 #[cfg(test)]
@@ -135,11 +145,17 @@ mod tests {
             while CALLS.load(Ordering::SeqCst) == 0 {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            let asked = async { tokio::join!(syncs.all(), syncs.all(), syncs.all()) };
+            let asked = async {
+                tokio::join!(
+                    syncs.sync_file_system(),
+                    syncs.sync_file_system(),
+                    syncs.sync_file_system()
+                )
+            };
             let free = async { HOLDS.store(false, Ordering::SeqCst) };
             tokio::join!(asked, free).0
         };
-        let (first, (a, b, c)) = tokio::join!(syncs.all(), late);
+        let (first, (a, b, c)) = tokio::join!(syncs.sync_file_system(), late);
         for done in [first, a, b, c] {
             done.expect("no error");
         }
@@ -159,9 +175,9 @@ mod tests {
         }
         let syncs = SyncBatcher::new(slow, Path::new("/"));
         for _ in 0..5 {
-            let _ = tokio::time::timeout(Duration::from_millis(5), syncs.all()).await;
+            let _ = tokio::time::timeout(Duration::from_millis(5), syncs.sync_file_system()).await;
         }
-        syncs.all().await.expect("no error");
+        syncs.sync_file_system().await.expect("no error");
         assert_eq!(MOST.load(Ordering::SeqCst), 1);
     }
 

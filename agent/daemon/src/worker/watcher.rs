@@ -34,10 +34,10 @@ pub(crate) struct WorkerWatcher {
 
 impl WorkerWatcher {
     pub(crate) fn new(root: &std::path::Path) -> Result<Self, AgentError> {
-        let failed = || AgentError::io("watch the workers in", root);
-        let watch = WorkerDirWatcher::new().map_err(failed())?;
+        let watch_error = || AgentError::io("watch the workers in", root);
+        let watch = WorkerDirWatcher::new().map_err(watch_error())?;
         // Duplicate the inotify descriptor so that waiting on it needs no lock.
-        let fd = watch.as_fd().try_clone_to_owned().map_err(failed())?;
+        let fd = watch.as_fd().try_clone_to_owned().map_err(watch_error())?;
         let watch_failed = AtomicBool::new(false);
         Ok(Self { watch: Mutex::new(watch), fd, by_uid: Mutex::default(), watch_failed })
     }
@@ -59,7 +59,7 @@ impl WorkerWatcher {
     pub(crate) fn watch(&self, worker: &WorkerDir) -> bool {
         let watched = self.watch.lock().unwrap_or_else(PoisonError::into_inner).worker(worker);
         let failed_before = self.watch_failed.swap(watched.is_err(), Ordering::Relaxed);
-        if let (Err(error), false) = (&watched, failed_before) {
+        if !failed_before && let Err(error) = &watched {
             tracing::warn!(%error, "failed to watch workers; exits will be detected a few seconds late");
         }
         watched.is_ok()
@@ -80,22 +80,23 @@ impl WorkerWatcher {
     }
 
     fn dispatch(&self, notice: &WorkerNotification) {
-        let more = |counter: &watch::Sender<u64>| counter.send_modify(|n| *n = n.wrapping_add(1));
+        let notify = |counter: &watch::Sender<u64>| counter.send_modify(|n| *n = n.wrapping_add(1));
         let by_uid = self.by_uid.lock().unwrap_or_else(PoisonError::into_inner);
+
         match notice {
             WorkerNotification::Output(uid) => {
                 if let Some(events) = by_uid.get(uid) {
-                    more(&events.output);
+                    notify(&events.output);
                 }
             }
             WorkerNotification::State(uid) => {
                 if let Some(events) = by_uid.get(uid) {
-                    more(&events.state);
+                    notify(&events.state);
                 }
             }
             WorkerNotification::All => by_uid.values().for_each(|events| {
-                more(&events.output);
-                more(&events.state);
+                notify(&events.output);
+                notify(&events.state);
             }),
         }
     }

@@ -21,6 +21,7 @@ pub(crate) use watcher::FolderWatcher;
 use std::path::Path;
 
 use runyard_blobs::{Downloader, RelPath, TransferError};
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 
 use manifest::FolderManifest;
@@ -41,25 +42,26 @@ pub(super) struct RestoredSnapshot {
     manifest: FolderManifest,
 }
 
-/// Writes the snapshot whose parts are `roots` into the directory `folder`. `own` is the worker's
+/// Writes the snapshot whose parts are `roots` into the directory `folder`. `worker_dir` is the worker's
 /// directory.
 pub(super) async fn restore(
     downloader: &Downloader,
     roots: Vec<Digest>,
     folder: &Path,
-    own: &Path,
+    worker_dir: &Path,
 ) -> Result<RestoredSnapshot, TransferError> {
-    let Some(stored) = store::load(downloader, &roots, own).await? else {
+    let Some(stored) = store::load(downloader, &roots, worker_dir).await? else {
         return Ok(RestoredSnapshot::default());
     };
-    let (place, manifest) = (folder.to_owned(), stored.manifest);
-    let clear = move || store::make_room(&place, &manifest).map(|()| manifest);
-    let manifest =
-        tokio::task::spawn_blocking(clear).await.map_err(|_| TransferError::Stopped)??;
+
+    let destination = folder.to_owned();
+    let manifest = stored.manifest;
+    let clear = move || store::remove_replaced_files(&destination, &manifest).map(|()| manifest);
+    let manifest = blocking(clear).await.map_err(|_| TransferError::Stopped)??;
     downloader.fetch_tree(&stored.tree, &RelPath::default(), folder).await?;
+
     let folder = folder.to_owned();
     let finish = move || store::restore_metadata(&folder, &manifest).map(|()| manifest);
-    let manifest =
-        tokio::task::spawn_blocking(finish).await.map_err(|_| TransferError::Stopped)??;
+    let manifest = blocking(finish).await.map_err(|_| TransferError::Stopped)??;
     Ok(RestoredSnapshot { roots, manifest })
 }

@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use fs_err as fs;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileListing, RootDir, ScanLimits, scan_paths};
+use runyard_support::error_chain;
 
-use crate::fault::{WorkerFailure, chain};
+use crate::fault::WorkerFailure;
 
 /// The directory for the hard links, within the worker's directory.
 const PINNED: &str = "pinned";
@@ -19,15 +20,15 @@ const PINNED: &str = "pinned";
 pub(super) struct PinnedCheckpoint(PathBuf);
 
 impl PinnedCheckpoint {
-    /// Creates the empty directory within the worker's directory `own`.
-    pub(super) fn empty(own: &Path) -> std::io::Result<Self> {
-        let place = own.join(PINNED);
+    /// Creates the empty directory within the worker's directory `worker_dir`.
+    pub(super) fn empty(worker_dir: &Path) -> std::io::Result<Self> {
+        let path = worker_dir.join(PINNED);
         // Remove the leftovers of a crashed agent.
-        let _ = std::fs::remove_dir_all(&place);
-        fs::create_dir(&place)?;
+        let _ = std::fs::remove_dir_all(&path);
+        fs::create_dir(&path)?;
         // The parent directory is not closed to stages of other users, so restrict this one.
-        fs::set_permissions(&place, Permissions::from_mode(0o700))?;
-        Ok(Self(place))
+        fs::set_permissions(&path, Permissions::from_mode(0o700))?;
+        Ok(Self(path))
     }
 
     /// Pins `step` under `root`, and lists the pinned files. Returns `None` if hard links cannot be
@@ -35,30 +36,32 @@ impl PinnedCheckpoint {
     pub(super) fn new(
         root: &RootDir,
         step: &RelPath,
-        own: &Path,
+        worker_dir: &Path,
     ) -> Result<Option<(Self, FileListing)>, WorkerFailure> {
         let listing = root
             .below(&RelPath::default())
             .and_then(|root| scan_paths(root, std::slice::from_ref(step), ScanLimits::default()));
-        let mut listing = listing.map_err(|error| WorkerFailure::failure(chain(&error)))?;
+        let mut listing = listing.map_err(|error| WorkerFailure::failure(error_chain(&error)))?;
+
         let folder = root.proc_fd_path();
-        let ours = |error: std::io::Error| WorkerFailure::error(error.to_string());
-        let pinned = Self::empty(own).map_err(ours)?;
+        let host_error = |error: std::io::Error| WorkerFailure::error(error.to_string());
+        let pinned = Self::empty(worker_dir).map_err(host_error)?;
         for dir in &listing.dirs {
-            fs::create_dir_all(pinned.0.join(dir.as_str())).map_err(ours)?;
+            fs::create_dir_all(pinned.0.join(dir.as_str())).map_err(host_error)?;
         }
         for file in &listing.files {
-            let place = pinned.0.join(file.path.as_str());
-            if std::fs::hard_link(folder.join(file.path.as_str()), &place).is_err() {
+            let link = pinned.0.join(file.path.as_str());
+            if std::fs::hard_link(folder.join(file.path.as_str()), &link).is_err() {
                 return Ok(None);
             }
             // Verify the inode: since the scan, the path may have been replaced by anything,
             // including a symlink.
-            let meta = fs::symlink_metadata(&place).map_err(ours)?;
+            let meta = fs::symlink_metadata(&link).map_err(host_error)?;
             if (meta.dev(), meta.ino()) != (file.stat.dev, file.stat.ino) {
                 return Err(WorkerFailure::failure(format!("`{}` was replaced", file.path)));
             }
         }
+
         // A new scan would refuse the links if the stage runs as another user than the agent.
         let root = RootDir::open(&pinned.0);
         listing.root = root.map_err(|error| WorkerFailure::with_cause_chain(&error))?.into();

@@ -7,10 +7,11 @@ use runyard_blobs::tree::Tree;
 use runyard_blobs::{RelPath, TransferError};
 use runyard_proto::agent::Checkpoints;
 use runyard_runtime::workspace::Workspace;
+use runyard_transport::task::blocking;
 
 use super::folder::{self, FolderWatcher, RestoredSnapshot};
 use super::{CheckpointDir, CheckpointWatcher, saves_folder};
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::worker::inputs::reject_symlink_in_path;
 use crate::worker::prepare::{digest, downloader, refused};
 use crate::worker::{WorkerContext, WorkerHandle};
@@ -20,38 +21,40 @@ pub(in crate::worker) async fn restore(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     rule: &Checkpoints,
-    space: &Workspace,
+    workspace: &Workspace,
 ) -> Result<(), WorkerFailure> {
-    let bad =
+    let invalid =
         |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
-    let path = RelPath::parse(&rule.path).map_err(|error| bad(&error))?;
-    if reject_symlink_in_path("", &path, &space.work()).is_err() {
-        let words = format!(
+    let path = RelPath::parse(&rule.path).map_err(|error| invalid(&error))?;
+    if reject_symlink_in_path("", &path, &workspace.work()).is_err() {
+        let message = format!(
             "`{path}` passes through a symlink or a `mount:` input; use a different `path`"
         );
-        return Err(bad(&words));
+        return Err(invalid(&message));
     }
-    let folder = space.work().join(path.as_str());
+
+    let folder = workspace.work().join(path.as_str());
     let mut restored = RestoredSnapshot::default();
     if !rule.step.is_empty() {
-        let what = format!("checkpoint {}", rule.step);
-        let laid = restore_checkpoint_files(ctx, job, &what, rule, &folder).await;
-        if let Err(RestoreFailure { fault, is_lost: true }) = &laid {
-            let why = fault.reason.clone();
-            ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = why);
+        let label = format!("checkpoint {}", rule.step);
+        let downloaded = restore_checkpoint_files(ctx, job, &label, rule, &folder).await;
+        if let Err(RestoreFailure { fault, is_lost: true }) = &downloaded {
+            let reason = fault.reason.clone();
+            ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = reason);
         }
-        restored = laid.map_err(|failed| failed.fault)?;
+        restored = downloaded.map_err(|failed| failed.fault)?;
     }
-    let unprepared = |error: std::io::Error| {
+
+    let prepare_error = |error: std::io::Error| {
         WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
     };
-    blocking(move || fs_err::create_dir_all(&folder).map_err(unprepared)).await?;
+    blocking(move || fs_err::create_dir_all(&folder).map_err(prepare_error)).await??;
     let watcher = if saves_folder(&job.spec()) {
         CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, job, path, restored)))
     } else {
-        let work = space.work();
-        let shelf = blocking(move || CheckpointDir::begin(&work, path).map_err(unprepared));
-        CheckpointWatcher::Entries(Box::new(shelf.await?))
+        let work = workspace.work();
+        let dir = blocking(move || CheckpointDir::begin(&work, path).map_err(prepare_error));
+        CheckpointWatcher::Entries(Box::new(dir.await??))
     };
     *job.checkpoint_dir.lock().await = Some(watcher);
     Ok(())
@@ -66,65 +69,69 @@ struct RestoreFailure {
 async fn restore_checkpoint_files(
     ctx: &WorkerContext,
     job: &WorkerHandle,
-    what: &str,
+    label: &str,
     rule: &Checkpoints,
     folder: &Path,
 ) -> Result<RestoredSnapshot, RestoreFailure> {
-    let failed = |error: &TransferError| RestoreFailure {
-        fault: refused(what, error),
+    let transfer_failure = |error: &TransferError| RestoreFailure {
+        fault: refused(label, error),
         is_lost: is_lost(error),
     };
-    let ours = |fault| RestoreFailure { fault, is_lost: false };
-    let downloader = downloader(ctx, job, what);
-    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| digest(what, root)).collect();
-    let roots = roots.map_err(ours)?;
+    let local_failure = |fault| RestoreFailure { fault, is_lost: false };
+
+    let downloader = downloader(ctx, job, label);
+    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| digest(label, root)).collect();
+    let roots = roots.map_err(local_failure)?;
     if saves_folder(&job.spec()) {
-        let own = job.folder(&ctx.paths);
-        let restored = Box::pin(folder::restore(&downloader, roots, folder, &own)).await;
-        return restored.map_err(|error| failed(&error));
+        let worker_dir = job.folder(&ctx.paths);
+        let restored = Box::pin(folder::restore(&downloader, roots, folder, &worker_dir)).await;
+        return restored.map_err(|error| transfer_failure(&error));
     }
+
     let mut trees = Vec::new();
     for root in roots {
-        trees.push(downloader.tree(root).await.map_err(|error| failed(&error))?);
+        trees.push(downloader.tree(root).await.map_err(|error| transfer_failure(&error))?);
     }
-    let Some(tree) = together(trees) else { return Ok(RestoredSnapshot::default()) };
-    let (place, step) = (folder.to_owned(), rule.step.clone());
-    blocking(move || clear(&place, &step)).await.map_err(ours)?;
+    let Some(tree) = merge_trees(trees) else { return Ok(RestoredSnapshot::default()) };
+
+    let (destination, step) = (folder.to_owned(), rule.step.clone());
+    let removed = blocking(move || remove_existing_entry(&destination, &step)).await;
+    WorkerFailure::flatten(removed).map_err(local_failure)?;
     let fetched = downloader.fetch_tree(&tree, &RelPath::default(), folder).await;
-    fetched.map(|_| RestoredSnapshot::default()).map_err(|error| failed(&error))
+    fetched.map(|_| RestoredSnapshot::default()).map_err(|error| transfer_failure(&error))
 }
 
 /// Removes anything that the code snapshot placed under the checkpoint's name. The name comes from
 /// another node's agent, so it is validated and cannot escape the directory.
-fn clear(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
-    let failed =
+fn remove_existing_entry(folder: &Path, step: &str) -> Result<(), WorkerFailure> {
+    let host_error =
         |error: &dyn std::fmt::Display| WorkerFailure::error(format!("checkpoint: {error}"));
-    let name = RelPath::default().join(step).map_err(|error| failed(&error))?;
-    let old = folder.join(name.as_str());
-    let removed = match old.symlink_metadata() {
-        Ok(meta) if meta.is_dir() => fs_err::remove_dir_all(&old),
-        Ok(_) => fs_err::remove_file(&old),
+    let name = RelPath::default().join(step).map_err(|error| host_error(&error))?;
+    let existing = folder.join(name.as_str());
+    let removed = match existing.symlink_metadata() {
+        Ok(meta) if meta.is_dir() => fs_err::remove_dir_all(&existing),
+        Ok(_) => fs_err::remove_file(&existing),
         Err(_) => Ok(()),
     };
-    removed.map_err(|error| failed(&error))
+    removed.map_err(|error| host_error(&error))
 }
 
 /// Merges the trees as if the workers of a gang had written to one directory. For duplicate paths
 /// the last tree wins, so that a worker finds its own files as it left them.
-fn together(trees: Vec<Tree>) -> Option<Tree> {
+fn merge_trees(trees: Vec<Tree>) -> Option<Tree> {
     let mut trees = trees.into_iter();
-    let mut all = trees.next()?;
+    let mut merged = trees.next()?;
     for tree in trees {
         let mut files: BTreeMap<_, _> =
-            all.files.into_iter().map(|file| (file.path.clone(), file)).collect();
+            merged.files.into_iter().map(|file| (file.path.clone(), file)).collect();
         files.extend(tree.files.into_iter().map(|file| (file.path.clone(), file)));
-        all.files = files.into_values().collect();
-        all.dirs.extend(tree.dirs);
-        all.dirs.sort();
-        all.dirs.dedup();
-        all.nodes.extend(tree.nodes);
+        merged.files = files.into_values().collect();
+        merged.dirs.extend(tree.dirs);
+        merged.dirs.sort();
+        merged.dirs.dedup();
+        merged.nodes.extend(tree.nodes);
     }
-    Some(all)
+    Some(merged)
 }
 
 /// Returns whether the checkpoint is missing or corrupt in the store. Any other error may be
@@ -153,12 +160,12 @@ mod tests {
         let absolute = other.to_str().expect("UTF-8");
         for bad in ["../../other", absolute, "..", ".", "", "step-1/deep", "step-1/../../../other"]
         {
-            let fault = clear(&folder, bad).expect_err(bad);
+            let fault = remove_existing_entry(&folder, bad).expect_err(bad);
             assert_eq!(fault.cause, runyard_types::Cause::Error, "{}", fault.reason);
         }
         assert!(other.exists() && folder.join("step-1/deep").exists());
-        clear(&folder, "step-1").expect("it is one of ours");
-        clear(&folder, "step-2").expect("there is none");
+        remove_existing_entry(&folder, "step-1").expect("it is one of ours");
+        remove_existing_entry(&folder, "step-2").expect("there is none");
         assert!(folder.exists() && !folder.join("step-1").exists());
     }
 }

@@ -4,17 +4,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use runyard_transport::task::blocking;
+
 use super::CheckpointWatcher;
-use crate::fault::{WorkerFailure, blocking};
+use crate::fault::WorkerFailure;
 use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
 use crate::worker::WorkerHandle;
 
 /// The file in the worker's directory that records why the stage was asked. It is on disk because
 /// the stage may exit while no agent is running.
-const ASKED: &str = "asked";
+const REASON_FILE: &str = "asked";
 /// The file in the worker's directory that records that the stage is being terminated.
-const TERMINATING: &str = "terminating";
+const TERMINATING_FILE: &str = "terminating";
 /// Interval between checks whether a save in progress has completed.
 const SETTLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,9 +30,9 @@ pub(crate) enum SaveReason {
     ByItsLimit,
 }
 
-/// Returns why the stage was asked to save and exit, if it was. `own` is the worker's directory.
-pub(in crate::worker) fn asked(own: &Path) -> Option<SaveReason> {
-    match std::fs::read(own.join(ASKED)).ok()?.as_slice() {
+/// Returns why the stage was asked to save and exit, if it was. `worker_dir` is the worker's directory.
+pub(in crate::worker) fn asked(worker_dir: &Path) -> Option<SaveReason> {
+    match std::fs::read(worker_dir.join(REASON_FILE)).ok()?.as_slice() {
         b"limit" => Some(SaveReason::ByItsLimit),
         _ => Some(SaveReason::ForItsPlace),
     }
@@ -41,13 +43,13 @@ pub(in crate::worker) fn asked(own: &Path) -> Option<SaveReason> {
 pub(in crate::worker) fn note_termination(paths: &AgentPaths, job: &WorkerHandle) {
     if job.spec().checkpoints.is_some() {
         // If this fails, the stage's exit status tells the same a moment later.
-        let _ = std::fs::write(job.folder(paths).join(TERMINATING), "");
+        let _ = std::fs::write(job.folder(paths).join(TERMINATING_FILE), "");
     }
 }
 
-/// Returns whether the stage has been told to terminate. `own` is the worker's directory.
-pub(super) fn is_terminating(own: &Path) -> bool {
-    own.join(TERMINATING).exists()
+/// Returns whether the stage has been told to terminate. `worker_dir` is the worker's directory.
+pub(super) fn is_terminating(worker_dir: &Path) -> bool {
+    worker_dir.join(TERMINATING_FILE).exists()
 }
 
 /// Asks a stage that is being preempted or evicted to save a checkpoint, and waits up to `timeout`
@@ -58,8 +60,9 @@ pub(in crate::worker) async fn save_and_exit(
     timeout: Duration,
 ) {
     // Inspecting a process that is stuck in the kernel can block, which must not prevent the stop.
-    let request = tokio::time::timeout(timeout, ask(paths, job, SaveReason::ForItsPlace));
+    let request = tokio::time::timeout(timeout, request_save(paths, job, SaveReason::ForItsPlace));
     let Ok(signalled) = request.await else { return };
+
     if signalled > 0 {
         // Cancel-safe: a watched value and a timer.
         let _ = tokio::time::timeout(timeout, job.ended()).await;
@@ -90,51 +93,58 @@ pub(crate) async fn checkpoint_before_time_limit(
     let spec = job.spec();
     let grace_ms = spec.checkpoints.as_ref().map_or(0, |rule| rule.grace_ms);
     let due_ms = spec.timeout_ms - grace_ms.min(spec.timeout_ms / 2);
-    let began_ms = outbox.get(&job.key).map_or(0, |report| report.started_ms);
-    let ran_ms = match began_ms {
+    let started_ms = outbox.get(&job.key).map_or(0, |report| report.started_ms);
+    let ran_ms = match started_ms {
         0 => 0,
-        began_ms => runyard_runtime::clock::utc_ms().saturating_sub(began_ms),
+        started_ms => runyard_runtime::clock::utc_ms().saturating_sub(started_ms),
     };
+
     // Cancel-safe: a timer and a watched value.
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(due_ms.saturating_sub(ran_ms))) => {}
         () = job.ended() => return,
     }
+
     // An earlier agent process may already have asked.
     if asked(&job.folder(paths)).is_none() {
-        ask(paths, job, SaveReason::ByItsLimit).await;
+        request_save(paths, job, SaveReason::ByItsLimit).await;
     }
 }
 
 /// Sends the checkpoint signal and returns the number of processes signalled.
-async fn ask(paths: &AgentPaths, job: &Arc<WorkerHandle>, why: SaveReason) -> usize {
+async fn request_save(paths: &AgentPaths, job: &Arc<WorkerHandle>, reason: SaveReason) -> usize {
     let Some(rule) = job.spec().checkpoints.clone() else { return 0 };
-    let (shim, own) = (job.shim(paths), job.folder(paths));
-    let told = blocking(move || {
+    let shim = job.shim(paths);
+    let worker_dir = job.folder(paths);
+    let request_task = blocking(move || {
         let Some(shim) = shim.map_err(|error| WorkerFailure::with_cause_chain(&error))? else {
             return Ok(0);
         };
-        let word = match why {
+
+        let reason_text = match reason {
             SaveReason::ForItsPlace => "place",
             SaveReason::ByItsLimit => "limit",
         };
         // Write the file before signalling, since the stage may exit immediately.
-        let note = own.join(ASKED);
-        fs_err::write(&note, word).map_err(|error| WorkerFailure::error(error.to_string()))?;
+        let reason_file = worker_dir.join(REASON_FILE);
+        fs_err::write(&reason_file, reason_text)
+            .map_err(|error| WorkerFailure::error(error.to_string()))?;
         // Fails if the directory is missing, which means that the worker has no ranks that read it.
-        let for_ranks = own.join(crate::worker::directory::SAVE_REQUESTED);
-        let _ = std::fs::write(&for_ranks, "");
-        let told =
+        let ranks_marker = worker_dir.join(crate::worker::directory::SAVE_REQUESTED);
+        let _ = std::fs::write(&ranks_marker, "");
+
+        let signalled =
             shim.notify(&rule.signal).map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-        if told == 0 {
-            let _ = std::fs::remove_file(&note);
-            let _ = std::fs::remove_file(&for_ranks);
+        if signalled == 0 {
+            let _ = std::fs::remove_file(&reason_file);
+            let _ = std::fs::remove_file(&ranks_marker);
         }
-        Ok(told)
+        Ok(signalled)
     });
-    match told.await {
+
+    match WorkerFailure::flatten(request_task.await) {
         Ok(processes) => {
-            tracing::info!(worker = %job.key, ?why, processes, "asked worker to save a checkpoint and exit");
+            tracing::info!(worker = %job.key, why = ?reason, processes, "asked worker to save a checkpoint and exit");
             processes
         }
         Err(fault) => {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use runyard_blobs::TransferError;
 use runyard_proto::agent::CheckpointStatus;
+use runyard_support::error_chain;
 use runyard_types::WorkerKey;
 
-use crate::fault::chain;
 use crate::outbox::ReportOutbox;
 use crate::worker::{WorkerContext, WorkerHandle, duration};
 
@@ -15,8 +15,8 @@ const NOTHING_WRITTEN_MS: u64 = 15 * 60_000;
 
 /// Puts `status` into the worker's report, if it has changed.
 pub(super) fn report(ctx: &WorkerContext, job: &WorkerHandle, status: CheckpointStatus) {
-    let known = ctx.outbox.get(&job.key).and_then(|report| report.checkpoint_status);
-    if known.unwrap_or_default() != status {
+    let reported = ctx.outbox.get(&job.key).and_then(|report| report.checkpoint_status);
+    if reported.unwrap_or_default() != status {
         ctx.outbox.update_soon(&job.key, |report| report.checkpoint_status = Some(status));
     }
 }
@@ -28,6 +28,7 @@ pub(super) fn nothing_written(ctx: &WorkerContext, job: &WorkerHandle) -> Option
     let started_ms = ctx.outbox.get(&job.key)?.started_ms;
     let ran_ms = runyard_runtime::clock::utc_ms().saturating_sub(started_ms);
     let path = &spec.checkpoints.as_ref()?.path;
+
     (spec.rank == 0 && started_ms > 0 && ran_ms >= NOTHING_WRITTEN_MS).then(|| {
         format!(
             "no checkpoint has been saved: the stage wrote none to `{path}` in its first {}; check \
@@ -53,7 +54,7 @@ impl UploadWarning {
     pub(super) fn report(&self, error: &TransferError) {
         if matches!(error, TransferError::Remote { .. }) {
             let warning =
-                format!("checkpoint `{}` cannot be uploaded: {}", self.step, chain(error));
+                format!("checkpoint `{}` cannot be uploaded: {}", self.step, error_chain(error));
             self.outbox.update_soon(&self.key, |report| {
                 report.checkpoint_status.get_or_insert_default().warning = warning;
             });

@@ -33,13 +33,13 @@ pub(crate) struct ShareState {
 impl ShareState {
     /// Adds a sample in which the worker used `used` bytes, if that is known, of `limit`.
     pub(super) fn add(&mut self, used: Option<u64>, limit: u64) {
-        match used.filter(|_| limit > 0) {
-            Some(used) => {
-                self.over_samples =
-                    if used > limit { self.over_samples.saturating_add(1) } else { 0 };
-                self.unknown_samples = 0;
-            }
-            None => self.unknown_samples = self.unknown_samples.saturating_add(1),
+        if limit > 0
+            && let Some(used) = used
+        {
+            self.over_samples = if used > limit { self.over_samples.saturating_add(1) } else { 0 };
+            self.unknown_samples = 0;
+        } else {
+            self.unknown_samples = self.unknown_samples.saturating_add(1);
         }
         self.was_unchecked |= self.is_unchecked();
     }
@@ -63,22 +63,25 @@ pub(super) struct MemoryAttribution {
     pub(super) foreign: Option<u32>,
 }
 
-/// Attributes `processes` to the workers, whose processes in the previous sample were `known`.
+/// Attributes `processes` to the workers, whose processes in the previous sample were `previous_pids`.
 /// `owner` is asked about the others.
 pub(super) fn attribute(
     processes: &[DeviceProcess],
-    known: &[BTreeSet<u32>],
+    previous_pids: &[BTreeSet<u32>],
     owner: impl Fn(u32) -> ProcessOwner,
 ) -> MemoryAttribution {
-    let (mut pids, mut used) = (vec![BTreeSet::new(); known.len()], vec![0_u64; known.len()]);
-    let (mut is_certain, mut foreign) = (true, None);
+    let mut pids = vec![BTreeSet::new(); previous_pids.len()];
+    let mut used = vec![0_u64; previous_pids.len()];
+    let mut is_certain = true;
+    let mut foreign = None;
+
     for process in processes {
-        let before = known.iter().position(|pids| pids.contains(&process.pid));
-        match before.map_or_else(|| owner(process.pid), ProcessOwner::Worker) {
-            ProcessOwner::Worker(at) => {
-                pids[at].insert(process.pid);
-                used[at] =
-                    used[at].saturating_add(process.memory_used.map_or(0, |bytes| bytes.get()));
+        let previous_owner = previous_pids.iter().position(|pids| pids.contains(&process.pid));
+        match previous_owner.map_or_else(|| owner(process.pid), ProcessOwner::Worker) {
+            ProcessOwner::Worker(index) => {
+                pids[index].insert(process.pid);
+                used[index] =
+                    used[index].saturating_add(process.memory_used.map_or(0, |bytes| bytes.get()));
                 is_certain &= process.memory_used.is_some();
             }
             ProcessOwner::Other | ProcessOwner::OtherUser => {

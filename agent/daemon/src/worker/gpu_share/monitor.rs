@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_devices::{DeviceInfo, DeviceSample, SharedDeviceReading};
 use runyard_proto::v1;
 use runyard_runtime::{ProcessOwner, WorkerDir, process_owner};
+use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, TimestampMs};
 use tokio::sync::watch;
 
@@ -27,17 +28,20 @@ pub(crate) async fn watch_gpu_shares(
             monitor = ShareMonitor::default();
             continue;
         }
-        let own = ctx.clone();
+
+        let task_ctx = ctx.clone();
         // Reading the environment of a process that is stuck in the kernel can block.
-        let checked = tokio::task::spawn_blocking(move || {
-            let over = monitor.check(&own);
-            (monitor, over)
+        let checked = blocking(move || {
+            let to_stop = monitor.check(&task_ctx);
+            (monitor, to_stop)
         });
-        let over;
+        let to_stop;
         // The task fails only by panicking, which is logged.
-        (monitor, over) = checked.await.unwrap_or_default();
-        for job in over {
-            let (paths, grace_ms) = (ctx.paths.clone(), job.spec().grace_ms.min(GRACE_MS_MAX));
+        (monitor, to_stop) = checked.await.unwrap_or_default();
+
+        for job in to_stop {
+            let paths = ctx.paths.clone();
+            let grace_ms = job.spec().grace_ms.min(GRACE_MS_MAX);
             ctx.tasks.spawn("over-share", async move { stop(&paths, &job, grace_ms).await });
         }
     }
@@ -51,31 +55,34 @@ impl ShareMonitor {
     /// Checks the new samples of shared devices, and returns the workers to stop.
     fn check(&mut self, ctx: &WorkerContext) -> Vec<Arc<WorkerHandle>> {
         let (infos, samples) = (ctx.devices.inventory(), ctx.devices.samples());
-        let mut over = Vec::new();
+        let mut to_stop = Vec::new();
         for info in infos.iter().filter(|info| !info.simulated && !info.shares.is_empty()) {
             let Some(sample) = samples.iter().find(|sample| sample.uuid == info.uuid) else {
                 continue;
             };
-            let (at, foreign_before) = self.0.get(&info.uuid).copied().unwrap_or_default();
-            if sample.at == at {
+            let (last_checked, foreign_before) =
+                self.0.get(&info.uuid).copied().unwrap_or_default();
+            if sample.at == last_checked {
                 continue;
             }
+
             let jobs: Vec<_> =
                 info.shares.iter().filter_map(|share| ctx.registry.get(&share.worker)).collect();
-            let found = attribute_sample(ctx, sample, &jobs);
-            self.0.insert(info.uuid.clone(), (sample.at, found.foreign));
+            let attribution = attribute_sample(ctx, sample, &jobs);
+            self.0.insert(info.uuid.clone(), (sample.at, attribution.foreign));
 
             let mut reading = SharedDeviceReading::default();
-            for (at, (job, pids)) in jobs.iter().zip(found.pids).enumerate() {
-                let used = found.used.as_ref().map(|used| used[at]);
-                if check_worker(ctx, (info, sample), job, pids, used) {
-                    over.push(job.clone());
+            for (index, (job, pids)) in jobs.iter().zip(attribution.pids).enumerate() {
+                let used = attribution.used.as_ref().map(|used| used[index]);
+                if check_worker(ctx, info, sample, job, pids, used) {
+                    to_stop.push(job.clone());
                 }
                 reading.memory_used.extend(used.map(|used| (job.key.clone(), ByteSize(used))));
                 reading.is_unchecked |= job.with_share(|share| share.is_unchecked());
             }
+
             // One sample may catch a short-lived process.
-            let foreign = found.foreign.filter(|_| foreign_before.is_some());
+            let foreign = if foreign_before.is_some() { attribution.foreign } else { None };
             // The cluster does not count an orphan's share, and would give it to another worker.
             let orphan = jobs.iter().find(|job| ctx.outbox.is_orphan(&job.key));
             reading.occupant = foreign
@@ -83,7 +90,7 @@ impl ShareMonitor {
                 .or_else(|| orphan.map(|_| "the share of an orphaned worker".to_owned()));
             ctx.devices.record_shares(&info.uuid, reading);
         }
-        over
+        to_stop
     }
 }
 
@@ -93,43 +100,50 @@ fn attribute_sample(
     sample: &DeviceSample,
     jobs: &[Arc<WorkerHandle>],
 ) -> MemoryAttribution {
-    let known: Vec<_> = jobs.iter().map(|job| job.with_share(|share| share.pids.clone())).collect();
+    let previous_pids: Vec<_> =
+        jobs.iter().map(|job| job.with_share(|share| share.pids.clone())).collect();
     let Some(processes) = sample.processes.as_deref() else {
-        return MemoryAttribution { pids: known, used: None, foreign: None };
+        return MemoryAttribution { pids: previous_pids, used: None, foreign: None };
     };
+
     // A worker that is still being prepared has no shim directory.
-    let shims =
-        jobs.iter().enumerate().filter_map(|(at, job)| Some((at, job.shim(&ctx.paths).ok()??)));
+    let shims = jobs
+        .iter()
+        .enumerate()
+        .filter_map(|(index, job)| Some((index, job.shim(&ctx.paths).ok()??)));
     let (positions, shims): (Vec<usize>, Vec<WorkerDir>) = shims.unzip();
     let has_container = jobs.iter().any(|job| !job.spec().image.is_empty());
-    let mut found = attribute(processes, &known, |pid| match process_owner(pid, &shims) {
-        ProcessOwner::Worker(at) => ProcessOwner::Worker(positions[at]),
-        ProcessOwner::OtherUser if has_container => ProcessOwner::Invisible,
-        other => other,
-    });
+    let mut attribution =
+        attribute(processes, &previous_pids, |pid| match process_owner(pid, &shims) {
+            ProcessOwner::Worker(index) => ProcessOwner::Worker(positions[index]),
+            ProcessOwner::OtherUser if has_container => ProcessOwner::Invisible,
+            other => other,
+        });
+
     // The driver hides the processes if memory is in use although it lists none.
     if processes.is_empty() && ctx.devices.left_on(&sample.uuid).is_some() {
-        found.used = None;
+        attribution.used = None;
     }
-    found
+    attribution
 }
 
 /// Records that a worker's processes `pids` used `used` bytes in a sample. Returns whether the
 /// worker must now be stopped.
 fn check_worker(
     ctx: &WorkerContext,
-    (info, sample): (&DeviceInfo, &DeviceSample),
+    info: &DeviceInfo,
+    sample: &DeviceSample,
     job: &WorkerHandle,
     pids: BTreeSet<u32>,
     used: Option<u64>,
 ) -> bool {
     let Some(share) = job.spec().gpu_share else { return false };
     let free =
-        info.memory.zip(sample.memory_used).map(|(all, taken)| all.saturating_sub(taken).get());
+        info.memory.zip(sample.memory_used).map(|(total, taken)| total.saturating_sub(taken).get());
     // The driver keeps some memory for itself, so a full device alone leaves a little less.
     let is_crowded =
         |(used, free): (u64, u64)| used.saturating_add(free) < share.memory_bytes / 10 * 9;
-    let (is_over, is_stopping) = job.with_share(|state| {
+    let (is_over_limit, is_stopping) = job.with_share(|state| {
         state.pids = pids;
         state.add(used, share.memory_bytes);
         if used.zip(free).is_some_and(is_crowded) {
@@ -140,9 +154,10 @@ fn check_worker(
     if is_stopping || job.is_finished() {
         return false;
     }
+
     let folder = job.folder(&ctx.paths);
-    match used.filter(|_| is_over) {
-        Some(used) => {
+    match used {
+        Some(used) if is_over_limit => {
             tracing::warn!(worker = %job.key, used, share = share.memory_bytes, "worker exceeded its GPU memory share");
             if let Err(error) =
                 directory::save_over_share(&folder, &over_share_message(used, &share, info.index))
@@ -151,8 +166,8 @@ fn check_worker(
             }
         }
         // An earlier agent decided to stop the worker, and may have exited before it could.
-        None if job.is_adopted() && directory::load_over_share(&folder).is_some() => {}
-        None => return false,
+        _ if job.is_adopted() && directory::load_over_share(&folder).is_some() => {}
+        _ => return false,
     }
     job.with_share(|state| state.is_stopping = true);
     true
@@ -167,11 +182,12 @@ pub(in crate::worker) fn own_processes_left(
     uuid: &str,
 ) -> Option<String> {
     let (processes, _) = ctx.devices.left_on(uuid)?;
-    let known = job.with_share(|share| share.pids.clone());
+    let previous_pids = job.with_share(|share| share.pids.clone());
     let shim = job.shim(&ctx.paths).ok().flatten();
-    let is_own = |pid: &u32| {
-        known.contains(pid) || process_owner(*pid, shim.as_slice()) == ProcessOwner::Worker(0)
+    let belongs_to_worker = |pid: &u32| {
+        previous_pids.contains(pid)
+            || process_owner(*pid, shim.as_slice()) == ProcessOwner::Worker(0)
     };
-    let pid = processes.iter().map(|process| process.pid).find(is_own)?;
+    let pid = processes.iter().map(|process| process.pid).find(belongs_to_worker)?;
     Some(format!("device {uuid} is still in use (pid {pid})"))
 }

@@ -16,18 +16,18 @@ pub(in crate::worker) fn variables(
     share: &GpuShare,
     is_set: impl Fn(&str) -> bool,
 ) -> Vec<(&'static str, String)> {
-    let mut all = vec![("RUNYARD_GPU_SHARE", GpuMilli(share.thousandths.into()).to_string())];
+    let mut variables = vec![("RUNYARD_GPU_SHARE", GpuMilli(share.thousandths.into()).to_string())];
     if share.memory_bytes > 0 {
-        all.push(("RUNYARD_GPU_MEMORY_BYTES", share.memory_bytes.to_string()));
+        variables.push(("RUNYARD_GPU_MEMORY_BYTES", share.memory_bytes.to_string()));
     }
     if !JAX_FRACTIONS.into_iter().any(&is_set) {
         let fraction = f64::from(share.thousandths) / 1_000.0 * JAX_PART;
-        all.push((JAX_FRACTIONS[0], format!("{fraction:.5}")));
+        variables.push((JAX_FRACTIONS[0], format!("{fraction:.5}")));
     }
     if !is_set(TENSORFLOW_GROWTH) {
-        all.push((TENSORFLOW_GROWTH, "true".to_owned()));
+        variables.push((TENSORFLOW_GROWTH, "true".to_owned()));
     }
-    all
+    variables
 }
 
 #[cfg(test)]

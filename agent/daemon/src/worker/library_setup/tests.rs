@@ -12,7 +12,7 @@ impl Operator {
     fn new() -> Self {
         let dir = tempfile::tempdir().expect("a folder");
         fs_err::write(dir.path().join("token"), "hf_x").expect("written");
-        let home = text(dir.path());
+        let home = path_text(dir.path());
         let settings = [(HF_HOME, &*home), ("NCCL_DEBUG", "INFO"), ("FI_PROVIDER_PATH", "/opt/fi")];
         Self { settings: settings.map(|(name, value)| (name.into(), value.into())).into(), dir }
     }
@@ -29,7 +29,7 @@ impl Operator {
 
     fn lines<'a>(&self, variables: impl IntoIterator<Item = &'a (String, String)>) -> Vec<String> {
         let line = |(name, value): &(String, String)| {
-            format!("{name}={value}").replace(&text(self.dir.path()), "/operator")
+            format!("{name}={value}").replace(&path_text(self.dir.path()), "/operator")
         };
         let mut lines: Vec<_> = variables.into_iter().map(line).collect();
         lines.sort();
@@ -87,7 +87,7 @@ fn fork_gets_no_shared_directory() {
 #[test]
 fn own_hf_home_of_a_stage_is_not_overridden_by_more_specific_settings() {
     let mut operator = Operator::new();
-    operator.settings.push(("HF_HUB_CACHE".into(), text(operator.dir.path())));
+    operator.settings.push(("HF_HUB_CACHE".into(), path_text(operator.dir.path())));
     let spec = WorkerSpec { env: [(HF_HOME.into(), "hf".into())].into(), ..version(2) };
     let setup = library_setup(&spec, &operator.host());
     assert!(!setup.variables.iter().any(|(name, _)| name.starts_with("HF_")), "{setup:?}");

@@ -64,56 +64,75 @@ struct Traceback<'a> {
 /// Returns the first error that is not about a lost peer, or else the first that is.
 pub(super) fn find_error(log: &[LogLine], ended_ms: u64) -> Option<LoggedError> {
     let report_at = log.iter().position(|line| contains_any(&line.text, &LAUNCHER_REPORT));
-    let (own, report) = log.split_at(report_at.unwrap_or(log.len()));
-    let mut tracebacks = tracebacks(own);
+    let (stage_lines, report) = log.split_at(report_at.unwrap_or(log.len()));
+    let mut tracebacks = tracebacks(stage_lines);
     // PyTorch marks only uncaught exceptions with the rank, so those are the better evidence.
-    let has_ranks = tracebacks.iter().any(|it| it.rank.is_some());
-    tracebacks.retain(|it| it.rank.is_some() || !has_ranks && it.may_be_fatal(ended_ms));
-    let mut errors: Vec<_> =
-        tracebacks.iter().map(|it| logged_error(it.rank, it.at_ms, &it.lines)).collect();
+    let has_ranks = tracebacks.iter().any(|traceback| traceback.rank.is_some());
+    tracebacks.retain(|traceback| {
+        traceback.rank.is_some() || !has_ranks && traceback.may_be_fatal(ended_ms)
+    });
+    let mut errors: Vec<_> = tracebacks
+        .iter()
+        .map(|traceback| logged_error(traceback.rank, traceback.at_ms, &traceback.lines))
+        .collect();
 
     // A rank that was killed, or that called `exit`, has no traceback.
     let root_cause = report.iter().find_map(rank_exit).or_else(|| torchrun_root_cause(report));
     let rank = root_cause.map(|(rank, _)| rank);
-    if errors.is_empty() || has_ranks && rank.is_some() && errors.iter().all(|it| it.rank != rank) {
-        let of_rank = own.iter().map(|line| split_rank(&line.text));
-        let of_rank = of_rank.filter(|(of, _)| of.is_none() || rank.is_none() || *of == rank);
-        let mut tail: Vec<&str> = of_rank.map(|(_, text)| text).rev().take(TAIL_LINES).collect();
+    if errors.is_empty()
+        || has_ranks && rank.is_some() && errors.iter().all(|error| error.rank != rank)
+    {
+        let rank_lines = stage_lines.iter().map(|line| split_rank(&line.text));
+        let rank_lines = rank_lines
+            .filter(|(line_rank, _)| line_rank.is_none() || rank.is_none() || *line_rank == rank);
+        let mut tail: Vec<&str> = rank_lines.map(|(_, text)| text).rev().take(TAIL_LINES).collect();
         tail.reverse();
+
         let exit = root_cause.map(|(_, code)| match code {
             ..0 => format!("(killed by signal {})", code.unsigned_abs()),
             _ => format!("(exit status {code})"),
         });
         tail.extend(exit.as_deref());
-        let mut error = logged_error(rank, report.first().map_or(ended_ms, |it| it.at_ms), &tail);
+
+        let mut error =
+            logged_error(rank, report.first().map_or(ended_ms, |line| line.at_ms), &tail);
         if root_cause.is_none() {
             error.lines.clear();
         }
         errors.extend((root_cause.is_some() || error.is_lost_peer).then_some(error));
     }
+
     errors.into_iter().min_by_key(|error| error.is_lost_peer)
 }
 
 fn tracebacks(log: &[LogLine]) -> Vec<Traceback<'_>> {
-    let mut found: Vec<Traceback<'_>> = Vec::new();
+    let mut tracebacks: Vec<Traceback<'_>> = Vec::new();
     for line in log {
         let (rank, text) = split_rank(&line.text);
-        let open = found.iter_mut().rfind(|it| it.rank == rank);
-        let previous = open.as_ref().and_then(|it| it.lines.last());
+        let current = tracebacks.iter_mut().rfind(|traceback| traceback.rank == rank);
+        let previous = current.as_ref().and_then(|traceback| traceback.lines.last());
         // A data loader quotes the traceback of its child process as the original one.
         let is_chained = previous.is_some_and(|previous| contains_any(previous, &CHAINED))
             || text.starts_with("Original ");
         if text.ends_with(TRACEBACK) && !is_chained {
-            found.push(Traceback { rank, at_ms: line.at_ms, lines: vec![TRACEBACK] });
-        } else if let Some(open) = open.filter(|_| !text.is_empty()) {
-            open.lines.push(text);
+            tracebacks.push(Traceback { rank, at_ms: line.at_ms, lines: vec![TRACEBACK] });
+        } else if !text.is_empty()
+            && let Some(current) = current
+        {
+            current.lines.push(text);
         }
     }
+
     // Without ranks, only an error about a lost peer is known to be another process's. Any other
     // later error shows that the earlier ones were handled.
-    let last = found.iter().rposition(|it| it.rank.is_none() && !is_lost_peer(&it.lines));
-    let numbered = found.into_iter().enumerate();
-    numbered.filter(|(at, it)| it.rank.is_some() || Some(*at) >= last).map(|(_, it)| it).collect()
+    let last = tracebacks
+        .iter()
+        .rposition(|traceback| traceback.rank.is_none() && !is_lost_peer(&traceback.lines));
+    let numbered = tracebacks.into_iter().enumerate();
+    numbered
+        .filter(|(index, traceback)| traceback.rank.is_some() || Some(*index) >= last)
+        .map(|(_, traceback)| traceback)
+        .collect()
 }
 
 impl Traceback<'_> {
@@ -126,15 +145,16 @@ impl Traceback<'_> {
 
 fn logged_error(rank: Option<u32>, at_ms: u64, lines: &[&str]) -> LoggedError {
     // A long C++ backtrace may follow the message.
-    let shown: Vec<_> = lines.iter().filter(|line| !line.starts_with("frame #")).collect();
-    let last_frame = shown.iter().rposition(|line| line.starts_with("  File "));
-    let end = last_frame.map_or(shown.len(), |at| shown.len().min(at + MESSAGE_LINES_MAX));
-    let shown = &shown[end.saturating_sub(LINES_MAX)..end];
+    let visible: Vec<_> = lines.iter().filter(|line| !line.starts_with("frame #")).collect();
+    let last_frame = visible.iter().rposition(|line| line.starts_with("  File "));
+    let end =
+        last_frame.map_or(visible.len(), |index| visible.len().min(index + MESSAGE_LINES_MAX));
+    let visible = &visible[end.saturating_sub(LINES_MAX)..end];
     LoggedError {
         rank,
         at_ms,
         is_lost_peer: is_lost_peer(lines),
-        lines: shown.iter().map(|line| shorten(line, LINE_CHARS_MAX)).collect(),
+        lines: visible.iter().map(|line| shorten(line, LINE_CHARS_MAX)).collect(),
     }
 }
 

@@ -32,30 +32,33 @@ pub(super) struct SearchLimits {
     pub(super) files_max: usize,
 }
 
-/// Returns the event files in `space`, by path, and whether the search ended within its limits.
+/// Returns the event files in `workspace`, by path, and whether the search ended within its limits.
 /// Only names are listed; other files are not examined.
 pub(super) fn find_event_files(
-    space: &RootDir,
+    workspace: &RootDir,
     limits: SearchLimits,
 ) -> (Vec<FoundEventFile>, bool) {
-    let mut found = Vec::new();
-    let is_complete = search(space, limits, &mut found);
-    found.sort_by(|a, b| a.path.cmp(&b.path));
-    (found, is_complete)
+    let mut files = Vec::new();
+    let is_complete = search(workspace, limits, &mut files);
+    files.sort_by(|a, b| a.path.cmp(&b.path));
+    (files, is_complete)
 }
 
-fn search(space: &RootDir, limits: SearchLimits, found: &mut Vec<FoundEventFile>) -> bool {
+fn search(workspace: &RootDir, limits: SearchLimits, files: &mut Vec<FoundEventFile>) -> bool {
     let roots = ROOTS.iter().filter_map(|root| RelPath::parse(root).ok());
     let mut queue: Vec<_> = roots.map(|root| (root, false)).collect();
-    let (mut entries, mut device) = (0, None);
+    let mut entries = 0;
+    let mut device = None;
+
     while let Some((path, is_nested)) = queue.pop() {
         // The stage may have removed the directory, or replaced it with a link.
-        let Ok(fd) = space.dir(&path) else { continue };
+        let Ok(fd) = workspace.dir(&path) else { continue };
         // Another file system may be remote, and of any size.
         if !fstat(&fd).is_ok_and(|stat| *device.get_or_insert(stat.st_dev) == stat.st_dev) {
             continue;
         }
         let Ok(mut listing) = Dir::from_fd(fd) else { continue };
+
         let mut candidates = Vec::new();
         for entry in listing.iter().map_while(Result::ok) {
             let Ok(name) = entry.file_name().to_str() else { continue };
@@ -71,25 +74,28 @@ fn search(space: &RootDir, limits: SearchLimits, found: &mut Vec<FoundEventFile>
                 candidates.push(name.to_owned());
             }
         }
-        let (files_before, mut below) = (found.len(), Vec::new());
+
+        let files_before = files.len();
+        let mut subdirectories = Vec::new();
         for name in candidates {
             let Ok(path) = path.join(&name) else { continue };
             // Opening it shows whether it is a directory.
             if !is_event_file(&name) {
-                below.push(path);
+                subdirectories.push(path);
                 continue;
             }
             let stat = fstatat(&listing, name.as_str(), AtFlags::AT_SYMLINK_NOFOLLOW);
-            let Some(stat) = stat.ok().filter(|it| is_recent_file(it, limits.since_ms)) else {
+            let Some(stat) = stat.ok().filter(|stat| is_recent_file(stat, limits.since_ms)) else {
                 continue;
             };
-            if found.len() == limits.files_max {
+            if files.len() == limits.files_max {
                 return false;
             }
-            found.push(FoundEventFile { path, inode: stat.st_ino, is_nested });
+            files.push(FoundEventFile { path, inode: stat.st_ino, is_nested });
         }
-        let is_nested = is_nested || found.len() > files_before;
-        queue.extend(below.into_iter().map(|path| (path, is_nested)));
+
+        let is_nested = is_nested || files.len() > files_before;
+        queue.extend(subdirectories.into_iter().map(|path| (path, is_nested)));
     }
     true
 }

@@ -24,12 +24,12 @@ pub(super) enum PointVerdict {
 #[derive(Debug, Default)]
 pub(super) struct DuplicateFilter {
     hasher: RandomState,
-    recent: HashMap<u64, KeptPoint>,
-    older: HashMap<u64, KeptPoint>,
+    recent: HashMap<u64, AcceptedPoint>,
+    older: HashMap<u64, AcceptedPoint>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct KeptPoint {
+struct AcceptedPoint {
     writer: PointWriter,
     at_ms: u64,
     /// The value in TensorBoard's precision.
@@ -47,8 +47,10 @@ impl DuplicateFilter {
     }
 
     fn judge(&self, point: &MetricPoint) -> PointVerdict {
-        let (key, new) = (self.key(&point.name, point.step), KeptPoint::of(point));
+        let key = self.key(&point.name, point.step);
+        let new = AcceptedPoint::from_point(point);
         let Some(old) = self.get(key) else { return PointVerdict::Keep };
+
         let is_same_writer = old.writer.id == new.writer.id;
         // Ranks write at the same time. A writer that starts later, as for the next fold or a
         // second evaluation, reports something new.
@@ -57,6 +59,7 @@ impl DuplicateFilter {
         // Step 0 may mean that there are no steps, and then equal values can follow each other.
         let may_repeat = is_same_writer && point.step == 0 && old.at_ms != new.at_ms
             || is_sequential && self.is_next_pass(&point.name, old, new);
+
         if old.bits == new.bits && !may_repeat || self.get(self.exact_key(key, new)).is_some() {
             return PointVerdict::Duplicate;
         }
@@ -71,7 +74,7 @@ impl DuplicateFilter {
 
     /// Returns whether the metric has moved on from `old`, and `new` returns to its step later. Two
     /// folds may reach the same value at the same step, and the second then sets the last value.
-    fn is_next_pass(&self, name: &str, old: KeptPoint, new: KeptPoint) -> bool {
+    fn is_next_pass(&self, name: &str, old: AcceptedPoint, new: AcceptedPoint) -> bool {
         let Some(last) = self.get(self.hasher.hash_one(name)) else { return false };
         let has_moved_on = (last.at_ms, last.bits) != (old.at_ms, old.bits);
         has_moved_on && new.at_ms > old.at_ms && new.at_ms >= last.at_ms
@@ -83,14 +86,14 @@ impl DuplicateFilter {
         if let Some(replaced) = self.get(key) {
             self.insert(self.exact_key(key, replaced), replaced);
         }
-        self.insert(key, KeptPoint::of(point));
+        self.insert(key, AcceptedPoint::from_point(point));
         let last_key = self.hasher.hash_one(point.name.as_str());
-        self.insert(last_key, KeptPoint::of(point));
+        self.insert(last_key, AcceptedPoint::from_point(point));
     }
 
     /// Remembers a point of `$RUNYARD_METRICS`, which displaces any other of its name and step.
     pub(super) fn reserve(&mut self, name: &str, step: i64) {
-        let point = KeptPoint { writer: PointWriter::default(), at_ms: u64::MAX, bits: 0 };
+        let point = AcceptedPoint { writer: PointWriter::default(), at_ms: u64::MAX, bits: 0 };
         self.insert(self.key(name, step), point);
     }
 
@@ -99,15 +102,15 @@ impl DuplicateFilter {
     }
 
     /// Returns the key under which a point stays known after another has taken its step.
-    fn exact_key(&self, key: u64, point: KeptPoint) -> u64 {
+    fn exact_key(&self, key: u64, point: AcceptedPoint) -> u64 {
         self.hasher.hash_one((key, point.at_ms, point.bits))
     }
 
-    fn get(&self, key: u64) -> Option<KeptPoint> {
+    fn get(&self, key: u64) -> Option<AcceptedPoint> {
         self.recent.get(&key).or_else(|| self.older.get(&key)).copied()
     }
 
-    fn insert(&mut self, key: u64, point: KeptPoint) {
+    fn insert(&mut self, key: u64, point: AcceptedPoint) {
         if self.recent.len() >= POINTS_REMEMBERED {
             self.older = std::mem::take(&mut self.recent);
         }
@@ -115,8 +118,8 @@ impl DuplicateFilter {
     }
 }
 
-impl KeptPoint {
-    fn of(point: &MetricPoint) -> Self {
+impl AcceptedPoint {
+    fn from_point(point: &MetricPoint) -> Self {
         let value = if point.value.is_nan() { f32::NAN } else { point.value as f32 };
         Self { writer: point.writer, at_ms: point.at_ms, bits: value.to_bits() }
     }

@@ -8,6 +8,7 @@ use prost::Message as _;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, RootDir};
 use runyard_runtime::clock;
+use runyard_support::error_chain;
 use serde::{Deserialize, Serialize};
 
 use super::discovery::{FoundEventFile, SearchLimits, find_event_files, unix_ms};
@@ -15,7 +16,6 @@ use super::event_records::{BatchEnd, read_records};
 use super::event_scalars::{Event, metric_name};
 use super::notes::{MergeFault, MergeNotes, shown};
 use super::point::{MetricPoint, PointWriter};
-use crate::fault::chain;
 
 /// Maximum number of event files per worker.
 const FILES_MAX: usize = 1_000;
@@ -48,15 +48,16 @@ pub(super) fn discover(
 ) {
     let limits =
         SearchLimits { since_ms: started_ms, entries_max: usize::MAX, files_max: FILES_MAX };
-    let (found, mut is_complete) = find_event_files(space, limits);
-    for FoundEventFile { path, inode, is_nested } in found {
+    let (discovered, mut is_complete) = find_event_files(space, limits);
+
+    for FoundEventFile { path, inode, is_nested } in discovered {
         let path = path.as_str().to_owned();
         // Inode numbers are reused, so a moved file must also have kept its name.
         let is_same = |file: &EventFile| {
             file.path == path || file.inode == inode && split(&file.path).1 == split(&path).1
         };
         match files.iter().position(is_same) {
-            Some(known) => files[known].path = path,
+            Some(index) => files[index].path = path,
             None if files.len() == FILES_MAX => is_complete = false,
             None => {
                 let first_path = path.clone();
@@ -64,6 +65,7 @@ pub(super) fn discover(
             }
         }
     }
+
     if !is_complete {
         notes.add(MergeFault::TooManyFiles, || {
             format!(
@@ -92,7 +94,8 @@ impl EventFile {
         self.try_read(read).unwrap_or_else(|error| {
             // While the stage runs, the next read tries again.
             if read.is_final {
-                let (path, error) = (self.shown(), shown(&chain(&error)));
+                let path = self.display_path();
+                let error = shown(&error_chain(&error));
                 read.notes.add(MergeFault::Unreadable, || {
                     format!("failed to read TensorBoard event file `{path}`: {error}")
                 });
@@ -109,27 +112,32 @@ impl EventFile {
         let meta = file.metadata()?;
         if meta.ino() != self.inode || meta.len() < self.offset {
             // It was replaced. Points that it repeats are dropped as duplicates.
-            (self.inode, self.offset, self.created_ms) = (meta.ino(), 0, None);
+            self.inode = meta.ino();
+            self.offset = 0;
+            self.created_ms = None;
         }
         if !meta.is_file() || meta.len() == self.offset {
             return Ok(false);
         }
-        let (mut offset, mut damaged) = (self.offset, None);
+
+        let mut offset = self.offset;
+        let mut damaged_at = None;
         let end = read_records(&file, meta.len(), &mut offset, |at, payload| {
-            if payload.and_then(|payload| self.take(payload, read)).is_none() {
-                damaged.get_or_insert(at);
+            if payload.and_then(|payload| self.add_event(payload, read)).is_none() {
+                damaged_at.get_or_insert(at);
             }
         });
         self.offset = offset;
         let end = end?;
+
         if !self.is_inherited && unix_ms(meta.mtime(), meta.mtime_nsec()) >= read.started_ms {
-            self.report(end, damaged, read);
+            self.report(end, damaged_at, read);
         }
         Ok(end == BatchEnd::More)
     }
 
     /// Adds the scalars of one event. Returns `None` if it is not an event.
-    fn take(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
+    fn add_event(&mut self, payload: Bytes, read: &mut EventFileRead<'_>) -> Option<()> {
         let event = Event::decode(payload).ok()?;
         let has_time = event.wall_time >= CLOCK_SECONDS_MIN;
         let at_ms = if has_time { (event.wall_time * 1e3) as u64 } else { clock::utc_ms() };
@@ -137,11 +145,13 @@ impl EventFile {
         let rounding_ms = if event.wall_time.fract() == 0.0 { 1_000 } else { 1 };
         let is_old = has_time && at_ms.saturating_add(rounding_ms) <= read.started_ms;
         if self.created_ms.is_none() {
-            (self.created_ms, self.is_inherited) = (Some(at_ms), is_old);
+            self.created_ms = Some(at_ms);
+            self.is_inherited = is_old;
         }
         if self.is_inherited && is_old {
             return Some(());
         }
+
         let directory = split(&self.first_path).0;
         let writer = PointWriter {
             id: crc32c::crc32c(self.first_path.as_bytes()),
@@ -156,8 +166,10 @@ impl EventFile {
         event.scalars(add).ok()
     }
 
-    fn report(&self, end: BatchEnd, damaged: Option<u64>, read: &mut EventFileRead<'_>) {
-        let (path, offset) = (self.shown(), self.offset);
+    fn report(&self, end: BatchEnd, damaged_at: Option<u64>, read: &mut EventFileRead<'_>) {
+        let path = self.display_path();
+        let offset = self.offset;
+
         if end == BatchEnd::Corrupt {
             read.notes.add(MergeFault::Corrupt, || {
                 format!(
@@ -165,7 +177,7 @@ impl EventFile {
                      were not read; check that only one process writes it"
                 )
             });
-        } else if let Some(at) = damaged {
+        } else if let Some(at) = damaged_at {
             read.notes.add(MergeFault::Corrupt, || {
                 format!(
                     "TensorBoard event file `{path}` has a corrupt event at byte {at}, which was \
@@ -173,6 +185,7 @@ impl EventFile {
                 )
             });
         }
+
         if end == BatchEnd::Partial && read.is_final {
             read.notes.add(MergeFault::Truncated, || {
                 format!(
@@ -183,7 +196,7 @@ impl EventFile {
         }
     }
 
-    fn shown(&self) -> String {
+    fn display_path(&self) -> String {
         shown(self.path.strip_prefix("work/").unwrap_or(&self.path))
     }
 }

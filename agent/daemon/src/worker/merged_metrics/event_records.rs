@@ -28,16 +28,17 @@ pub(super) enum BatchEnd {
 }
 
 /// Reads a batch of records from `offset` in a file of `size` bytes, and advances `offset` past
-/// them. `take` receives each record's offset and payload, or `None` if the payload is corrupt.
+/// them. `on_record` receives each record's offset and payload, or `None` if the payload is corrupt.
 pub(super) fn read_records(
     file: impl Read + Seek,
     size: u64,
     offset: &mut u64,
-    mut take: impl FnMut(u64, Option<Bytes>),
+    mut on_record: impl FnMut(u64, Option<Bytes>),
 ) -> io::Result<BatchEnd> {
     let mut file = BufReader::with_capacity(64 << 10, file);
     file.seek(SeekFrom::Start(*offset))?;
     let batch_end = offset.saturating_add(BATCH_BYTES);
+
     while *offset < size {
         if *offset >= batch_end {
             return Ok(BatchEnd::More);
@@ -45,6 +46,7 @@ pub(super) fn read_records(
         let Some(rest) = (size - *offset).checked_sub(HEADER_BYTES) else {
             return Ok(BatchEnd::Partial);
         };
+
         let mut length = [0; 8];
         file.read_exact(&mut length)?;
         if !checksum_matches(&mut file, &length)? {
@@ -54,6 +56,7 @@ pub(super) fn read_records(
         if length.saturating_add(CHECKSUM_BYTES) > rest {
             return Ok(BatchEnd::Partial);
         }
+
         let next = *offset + HEADER_BYTES + length + CHECKSUM_BYTES;
         if length > RECORD_BYTES_MAX {
             file.seek(SeekFrom::Start(next))?;
@@ -61,7 +64,7 @@ pub(super) fn read_records(
             let mut payload = vec![0; length as usize];
             file.read_exact(&mut payload)?;
             let is_intact = checksum_matches(&mut file, &payload)?;
-            take(*offset, is_intact.then(|| payload.into()));
+            on_record(*offset, is_intact.then(|| payload.into()));
         }
         *offset = next;
     }

@@ -83,12 +83,12 @@ struct TensorDimension {
 }
 
 impl Event {
-    /// Calls `take` with the tag and value of each scalar.
-    pub(super) fn scalars(self, mut take: impl FnMut(&str, f64)) -> Result<(), DecodeError> {
+    /// Calls `on_scalar` with the tag and value of each scalar.
+    pub(super) fn scalars(self, mut on_scalar: impl FnMut(&str, f64)) -> Result<(), DecodeError> {
         for value in self.summary.into_iter().flat_map(|summary| summary.values) {
             let value = SummaryValue::decode(value)?;
             if let Some(number) = value.scalar() {
-                take(&String::from_utf8_lossy(&value.tag), number);
+                on_scalar(&String::from_utf8_lossy(&value.tag), number);
             }
         }
         Ok(())
@@ -112,7 +112,13 @@ impl Tensor {
         const DOUBLE: i32 = 2;
         const INT32: i32 = 3;
         const INT64: i32 = 9;
-        if self.shape.iter().flat_map(|shape| &shape.dimensions).any(|it| it.size != 1) {
+
+        if self
+            .shape
+            .iter()
+            .flat_map(|shape| &shape.dimensions)
+            .any(|dimension| dimension.size != 1)
+        {
             return None;
         }
         match self.dtype {
@@ -145,20 +151,22 @@ fn widen(value: f32) -> f64 {
 ///
 /// The name does not depend on which other curves exist, since sweeps and conditions refer to it.
 pub(super) fn metric_name(directory: &str, is_nested: bool, tag: &str) -> String {
-    let (parent, last) = directory.rsplit_once('/').unwrap_or(("", directory));
+    let (parent, dir_name) = directory.rsplit_once('/').unwrap_or(("", directory));
     if is_nested {
         // `add_scalars(tag, {key: value})` writes to `TAG_KEY` in torch, and `TAG/KEY` in tensorboardX.
-        if let Some(key) = last.strip_prefix(&format!("{}_", tag.replace('/', "_"))) {
+        if let Some(key) = dir_name.strip_prefix(&format!("{}_", tag.replace('/', "_"))) {
             return format!("{tag}/{key}");
         }
         if parent.ends_with(&format!("/{tag}")) {
-            return format!("{tag}/{last}");
+            return format!("{tag}/{dir_name}");
         }
     }
-    let is_split = SPLITS.iter().any(|split| last.eq_ignore_ascii_case(split));
-    match is_split && tag.split_once('/').is_none_or(|(first, _)| first != last) {
-        true => format!("{last}/{tag}"),
-        false => tag.to_owned(),
+
+    let is_split = SPLITS.iter().any(|split| dir_name.eq_ignore_ascii_case(split));
+    if is_split && tag.split_once('/').is_none_or(|(first, _)| first != dir_name) {
+        format!("{dir_name}/{tag}")
+    } else {
+        tag.to_owned()
     }
 }
 

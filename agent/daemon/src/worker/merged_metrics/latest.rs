@@ -61,7 +61,7 @@ impl LatestPoints {
             });
             return false;
         }
-        has_room(self.by_name.len(), self.name_bytes, name, notes)
+        fits_name_limits(self.by_name.len(), self.name_bytes, name, notes)
     }
 
     /// Records a point, and returns the step for its line: none as long as the metric has had only
@@ -71,6 +71,7 @@ impl LatestPoints {
         self.name_bytes += if is_first { point.name.len() } else { 0 };
         let new = || LatestPoint { point: point.clone(), has_steps: false };
         let latest = self.by_name.entry(point.name.clone()).or_insert_with(new);
+
         // Sources are read with different delays, so the order of reading says little.
         let is_further =
             point.writer.id == latest.point.writer.id && point.step > latest.point.step;
@@ -79,6 +80,7 @@ impl LatestPoints {
         }
         latest.has_steps |= point.step != 0;
         let step = latest.has_steps.then_some(point.step);
+
         if let Some(rungs) = &mut self.rungs {
             // A first point at step 0 may be followed by real steps, and must not take their rung.
             let step = if is_first { Some(point.step) } else { step };
@@ -104,14 +106,16 @@ impl MergedSummary {
         let mut name_bytes: usize = report.metrics.keys().map(String::len).sum();
         for (name, value) in &self.values {
             if !report.metrics.contains_key(name)
-                && has_room(report.metrics.len(), name_bytes, name, &mut notes)
+                && fits_name_limits(report.metrics.len(), name_bytes, name, &mut notes)
             {
                 name_bytes += name.len();
                 report.metrics.insert(name.clone(), *value);
             }
         }
+
         // A stage may log its curve with a library, and write only the final value to the file.
-        let count = |rungs: &Option<RungValues>| rungs.as_ref().map_or(0, |it| it.values.len());
+        let count =
+            |rungs: &Option<RungValues>| rungs.as_ref().map_or(0, |reached| reached.values.len());
         if count(&self.rungs) > count(&report.rungs) {
             report.rungs.clone_from(&self.rungs);
         }
@@ -120,9 +124,9 @@ impl MergedSummary {
 }
 
 /// Returns whether `name` can be added to `count` names of `bytes` bytes, and otherwise notes that.
-fn has_room(count: usize, bytes: usize, name: &str, notes: &mut MergeNotes) -> bool {
-    let has_room = count < NAMES_MAX && bytes + name.len() <= ALL_NAMES_BYTES_MAX;
-    if !has_room {
+fn fits_name_limits(count: usize, bytes: usize, name: &str, notes: &mut MergeNotes) -> bool {
+    let fits = count < NAMES_MAX && bytes + name.len() <= ALL_NAMES_BYTES_MAX;
+    if !fits {
         notes.add(MergeFault::TooManyNames, || {
             format!(
                 "skipped the metric `{}` and all later new ones: a task can have {NAMES_MAX} metric \
@@ -132,5 +136,5 @@ fn has_room(count: usize, bytes: usize, name: &str, notes: &mut MergeNotes) -> b
             )
         });
     }
-    has_room
+    fits
 }

@@ -67,7 +67,7 @@ pub(super) struct MetricMerger {
 /// Returns whether the worker with directory `folder` certainly logged no point.
 pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
     let limits = SearchLimits { since_ms: 0, entries_max, files_max: 0 };
-    let has_no_events = |space: RootDir| find_event_files(&space, limits).1;
+    let has_no_events = |workspace: RootDir| find_event_files(&workspace, limits).1;
     matches!(folder.join(INBOX_FILE).try_exists(), Ok(false))
         && RootDir::open(&folder.join(SPACE)).is_ok_and(has_no_events)
 }
@@ -101,9 +101,11 @@ impl MetricMerger {
         let file = fs::File::open(self.folder.join(MERGED_POINTS_FILE))?;
         let size = file.metadata()?.len();
         // After a power failure the two may not match, and the sources are read again.
-        let Some(saved) = saved.ok().filter(|it: &MergeProgress| it.bytes <= size) else {
+        let Some(saved) = saved.ok().filter(|progress: &MergeProgress| progress.bytes <= size)
+        else {
             return Ok(());
         };
+
         for line in BufReader::new(file.take(saved.bytes)).split(b'\n') {
             if let Some(point) = MetricPoint::from_line(&line?) {
                 self.duplicates.remember(&point);
@@ -130,29 +132,33 @@ impl MetricMerger {
     }
 
     fn read_sources(&mut self, is_final: bool) -> MergedSummary {
-        let space = RootDir::open(&self.folder.join(SPACE)).ok();
-        let begun = Instant::now();
-        if let Some(space) = space.as_ref().filter(|_| is_final || begun >= self.next_search) {
+        let workspace = RootDir::open(&self.folder.join(SPACE)).ok();
+        let started_at = Instant::now();
+        if let Some(workspace) = &workspace
+            && (is_final || started_at >= self.next_search)
+        {
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
-            event_files::discover(event_files, space, self.started_ms, notes);
-            let pause = (begun.elapsed() * SEARCH_PAUSE_FACTOR).min(SEARCH_PAUSE_MAX);
+            event_files::discover(event_files, workspace, self.started_ms, notes);
+            let pause = (started_at.elapsed() * SEARCH_PAUSE_FACTOR).min(SEARCH_PAUSE_MAX);
             self.next_search = Instant::now() + pause;
         }
+
         if !self.progress.event_files.is_empty() || self.folder.join(INBOX_FILE).exists() {
             let deadline = Instant::now() + POLL_TIME_MAX;
-            while self.read_round(space.as_ref(), is_final) {
+            while self.read_round(workspace.as_ref(), is_final) {
                 if !is_final && Instant::now() >= deadline {
                     break;
                 }
             }
         }
+
         let MergeProgress { bytes, metric_bytes, ref notes, .. } = self.progress;
         MergedSummary { bytes, metric_bytes, notes: notes.clone(), ..self.latest.summary() }
     }
 
     /// Reads one batch of each source, so that the duplicates of a point arrive while it is still
     /// remembered. Returns whether more are waiting.
-    fn read_round(&mut self, space: Option<&RootDir>, is_final: bool) -> bool {
+    fn read_round(&mut self, workspace: Option<&RootDir>, is_final: bool) -> bool {
         let mut has_more = self.read_stage_file();
         let (mut points, mut lines) = (Vec::new(), Vec::new());
         let MergeProgress { inbox_offset, notes, .. } = &mut self.progress;
@@ -164,18 +170,25 @@ impl MetricMerger {
             Err(_) => {}
         }
         self.merge(&mut points, &mut lines);
+
         for index in 0..self.progress.event_files.len() {
-            let Some(space) = space else { break };
+            let Some(workspace) = workspace else { break };
             let MergeProgress { event_files, notes, .. } = &mut self.progress;
             let started_ms = self.started_ms;
-            let mut read =
-                EventFileRead { space, started_ms, is_final, notes, points: &mut points };
+            let mut read = EventFileRead {
+                space: workspace,
+                started_ms,
+                is_final,
+                notes,
+                points: &mut points,
+            };
             has_more |= event_files[index].read(&mut read);
             self.merge(&mut points, &mut lines);
             if lines.len() >= APPEND_BYTES {
                 self.append(&std::mem::take(&mut lines), true);
             }
         }
+
         self.append(&lines, true);
         has_more
     }
@@ -215,13 +228,14 @@ impl MetricMerger {
         if self.is_unwritable || lines.is_empty() {
             return;
         }
-        let before = (self.progress.bytes, self.progress.metric_bytes);
+
+        let previous_lengths = (self.progress.bytes, self.progress.metric_bytes);
         self.progress.bytes += lines.len() as u64;
         if has_metrics {
             self.progress.metric_bytes = self.progress.bytes;
         }
-        if let Err(error) = self.write(lines, before.0) {
-            (self.progress.bytes, self.progress.metric_bytes) = before;
+        if let Err(error) = self.write(lines, previous_lengths.0) {
+            (self.progress.bytes, self.progress.metric_bytes) = previous_lengths;
             self.is_unwritable = true;
             self.progress.notes.add(MergeFault::Unwritable, || {
                 format!("the task's TensorBoard, MLflow and GPU curves end early: {error}")

@@ -70,7 +70,9 @@ impl MlflowInboxReader {
             other => BufReader::new(other?),
         };
         file.seek(SeekFrom::Start(self.offset))?;
-        let (batch_end, mut line) = (self.offset + BATCH_BYTES, Vec::new());
+
+        let batch_end = self.offset + BATCH_BYTES;
+        let mut line = Vec::new();
         while self.offset < batch_end {
             line.clear();
             file.read_until(b'\n', &mut line)?;
@@ -78,6 +80,7 @@ impl MlflowInboxReader {
                 return Ok(false);
             }
             self.offset += line.len() as u64;
+
             let Ok(record) = serde_json::from_slice::<MlflowRecord>(&line) else { continue };
             let writer = self.writer(&record);
             if self.offset > *merged_to {

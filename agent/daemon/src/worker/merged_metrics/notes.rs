@@ -28,8 +28,8 @@ impl MergeNotes {
 
     /// Returns the messages. A stage that was killed cannot be expected to complete its files.
     pub(super) fn messages(&self, was_killed: bool) -> impl Iterator<Item = &str> {
-        let is_told = move |fault: &MergeFault| !was_killed || *fault != MergeFault::Truncated;
-        self.0.iter().filter(move |(fault, _)| is_told(fault)).map(|(_, text)| text.as_str())
+        let is_reported = move |fault: &MergeFault| !was_killed || *fault != MergeFault::Truncated;
+        self.0.iter().filter(move |(fault, _)| is_reported(fault)).map(|(_, text)| text.as_str())
     }
 }
 

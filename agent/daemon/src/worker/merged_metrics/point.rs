@@ -28,8 +28,8 @@ impl MetricPoint {
     /// Appends the point's line to `out`. Readers of the series ignore `_writer`.
     pub(super) fn write_line(&self, step: Option<i64>, out: &mut Vec<u8>) {
         let step = step.map(|step| format!(r#","step":{step}"#)).unwrap_or_default();
-        let more = format!(r#"{step},"_writer":{}"#, self.writer.id);
-        write_line(&self.name, self.value, self.at_ms, &more, out);
+        let extra_fields = format!(r#"{step},"_writer":{}"#, self.writer.id);
+        write_line(&self.name, self.value, self.at_ms, &extra_fields, out);
     }
 
     /// Parses a line that [`Self::write_line`] wrote. Returns `None` for a GPU sample.
@@ -47,15 +47,21 @@ impl MetricPoint {
 }
 
 /// Appends the line of a sample of the worker's GPU number `index` to `out`.
-pub(crate) fn write_gpu_line(index: usize, what: &str, value: f64, at_ms: u64, out: &mut Vec<u8>) {
-    write_line(&format!("{GPU_PREFIX}{index}/{what}"), value, at_ms, "", out);
+pub(crate) fn write_gpu_line(
+    index: usize,
+    quantity: &str,
+    value: f64,
+    at_ms: u64,
+    out: &mut Vec<u8>,
+) {
+    write_line(&format!("{GPU_PREFIX}{index}/{quantity}"), value, at_ms, "", out);
 }
 
-fn write_line(name: &str, value: f64, at_ms: u64, more: &str, out: &mut Vec<u8>) {
+fn write_line(name: &str, value: f64, at_ms: u64, extra_fields: &str, out: &mut Vec<u8>) {
     let name = Value::from(name);
     // JSON has no number for NaN and the infinities.
     let value = if value.is_finite() { Value::from(value) } else { value.to_string().into() };
-    let line = format!(r#"{{"name":{name},"value":{value},"{AT_MS_KEY}":{at_ms}{more}}}"#);
+    let line = format!(r#"{{"name":{name},"value":{value},"{AT_MS_KEY}":{at_ms}{extra_fields}}}"#);
     out.extend_from_slice(line.as_bytes());
     out.push(b'\n');
 }

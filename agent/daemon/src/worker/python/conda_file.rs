@@ -40,6 +40,7 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
             "cannot use the channel `{channel}` in the code snapshot; publish it on a server"
         ));
     }
+
     let mut packages = Vec::new();
     for entry in &file.dependencies {
         let invalid =
@@ -63,20 +64,22 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
             }
         }
     }
-    let mut found = reader.finish()?;
-    if packages.is_empty() && found.spec.requirements.is_empty() {
+
+    let mut requirements = reader.finish()?;
+    if packages.is_empty() && requirements.spec.requirements.is_empty() {
         return Err("`dependencies` lists no package".into());
     }
-    found.spec.conda = Some(CondaPackages { channels, packages });
-    found.variables = file.variables.unwrap_or_default();
+    requirements.spec.conda = Some(CondaPackages { channels, packages });
+    requirements.variables = file.variables.unwrap_or_default();
+
     let is_invalid = |(name, value): &(&String, &String)| {
         name.is_empty()
             || name.starts_with("RUNYARD_")
             || name.contains(['=', '\0'])
             || value.contains('\0')
     };
-    match found.variables.iter().find(is_invalid) {
+    match requirements.variables.iter().find(is_invalid) {
         Some((name, _)) => Err(format!("`variables` cannot set `{name}`")),
-        None => Ok(found),
+        None => Ok(requirements),
     }
 }

@@ -21,11 +21,13 @@ pub(super) fn mismatch(
         return Ok(None);
     }
     let Some(required) = required_cuda(environment) else { return Ok(None) };
+
     let polled = ctx.devices.wait_for_first_poll(FIRST_POLL_TIMEOUT);
     polled.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let mut devices =
-        ctx.devices.inventory().into_iter().filter(|it| spec.devices.contains(&it.uuid));
-    Ok(devices.find_map(|it| describe(&required, it.cuda.as_deref()?, it.driver.as_deref())))
+        ctx.devices.inventory().into_iter().filter(|device| spec.devices.contains(&device.uuid));
+    Ok(devices
+        .find_map(|device| describe(&required, device.cuda.as_deref()?, device.driver.as_deref())))
 }
 
 /// Returns whether the stage loads NVIDIA's `cuda-compat` libraries, with which an older driver runs
@@ -39,13 +41,13 @@ fn has_forward_compatibility(spec: &WorkerSpec) -> bool {
 
 fn describe(required: &CudaRequirement, supported: &str, driver: Option<&str>) -> Option<String> {
     let CudaRequirement { major, package } = required;
-    let have: u32 = supported.split('.').next()?.parse().ok()?;
+    let supported_major: u32 = supported.split('.').next()?.parse().ok()?;
     let driver = driver.map(|version| format!(" {version}")).unwrap_or_default();
-    (have < *major).then(|| {
+    (supported_major < *major).then(|| {
         format!(
             "{package} is built for CUDA {major}, but this node's driver{driver} supports only CUDA \
              {supported}, so the stage cannot use its GPUs with it; install packages built for CUDA \
-             {have}, upgrade the driver, or select newer nodes with `gpu: {{ cuda: {major} }}`"
+             {supported_major}, upgrade the driver, or select newer nodes with `gpu: {{ cuda: {major} }}`"
         )
     })
 }

@@ -31,14 +31,16 @@ pub(super) fn markers_from_graph<'p>(
         let name = normalize_package_name(text_of(package, "name").unwrap_or_default());
         by_name.entry(name).or_default().push(package);
     }
-    let mut open = VecDeque::new();
+
+    let mut pending = VecDeque::new();
     for (name, entries) in roots {
         for entry in items(Some(entries)).filter(|entry| !is_optional(entry)) {
-            open.extend(follow((name, entry), None, &Condition::new())?);
+            pending.extend(follow(name, entry, None, &Condition::new())?);
         }
     }
+
     let mut needed: BTreeMap<GraphNode, Vec<Condition>> = BTreeMap::new();
-    while let Some(((name, extra), condition)) = open.pop_front() {
+    while let Some(((name, extra), condition)) = pending.pop_front() {
         let package = match by_name.get(&name).map(Vec::as_slice) {
             Some([package]) => *package,
             Some(_) => {
@@ -49,15 +51,17 @@ pub(super) fn markers_from_graph<'p>(
             // Poetry locks nothing that the project's range of Python versions rules out.
             None => continue,
         };
-        let known = needed.entry((name.clone(), extra.clone())).or_default();
-        if known.iter().any(|weaker| weaker.is_subset(&condition)) {
+
+        let alternatives = needed.entry((name.clone(), extra.clone())).or_default();
+        if alternatives.iter().any(|weaker| weaker.is_subset(&condition)) {
             continue;
         }
-        known.retain(|stronger| !condition.is_subset(stronger));
-        known.push(condition.clone());
-        if known.len() > CONDITIONS_MAX {
+        alternatives.retain(|stronger| !condition.is_subset(stronger));
+        alternatives.push(condition.clone());
+        if alternatives.len() > CONDITIONS_MAX {
             return Err(format!("`{name}` is needed under too many different markers; {REMEDY}"));
         }
+
         let extras = package.get("extras").and_then(Value::as_table).into_iter().flatten();
         let in_extra: Vec<String> = extras
             .filter(|(name, _)| Some(normalize_package_name(name)) == extra)
@@ -68,15 +72,16 @@ pub(super) fn markers_from_graph<'p>(
         {
             let is_in_extra = in_extra.contains(&normalize_package_name(name));
             for entry in items(Some(entries)).filter(|entry| is_in_extra || !is_optional(entry)) {
-                open.extend(follow((name, entry), extra.as_deref(), &condition)?);
+                pending.extend(follow(name, entry, extra.as_deref(), &condition)?);
             }
         }
     }
+
     let selected = needed.into_iter().filter(|((_, extra), _)| extra.is_none());
     let with_marker = |((name, _), conditions): (GraphNode, Vec<Condition>)| {
-        let each =
+        let markers =
             conditions.into_iter().map(|condition| join(condition.into_iter().collect(), " and "));
-        Some((*by_name.get(&name)?.first()?, any_of(each.collect())?))
+        Some((*by_name.get(&name)?.first()?, any_of(markers.collect())?))
     };
     Ok(selected.filter_map(with_marker).collect())
 }
@@ -87,7 +92,8 @@ fn is_optional(entry: &Value) -> bool {
 
 /// Returns what a dependency adds, if its dependent is needed with `extra` under `condition`.
 fn follow(
-    (name, entry): (&String, &Value),
+    name: &str,
+    entry: &Value,
     extra: Option<&str>,
     condition: &Condition,
 ) -> Result<Vec<(GraphNode, Condition)>, String> {
@@ -95,6 +101,7 @@ fn follow(
     let Some(marker) = with_extra(text("markers").unwrap_or_default(), extra) else {
         return Ok(Vec::new());
     };
+
     let python = text("python").map(|range| {
         python_marker(range)
             .ok_or_else(|| format!("cannot read `python = \"{range}\"` of `{name}`; {REMEDY}"))
@@ -103,9 +110,10 @@ fn follow(
         Some(other) => format!("sys_platform != \"{}\"", other.trim()),
         None => format!("sys_platform == \"{platform}\""),
     });
+
     let markers = [Some(marker), python.transpose()?, platform].into_iter().flatten();
     let condition: Condition =
-        markers.filter(|it| !it.is_empty()).chain(condition.iter().cloned()).collect();
+        markers.filter(|marker| !marker.is_empty()).chain(condition.iter().cloned()).collect();
     let extras = strings(entry.get("extras")).map(|extra| Some(normalize_package_name(extra)));
     let nodes = extras.chain([None]).map(|extra| (normalize_package_name(name), extra));
     Ok(nodes.map(|node| (node, condition.clone())).collect())
@@ -114,16 +122,16 @@ fn follow(
 /// Returns a marker that holds if any of `markers` does, or `None` if there are none. An empty
 /// marker always holds.
 pub(super) fn any_of(markers: BTreeSet<String>) -> Option<String> {
-    match markers.contains("") {
-        true => Some(String::new()),
-        false => (!markers.is_empty()).then(|| join(markers.into_iter().collect(), " or ")),
+    if markers.contains("") {
+        return Some(String::new());
     }
+    (!markers.is_empty()).then(|| join(markers.into_iter().collect(), " or "))
 }
 
 fn join(markers: Vec<String>, operator: &str) -> String {
     match markers.len() {
         0 | 1 => markers.concat(),
-        _ => markers.iter().map(|it| format!("({it})")).collect::<Vec<_>>().join(operator),
+        _ => markers.iter().map(|marker| format!("({marker})")).collect::<Vec<_>>().join(operator),
     }
 }
 
@@ -141,12 +149,15 @@ pub(super) fn with_extra(marker: &str, extra: Option<&str>) -> Option<String> {
         };
         Some((if holds { TRUE } else { FALSE }, rest.len() - after.len()))
     };
-    let (mut result, mut rest) = (String::new(), marker);
+
+    let mut result = String::new();
+    let mut rest = marker;
     while let Some((before, after)) = rest.split_once("extra") {
         let (replacement, length) = evaluate(after).unwrap_or(("extra", 0));
         result.extend([before, replacement]);
         rest = &after[length..];
     }
+
     match (result + rest).as_str() {
         FALSE => None,
         TRUE => Some(String::new()),
@@ -157,7 +168,8 @@ pub(super) fn with_extra(marker: &str, extra: Option<&str>) -> Option<String> {
 /// Converts a range of Python versions in Poetry's notation, such as `^3.9` or `>=3.8,<3.11`.
 fn python_marker(range: &str) -> Option<String> {
     let alternative = |text: &str| {
-        let (mut terms, mut rest) = (Vec::new(), text.trim());
+        let mut terms = Vec::new();
+        let mut rest = text.trim();
         while !rest.is_empty() && rest != "*" {
             let (operator, tail) = rest.split_at(rest.find(|c: char| c.is_ascii_digit())?);
             let (version, tail) = tail.split_once([',', ' ']).unwrap_or((tail, ""));
@@ -166,6 +178,7 @@ fn python_marker(range: &str) -> Option<String> {
         }
         Some(terms.join(" and "))
     };
+
     let alternatives = range.split('|').filter(|text| !text.is_empty()).map(alternative);
     any_of(alternatives.collect::<Option<_>>()?)
 }
@@ -176,6 +189,7 @@ fn python_term(operator: &str, version: &str) -> Option<String> {
     let compare =
         |operator: &str, version: &str| format!("python_full_version {operator} \"{version}\"");
     let range = |end: String| format!("{} and {}", compare(">=", version), compare("<", &end));
+
     Some(match (operator, parts.as_slice()) {
         ("~" | "~=", [major, minor, _]) | ("~", [major, minor]) => {
             range(format!("{major}.{}", u32::from(*minor) + 1))

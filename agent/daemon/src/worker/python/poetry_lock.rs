@@ -23,13 +23,15 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     let version = lookup(&lock, &["metadata", "lock-version"]).and_then(Value::as_str);
     let roots = direct_dependencies(&project);
     check_is_current(&project, &roots, &packages)?;
+
     let selected = match version.unwrap_or("unknown") {
         "1.1" | "2.0" if !roots.is_empty() || packages.is_empty() => {
             markers_from_graph(&roots, &packages)?
         }
-        version if version.starts_with("2.") && version != "2.0" => {
-            packages.iter().filter_map(|it| Some((*it, recorded_marker(it, &project)?))).collect()
-        }
+        version if version.starts_with("2.") && version != "2.0" => packages
+            .iter()
+            .filter_map(|package| Some((*package, recorded_marker(package, &project)?)))
+            .collect(),
         version => {
             return Err(format!(
                 "cannot read lock version {version} of this project; run `poetry lock` with Poetry 2, or \
@@ -37,6 +39,7 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
             ));
         }
     };
+
     reader.add_source(folder)?;
     for (package, marker) in selected {
         let source = package.get("source").and_then(Value::as_table);
@@ -87,8 +90,12 @@ fn check_is_current(
         .map(|(name, _)| normalize_package_name(name));
     let standard =
         strings(lookup(project, &["project", "dependencies"])).filter(|line| !line.contains(';'));
-    let locked: Vec<String> =
-        packages.iter().filter_map(|it| text_of(it, "name")).map(normalize_package_name).collect();
+    let locked: Vec<String> = packages
+        .iter()
+        .filter_map(|package| text_of(package, "name"))
+        .map(normalize_package_name)
+        .collect();
+
     match plain.chain(standard.filter_map(requirement_name)).find(|name| !locked.contains(name)) {
         Some(name) => {
             Err(format!("it lacks `{name}`, which pyproject.toml requires; run `poetry lock`"))
@@ -103,13 +110,15 @@ fn recorded_marker(package: &Table, project: &Table) -> Option<String> {
     if package.get("optional").and_then(Value::as_bool) == Some(true) {
         return None;
     }
+
     let groups = strings(package.get("groups")).filter(|group| !is_optional_group(project, group));
-    let of_group = |group: &str| {
+    let marker_of_group = |group: &str| {
         let markers = package.get("markers");
-        let marker = markers.and_then(|all| all.as_str().or_else(|| all.get(group)?.as_str()));
+        let marker =
+            markers.and_then(|value| value.as_str().or_else(|| value.get(group)?.as_str()));
         with_extra(marker.unwrap_or_default(), None)
     };
-    any_of(groups.filter_map(of_group).collect())
+    any_of(groups.filter_map(marker_of_group).collect())
 }
 
 fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedPackage, String> {
@@ -120,6 +129,7 @@ fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedP
     let url = source("url").unwrap_or_default();
     let subdirectory =
         source("subdirectory").map(|path| format!("#subdirectory={path}")).unwrap_or_default();
+
     let mut index = None;
     let mut requirement =
         match (source("type"), source("resolved_reference").or(source("reference"))) {
@@ -134,9 +144,10 @@ fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedP
             }
             (Some("git"), Some(commit)) => {
                 // pip does not accept the `user@host:path` notation.
-                let url = match url.contains("://") {
-                    true => url.to_owned(),
-                    false => format!("ssh://{}", url.replacen(':', "/", 1)),
+                let url = if url.contains("://") {
+                    url.to_owned()
+                } else {
+                    format!("ssh://{}", url.replacen(':', "/", 1))
                 };
                 format!("{name} @ git+{url}@{commit}{subdirectory}")
             }
@@ -150,6 +161,7 @@ fn locked_package(lock: &Table, package: &Table, marker: &str) -> Result<LockedP
     if !marker.is_empty() {
         requirement.extend([" ; ", marker]);
     }
+
     let files = package.get("files").or_else(|| lookup(lock, &["metadata", "files", name]));
     let hashes: Vec<&str> = items(files).filter_map(|file| file.get("hash")?.as_str()).collect();
     // pip rejects weaker hashes, which some private indexes supply.

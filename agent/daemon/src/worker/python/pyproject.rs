@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use runyard_runtime::environment::normalize_package_name as normal;
+use runyard_runtime::environment::normalize_package_name;
 use serde::Deserialize;
 
 use super::snapshot_reader::lookup;
@@ -20,7 +20,7 @@ pub(super) struct Project {
     dynamic: Vec<String>,
     /// The files from which setuptools reads dynamic dependencies.
     #[serde(skip)]
-    lists: Vec<String>,
+    requirement_files: Vec<String>,
     /// Whether the file declares package indexes for Poetry.
     #[serde(skip)]
     pub(super) has_poetry_sources: bool,
@@ -36,12 +36,13 @@ impl Project {
             .ok_or("no `[project]` table; use a requirements file or poetry.lock instead")?;
         let mut project: Self =
             project.try_into().map_err(|error: toml::de::Error| error.message().to_owned())?;
+
         project.has_poetry_sources = lookup(&file, &["tool", "poetry", "source"]).is_some();
-        project.lists =
+        project.requirement_files =
             match lookup(&file, &["tool", "setuptools", "dynamic", "dependencies", "file"]) {
-                Some(toml::Value::String(one)) => vec![one.clone()],
-                Some(toml::Value::Array(all)) => {
-                    all.iter().filter_map(|one| one.as_str().map(str::to_owned)).collect()
+                Some(toml::Value::String(path)) => vec![path.clone()],
+                Some(toml::Value::Array(paths)) => {
+                    paths.iter().filter_map(|path| path.as_str().map(str::to_owned)).collect()
                 }
                 _ => Vec::new(),
             };
@@ -49,11 +50,11 @@ impl Project {
     }
 
     /// Returns the requirements files that hold the dynamic dependencies, relative to the project.
-    pub(super) fn lists(&self) -> Result<&[String], String> {
+    pub(super) fn requirement_files(&self) -> Result<&[String], String> {
         let is_dynamic = self.dynamic.iter().any(|field| field == "dependencies");
-        match (is_dynamic, self.lists.is_empty()) {
+        match (is_dynamic, self.requirement_files.is_empty()) {
             (false, _) => Ok(&[]),
-            (true, false) => Ok(&self.lists),
+            (true, false) => Ok(&self.requirement_files),
             (true, true) => Err("the dependencies are dynamic (computed at build time); use a requirements file instead"
                 .to_owned()),
         }
@@ -65,22 +66,28 @@ impl Project {
         &'p self,
         extras: &[&'p str],
     ) -> (Vec<&'p str>, BTreeSet<String>) {
-        let mut all: Vec<&str> = self.dependencies.iter().map(String::as_str).collect();
-        let (mut open, mut seen) = (extras.to_vec(), BTreeSet::new());
-        open.reverse();
-        while let Some(extra) = open.pop() {
-            if !seen.insert(normal(extra)) {
+        let mut requirements: Vec<&str> = self.dependencies.iter().map(String::as_str).collect();
+        let mut seen = BTreeSet::new();
+        let mut pending = extras.to_vec();
+        pending.reverse();
+
+        while let Some(extra) = pending.pop() {
+            if !seen.insert(normalize_package_name(extra)) {
                 continue;
             }
-            let has = |(name, _): &(&String, _)| normal(name) == normal(extra);
-            for line in self.extras.iter().find(has).into_iter().flat_map(|(_, lines)| lines) {
+            let is_this_extra = |(name, _): &(&String, _)| {
+                normalize_package_name(name) == normalize_package_name(extra)
+            };
+            for line in
+                self.extras.iter().find(is_this_extra).into_iter().flat_map(|(_, lines)| lines)
+            {
                 match self.self_referential_extras(line) {
-                    Some(more) => open.extend(more),
-                    None => all.push(line),
+                    Some(nested) => pending.extend(nested),
+                    None => requirements.push(line),
                 }
             }
         }
-        (all, seen)
+        (requirements, seen)
     }
 
     /// Returns the extras of a requirement that refers to the project itself, such as
@@ -88,6 +95,7 @@ impl Project {
     fn self_referential_extras<'l>(&self, line: &'l str) -> Option<Vec<&'l str>> {
         let (name, rest) = line.split_once('[')?;
         let (extras, _) = rest.split_once(']')?;
-        (normal(name) == normal(&self.name)).then(|| extras.split(',').map(str::trim).collect())
+        (normalize_package_name(name) == normalize_package_name(&self.name))
+            .then(|| extras.split(',').map(str::trim).collect())
     }
 }

@@ -7,21 +7,22 @@ pub(super) fn logical_lines(text: &str) -> Vec<String> {
     for line in text.lines() {
         let last = lines.last_mut().expect("`lines` is never empty");
         match line.strip_suffix('\\') {
-            Some(begun) => last.push_str(begun),
+            Some(continued) => last.push_str(continued),
             None => {
                 last.push_str(line);
                 lines.push(String::new());
             }
         }
     }
-    let bare = |line: &String| without_comment(line).trim().to_owned();
-    lines.iter().map(bare).filter(|line| !line.is_empty()).collect()
+
+    let strip = |line: &String| without_comment(line).trim().to_owned();
+    lines.iter().map(strip).filter(|line| !line.is_empty()).collect()
 }
 
 fn without_comment(line: &str) -> &str {
-    let begins =
+    let starts_comment =
         |(at, _): &(usize, &str)| line[..*at].chars().next_back().is_none_or(char::is_whitespace);
-    line.match_indices('#').find(begins).map_or(line, |(at, _)| &line[..at])
+    line.match_indices('#').find(starts_comment).map_or(line, |(at, _)| &line[..at])
 }
 
 /// Returns the value of an option that occupies a whole line.
@@ -29,24 +30,25 @@ pub(super) fn option<'l>(line: &'l str, short: &str, long: &str) -> Option<&'l s
     let by_long = line.strip_prefix(long).and_then(|rest| {
         rest.starts_with(|c: char| c == '=' || c.is_whitespace()).then(|| &rest[1..])
     });
-    let by_short = || line.strip_prefix(short).filter(|_| !line.starts_with("--"));
+    let by_short = || if line.starts_with("--") { None } else { line.strip_prefix(short) };
     let value = by_long.or_else(by_short)?.trim();
     Some(value.trim_matches(['"', '\'']))
 }
 
 /// Returns the directory and extras of a requirement that is a local path, such as `./libs/x[dev]`.
-pub(super) fn local(wanted: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
-    let wanted = wanted.split(';').next().unwrap_or_default().trim();
-    let is_place = (is_editable || wanted.starts_with('.') || wanted.contains('/'))
-        && !wanted.starts_with('-')
-        && !wanted.contains('@')
-        && !wanted.contains("://");
-    if !is_place {
+pub(super) fn local(requirement: &str, is_editable: bool) -> Option<(&str, Vec<&str>)> {
+    let requirement = requirement.split(';').next().unwrap_or_default().trim();
+    let is_path = (is_editable || requirement.starts_with('.') || requirement.contains('/'))
+        && !requirement.starts_with('-')
+        && !requirement.contains('@')
+        && !requirement.contains("://");
+    if !is_path {
         return None;
     }
-    let (place, extras) = wanted.split_once('[').unwrap_or((wanted, ""));
+
+    let (directory, extras) = requirement.split_once('[').unwrap_or((requirement, ""));
     let extras = extras.trim_end_matches(']').split(',').map(str::trim);
-    Some((place, extras.filter(|extra| !extra.is_empty()).collect()))
+    Some((directory, extras.filter(|extra| !extra.is_empty()).collect()))
 }
 
 pub(super) fn folder_of(path: &str) -> &str {
@@ -55,15 +57,16 @@ pub(super) fn folder_of(path: &str) -> &str {
 
 /// Resolves `path` against `folder`. The result is relative to the snapshot, with `.` for its root.
 pub(super) fn within(folder: &str, path: &str) -> Result<String, String> {
-    let leaves = || format!("`{path}` is outside the code snapshot");
+    let outside_error = || format!("`{path}` is outside the code snapshot");
     if path.starts_with('/') {
-        return Err(leaves());
+        return Err(outside_error());
     }
+
     let mut parts: Vec<&str> = Vec::new();
     for part in folder.split('/').chain(path.split('/')) {
         match part {
             "" | "." => {}
-            ".." => drop(parts.pop().ok_or_else(leaves)?),
+            ".." => drop(parts.pop().ok_or_else(outside_error)?),
             part => parts.push(part),
         }
     }

@@ -40,9 +40,9 @@ pub(super) fn read(work: &Path, path: &str) -> Result<Requirements, String> {
     match path.rsplit('/').next() {
         Some("pyproject.toml") => {
             reader.main_project = folder_of(path);
-            reader.project(folder_of(path), &[])?;
+            reader.add_project(folder_of(path), &[])?;
         }
-        _ => reader.file(path, RequirementsKind::Requirements)?,
+        _ => reader.add_file(path, RequirementsKind::Requirements)?,
     }
     reader.finish()
 }
@@ -102,6 +102,7 @@ impl<'a> RequirementsReader<'a> {
             let file = BTreeMap::from([("tool", BTreeMap::from([("uv", uv)]))]);
             self.uv.tables = toml::to_string(&file).map_err(|error| error.to_string())?;
         }
+
         let UvSources { default_index, indexes, requirements, .. } = &self.uv;
         if default_index.is_some() || !indexes.is_empty() || !requirements.is_empty() {
             self.found.spec.uv = Some(self.uv);
@@ -111,31 +112,36 @@ impl<'a> RequirementsReader<'a> {
 
     /// Adds requirements in pip's format, whose includes are relative to `folder`.
     pub(super) fn add_lines(&mut self, text: &str, folder: &str) -> Result<(), String> {
-        self.lines(text, folder, RequirementsKind::Requirements)
+        self.parse_lines(text, folder, RequirementsKind::Requirements)
     }
 
     /// Returns whether a file or project is read for the first time.
     fn is_new(&mut self, kind: RequirementsKind, name: String) -> Result<bool, String> {
-        match self.seen.len() < INCLUDES_MAX {
-            true => Ok(self.seen.insert((kind, name))),
-            false => {
-                Err(format!("the requirements include more than {INCLUDES_MAX} files and projects"))
-            }
+        if self.seen.len() >= INCLUDES_MAX {
+            return Err(format!(
+                "the requirements include more than {INCLUDES_MAX} files and projects"
+            ));
         }
+        Ok(self.seen.insert((kind, name)))
     }
 
-    fn file(&mut self, path: &str, kind: RequirementsKind) -> Result<(), String> {
+    fn add_file(&mut self, path: &str, kind: RequirementsKind) -> Result<(), String> {
         if !self.is_new(kind, path.to_owned())? {
             return Ok(());
         }
         let text = self.files.text(path)?;
-        self.lines(&text, folder_of(path), kind)
+        self.parse_lines(&text, folder_of(path), kind)
     }
 
     /// Parses a requirements file located in `folder`. Includes are relative to that directory.
     /// Project paths are relative to the snapshot, just as pip resolves them against its working
     /// directory.
-    fn lines(&mut self, text: &str, folder: &str, kind: RequirementsKind) -> Result<(), String> {
+    fn parse_lines(
+        &mut self,
+        text: &str,
+        folder: &str,
+        kind: RequirementsKind,
+    ) -> Result<(), String> {
         for line in logical_lines(text) {
             let included = option(&line, "-r", "--requirement").map(|file| (file, kind));
             let included = included.or_else(|| {
@@ -143,41 +149,45 @@ impl<'a> RequirementsReader<'a> {
                     .map(|file| (file, RequirementsKind::Constraints))
             });
             if let Some((file, kind)) = included.filter(|(file, _)| !file.contains("://")) {
-                self.file(&within(folder, file)?, kind)?;
+                self.add_file(&within(folder, file)?, kind)?;
                 continue;
             }
-            if let Some(place) = option(&line, "-f", "--find-links")
-                && !is_outside_snapshot(place)
+
+            if let Some(location) = option(&line, "-f", "--find-links")
+                && !is_outside_snapshot(location)
             {
                 return Err(format!(
                     "`{line}`: cannot install package files from the code snapshot; publish them to an index"
                 ));
             }
+
             let editable = option(&line, "-e", "--editable");
-            let wanted = editable.unwrap_or(&line);
-            match local(wanted, editable.is_some()) {
-                Some((place, extras)) => self.project(&within(self.base, place)?, &extras)?,
+            let requirement = editable.unwrap_or(&line);
+            match local(requirement, editable.is_some()) {
+                Some((location, extras)) => {
+                    self.add_project(&within(self.base, location)?, &extras)?
+                }
                 // Drop `-e`: an editable checkout of a remote repository would be placed inside the
                 // environment.
-                None => self.push(wanted, kind),
+                None => self.push(requirement, kind),
             }
         }
         Ok(())
     }
 
     fn push(&mut self, line: &str, kind: RequirementsKind) {
-        let to = match kind {
+        let target = match kind {
             RequirementsKind::Requirements => &mut self.found.spec.requirements,
             RequirementsKind::Constraints => &mut self.found.spec.constraints,
         };
-        to.push_str(line);
-        to.push('\n');
+        target.push_str(line);
+        target.push('\n');
     }
 
     /// Adds a project from the snapshot: its dependencies, and its package directory to `sources`.
-    fn project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
+    fn add_project(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         if self.is_new(RequirementsKind::Requirements, format!("{folder}/{extras:?}"))? {
-            self.dependencies(folder, extras)?;
+            self.add_dependencies(folder, extras)?;
         }
         self.add_source(folder)
     }
@@ -193,18 +203,19 @@ impl<'a> RequirementsReader<'a> {
         Ok(())
     }
 
-    fn dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
+    fn add_dependencies(&mut self, folder: &str, extras: &[&str]) -> Result<(), String> {
         let file = within(folder, "pyproject.toml")?;
-        let lies_there = |name: &str| self.files.work.join(folder).join(name).exists();
-        if lies_there("pyproject.toml") {
+        let has_file = |name: &str| self.files.work.join(folder).join(name).exists();
+        if has_file("pyproject.toml") {
             let text = self.files.text(&file)?;
-            let project = Project::parse(&text).map_err(|why| format!("`{file}`: {why}"))?;
-            let lists = project.lists().map_err(|why| format!("`{file}`: {why}"))?;
-            for list in lists {
-                self.file(&within(folder, list)?, RequirementsKind::Requirements)?;
+            let project = Project::parse(&text).map_err(|reason| format!("`{file}`: {reason}"))?;
+            let requirement_files =
+                project.requirement_files().map_err(|reason| format!("`{file}`: {reason}"))?;
+            for list in requirement_files {
+                self.add_file(&within(folder, list)?, RequirementsKind::Requirements)?;
             }
             self.add_with_sources(folder, &project, extras)?;
-        } else if lies_there("setup.py") || lies_there("setup.cfg") {
+        } else if has_file("setup.py") || has_file("setup.cfg") {
             self.check_legacy_project(folder)?;
         } else {
             return Err(format!(
@@ -224,6 +235,7 @@ impl<'a> RequirementsReader<'a> {
     ) -> Result<(), String> {
         let settings = UvSettings::read(&mut self.files, folder)?;
         let file = within(folder, "pyproject.toml")?;
+
         if folder == self.main_project {
             for url in settings.add_general_indexes(&mut self.uv) {
                 self.report_local_index(&url);
@@ -235,28 +247,32 @@ impl<'a> RequirementsReader<'a> {
             ));
         }
         self.found.spec.no_build_isolation.extend(settings.no_build_isolation.iter().cloned());
+
         let (lines, extras) = project.dependencies(extras);
         for line in lines {
             let name = requirement_name(line).unwrap_or_default();
-            let added = match settings.source(&mut self.files, (&name, line), &extras) {
+            let added = match settings.source(&mut self.files, &name, line, &extras) {
                 Ok(DependencySource::Requirement(line)) => {
                     self.push(&line, RequirementsKind::Requirements);
                     Ok(())
                 }
                 Ok(DependencySource::Local(folder)) => {
-                    let extras =
-                        line.split(['[', ']']).nth(1).into_iter().flat_map(|it| it.split(','));
-                    self.project(&folder, &extras.map(str::trim).collect::<Vec<_>>())?;
+                    let extras = line
+                        .split(['[', ']'])
+                        .nth(1)
+                        .into_iter()
+                        .flat_map(|names| names.split(','));
+                    self.add_project(&folder, &extras.map(str::trim).collect::<Vec<_>>())?;
                     Ok(())
                 }
                 Ok(DependencySource::Uv(entries)) => {
-                    self.add_uv_source(&settings, (&name, line), entries)
+                    self.add_uv_source(&settings, &name, line, entries)
                 }
-                Err(why) => Err(why),
+                Err(reason) => Err(reason),
             };
-            if let Err(why) = added {
+            if let Err(reason) = added {
                 self.found.problems.push(format!(
-                    "`{file}`: cannot take `{name}` from its entry in `[tool.uv.sources]`: {why}; correct or remove the entry"
+                    "`{file}`: cannot take `{name}` from its entry in `[tool.uv.sources]`: {reason}; correct or remove the entry"
                 ));
                 self.push(line, RequirementsKind::Requirements);
             }
@@ -267,7 +283,8 @@ impl<'a> RequirementsReader<'a> {
     fn add_uv_source(
         &mut self,
         settings: &UvSettings,
-        (name, requirement): (&str, &str),
+        name: &str,
+        requirement: &str,
         entries: Vec<Table>,
     ) -> Result<(), String> {
         for index in entries.iter().filter_map(|entry| text_of(entry, "index")) {
@@ -281,6 +298,7 @@ impl<'a> RequirementsReader<'a> {
                 return Err(format!("another project has a different index named `{index}`"));
             }
         }
+
         let entries = Value::from(entries);
         if *self.uv_sources.entry(name).or_insert_with(|| entries.clone()) != entries {
             return Err("another project takes it from a different source".into());

@@ -27,7 +27,7 @@ impl<'a> SnapshotReader<'a> {
 
     pub(super) fn text(&mut self, path: &str) -> Result<String, String> {
         let bytes = stage_files::read(self.work, path, self.bytes_left)
-            .map_err(|why| format!("`{path}`: {why}"))?;
+            .map_err(|reason| format!("`{path}`: {reason}"))?;
         self.bytes_left -= bytes.len() as u64;
         decode(&bytes).ok_or_else(|| format!("`{path}` is not UTF-8; save it in that encoding"))
     }
@@ -42,24 +42,26 @@ impl<'a> SnapshotReader<'a> {
 
     /// Returns the directories that a glob such as `libs/*` matches below `base`.
     pub(super) fn folders(&self, base: &str, glob: &str) -> Vec<String> {
-        let mut found = vec![base.to_owned()];
+        let mut matched = vec![base.to_owned()];
         for part in glob.split('/').filter(|part| !matches!(*part, "" | ".")) {
             let Ok(pattern) = globset::Glob::new(part) else { return Vec::new() };
             let pattern = pattern.compile_matcher();
             let children = |folder: &String| -> Vec<String> {
                 let entries =
                     std::fs::read_dir(self.work.join(folder)).into_iter().flatten().flatten();
-                let folders = entries.filter(|it| it.file_type().is_ok_and(|kind| kind.is_dir()));
-                let names = folders.filter_map(|it| it.file_name().into_string().ok());
+                let folders =
+                    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+                let names = folders.filter_map(|entry| entry.file_name().into_string().ok());
                 names
-                    .filter(|it| pattern.is_match(it))
-                    .filter_map(|it| within(folder, &it).ok())
+                    .filter(|name| pattern.is_match(name))
+                    .filter_map(|name| within(folder, &name).ok())
                     .collect()
             };
-            found = found.iter().flat_map(children).collect();
+            matched = matched.iter().flat_map(children).collect();
         }
-        found.sort();
-        found
+
+        matched.sort();
+        matched
     }
 }
 
@@ -91,8 +93,8 @@ pub(super) fn text_of<'t>(table: &'t Table, key: &str) -> Option<&'t str> {
 /// Iterates over an array, or over a single value in its place.
 pub(super) fn items(value: Option<&Value>) -> std::slice::Iter<'_, Value> {
     match value {
-        Some(Value::Array(all)) => all.iter(),
-        Some(one) => std::slice::from_ref(one).iter(),
+        Some(Value::Array(values)) => values.iter(),
+        Some(single) => std::slice::from_ref(single).iter(),
         None => [].iter(),
     }
 }

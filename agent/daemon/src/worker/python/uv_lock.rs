@@ -19,13 +19,15 @@ pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requiremen
     let mut reader = RequirementsReader::new(work, folder);
     let lock = reader.files.toml(path)?;
     let settings = UvSettings::read(&mut reader.files, folder)?;
+
     for line in logical_lines(exported) {
         let editable = option(&line, "-e", "--editable");
-        if let Some((place, _)) = local(editable.unwrap_or(&line), editable.is_some()) {
+        if let Some((directory, _)) = local(editable.unwrap_or(&line), editable.is_some()) {
             // The lock already pins the project's dependencies.
-            reader.add_source(&within(folder, place)?)?;
+            reader.add_source(&within(folder, directory)?)?;
             continue;
         }
+
         let mut registry = registry(&lock, &line)?.filter(|url| url.trim_end_matches('/') != PYPI);
         if let Some(url) = registry.take_if(|url| !is_outside_snapshot(url)) {
             reader.report_local_index(url);
@@ -33,6 +35,7 @@ pub(super) fn read(work: &Path, path: &str, exported: &str) -> Result<Requiremen
         let index = registry.map(|url| settings.index_at(url));
         reader.found.spec.locked.push(LockedPackage { requirement: line, index });
     }
+
     reader.found.spec.no_build_isolation = settings.no_build_isolation;
     reader.finish()
 }
@@ -43,12 +46,14 @@ fn registry<'l>(lock: &'l Table, line: &str) -> Result<Option<&'l str>, String> 
     let Some((name, (_, version))) = requirement_name(pin).zip(pin.split_once("==")) else {
         return Ok(None);
     };
-    let is_it = |package: &&Table| {
+
+    let is_pinned_package = |package: &&Table| {
         text_of(package, "version") == Some(version)
-            && text_of(package, "name").is_some_and(|it| normalize_package_name(it) == name)
+            && text_of(package, "name")
+                .is_some_and(|locked_name| normalize_package_name(locked_name) == name)
     };
     let mut packages: Vec<&Table> =
-        items(lock.get("package")).filter_map(Value::as_table).filter(is_it).collect();
+        items(lock.get("package")).filter_map(Value::as_table).filter(is_pinned_package).collect();
     if packages.len() > 1 {
         // Different platforms take this version from different indexes. The hashes tell them apart.
         let has_hashes = line.contains("--hash=");
@@ -64,5 +69,6 @@ fn registry<'l>(lock: &'l Table, line: &str) -> Result<Option<&'l str>, String> 
             ));
         }
     }
+
     Ok(packages.first().and_then(|package| lookup(package, &["source", "registry"])?.as_str()))
 }

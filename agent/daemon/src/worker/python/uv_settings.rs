@@ -36,30 +36,34 @@ impl UvSettings {
     /// Reads the settings for the project in `folder`.
     pub(super) fn read(files: &mut SnapshotReader<'_>, folder: &str) -> Result<Self, String> {
         let mut settings = Self::default();
-        let mut at = folder;
+        let mut current_dir = folder;
         loop {
-            let project = files.optional_toml(&within(at, "pyproject.toml")?)?.unwrap_or_default();
+            let project =
+                files.optional_toml(&within(current_dir, "pyproject.toml")?)?.unwrap_or_default();
             let uv = lookup(&project, &["tool", "uv"]).and_then(Value::as_table);
             let workspace = uv.and_then(|uv| uv.get("workspace")?.as_table());
             if let Some(workspace) = workspace {
                 let folders = |key: &str| -> Vec<String> {
-                    strings(workspace.get(key)).flat_map(|glob| files.folders(at, glob)).collect()
+                    strings(workspace.get(key))
+                        .flat_map(|glob| files.folders(current_dir, glob))
+                        .collect()
                 };
                 let (mut members, excluded) = (folders("members"), folders("exclude"));
                 members.retain(|member| !excluded.contains(member));
-                members.push(at.to_owned());
+                members.push(current_dir.to_owned());
                 if members.iter().any(|member| member == folder) {
                     settings.members = members;
                 }
             }
-            if at == folder || !settings.members.is_empty() {
-                let own_file = files.optional_toml(&within(at, "uv.toml")?)?;
-                own_file.iter().chain(uv).for_each(|table| settings.add(table, at));
+
+            if current_dir == folder || !settings.members.is_empty() {
+                let uv_toml = files.optional_toml(&within(current_dir, "uv.toml")?)?;
+                uv_toml.iter().chain(uv).for_each(|table| settings.add(table, current_dir));
             }
-            if workspace.is_some() || at == "." {
+            if workspace.is_some() || current_dir == "." {
                 return Ok(settings);
             }
-            at = folder_of(at);
+            current_dir = folder_of(current_dir);
         }
     }
 
@@ -76,12 +80,14 @@ impl UvSettings {
                 self.indexes.push(entries.map(|(key, value)| (key.to_owned(), value)).collect());
             }
         }
+
         for (name, entries) in uv.get("sources").and_then(Value::as_table).into_iter().flatten() {
             let entries = items(Some(entries)).filter_map(Value::as_table).cloned().collect();
             self.sources
                 .entry(normalize_package_name(name))
                 .or_insert((folder.to_owned(), entries));
         }
+
         self.strategy =
             self.strategy.take().or_else(|| text_of(uv, "index-strategy").map(str::to_owned));
         self.no_build_isolation
@@ -91,17 +97,22 @@ impl UvSettings {
     /// Returns the declared index at `url`, or an unnamed one.
     pub(super) fn index_at(&self, url: &str) -> PackageIndex {
         // A lock file has no logins.
-        fn bare(url: &str) -> &str {
+        fn host_and_path(url: &str) -> &str {
             let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
             rest.rsplit('@').next().unwrap_or(rest).trim_end_matches('/')
         }
-        let declared = self.indexes.iter().map(package_index).find(|it| bare(&it.url) == bare(url));
+
+        let declared = self
+            .indexes
+            .iter()
+            .map(package_index)
+            .find(|index| host_and_path(&index.url) == host_and_path(url));
         declared.unwrap_or_else(|| PackageIndex { url: url.into(), ..PackageIndex::default() })
     }
 
-    /// Adds the indexes that apply to every package to `to`. Returns the URLs of those that lie in
+    /// Adds the indexes that apply to every package to `sources`. Returns the URLs of those that lie in
     /// the snapshot, which are left out.
-    pub(super) fn add_general_indexes(&self, to: &mut UvSources) -> Vec<String> {
+    pub(super) fn add_general_indexes(&self, sources: &mut UvSources) -> Vec<String> {
         let is_set =
             |table: &Table, key: &str| table.get(key).and_then(Value::as_bool) == Some(true);
         let mut local = Vec::new();
@@ -110,18 +121,20 @@ impl UvSettings {
             if !is_outside_snapshot(&index.url) {
                 local.push(index.url);
             } else if !is_set(table, "default") {
-                to.indexes.push(index);
-            } else if to.default_index.is_none() {
-                to.default_index = Some(index);
+                sources.indexes.push(index);
+            } else if sources.default_index.is_none() {
+                sources.default_index = Some(index);
             }
         }
-        to.strategy.clone_from(&self.strategy);
+
+        sources.strategy.clone_from(&self.strategy);
         local
     }
 
     /// Returns the table of the index `name`, as an index that only its own packages use.
     pub(super) fn explicit_index(&self, name: &str) -> Option<Table> {
-        let mut table = self.indexes.iter().find(|it| text_of(it, "name") == Some(name))?.clone();
+        let mut table =
+            self.indexes.iter().find(|index| text_of(index, "name") == Some(name))?.clone();
         table.remove("default");
         table.insert("explicit".into(), true.into());
         Some(table)
@@ -132,11 +145,13 @@ impl UvSettings {
     pub(super) fn source(
         &self,
         files: &mut SnapshotReader<'_>,
-        (name, requirement): (&str, &str),
+        name: &str,
+        requirement: &str,
         extras: &BTreeSet<String>,
     ) -> Result<DependencySource, String> {
         let unchanged = || Ok(DependencySource::Requirement(requirement.to_owned()));
         let Some((folder, entries)) = self.sources.get(name) else { return unchanged() };
+
         let applies = |entry: &&Table| {
             let extra = text_of(entry, "extra").map(normalize_package_name);
             !entry.contains_key("group") && extra.is_none_or(|extra| extras.contains(&extra))
@@ -145,6 +160,7 @@ impl UvSettings {
         for entry in &mut entries {
             entry.remove("extra");
         }
+
         let is_local =
             |entry: &Table| entry.contains_key("path") || entry.contains_key("workspace");
         match entries.as_slice() {
@@ -152,21 +168,23 @@ impl UvSettings {
             [entry] if !entry.contains_key("marker") && !entry.contains_key("index") => {
                 if let Some(path) = text_of(entry, "path") {
                     let folder = within(folder, path)?;
-                    return match files.has(&within(&folder, "pyproject.toml")?)
-                        || files.has(&within(&folder, "setup.py")?)
-                    {
-                        true => Ok(DependencySource::Local(folder)),
-                        false => {
-                            Err(format!("`{path}` is not a Python project in the code snapshot"))
-                        }
-                    };
+                    let is_project = files.has(&within(&folder, "pyproject.toml")?)
+                        || files.has(&within(&folder, "setup.py")?);
+                    if !is_project {
+                        return Err(format!(
+                            "`{path}` is not a Python project in the code snapshot"
+                        ));
+                    }
+                    return Ok(DependencySource::Local(folder));
                 }
                 if entry.contains_key("workspace") {
                     return self.member(files, name).map(DependencySource::Local);
                 }
                 direct_requirement(name, requirement, entry).map(DependencySource::Requirement)
             }
-            all if all.iter().any(is_local) => Err("a local project cannot have a `marker`".into()),
+            several if several.iter().any(is_local) => {
+                Err("a local project cannot have a `marker`".into())
+            }
             _ => Ok(DependencySource::Uv(entries)),
         }
     }
@@ -175,8 +193,8 @@ impl UvSettings {
         for folder in &self.members {
             let project =
                 files.optional_toml(&within(folder, "pyproject.toml")?)?.unwrap_or_default();
-            let own = lookup(&project, &["project", "name"]).and_then(Value::as_str);
-            if own.is_some_and(|own| normalize_package_name(own) == name) {
+            let member_name = lookup(&project, &["project", "name"]).and_then(Value::as_str);
+            if member_name.is_some_and(|member_name| normalize_package_name(member_name) == name) {
                 return Ok(folder.clone());
             }
         }
@@ -206,6 +224,7 @@ fn direct_requirement(name: &str, requirement: &str, source: &Table) -> Result<S
         (None, None) => return Err("it has no `index`, `git`, `url`, `path` or `workspace`".into()),
     };
     url.extend(text_of(source, "subdirectory").map(|path| format!("#subdirectory={path}")));
+
     let (head, marker) = requirement.split_once(';').unwrap_or((requirement, ""));
     let extras = head.find('[').and_then(|start| head.get(start..=head.find(']')?));
     let marker = if marker.is_empty() { String::new() } else { format!(" ; {}", marker.trim()) };

@@ -7,11 +7,11 @@ use std::path::Path;
 use fs_err as fs;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, FileListing, FileStat, RootDir, ScanLimits, ScannedFile};
+use runyard_support::error_chain;
 
 use super::manifest::{FileVersion, FolderManifest, MANIFEST};
 use super::names::FileRole;
 use super::tracker::FolderSnapshot;
-use crate::fault::chain;
 use crate::worker::checkpoints::pin::PinnedCheckpoint;
 
 /// Files up to this size are always copied. Larger ones are hard-linked, which costs no space but
@@ -28,39 +28,41 @@ pub(super) struct CapturedSnapshot {
 }
 
 impl CapturedSnapshot {
-    /// Captures a snapshot from `root` into the worker's directory `own`. Returns `None` if training
+    /// Captures a snapshot from `root` into the worker's directory `worker_dir`. Returns `None` if training
     /// state has changed since the scan. `previous` supplies the other files that have.
     pub(super) fn new(
         root: &RootDir,
         snapshot: &FolderSnapshot,
         previous: &FolderManifest,
-        own: &Path,
+        worker_dir: &Path,
         copy_all: bool,
     ) -> io::Result<Option<Self>> {
-        let other = |error: FileError| io::Error::other(chain(&error));
-        let pinned = PinnedCheckpoint::empty(own)?;
+        let io_error = |error: FileError| io::Error::other(error_chain(&error));
+        let pinned = PinnedCheckpoint::empty(worker_dir)?;
         let listing = RootDir::open(pinned.path())
             .and_then(|dir| runyard_blobs::files::scan_paths(dir, &[], ScanLimits::default()))
-            .map_err(other)?;
+            .map_err(io_error)?;
         let manifest = snapshot.manifest.clone();
         let mut captured = Self { pinned, listing, manifest, linked: Vec::new() };
-        let owner = root.stat(&RelPath::default()).map_err(other)?.st_uid;
+
+        let owner = root.stat(&RelPath::default()).map_err(io_error)?.st_uid;
         for (path, role) in &snapshot.changed {
             let source = match root.read(&RelPath::parse(path).map_err(io::Error::other)?) {
                 Ok(file) => Some(file),
                 Err(FileError::Missing(..)) => None,
-                Err(error) => return Err(other(error)),
+                Err(error) => return Err(io_error(error)),
             };
             if let Some(source) = source {
                 // A stage could hard-link a file that it cannot read into its directory.
                 let meta = source.metadata()?;
                 if meta.nlink() > 1 && meta.uid() != owner {
-                    return Err(other(FileError::HardLink(path.clone())));
+                    return Err(io_error(FileError::HardLink(path.clone())));
                 }
                 if meta.is_file() && captured.add(root, path, *role, &source, copy_all)? {
                     continue;
                 }
             }
+
             if matches!(role, FileRole::Weights | FileRole::Data) {
                 return Ok(None);
             }
@@ -70,9 +72,10 @@ impl CapturedSnapshot {
                 .files
                 .extend(previous.files.get(path).map(|old| (path.clone(), *old)));
         }
+
         captured.manifest.normalize();
         fs::write(captured.pinned.path().join(MANIFEST), serde_json::to_vec(&captured.manifest)?)?;
-        captured.list(MANIFEST, false)?;
+        captured.add_to_listing(MANIFEST, false)?;
         Ok(Some(captured))
     }
 
@@ -86,31 +89,34 @@ impl CapturedSnapshot {
         copy_all: bool,
     ) -> io::Result<bool> {
         let Some(version) = self.manifest.files.get(path).copied() else { return Ok(false) };
-        let (place, meta) = (self.pinned.path().join(path), source.metadata()?);
-        place.parent().map(fs::create_dir_all).transpose()?;
+        let destination = self.pinned.path().join(path);
+        let meta = source.metadata()?;
+        destination.parent().map(fs::create_dir_all).transpose()?;
+
         let is_linked = !copy_all
             && role != FileRole::Log
             && version.size > COPY_BYTES_MAX
-            && std::fs::hard_link(root.proc_fd_path().join(path), &place).is_ok();
+            && std::fs::hard_link(root.proc_fd_path().join(path), &destination).is_ok();
         let is_intact = if is_linked {
             // The path may have been replaced since it was opened, even by a symlink.
-            let link = fs::symlink_metadata(&place)?;
+            let link = fs::symlink_metadata(&destination)?;
             (link.dev(), link.ino()) == (meta.dev(), meta.ino())
                 && FileVersion::of(&link) == version
         } else {
             // On file systems with reflinks, this shares the data.
-            let mut copy = std::fs::File::create_new(&place)?;
+            let mut copy = std::fs::File::create_new(&destination)?;
             io::copy(&mut source.take(version.size), &mut copy)? == version.size
                 && (role == FileRole::Log || FileVersion::of(&source.metadata()?) == version)
         };
+
         if is_intact {
             self.linked.extend(is_linked.then(|| (path.to_owned(), version)));
-            self.list(path, meta.permissions().mode() & 0o100 != 0)?;
+            self.add_to_listing(path, meta.permissions().mode() & 0o100 != 0)?;
         }
         Ok(is_intact)
     }
 
-    fn list(&mut self, path: &str, executable: bool) -> io::Result<()> {
+    fn add_to_listing(&mut self, path: &str, executable: bool) -> io::Result<()> {
         let meta = fs::symlink_metadata(self.pinned.path().join(path))?;
         let FileVersion { size, modified_ns } = FileVersion::of(&meta);
         let stat = FileStat { dev: meta.dev(), ino: meta.ino(), size, modified_ns, changed_ns: 0 };

@@ -13,32 +13,35 @@ const LOG_BYTES_MAX: u64 = 256 << 20;
 /// A step directory that lost a file more recently than this may be in the middle of its removal.
 const REMOVAL_MS: u64 = 5_000;
 
-/// Returns the scanned directory, with the groups in `held` as they are in `saved`. The last argument
-/// is the path and time of the newest checkpoint.
+/// Returns the scanned directory, with the `frozen_groups` as they are in `saved`. `newest` and
+/// `saved_ms` are the path and time of the newest checkpoint.
 pub(super) fn snapshot_contents<'a>(
     saved: &'a FolderManifest,
     removed: &BTreeMap<String, u64>,
     scan: &FolderScan,
     writer: WriterState,
-    held: &BTreeSet<&'a str>,
-    (newest, saved_ms): (&str, u64),
+    frozen_groups: &BTreeSet<&'a str>,
+    newest: &str,
+    saved_ms: u64,
 ) -> FolderManifest {
-    let mut held = held.clone();
-    let awaited: BTreeSet<String> = held.iter().map(|dir| names::shape(dir)).collect();
+    let mut frozen_groups = frozen_groups.clone();
+    let awaited_shapes: BTreeSet<String> =
+        frozen_groups.iter().map(|dir| names::shape(dir)).collect();
     for path in saved.files.keys().filter(|path| !scan.files.contains_key(*path)) {
         let dir = group_of(path);
-        let is_kept = match scan.dirs.get(dir) {
+        let keeps_saved = match scan.dirs.get(dir) {
             Some(modified_ms) => {
                 writer == WriterState::Interrupted || modified_ms + REMOVAL_MS > scan.at_ms
             }
             // Accelerate removes the old directory before it writes the new one.
             None => {
                 let shape = names::shape(dir);
-                awaited.contains(&shape) && names::shape(newest) != shape
+                awaited_shapes.contains(&shape) && names::shape(newest) != shape
             }
         };
-        held.extend(is_kept.then_some(dir));
+        frozen_groups.extend(keeps_saved.then_some(dir));
     }
+
     let mut manifest = FolderManifest { removed: removed.clone(), ..Default::default() };
     for (path, entry) in &scan.files {
         let is_current = match entry.role {
@@ -46,38 +49,46 @@ pub(super) fn snapshot_contents<'a>(
             _ => !entry.is_partial(),
         };
         let version = is_current.then_some(&entry.version).or(saved.files.get(path));
-        if let Some(version) = version.filter(|_| !held.contains(group_of(path))) {
+        if let Some(version) = version
+            && !frozen_groups.contains(group_of(path))
+        {
             manifest.files.insert(path.clone(), *version);
         }
     }
+
     // A step directory in which no training state has appeared yet has only just been begun.
     let rules = StateRules::of(scan);
     let state = scan.files.iter().filter(|(path, entry)| rules.is_state(path, entry));
-    let with_state: BTreeSet<&str> = state.map(|(path, _)| group_of(path)).collect();
-    let is_begun = |dir: &str| {
+    let groups_with_state: BTreeSet<&str> = state.map(|(path, _)| group_of(path)).collect();
+    let is_just_started = |dir: &str| {
         let is_old = scan.dirs.get(dir).is_some_and(|ms| ms + REMOVAL_MS <= saved_ms);
-        !dir.is_empty() && !with_state.contains(dir) && !is_old && !saved.dirs.contains(dir)
+        !dir.is_empty() && !groups_with_state.contains(dir) && !is_old && !saved.dirs.contains(dir)
     };
-    manifest.files.retain(|path, _| !is_begun(group_of(path)));
-    for (path, version) in saved.files.iter().filter(|it| held.contains(group_of(it.0))) {
+    manifest.files.retain(|path, _| !is_just_started(group_of(path)));
+
+    for (path, version) in
+        saved.files.iter().filter(|(path, _)| frozen_groups.contains(group_of(path)))
+    {
         manifest.files.insert(path.clone(), *version);
-        for above in ancestors(path) {
-            manifest.removed.remove(above);
+        for ancestor in ancestors(path) {
+            manifest.removed.remove(ancestor);
         }
     }
+
     let dirs = scan.dirs.iter().filter(|(dir, modified_ms)| match names::step_dir(dir) {
-        Some(step) => !held.contains(step) && with_state.contains(step),
+        Some(step) => !frozen_groups.contains(step) && groups_with_state.contains(step),
         None => **modified_ms <= saved_ms,
     });
     manifest.dirs = dirs.map(|(dir, _)| dir.clone()).collect();
     manifest.normalize();
+
     let exists = |path: &str| manifest.files.contains_key(path) || manifest.dirs.contains(path);
     let mut links = saved.links.clone();
-    links.retain(|path, _| held.contains(group_of(path)) || scan.links.contains_key(path));
+    links.retain(|path, _| frozen_groups.contains(group_of(path)) || scan.links.contains_key(path));
     for (path, link) in &scan.links {
         let dir = group_of(path);
-        let is_wanted = dir.is_empty() || !(held.contains(dir) || is_begun(dir));
-        if let Some(link) = link.as_ref().filter(|link| is_wanted && exists(&link.target)) {
+        let is_included = dir.is_empty() || !(frozen_groups.contains(dir) || is_just_started(dir));
+        if let Some(link) = link.as_ref().filter(|link| is_included && exists(&link.target)) {
             links.insert(path.clone(), link.clone());
         }
     }

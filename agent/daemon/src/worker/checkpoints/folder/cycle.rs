@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use super::manifest::SavePattern;
 
 /// Number of recent intervals between saves that are remembered.
-const INTERVALS: usize = 5;
+const INTERVALS_MAX: usize = 5;
 
 /// One completed write of a file.
 #[derive(Debug, Clone)]
@@ -39,24 +39,29 @@ impl SaveCycle {
         if !write.is_state && self.independent.contains(&write.shape) {
             return false;
         }
-        let Some(at) = self.current.iter().position(|known| known.shape == write.shape) else {
+
+        let Some(index) = self.current.iter().position(|earlier| earlier.shape == write.shape)
+        else {
             // If scans missed a write, the first file of a save can follow the rest of the last.
             let is_first = self.previous.first().is_some_and(|(shape, _)| *shape == write.shape);
-            let gap_ms = self.current.last().map_or(0, |it| write.at_ms.saturating_sub(it.at_ms));
+            let gap_ms =
+                self.current.last().map_or(0, |last| write.at_ms.saturating_sub(last.at_ms));
             if is_first && self.intervals_ms.iter().min().is_some_and(|ms| gap_ms > ms / 2) {
                 self.current.clear();
             }
             self.current.push(write);
             return false;
         };
-        if !self.current[at..].iter().any(|known| known.is_state) {
-            self.current.remove(at);
+
+        if !self.current[index..].iter().any(|earlier| earlier.is_state) {
+            self.current.remove(index);
             self.previous.retain(|(shape, _)| *shape != write.shape);
             self.independent.insert(write.shape);
             return false;
         }
-        self.intervals_ms.push_front(write.at_ms.saturating_sub(self.current[at].at_ms));
-        self.intervals_ms.truncate(INTERVALS);
+
+        self.intervals_ms.push_front(write.at_ms.saturating_sub(self.current[index].at_ms));
+        self.intervals_ms.truncate(INTERVALS_MAX);
         self.previous = self.current();
         self.current = vec![write];
         true
@@ -75,7 +80,8 @@ impl SaveCycle {
     /// Returns the shortest recent time between two saves. Before the second save, returns the time
     /// since the first, which is a lower bound.
     pub(super) fn interval_ms(&self, now_ms: u64) -> u64 {
-        let so_far = || self.current.last().map_or(0, |last| now_ms.saturating_sub(last.at_ms));
-        self.intervals_ms.iter().min().copied().unwrap_or_else(so_far)
+        let since_last_write =
+            || self.current.last().map_or(0, |last| now_ms.saturating_sub(last.at_ms));
+        self.intervals_ms.iter().min().copied().unwrap_or_else(since_last_write)
     }
 }

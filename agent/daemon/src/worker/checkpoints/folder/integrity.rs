@@ -22,14 +22,15 @@ pub(super) enum FileIntegrity {
 /// Checks a zip archive (`torch.save`, `.npz`, `.keras`), a safetensors file or a JSON document.
 pub(super) fn check(file: &File, name: &str, size: u64) -> FileIntegrity {
     let is_complete = if read(file, 0, 4).is_some_and(|magic| magic == b"PK\x03\x04") {
-        zip(file, size)
+        is_zip_complete(file, size)
     } else if name.ends_with(".safetensors") {
-        safetensors(file, size)
+        is_safetensors_complete(file, size)
     } else if name.ends_with(".json") {
-        json(file, size)
+        is_json_complete(file, size)
     } else {
         None
     };
+
     match is_complete {
         Some(true) => FileIntegrity::Complete,
         Some(false) => FileIntegrity::Truncated,
@@ -38,32 +39,36 @@ pub(super) fn check(file: &File, name: &str, size: u64) -> FileIntegrity {
 }
 
 fn read(file: &File, offset: u64, len: u64) -> Option<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(len).ok().filter(|_| len <= JSON_BYTES_MAX)?];
+    if len > JSON_BYTES_MAX {
+        return None;
+    }
+    let mut bytes = vec![0; usize::try_from(len).ok()?];
     file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
 }
 
-fn zip(file: &File, size: u64) -> Option<bool> {
+fn is_zip_complete(file: &File, size: u64) -> Option<bool> {
     let len = size.min(ZIP_END_BYTES as u64 + u64::from(u16::MAX));
     let tail = read(file, size - len, len)?;
-    Some(tail.windows(ZIP_END_BYTES).rev().enumerate().any(|(comment, record)| {
+    Some(tail.windows(ZIP_END_BYTES).rev().enumerate().any(|(comment_len, record)| {
         record.starts_with(b"PK\x05\x06")
-            && usize::from(u16::from_le_bytes([record[20], record[21]])) == comment
+            && usize::from(u16::from_le_bytes([record[20], record[21]])) == comment_len
     }))
 }
 
-fn safetensors(file: &File, size: u64) -> Option<bool> {
+fn is_safetensors_complete(file: &File, size: u64) -> Option<bool> {
     let start = read(file, 0, 9)?;
     let header_len = u64::from_le_bytes(*start.first_chunk()?);
     if start[8] != b'{' || header_len > JSON_BYTES_MAX {
         return None;
     }
+
     let Some(data_len) = size.checked_sub(8 + header_len) else { return Some(false) };
     let header: serde_json::Value = serde_json::from_slice(&read(file, 8, header_len)?).ok()?;
     let ends = header.as_object()?.values().filter_map(|tensor| tensor["data_offsets"][1].as_u64());
     Some(ends.max().unwrap_or(0) <= data_len)
 }
 
-fn json(file: &File, size: u64) -> Option<bool> {
+fn is_json_complete(file: &File, size: u64) -> Option<bool> {
     match serde_json::from_slice::<IgnoredAny>(&read(file, 0, size)?) {
         Ok(_) => Some(true),
         // Other errors prove nothing: Python writes `NaN`, for example.

@@ -60,45 +60,50 @@ impl FolderManifest {
         let is_removed = |path: &str, modified_ns: i64| {
             let modified_ms = u64::try_from(modified_ns / 1_000_000).unwrap_or(0);
             let removal =
-                |path: &str| parts.iter().filter_map(|(_, it)| it.removed.get(path)).max();
+                |path: &str| parts.iter().filter_map(|(_, part)| part.removed.get(path)).max();
             ancestors(path).filter_map(removal).any(|at| *at > modified_ms)
         };
+
         // Order by root digest, so that all workers break ties in the same way.
         let mut order: Vec<_> = parts.iter().enumerate().collect();
         order.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0));
-        let (mut all, mut sources) = (Self::default(), BTreeMap::new());
+        let mut merged = Self::default();
+        let mut sources = BTreeMap::new();
         for (index, (_, part)) in order {
             for (path, version) in &part.files {
-                let known = all.files.get(path);
-                if known.is_none_or(|known| known.modified_ns < version.modified_ns)
+                let existing = merged.files.get(path);
+                if existing.is_none_or(|existing| existing.modified_ns < version.modified_ns)
                     && !is_removed(path, version.modified_ns)
                 {
-                    all.files.insert(path.clone(), *version);
+                    merged.files.insert(path.clone(), *version);
                     sources.insert(path.clone(), index);
                 }
             }
             for (path, link) in &part.links {
-                let known = all.links.get(path);
-                if known.is_none_or(|known| known.modified_ns < link.modified_ns)
+                let existing = merged.links.get(path);
+                if existing.is_none_or(|existing| existing.modified_ns < link.modified_ns)
                     && !is_removed(path, link.modified_ns)
                 {
-                    all.links.insert(path.clone(), link.clone());
+                    merged.links.insert(path.clone(), link.clone());
                 }
             }
-            all.dirs.extend(part.dirs.iter().filter(|dir| !is_removed(dir, 0)).cloned());
+            merged.dirs.extend(part.dirs.iter().filter(|dir| !is_removed(dir, 0)).cloned());
         }
-        all.patterns = parts.last().map(|(_, own)| own.patterns.clone()).unwrap_or_default();
-        all.normalize();
-        (all, sources)
+
+        merged.patterns =
+            parts.last().map(|(_, local_part)| local_part.patterns.clone()).unwrap_or_default();
+        merged.normalize();
+        (merged, sources)
     }
 
     /// Adds the directories above all entries, and drops the links that have no target or whose
     /// path is taken.
     pub(super) fn normalize(&mut self) {
         let entries = self.files.keys().chain(self.links.keys()).chain(&self.dirs);
-        let above: BTreeSet<&str> = entries.flat_map(|path| ancestors(parent(path))).collect();
-        let above: Vec<String> = above.into_iter().map(str::to_owned).collect();
-        self.dirs.extend(above);
+        let parents: BTreeSet<&str> = entries.flat_map(|path| ancestors(parent(path))).collect();
+        let parents: Vec<String> = parents.into_iter().map(str::to_owned).collect();
+        self.dirs.extend(parents);
+
         let exists = |path: &str| self.files.contains_key(path) || self.dirs.contains(path);
         self.links.retain(|path, link| exists(&link.target) && !exists(path));
     }

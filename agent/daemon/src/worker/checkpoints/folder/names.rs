@@ -13,9 +13,9 @@ pub(super) enum FileRole {
     Log,
 }
 
-const WEIGHTS: &str = "pt pth ckpt safetensors bin pkl pickle npz npy h5 hdf5 keras msgpack distcp \
+const WEIGHT_EXTENSIONS: &str = "pt pth ckpt safetensors bin pkl pickle npz npy h5 hdf5 keras msgpack distcp \
                        joblib tar pdparams pdopt onnx gguf nemo zip";
-const NOTES: &str = "yaml yml toml md html png jpg jpeg gif svg pdf mp4 wav py sh jinja";
+const NOTE_EXTENSIONS: &str = "yaml yml toml md html png jpg jpeg gif svg pdf mp4 wav py sh jinja";
 const NOTE_WORDS: &str =
     "config args hparams metrics results history tokenizer tokens vocab merges";
 const LOG_DIRS: &str = "runs logs wandb mlruns tensorboard lightning_logs";
@@ -23,7 +23,7 @@ const STEP_WORDS: &str = "checkpoint ckpt step steps epoch iter iteration update
 const SHARD_WORDS: &str = "rank shard part rng_state random_states";
 
 fn is_in(list: &str, word: &str) -> bool {
-    list.split_ascii_whitespace().any(|known| known == word)
+    list.split_ascii_whitespace().any(|listed| listed == word)
 }
 
 fn has_word(name: &str, list: &str) -> bool {
@@ -64,17 +64,19 @@ pub(super) fn is_temporary(path: &str) -> bool {
 /// Returns the role of the file at `path`. A file that was renamed into place is never a log.
 pub(super) fn role(path: &str, is_renamed: bool) -> FileRole {
     let name = file_name(path).to_ascii_lowercase();
-    let (extension, is_loose) = (extension(&name), step_dir(parent(path)).is_none());
+    let extension = extension(&name);
+    let is_outside_step_dir = step_dir(parent(path)).is_none();
     let is_log = name.contains("tfevents")
         || is_in("log out err wandb", extension)
-        || (is_loose && is_in("csv tsv jsonl", extension))
-        || (is_loose && has_word(&name, "log logs stdout stderr"));
-    let is_in_logs = is_loose && parent(path).split('/').any(|dir| is_in(LOG_DIRS, dir));
-    if is_in(WEIGHTS, extension) {
+        || (is_outside_step_dir && is_in("csv tsv jsonl", extension))
+        || (is_outside_step_dir && has_word(&name, "log logs stdout stderr"));
+    let is_in_logs = is_outside_step_dir && parent(path).split('/').any(|dir| is_in(LOG_DIRS, dir));
+
+    if is_in(WEIGHT_EXTENSIONS, extension) {
         FileRole::Weights
     } else if is_log && !is_renamed {
         FileRole::Log
-    } else if is_in(NOTES, extension) || has_word(&name, NOTE_WORDS) || is_in_logs {
+    } else if is_in(NOTE_EXTENSIONS, extension) || has_word(&name, NOTE_WORDS) || is_in_logs {
         FileRole::Note
     } else {
         FileRole::Data
@@ -83,14 +85,14 @@ pub(super) fn role(path: &str, is_renamed: bool) -> FileRole {
 
 /// Returns the step directory, such as `checkpoint-500`, that is or contains the directory `dir`.
 pub(super) fn step_dir(dir: &str) -> Option<&str> {
-    let first = |matches: fn(&str) -> bool| {
+    let first_matching = |matches: fn(&str) -> bool| {
         let mut end = 0;
         dir.split('/').find_map(|name| {
             end += name.len() + 1;
             matches(name).then(|| &dir[..end - 1])
         })
     };
-    first(is_trainer_name).or_else(|| first(is_step_name))
+    first_matching(is_trainer_name).or_else(|| first_matching(is_step_name))
 }
 
 /// Returns the step directory that contains a file, or `""`.
@@ -127,14 +129,15 @@ pub(super) fn shape(path: &str) -> String {
     let mut shape = String::with_capacity(path.len());
     for name in path.split_inclusive('/') {
         let is_shard = name.contains("-of-") || name.ends_with(".distcp");
-        let (mut is_kept, mut in_number) = (false, false);
+        let mut keeps_number = false;
+        let mut in_number = false;
         for (at, c) in name.char_indices() {
             if c.is_ascii_digit() && !in_number {
-                is_kept = is_shard || ends_with(&name[..at], SHARD_WORDS);
-                shape.extend((!is_kept).then_some('#'));
+                keeps_number = is_shard || ends_with(&name[..at], SHARD_WORDS);
+                shape.extend((!keeps_number).then_some('#'));
             }
             in_number = c.is_ascii_digit();
-            shape.extend((!in_number || is_kept).then_some(c));
+            shape.extend((!in_number || keeps_number).then_some(c));
         }
     }
     shape

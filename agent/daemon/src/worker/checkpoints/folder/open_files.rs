@@ -12,13 +12,14 @@ pub(super) fn open_for_writing(
     names: &BTreeSet<&str>,
     owners: &BTreeSet<u32>,
 ) -> BTreeSet<(u64, u64)> {
-    let mut found = BTreeSet::new();
+    let mut inodes = BTreeSet::new();
     // Processes and descriptors come and go during the search, so errors are expected.
     for process in std::fs::read_dir("/proc").into_iter().flatten().flatten() {
         let is_process = process.file_name().to_str().is_some_and(|pid| pid.parse::<u32>().is_ok());
         if !is_process || !process.metadata().is_ok_and(|meta| owners.contains(&meta.uid())) {
             continue;
         }
+
         for fd in std::fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten() {
             let Ok(target) = std::fs::read_link(fd.path()) else { continue };
             let name = target.file_name().and_then(|name| name.to_str());
@@ -27,9 +28,9 @@ pub(super) fn open_for_writing(
                 && fd.metadata().is_ok_and(|link| link.mode() & 0o200 != 0)
                 && let Ok(file) = std::fs::metadata(fd.path())
             {
-                found.insert((file.dev(), file.ino()));
+                inodes.insert((file.dev(), file.ino()));
             }
         }
     }
-    found
+    inodes
 }

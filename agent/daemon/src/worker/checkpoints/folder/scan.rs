@@ -10,12 +10,12 @@ use nix::sys::inotify::Inotify;
 use runyard_blobs::RelPath;
 use runyard_blobs::files::{FileError, RootDir, resolve_link};
 use runyard_runtime::clock::utc_ms;
+use runyard_support::error_chain;
 
 use super::integrity::{self, FileIntegrity};
 use super::manifest::{FileVersion, SavedLink};
 use super::names::{self, FileRole};
 use super::open_files::open_for_writing;
-use crate::fault::chain;
 use crate::worker::checkpoints::directory::watch;
 
 /// Maximum number of entries in a checkpoint directory.
@@ -81,8 +81,13 @@ pub(super) struct FolderScanner {
 
 impl FolderScanner {
     pub(super) fn new(work: &Path, path: RelPath) -> Self {
-        let (renamed_ms, previous) = Default::default();
-        let mut scanner = Self { work: work.to_owned(), path, renames: None, renamed_ms, previous };
+        let mut scanner = Self {
+            work: work.to_owned(),
+            path,
+            renames: None,
+            renamed_ms: BTreeMap::new(),
+            previous: BTreeMap::new(),
+        };
         scanner.renames = scanner.open().ok().and_then(|root| watch(&root.proc_fd_path()).ok());
         scanner
     }
@@ -100,23 +105,27 @@ impl FolderScanner {
                 self.renames = None;
                 return Ok(scan);
             }
-            Err(error) => return Err(io::Error::other(chain(&error))),
+            Err(error) => return Err(io::Error::other(error_chain(&error))),
         };
         self.read_renames(&root);
+
         let mut unchecked = Vec::new();
         // Each directory comes with the time of the latest rename of it or a directory above it.
-        let mut todo = vec![(RelPath::default(), 0)];
-        while let Some((dir, dir_renamed_ns)) = todo.pop() {
+        let mut pending = vec![(RelPath::default(), 0)];
+        while let Some((dir, dir_renamed_ns)) = pending.pop() {
             for (path, meta) in list(&root, &dir)? {
                 let key = path.as_str().to_owned();
                 let renamed_ns = self.renamed_ns(&key, &meta).max(dir_renamed_ns);
                 if meta.is_dir() {
                     scan.dirs.insert(key, millis(FileVersion::of(&meta).modified_ns));
-                    todo.push((path, renamed_ns));
+                    pending.push((path, renamed_ns));
                 } else if meta.is_symlink() {
                     let modified_ns = FileVersion::of(&meta).modified_ns;
                     let target = resolve_link(&root, &path, &[]).ok();
-                    let link = |to: RelPath| SavedLink { target: to.as_str().into(), modified_ns };
+                    let link = |resolved: RelPath| SavedLink {
+                        target: resolved.as_str().into(),
+                        modified_ns,
+                    };
                     scan.links.insert(key, target.map(link));
                 } else if meta.is_file() {
                     let mut entry = self.entry(&key, &meta, renamed_ns, scan.at_ms);
@@ -131,6 +140,7 @@ impl FolderScanner {
                 return Err(io::Error::other(format!("it has more than {ENTRIES_MAX} entries")));
             }
         }
+
         inspect(&root, &unchecked, &mut scan);
         if is_running() {
             for entry in scan.files.values_mut() {
@@ -138,6 +148,7 @@ impl FolderScanner {
                     entry.closed_ms.is_some_and(|at| at + OUTLIVED_MS <= scan.at_ms);
             }
         }
+
         self.renamed_ms
             .retain(|name, _| scan.files.contains_key(name) || scan.dirs.contains_key(name));
         self.previous.clone_from(&scan.files);
@@ -147,8 +158,10 @@ impl FolderScanner {
     fn entry(&self, path: &str, meta: &Metadata, renamed_ns: i64, now_ms: u64) -> ScannedEntry {
         let version = FileVersion::of(meta);
         let is_renamed = renamed_ns >= changed_ns(meta);
-        match self.previous.get(path).filter(|known| known.version == version) {
-            Some(known) => ScannedEntry { is_renamed: known.is_renamed || is_renamed, ..*known },
+        match self.previous.get(path).filter(|previous| previous.version == version) {
+            Some(previous) => {
+                ScannedEntry { is_renamed: previous.is_renamed || is_renamed, ..*previous }
+            }
             None => ScannedEntry {
                 version,
                 role: names::role(path, is_renamed),
@@ -169,9 +182,9 @@ impl FolderScanner {
         let is_reported = self.renamed_ms.get(path).is_some_and(|at| *at >= millis(changed));
         // A rename updates the ctime but not the mtime. So do `chmod` and a new hard link, which is
         // why this is only trusted for a version that no scan has seen yet.
-        let is_known =
-            self.previous.get(path).is_some_and(|it| it.version == FileVersion::of(meta));
-        let is_inferred = !is_known && changed > FileVersion::of(meta).modified_ns;
+        let was_scanned =
+            self.previous.get(path).is_some_and(|earlier| earlier.version == FileVersion::of(meta));
+        let is_inferred = !was_scanned && changed > FileVersion::of(meta).modified_ns;
         if is_reported || is_inferred { changed } else { 0 }
     }
 
@@ -179,11 +192,12 @@ impl FolderScanner {
         if self.renames.is_none() {
             self.renames = watch(&root.proc_fd_path()).ok();
         }
+
         while let Some(Ok(events)) = self.renames.as_ref().map(Inotify::read_events) {
             for event in events {
                 match event.name.and_then(|name| name.into_string().ok()) {
                     Some(name) => self.renamed_ms.extend([(name, utc_ms())]),
-                    // The directory was removed, or events were lost. The next scan watches anew.
+                    // The directory was removed, or events were lost. The next scan adds a new watch.
                     None => self.renames = None,
                 }
             }
@@ -193,23 +207,26 @@ impl FolderScanner {
 
 /// Lists a directory without its temporary entries. Entries may vanish at any time.
 fn list(root: &RootDir, dir: &RelPath) -> io::Result<Vec<(RelPath, Metadata)>> {
-    let open = match root.below(dir) {
-        Ok(open) => open,
+    let opened_dir = match root.below(dir) {
+        Ok(opened_dir) => opened_dir,
         Err(FileError::Missing(..)) => return Ok(Vec::new()),
-        Err(error) => return Err(io::Error::other(chain(&error))),
+        Err(error) => return Err(io::Error::other(error_chain(&error))),
     };
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(open.proc_fd_path())? {
+
+    let mut entries = Vec::new();
+    for entry in std::fs::read_dir(opened_dir.proc_fd_path())? {
         let entry = entry?;
         let name = entry.file_name().into_string().map_err(|name| {
             io::Error::other(format!("the name `{}` is not valid UTF-8", name.to_string_lossy()))
         })?;
         let path = dir.join(&name).map_err(io::Error::other)?;
-        if let (false, Ok(meta)) = (names::is_temporary(path.as_str()), entry.metadata()) {
-            found.push((path, meta));
+        if !names::is_temporary(path.as_str())
+            && let Ok(meta) = entry.metadata()
+        {
+            entries.push((path, meta));
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 /// Records whether each of `files` is still being written, and otherwise checks its format.
@@ -217,19 +234,24 @@ fn inspect(root: &RootDir, files: &[(RelPath, Metadata)], scan: &mut FolderScan)
     if files.is_empty() {
         return;
     }
+
     let names = files.iter().map(|(path, _)| names::file_name(path.as_str())).collect();
     let owners: BTreeSet<u32> = files.iter().map(|(_, meta)| meta.uid()).collect();
-    let open = open_for_writing(&names, &owners);
+    let open_inodes = open_for_writing(&names, &owners);
+
     for (path, meta) in files {
         let Some(entry) = scan.files.get_mut(path.as_str()) else { continue };
         // The writer may have finished between the listing and the search for open files.
         let is_same = |file: &std::fs::File| {
-            file.metadata().is_ok_and(|now| now.is_file() && FileVersion::of(&now) == entry.version)
+            file.metadata().is_ok_and(|current| {
+                current.is_file() && FileVersion::of(&current) == entry.version
+            })
         };
         let closed = match root.read(path) {
-            _ if open.contains(&(meta.dev(), meta.ino())) => None,
+            _ if open_inodes.contains(&(meta.dev(), meta.ino())) => None,
             opened => opened.ok().filter(is_same),
         };
+
         entry.is_open = closed.is_none();
         let Some(file) = closed else { continue };
         entry.closed_ms = Some(scan.at_ms);

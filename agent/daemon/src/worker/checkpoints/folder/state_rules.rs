@@ -29,6 +29,7 @@ impl StateRules {
                 && names::is_export(path);
             is_checkpoint(path) && !is_named_final
         };
+
         Self {
             has_weights: weights().any(|(path, _)| !names::is_export(path) || is_checkpoint(path)),
             ignores_exports: weights().any(|(path, _)| outranks_exports(path))
@@ -37,10 +38,12 @@ impl StateRules {
     }
 
     pub(super) fn is_state(&self, path: &str, entry: &ScannedEntry) -> bool {
-        let is_loose = group_of(path).is_empty();
+        let is_outside_step_dir = group_of(path).is_empty();
         match entry.role {
-            FileRole::Weights => !(is_loose && self.ignores_exports && names::is_export(path)),
-            FileRole::Data => !self.has_weights || (!is_loose && entry.is_renamed),
+            FileRole::Weights => {
+                !(is_outside_step_dir && self.ignores_exports && names::is_export(path))
+            }
+            FileRole::Data => !self.has_weights || (!is_outside_step_dir && entry.is_renamed),
             FileRole::Note | FileRole::Log => false,
         }
     }

@@ -27,14 +27,16 @@ pub(super) struct StoredSnapshot {
 }
 
 /// Fetches the structure of the snapshot whose parts are `roots`. Returns `None` if there are none.
-/// `own` is the worker's directory.
+/// `worker_dir` is the worker's directory.
 pub(super) async fn load(
     downloader: &Downloader,
     roots: &[Digest],
-    own: &Path,
+    worker_dir: &Path,
 ) -> Result<Option<StoredSnapshot>, TransferError> {
-    let (mut trees, mut parts) = (Vec::new(), Vec::new());
-    let (scratch, name) = (own.join(SCRATCH), relative(MANIFEST)?);
+    let mut trees = Vec::new();
+    let mut parts = Vec::new();
+    let scratch = worker_dir.join(SCRATCH);
+    let name = relative(MANIFEST)?;
     for root in roots {
         let tree = downloader.tree(*root).await?;
         // It exists from the second part on.
@@ -48,12 +50,14 @@ pub(super) async fn load(
         parts.push((root.to_string(), manifest));
         trees.push(tree);
     }
+
     let (manifest, sources) = FolderManifest::merge(&parts);
     let mut files = Vec::new();
     for (path, index) in sources {
         let file = trees[index].file(&relative(&path)?);
         files.push(file.ok_or_else(|| malformed(roots[index]))?.clone());
     }
+
     let Some(mut tree) = trees.pop() else { return Ok(None) };
     tree.files = files;
     tree.dirs = manifest.dirs.iter().map(|dir| relative(dir)).collect::<Result<_, _>>()?;
@@ -70,20 +74,27 @@ pub(super) async fn store(
     previous: Option<&Tree>,
 ) -> Result<PublishedTree, TransferError> {
     let mut published = Uploader::new(remote.clone()).publish(listing).await?;
-    let new = downloader.tree(published.root).await?;
-    let (mut builder, mut reused) = (TreeBuilder::new(), Vec::new());
+    let uploaded = downloader.tree(published.root).await?;
+
+    let mut builder = TreeBuilder::new();
+    let mut reused = Vec::new();
     published.bytes = 0;
     for path in manifest.files.keys().map(String::as_str).chain([MANIFEST]) {
         let path = relative(path)?;
-        let old = previous.and_then(|tree| tree.file(&path)).filter(|_| new.file(&path).is_none());
-        reused.extend(old.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id));
-        let file = old.or(new.file(&path)).ok_or_else(|| malformed(new.root))?;
+        let unchanged = if uploaded.file(&path).is_none() {
+            previous.and_then(|tree| tree.file(&path))
+        } else {
+            None
+        };
+        reused.extend(unchanged.iter().flat_map(|file| &file.chunks).map(|chunk| chunk.id));
+        let file = unchanged.or(uploaded.file(&path)).ok_or_else(|| malformed(uploaded.root))?;
         builder.file(&path, file.executable, &file.chunks)?;
         published.bytes += file.size;
     }
     if let Some(chunk) = remote.find_missing(&reused).await?.pop() {
         return Err(TransferError::Corrupt { chunk, path: "the previous checkpoint".into() });
     }
+
     let built = builder.finish()?;
     let ids: Vec<Digest> = built.chunks.iter().map(|chunk| chunk.id).collect();
     let missing = remote.find_missing(&ids).await?;
@@ -98,7 +109,10 @@ pub(super) async fn store(
 
 /// Removes the files in `folder` that a snapshot replaces. There are some if the directory holds an
 /// input or the code.
-pub(super) fn make_room(folder: &Path, manifest: &FolderManifest) -> Result<(), TransferError> {
+pub(super) fn remove_replaced_files(
+    folder: &Path,
+    manifest: &FolderManifest,
+) -> Result<(), TransferError> {
     let Ok(root) = RootDir::open(folder) else { return Ok(()) };
     for path in manifest.files.keys().chain(manifest.links.keys()) {
         // Most do not exist. The download reports any that remains.
@@ -117,20 +131,21 @@ pub(super) fn restore_metadata(
     for (path, link) in &manifest.links {
         root.create_link(&relative(path)?, &relative(&link.target)?)?;
     }
-    let set = |file: File, modified_ns: i64| {
+
+    let set_mtime = |file: File, modified_ns: i64| {
         let time = UNIX_EPOCH + Duration::from_nanos(u64::try_from(modified_ns).unwrap_or(0));
         file.set_times(FileTimes::new().set_modified(time))
             .map_err(|source| TransferError::Io { what: "set a modification time", source })
     };
     let mut dirs = BTreeMap::new();
     for (path, version) in &manifest.files {
-        set(root.read(&relative(path)?)?, version.modified_ns)?;
+        set_mtime(root.read(&relative(path)?)?, version.modified_ns)?;
         for dir in ancestors(path).skip(1) {
             let newest = dirs.entry(dir).or_insert(0);
             *newest = version.modified_ns.max(*newest);
         }
     }
-    dirs.into_iter().try_for_each(|(dir, ns)| set(root.dir(&relative(dir)?)?.into(), ns))
+    dirs.into_iter().try_for_each(|(dir, ns)| set_mtime(root.dir(&relative(dir)?)?.into(), ns))
 }
 
 /// Validates a path from a manifest, which another node may have written.
@@ -161,8 +176,8 @@ mod tests {
         let version = FileVersion { size: 1, modified_ns: 1 };
         let files = ["last.pt", "mount/data", "new/state"].map(|path| (path.to_owned(), version));
         let manifest = FolderManifest { files: files.into(), ..Default::default() };
-        make_room(&at("ckpt"), &manifest).expect("cleared");
-        make_room(&at("missing"), &manifest).expect("nothing to clear");
+        remove_replaced_files(&at("ckpt"), &manifest).expect("cleared");
+        remove_replaced_files(&at("missing"), &manifest).expect("nothing to clear");
         assert!(!at("ckpt/last.pt").exists());
         assert!(at("ckpt/other").exists() && at("host/data").exists());
     }

@@ -111,10 +111,12 @@ impl FolderTracker {
     /// Learns from a scan. It must see every scan, also those made during an upload.
     pub(super) fn observe(&mut self, scan: &FolderScan) {
         let rules = StateRules::of(scan);
-        let mut new: ChangedFiles<'_> = differing(scan, &self.seen).collect();
-        new.sort_by_key(|(_, entry)| (entry.written_ms, entry.version.modified_ns));
-        self.open_for_saves.retain(|path, _| scan.files.get(path).is_some_and(|it| it.is_open));
-        for (path, entry) in new {
+        let mut changed_files: ChangedFiles<'_> = differing_files(scan, &self.seen).collect();
+        changed_files.sort_by_key(|(_, entry)| (entry.written_ms, entry.version.modified_ns));
+        self.open_for_saves
+            .retain(|path, _| scan.files.get(path).is_some_and(|entry| entry.is_open));
+
+        for (path, entry) in changed_files {
             let is_state = rules.is_state(path, entry);
             self.has_written |= is_state;
             if entry.is_partial() {
@@ -123,45 +125,55 @@ impl FolderTracker {
                 }
                 continue;
             }
+
             if self.seen.insert(path.to_owned(), entry.version).is_some() {
                 self.rewritten.insert(path.to_owned());
             }
             // A model that every save writes belongs to it, although it makes no checkpoint alone.
             let is_regular = is_state || entry.role == FileRole::Data || names::is_model_file(path);
             if is_regular && group_of(path).is_empty() && !names::is_best(path) {
-                let (shape, size, at_ms) =
-                    (names::shape(path), entry.version.size, entry.written_ms);
-                if self.cycle.record(FileWrite { shape, size, at_ms, is_state }) {
+                let write = FileWrite {
+                    shape: names::shape(path),
+                    size: entry.version.size,
+                    at_ms: entry.written_ms,
+                    is_state,
+                };
+                if self.cycle.record(write) {
                     self.open_for_saves.values_mut().for_each(|saves| *saves += 1);
                 }
             }
         }
+
         self.seen.retain(|path, _| scan.files.contains_key(path));
         self.rewritten.retain(|path| scan.files.contains_key(path));
+
         if self.position != GangPosition::Alone {
             let entries = scan.files.keys().chain(scan.dirs.keys()).chain(scan.links.keys());
-            let now: BTreeSet<String> = entries.cloned().collect();
-            let is_top = |path: &&String| parent(path).is_empty() || now.contains(parent(path));
-            let gone = self.present.difference(&now).filter(is_top);
-            self.removed.extend(gone.map(|path| (path.clone(), scan.at_ms)));
-            self.removed.retain(|path, _| !now.contains(path));
-            self.present = now;
+            let current: BTreeSet<String> = entries.cloned().collect();
+            let is_top = |path: &&String| parent(path).is_empty() || current.contains(parent(path));
+            let vanished = self.present.difference(&current).filter(is_top);
+            self.removed.extend(vanished.map(|path| (path.clone(), scan.at_ms)));
+            self.removed.retain(|path, _| !current.contains(path));
+            self.present = current;
         }
     }
 
     /// Plans a snapshot if a scan shows a new complete checkpoint.
     pub(super) fn plan(&self, scan: &FolderScan, writer: WriterState) -> SnapshotPlan {
-        let (rules, mut plan) = (StateRules::of(scan), SnapshotPlan::default());
+        let rules = StateRules::of(scan);
+        let mut plan = SnapshotPlan::default();
         let mut patterns = self.saved.patterns.clone();
         // The groups that stay as they were saved, and the newest checkpoint with its time.
-        let mut held = BTreeSet::new();
+        let mut frozen_groups = BTreeSet::new();
         let mut newest: Option<(&str, u64)> = None;
+
         for (dir, changed) in self.changed_groups(scan) {
             let state = changed.iter().filter(|(path, entry)| rules.is_state(path, entry));
             let Some((file, last)) = state.max_by_key(|(_, entry)| entry.written_ms).copied()
             else {
                 continue;
             };
+
             let name = if dir.is_empty() { file } else { dir };
             let save = self.pending(scan, dir, changed, last.written_ms, &patterns);
             let is_in_step_dir = newest.is_some_and(|(name, _)| scan.dirs.contains_key(name));
@@ -173,26 +185,33 @@ impl FolderTracker {
                 Ok(()) if dir.is_empty() => self.check_links(scan, writer, last.written_ms),
                 checked => checked,
             };
-            if let Err(why) = checked {
-                held.insert(dir);
+
+            if let Err(reason) = checked {
+                frozen_groups.insert(dir);
                 if plan.incomplete.as_ref().is_none_or(|other| other.written_ms <= last.written_ms)
                 {
-                    let (name, written_ms) = (name.to_owned(), last.written_ms);
-                    plan.incomplete = Some(IncompleteSave { name, why, written_ms });
+                    plan.incomplete = Some(IncompleteSave {
+                        name: name.to_owned(),
+                        why: reason,
+                        written_ms: last.written_ms,
+                    });
                 }
                 continue;
             }
+
             patterns.insert(names::shape(dir), save.written);
             newest = Some((name, newest.map_or(0, |(_, ms)| ms).max(last.written_ms)));
         }
+
         plan.snapshot = newest.map(|(name, saved_ms)| {
             let mut manifest = snapshot_contents(
                 &self.saved,
                 &self.removed,
                 scan,
                 writer,
-                &held,
-                (name, saved_ms),
+                &frozen_groups,
+                name,
+                saved_ms,
             );
             manifest.patterns = patterns;
             let changed = manifest.files.iter().filter_map(|(path, version)| {
@@ -208,7 +227,7 @@ impl FolderTracker {
     /// Groups the changed files by step directory, in order. Files outside any come first.
     fn changed_groups<'a>(&self, scan: &'a FolderScan) -> Vec<(&'a str, ChangedFiles<'a>)> {
         let mut groups: BTreeMap<&str, ChangedFiles<'_>> = BTreeMap::new();
-        for (path, entry) in differing(scan, &self.saved.files) {
+        for (path, entry) in differing_files(scan, &self.saved.files) {
             let dir = group_of(path);
             // A file that stays open from one save to the next is not a part of either.
             let is_stream = self.open_for_saves.get(path).is_some_and(|saves| *saves > 0);
@@ -216,6 +235,7 @@ impl FolderTracker {
                 groups.entry(dir).or_default().push((path, entry));
             }
         }
+
         let mut groups: Vec<_> = groups.into_iter().collect();
         groups.sort_by_cached_key(|(dir, _)| names::numbers(dir));
         groups
@@ -234,18 +254,21 @@ impl FolderTracker {
             (self.cycle.current(), self.cycle.previous().clone())
         } else {
             // Files that are added to a saved directory complete it. If any is overwritten, the
-            // directory is being saved anew.
-            let is_anew = changed.iter().any(|(path, _)| self.saved.files.contains_key(*path));
+            // directory is being saved again.
+            let is_overwritten =
+                changed.iter().any(|(path, _)| self.saved.files.contains_key(*path));
             let files = scan.files.iter().filter(|(path, entry)| {
                 is_within(path, dir)
                     && matches!(entry.role, FileRole::Weights | FileRole::Data)
-                    && !(is_anew && self.saved.files.get(*path) == Some(&entry.version))
+                    && !(is_overwritten && self.saved.files.get(*path) == Some(&entry.version))
             });
             let written = files.map(|(path, entry)| (names::shape(path), entry.version.size));
             let mut expected = patterns.get(&shape).cloned().unwrap_or_default();
-            expected.retain(|(path, _)| !(is_anew && names::is_best(names::file_name(path))));
+            expected
+                .retain(|(path, _)| !(is_overwritten && names::is_best(names::file_name(path))));
             (written.collect(), expected)
         };
+
         let is_later = |(other, modified_ms): (&String, &u64)| {
             *modified_ms >= written_ms
                 && names::shape(other) == shape
@@ -257,17 +280,23 @@ impl FolderTracker {
     }
 
     /// Fails if a link such as `last.ckpt` has lost its target and is about to be replaced.
-    fn check_links(&self, scan: &FolderScan, writer: WriterState, ms: u64) -> Result<(), String> {
+    fn check_links(
+        &self,
+        scan: &FolderScan,
+        writer: WriterState,
+        written_ms: u64,
+    ) -> Result<(), String> {
         let is_recent = match writer {
-            WriterState::Running => scan.at_ms.saturating_sub(ms) < RELINK_MS,
+            WriterState::Running => scan.at_ms.saturating_sub(written_ms) < RELINK_MS,
             WriterState::Finished => false,
             WriterState::Interrupted => true,
         };
+
         let is_broken = |path: &&String| !matches!(scan.links.get(*path), Some(Some(_)));
-        match self.saved.links.keys().find(is_broken).filter(|_| is_recent) {
-            Some(path) => Err(format!("the link `{path}` has no target")),
-            None => Ok(()),
+        if is_recent && let Some(path) = self.saved.links.keys().find(is_broken) {
+            return Err(format!("the link `{path}` has no target"));
         }
+        Ok(())
     }
 
     /// Names a checkpoint after its newest entry. In a gang, equal names mean the same step, so a
@@ -277,21 +306,23 @@ impl FolderTracker {
         let is_reused = self.saved.dirs.contains(path)
             || self.rewritten.contains(path)
             || !names::shape(name).contains('#');
-        match self.position != GangPosition::Alone && is_reused {
-            true => format!("{}@{saved_ms}", name.chars().take(50).collect::<String>()),
-            false => name.to_owned(),
+        if self.position != GangPosition::Alone && is_reused {
+            format!("{}@{saved_ms}", name.chars().take(50).collect::<String>())
+        } else {
+            name.to_owned()
         }
     }
 }
 
-/// Iterates over the scanned files, other than logs, whose versions differ from `known`.
-fn differing<'a, 'k>(
+/// Iterates over the scanned files, other than logs, whose versions differ from `baseline`.
+fn differing_files<'a, 'k>(
     scan: &'a FolderScan,
-    known: &'k BTreeMap<String, FileVersion>,
+    baseline: &'k BTreeMap<String, FileVersion>,
 ) -> impl Iterator<Item = (&'a str, &'a ScannedEntry)> + use<'a, 'k> {
     let files = scan.files.iter().map(|(path, entry)| (path.as_str(), entry));
-    files
-        .filter(move |(path, it)| it.role != FileRole::Log && known.get(*path) != Some(&it.version))
+    files.filter(move |(path, entry)| {
+        entry.role != FileRole::Log && baseline.get(*path) != Some(&entry.version)
+    })
 }
 
 #[cfg(test)]

@@ -22,14 +22,17 @@ pub(super) async fn publish(
     captured: &CapturedSnapshot,
     roots: Vec<Digest>,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
-    let what = format!("checkpoint {step}");
+    let label = format!("checkpoint {step}");
     let remote = ctx.client.remote(&job.key.attempt.task.project);
-    let (downloader, own) = (downloader(ctx, job, &what), job.folder(&ctx.paths));
+    let downloader = downloader(ctx, job, &label);
+    let worker_dir = job.folder(&ctx.paths);
     let (listing, manifest) = (captured.listing.clone(), captured.manifest.clone());
-    let (warning, lost) = (UploadWarning::new(ctx, job, step), Arc::new(OnceLock::new()));
-    let found_lost = lost.clone();
+    let warning = UploadWarning::new(ctx, job, step);
+    let previous_lost = Arc::new(OnceLock::new());
+    let lost_flag = previous_lost.clone();
+
     let publish = async move |_: Uploader| {
-        let stored = match store::load(&downloader, &roots, &own).await {
+        let stored = match store::load(&downloader, &roots, &worker_dir).await {
             Ok(previous) => {
                 let previous = previous.map(|previous| previous.tree);
                 store::store(&remote, &downloader, listing, &manifest, previous.as_ref()).await
@@ -37,14 +40,15 @@ pub(super) async fn publish(
             Err(error) => Err(error),
         };
         if !roots.is_empty() && stored.as_ref().is_err_and(is_lost) {
-            found_lost.get_or_init(|| ());
+            lost_flag.get_or_init(|| ());
             // Unlike an error of the store, this one is not retried.
             return Err(TransferError::Stopped);
         }
         stored.inspect_err(|error| warning.report(error))
     };
-    match retry_until_stored(ctx, job, &what, publish).await {
-        Err(_) if lost.get().is_some() => Ok(None),
+
+    match retry_until_stored(ctx, job, &label, publish).await {
+        Err(_) if previous_lost.get().is_some() => Ok(None),
         published => published.map(Some),
     }
 }

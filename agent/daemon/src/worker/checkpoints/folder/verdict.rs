@@ -20,7 +20,7 @@ const UNKNOWN_DIR_MS: u64 = 10_000;
 const DOUBTFUL_MS: u64 = 60_000;
 
 const TRAINER_STATE: &str = "trainer_state.json";
-const DONE: &str = ".done";
+const DONE_MARKER: &str = ".done";
 
 /// Whether the stage can still write, and if not, whether it finished its writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,64 +65,100 @@ impl PendingSave<'_> {
     /// Returns `Ok` if the save is complete, and otherwise the reason to wait.
     pub(super) fn check(&self, scan: &FolderScan, writer: WriterState) -> Result<(), String> {
         if let Some((path, entry)) = self.changed.iter().find(|(_, entry)| entry.is_partial()) {
-            let how = if entry.is_open { "still open for writing" } else { "truncated" };
-            return Err(format!("`{path}` is {how}"));
+            let problem = if entry.is_open { "still open for writing" } else { "truncated" };
+            return Err(format!("`{path}` is {problem}"));
         }
-        let is_marked = self.check_markers(scan)?;
+        let has_framework_marker = self.check_markers(scan)?;
         if writer == WriterState::Finished {
             return Ok(());
         }
-        let (quiet_ms, is_sure, is_vouched) = match self.evidence(is_marked)? {
-            CompletionEvidence::Marker { quiet_ms } => (quiet_ms, true, true),
-            CompletionEvidence::Layout { quiet_ms } => (quiet_ms, true, self.is_superseded),
-            CompletionEvidence::Silence { quiet_ms } => (quiet_ms, false, false),
-        };
-        let is_finished = is_vouched || self.changed.iter().all(|(_, entry)| entry.is_finished());
+
+        // Conclusive evidence needs no quiet time. Evidence that covers all files makes it
+        // unnecessary to check each one.
+        let (quiet_ms, is_conclusive, covers_all_files) =
+            match self.evidence(has_framework_marker)? {
+                CompletionEvidence::Marker { quiet_ms } => (quiet_ms, true, true),
+                CompletionEvidence::Layout { quiet_ms } => (quiet_ms, true, self.is_superseded),
+                CompletionEvidence::Silence { quiet_ms } => (quiet_ms, false, false),
+            };
+        let is_finished =
+            covers_all_files || self.changed.iter().all(|(_, entry)| entry.is_finished());
         let is_quiet = match writer {
             WriterState::Running => scan.at_ms.saturating_sub(self.written_ms) >= quiet_ms,
             // The silence of a dead stage proves nothing.
-            _ => is_sure,
+            _ => is_conclusive,
         };
-        match is_finished && is_quiet {
-            true => Ok(()),
-            false => Err("the stage may not have finished writing it".to_owned()),
+        if is_finished && is_quiet {
+            Ok(())
+        } else {
+            Err("the stage may not have finished writing it".to_owned())
         }
     }
 
-    fn evidence(&self, is_marked: bool) -> Result<CompletionEvidence, String> {
+    /// Returns the strongest evidence. Fails if a step directory lacks a file of the previous save.
+    fn evidence(&self, has_framework_marker: bool) -> Result<CompletionEvidence, String> {
         use CompletionEvidence::{Layout, Marker, Silence};
-        let lacking = self.lacking();
-        let is_repeat = !self.expected.is_empty() && lacking.is_none();
-        let is_renamed = self.is_renamed();
-        let is_dir_renamed = self.changed.iter().all(|(_, entry)| entry.is_dir_renamed);
-        let state = || self.changed.iter().filter(|(_, entry)| entry.role != FileRole::Note);
-        // Lightning writes `last.ckpt` after the other checkpoint of the same step, if there is one.
-        let ends_with_last = state()
-            .max_by_key(|(_, entry)| entry.written_ms)
-            .is_some_and(|last| file_name(last.0).starts_with("last") && last.0.ends_with(".ckpt"));
-        Ok(match lacking {
-            _ if self.has(|name| name == DONE) => Marker { quiet_ms: COMPLETE_MS },
-            _ if is_renamed && !self.dir.is_empty() => Marker { quiet_ms: COMPLETE_MS },
-            _ if is_marked && (is_repeat || self.is_superseded) => Marker { quiet_ms: COMPLETE_MS },
-            None if is_marked => Marker { quiet_ms: TRAILING_MS },
-            Some(_) if is_marked => Silence { quiet_ms: UNKNOWN_DIR_MS },
-            _ if is_repeat || self.is_superseded => Layout { quiet_ms: COMPLETE_MS },
-            Some(why) if !self.dir.is_empty() => return Err(why),
-            _ if ends_with_last && self.dir.is_empty() => Layout { quiet_ms: COMPLETE_MS },
-            Some(_) => Silence { quiet_ms: DOUBTFUL_MS },
-            None if is_dir_renamed => Layout { quiet_ms: TRAILING_MS },
-            None if self.has(names::is_model_file) => Silence { quiet_ms: DOUBTFUL_MS },
-            None if is_renamed && state().count() == 1 => Layout { quiet_ms: TRAILING_MS },
-            None if !self.dir.is_empty() => Silence { quiet_ms: UNKNOWN_DIR_MS },
-            None if state().all(|(path, _)| names::is_self_contained(path)) => {
-                Layout { quiet_ms: TRAILING_MS }
-            }
-            None => Silence { quiet_ms: UNKNOWN_FILES_MS },
-        })
+
+        let is_step_dir = !self.dir.is_empty();
+        if self.has_file_named(|name| name == DONE_MARKER) || (is_step_dir && self.is_renamed()) {
+            return Ok(Marker { quiet_ms: COMPLETE_MS });
+        }
+
+        let missing_file = self.missing_file();
+        let repeats_previous_save = !self.expected.is_empty() && missing_file.is_none();
+        let has_all_files = repeats_previous_save || self.is_superseded;
+        if has_framework_marker {
+            return Ok(if has_all_files {
+                Marker { quiet_ms: COMPLETE_MS }
+            } else if missing_file.is_none() {
+                Marker { quiet_ms: TRAILING_MS }
+            } else {
+                Silence { quiet_ms: UNKNOWN_DIR_MS }
+            });
+        }
+        if has_all_files || (!is_step_dir && self.ends_with_last_ckpt()) {
+            return Ok(Layout { quiet_ms: COMPLETE_MS });
+        }
+
+        match missing_file {
+            Some(reason) if is_step_dir => Err(reason),
+            Some(_) => Ok(Silence { quiet_ms: DOUBTFUL_MS }),
+            None => Ok(self.first_save_evidence()),
+        }
+    }
+
+    /// Returns the evidence for a save that has neither a marker nor a predecessor to compare with.
+    fn first_save_evidence(&self) -> CompletionEvidence {
+        use CompletionEvidence::{Layout, Silence};
+
+        if self.changed.iter().all(|(_, entry)| entry.is_dir_renamed) {
+            Layout { quiet_ms: TRAILING_MS }
+        } else if self.has_file_named(names::is_model_file) {
+            Silence { quiet_ms: DOUBTFUL_MS }
+        } else if self.is_renamed() && self.state_files().count() == 1 {
+            Layout { quiet_ms: TRAILING_MS }
+        } else if !self.dir.is_empty() {
+            Silence { quiet_ms: UNKNOWN_DIR_MS }
+        } else if self.state_files().all(|(path, _)| names::is_self_contained(path)) {
+            Layout { quiet_ms: TRAILING_MS }
+        } else {
+            Silence { quiet_ms: UNKNOWN_FILES_MS }
+        }
+    }
+
+    fn state_files(&self) -> impl Iterator<Item = &(&str, &ScannedEntry)> {
+        self.changed.iter().filter(|(_, entry)| entry.role != FileRole::Note)
+    }
+
+    /// Lightning writes `last.ckpt` after the other checkpoint of the same step, if there is one.
+    fn ends_with_last_ckpt(&self) -> bool {
+        let newest = self.state_files().max_by_key(|(_, entry)| entry.written_ms);
+        newest
+            .is_some_and(|(path, _)| file_name(path).starts_with("last") && path.ends_with(".ckpt"))
     }
 
     /// Describes a file of the previous save that this one lacks, or has only in part.
-    fn lacking(&self) -> Option<String> {
+    fn missing_file(&self) -> Option<String> {
         self.expected.iter().find_map(|(shape, expected)| {
             match self.written.iter().find(|(written, _)| written == shape) {
                 None => Some(format!("`{shape}`, which the previous save wrote, is missing")),
@@ -138,59 +174,77 @@ impl PendingSave<'_> {
     /// Returns whether the save was renamed into place. A file that is renamed within a step
     /// directory says nothing about the files that are still to come.
     fn is_renamed(&self) -> bool {
-        let is_loose = self.dir.is_empty();
-        self.changed.iter().all(|(_, it)| it.is_dir_renamed || (is_loose && it.is_renamed))
+        let is_outside_step_dir = self.dir.is_empty();
+        self.changed
+            .iter()
+            .all(|(_, entry)| entry.is_dir_renamed || (is_outside_step_dir && entry.is_renamed))
     }
 
-    fn has(&self, matches: impl Fn(&str) -> bool) -> bool {
+    fn has_file_named(&self, matches: impl Fn(&str) -> bool) -> bool {
         self.changed.iter().any(|(path, _)| matches(file_name(path)))
     }
 
     /// Returns whether the writer has marked the save as complete. Fails if it is known to write a
     /// marker and has not done so yet.
     fn check_markers(&self, scan: &FolderScan) -> Result<bool, String> {
-        let is_expected = |name: &str| self.expected.iter().any(|(it, _)| file_name(it) == name);
+        let is_expected =
+            |name: &str| self.expected.iter().any(|(shape, _)| file_name(shape) == name);
         let missing = |name: &str| Err(format!("`{name}` has not been written yet"));
-        let marker = |dir: &str, name: &str| {
+        let marker_mtime = |dir: &str, name: &str| {
             let path = if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };
             scan.files.get(&path).map(|entry| entry.version.modified_ns)
         };
+
         let is_trainer = names::is_trainer_name(file_name(self.dir))
-            && (self.has(|name| name == "training_args.bin") || is_expected(TRAINER_STATE));
-        if is_trainer && marker(self.dir, TRAINER_STATE).is_none() && !self.is_secondary_part() {
+            && (self.has_file_named(|name| name == "training_args.bin")
+                || is_expected(TRAINER_STATE));
+        if is_trainer
+            && marker_mtime(self.dir, TRAINER_STATE).is_none()
+            && !self.is_secondary_part()
+        {
             return missing(TRAINER_STATE);
         }
-        if is_expected(DONE)
-            && !self.written.iter().any(|(it, _)| file_name(it) == DONE)
+        if is_expected(DONE_MARKER)
+            && !self.written.iter().any(|(shape, _)| file_name(shape) == DONE_MARKER)
             && !self.is_renamed()
         {
-            return missing(DONE);
+            return missing(DONE_MARKER);
         }
+
         // A marker that is older than a file beside it belongs to the save being overwritten.
-        for (path, entry) in self.changed.iter().filter(|(_, it)| it.role == FileRole::Weights) {
+        for (path, entry) in
+            self.changed.iter().filter(|(_, entry)| entry.role == FileRole::Weights)
+        {
             let name = file_name(path);
-            let is_core = names::is_model_file(name) || name.starts_with("optimizer");
+            let is_model_or_optimizer = names::is_model_file(name) || name.starts_with("optimizer");
             let markers = [
-                (DONE, !entry.is_renamed),
-                ("random_states_0.pkl", is_core && !self.is_secondary),
-                (TRAINER_STATE, is_core && !self.dir.is_empty() && !self.is_secondary),
+                (DONE_MARKER, !entry.is_renamed),
+                ("random_states_0.pkl", is_model_or_optimizer && !self.is_secondary),
+                (
+                    TRAINER_STATE,
+                    is_model_or_optimizer && !self.dir.is_empty() && !self.is_secondary,
+                ),
             ];
             for (name, _) in markers.into_iter().filter(|(_, applies)| *applies) {
-                if marker(parent(path), name).is_some_and(|at| at < entry.version.modified_ns) {
+                if marker_mtime(parent(path), name).is_some_and(|at| at < entry.version.modified_ns)
+                {
                     return missing(name);
                 }
             }
         }
-        let is_marked = self.has(|name| name == "random_states_0.pkl")
-            || (!self.dir.is_empty() && self.has(|name| name == TRAINER_STATE));
-        Ok(is_marked || self.is_secondary_part())
+
+        let has_framework_marker = self.has_file_named(|name| name == "random_states_0.pkl")
+            || (!self.dir.is_empty() && self.has_file_named(|name| name == TRAINER_STATE));
+        Ok(has_framework_marker || self.is_secondary_part())
     }
 
     /// Returns whether this is the part of a node that ends its save with its random state, because
     /// the first node writes the marker.
     fn is_secondary_part(&self) -> bool {
         self.is_secondary
-            && self.has(|name| name.starts_with("rng_state_") || name.starts_with("random_states_"))
-            && !self.has(|name| name == "training_args.bin")
+            && self.has_file_named(|name| {
+                name.starts_with("rng_state_") || name.starts_with("random_states_")
+            })
+            && !self.has_file_named(|name| name == "training_args.bin")
     }
 }

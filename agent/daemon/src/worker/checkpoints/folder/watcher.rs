@@ -9,6 +9,8 @@ use runyard_blobs::RelPath;
 use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint};
 use runyard_runtime::ExitReason;
 use runyard_runtime::clock::utc_ms;
+use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +21,7 @@ use super::scan::{FolderScan, FolderScanner};
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
 use super::upload::publish;
 use super::verdict::WriterState;
-use crate::fault::{WorkerFailure, blocking, chain};
+use crate::fault::WorkerFailure;
 use crate::state_dir::replace;
 use crate::worker::checkpoints::save_request::{asked, is_terminating};
 use crate::worker::checkpoints::status;
@@ -35,7 +37,7 @@ const INCOMPLETE_WARNING_MS: u64 = 120_000;
 /// may be far behind.
 const GANG_REPORT_LEN: usize = 200;
 /// The file in the worker's directory that persists the `SnapshotIndex` for the next agent process.
-const INDEX: &str = "snapshots";
+const INDEX_FILE: &str = "snapshots";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct SnapshotIndex {
@@ -85,7 +87,7 @@ impl FolderWatcher {
         job: &WorkerHandle,
         path: RelPath,
     ) -> Self {
-        let bytes = std::fs::read(job.folder(&ctx.paths).join(INDEX)).unwrap_or_default();
+        let bytes = std::fs::read(job.folder(&ctx.paths).join(INDEX_FILE)).unwrap_or_default();
         let (index, manifest) = serde_json::from_slice(&bytes).unwrap_or_default();
         let watcher = Self::new(ctx, job, path, index, manifest);
         watcher.report_saved(ctx, job);
@@ -148,24 +150,29 @@ impl FolderWatcher {
         let plan = self.tracker.plan(&scan, writer_state(ctx, job));
         let since_ms = self.incomplete.as_ref().map_or(scan.at_ms, |(_, since_ms)| *since_ms);
         self.incomplete = plan.incomplete.map(|save| (save, since_ms));
+
         let is_due = self.failure.as_ref().is_none_or(|(_, retry_ms)| *retry_ms <= scan.at_ms);
-        let Some(snapshot) = plan.snapshot.filter(|_| is_due || job.is_finished()) else {
+        let snapshot = if is_due || job.is_finished() { plan.snapshot } else { None };
+        let Some(snapshot) = snapshot else {
             self.planned_ms = scan.at_ms;
             self.failure.take_if(|(_, retry_ms)| *retry_ms == 0);
             return false;
         };
+
         let step = snapshot.step.clone();
         match Box::pin(self.upload(ctx, job, snapshot)).await {
             Ok(true) => {
-                (self.planned_ms, self.snapshot_ms, self.failure) = (scan.at_ms, scan.at_ms, None);
+                self.planned_ms = scan.at_ms;
+                self.snapshot_ms = scan.at_ms;
+                self.failure = None;
                 self.incomplete.iter_mut().for_each(|(_, since_ms)| *since_ms = scan.at_ms);
                 true
             }
             Ok(false) => true,
             Err(fault) => {
                 tracing::warn!(worker = %job.key, step, reason = fault.reason, "failed to save checkpoint");
-                let why = format!("checkpoint `{step}` was not saved: {}", fault.reason);
-                self.failure = Some((why, utc_ms() + RETRY_MS));
+                let reason = format!("checkpoint `{step}` was not saved: {}", fault.reason);
+                self.failure = Some((reason, utc_ms() + RETRY_MS));
                 false
             }
         }
@@ -178,20 +185,24 @@ impl FolderWatcher {
     ) -> Option<FolderScan> {
         let (scanner, agent, worker) = (self.scanner.clone(), ctx.clone(), job.clone());
         let scanned = blocking(move || {
-            let began = Instant::now();
+            let started_at = Instant::now();
             let is_running = || writer_state(&agent, &worker) == WriterState::Running;
             let scan = scanner.lock().unwrap_or_else(PoisonError::into_inner).scan(is_running);
-            Ok((scan.map_err(|error| WorkerFailure::failure(error.to_string()))?, began.elapsed()))
+            Ok((
+                scan.map_err(|error| WorkerFailure::failure(error.to_string()))?,
+                started_at.elapsed(),
+            ))
         });
-        match scanned.await {
+
+        match WorkerFailure::flatten(scanned.await) {
             Ok((scan, time)) => {
                 self.scan_time = time;
                 self.tracker.observe(&scan);
                 Some(scan)
             }
             Err(fault) => {
-                let why = format!("checkpoints are not being saved: {}", fault.reason);
-                self.failure = Some((why, 0));
+                let reason = format!("checkpoints are not being saved: {}", fault.reason);
+                self.failure = Some((reason, 0));
                 None
             }
         }
@@ -204,16 +215,20 @@ impl FolderWatcher {
         job: &Arc<WorkerHandle>,
         snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
-        let (step, saved_ms) = (snapshot.step.clone(), snapshot.saved_ms);
-        let (scanner, own) = (self.scanner.clone(), job.folder(&ctx.paths));
-        let (previous, copy_all) = (self.tracker.saved().clone(), self.copy_all);
+        let step = snapshot.step.clone();
+        let saved_ms = snapshot.saved_ms;
+        let scanner = self.scanner.clone();
+        let worker_dir = job.folder(&ctx.paths);
+        let previous = self.tracker.saved().clone();
+        let copy_all = self.copy_all;
         let captured = blocking(move || {
             let root = scanner.lock().unwrap_or_else(PoisonError::into_inner).open();
-            let root = root.map_err(|error| WorkerFailure::failure(chain(&error)))?;
-            CapturedSnapshot::new(&root, &snapshot, &previous, &own, copy_all)
+            let root = root.map_err(|error| WorkerFailure::failure(error_chain(&error)))?;
+            CapturedSnapshot::new(&root, &snapshot, &previous, &worker_dir, copy_all)
                 .map_err(|error| WorkerFailure::with_cause_chain(&error))
         });
-        let Some(captured) = captured.await? else { return Ok(false) };
+        let Some(captured) = captured.await?? else { return Ok(false) };
+
         let mut upload = Box::pin(publish(ctx, job, &step, &captured, self.index.roots.clone()));
         // Keep scanning, since the tracker learns from every save. Cancel-safe: the upload is only
         // borrowed.
@@ -224,6 +239,7 @@ impl FolderWatcher {
             }
         };
         drop(upload);
+
         if !captured.is_intact() {
             self.copy_all = true;
             return Ok(false);
@@ -235,30 +251,35 @@ impl FolderWatcher {
             self.index.roots.clear();
             return Ok(false);
         };
+
         let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
         tracing::info!(worker = %job.key, step, bytes, sent, "checkpoint saved");
         self.tracker.commit(captured.manifest.clone());
+
         // The clock may step backwards, but later checkpoints must count as newer.
-        let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |last| last.3 + 1));
+        let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |(.., last_ms)| last_ms + 1));
         self.index.saved.push((step, tree.root, bytes, saved_ms));
         let keep = match position(job) {
-            GangPosition::Alone => job.spec().checkpoints.as_ref().map_or(1, |it| it.keep as usize),
+            GangPosition::Alone => {
+                job.spec().checkpoints.as_ref().map_or(1, |rule| rule.keep as usize)
+            }
             _ => GANG_REPORT_LEN,
         };
         self.index.saved.drain(..self.index.saved.len().saturating_sub(keep));
         self.index.roots = vec![tree.root];
+
         self.persist(&job.folder(&ctx.paths));
         self.report_saved(ctx, job);
         Ok(true)
     }
 
     /// Persists the index. If this fails, the next agent process only uploads more.
-    fn persist(&self, own: &Path) {
+    fn persist(&self, worker_dir: &Path) {
         let written = serde_json::to_vec(&(&self.index, self.tracker.saved()))
             .map_err(std::io::Error::from)
-            .and_then(|bytes| replace(&own.join(INDEX), &bytes));
+            .and_then(|bytes| replace(&worker_dir.join(INDEX_FILE), &bytes));
         if let Err(error) = written {
-            tracing::warn!(folder = %own.display(), %error, "failed to save checkpoint index");
+            tracing::warn!(folder = %worker_dir.display(), %error, "failed to save checkpoint index");
         }
     }
 
@@ -278,8 +299,9 @@ impl FolderWatcher {
         let overdue = self.incomplete.as_ref().filter(is_overdue).map(|(save, _)| {
             format!("checkpoint `{}` has not been saved: {}", save.name, save.why)
         });
-        let empty = || status::nothing_written(ctx, job).filter(|_| is_unwritten);
-        let warning = self.complaint().or(overdue).or_else(empty).unwrap_or_default();
+        let empty = || if is_unwritten { status::nothing_written(ctx, job) } else { None };
+        let warning = self.final_warning().or(overdue).or_else(empty).unwrap_or_default();
+
         let mut status = CheckpointStatus { warning, ..CheckpointStatus::default() };
         if position(job) != GangPosition::Alone {
             // Rounded down, so that the report does not change with every scan.
@@ -295,8 +317,8 @@ impl FolderWatcher {
     }
 
     /// Returns why the last snapshot failed, if it did.
-    pub(in crate::worker::checkpoints) fn complaint(&self) -> Option<String> {
-        self.failure.as_ref().map(|(why, _)| why.clone())
+    pub(in crate::worker::checkpoints) fn final_warning(&self) -> Option<String> {
+        self.failure.as_ref().map(|(reason, _)| reason.clone())
     }
 }
 
@@ -310,18 +332,18 @@ fn position(job: &WorkerHandle) -> GangPosition {
 }
 
 fn writer_state(ctx: &WorkerContext, job: &WorkerHandle) -> WriterState {
-    let own = job.folder(&ctx.paths);
+    let worker_dir = job.folder(&ctx.paths);
     match job.status(&ctx.paths) {
         Ok(Some(status)) if status.reason == ExitReason::Exit && !status.oom() => match status.code
         {
             Some(0) => WriterState::Finished,
             // A stage that saves on request may exit with any status. An uncaught exception gives
             // 1, and a shell reports a killed child with 128 or more.
-            Some(2..128) if asked(&own).is_some() => WriterState::Finished,
+            Some(2..128) if asked(&worker_dir).is_some() => WriterState::Finished,
             _ => WriterState::Interrupted,
         },
         Ok(Some(_)) => WriterState::Interrupted,
-        _ if job.is_finished() || job.lost().is_some() || is_terminating(&own) => {
+        _ if job.is_finished() || job.lost().is_some() || is_terminating(&worker_dir) => {
             WriterState::Interrupted
         }
         _ => WriterState::Running,
