@@ -115,7 +115,7 @@ pub(super) trait StoreBackend: Debug + Send + Sync {
 
     /// Fails if the files in `dir` may appear to be missing although they are not lost, for example
     /// because a file system is not mounted.
-    fn reach(&self, dir: &str) -> Result<(), StoreError>;
+    fn check_reachable(&self, dir: &str) -> Result<(), StoreError>;
 
     /// Reads a whole file, without using a cache.
     fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError>;

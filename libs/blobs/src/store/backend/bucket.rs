@@ -235,7 +235,7 @@ impl StoreBackend for BucketBackend {
         Ok(files.into_iter().map(|file| file.name).chain(dirs).collect())
     }
 
-    fn reach(&self, _: &str) -> Result<(), StoreError> {
+    fn check_reachable(&self, _: &str) -> Result<(), StoreError> {
         // A gateway in front of a stopped server may answer 404 to everything.
         let format_file = self.get(FORMAT_FILE)?;
         format_file.map(drop).ok_or_else(|| StoreError::vanished(&self.location))

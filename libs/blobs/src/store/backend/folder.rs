@@ -136,7 +136,7 @@ impl StoreBackend for FolderBackend {
         Ok(list(&self.dir.join(dir))?.into_iter().map(|(name, _)| name).collect())
     }
 
-    fn reach(&self, dir: &str) -> Result<(), StoreError> {
+    fn check_reachable(&self, dir: &str) -> Result<(), StoreError> {
         let dir = self.dir.join(dir);
         fs::metadata(&dir).map(drop).map_err(StoreError::io("find", &dir))
     }

@@ -79,7 +79,7 @@ impl ProjectStore {
     /// Fails if the packs are unreachable, for example because their directory is not mounted. They
     /// then appear to be missing but are not lost.
     pub(in crate::store) fn reach(&self) -> Result<(), StoreError> {
-        self.files.backend.reach(&self.packs_dir)
+        self.files.backend.check_reachable(&self.packs_dir)
     }
 
     /// Reads and verifies the first of `ids` and the following ones that are close to it in the
