@@ -154,7 +154,7 @@ fn preempted_training_resumes_from_its_checkpoint() {
     let over = cluster.wait_over(&run, OVER);
     assert_eq!(over["state"], "succeeded", "it is no retry: {over}");
     let [first, second] = attempts(&over) else { panic!("{over}") };
-    let why = format!("gives its place to {urgent}/now, which goes first");
+    let why = format!("preempted by {urgent}/now, which has a higher priority");
     assert_eq!(first["reason"], why, "{over}");
     assert_eq!(first["saved"]["step"], "step-7", "the one that it was asked for: {over}");
     assert_eq!(second["from"]["step"], "step-7", "{over}");

@@ -26,6 +26,7 @@ mod sweep_invariants;
 mod sweeps;
 mod version;
 mod version_gates;
+mod wording;
 
 pub use apply::{CHAIN_MAX, ReleaseStatus, SECRETS_MAX, StageModel};
 pub use blob_lifetime::{BlobLifetime, RetentionRules, RunRetention};

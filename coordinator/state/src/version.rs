@@ -15,6 +15,7 @@
 //!    `version_gates.rs`, and keep the old code for when it is false.
 //! 4. Give new serialized fields `#[serde(default, skip_serializing_if = …)]`, so that a version 4
 //!    state encodes to the same bytes.
+//! 5. To reword a message, add a row with both texts to `wording.rs`.
 //!
 //! Version 5 collects all such changes until it ships in a release. Then it is frozen too.
 
@@ -87,6 +88,8 @@ pub(crate) const V4: u32 = 4;
 ///   the sources of rolled-back releases, and the approvals that deployments require.
 /// * Runs record their order of submission, their commit's ancestry and their stages' alias moves.
 /// * A version that an older run registers does not become the latest.
+/// * Plain wording of the reasons, events and errors that `wording.rs` lists. Texts that are already
+///   stored stay as they are.
 pub(crate) const V5: u32 = 5;
 pub(crate) const NEWEST: u32 = V5;
 /// The newest state version that this binary supports. With the `next-version` feature, the binary

@@ -9,6 +9,7 @@ use crate::error::CommandError;
 use crate::new_features::stage_uses_new_features;
 use crate::state::State;
 use crate::version::{NEWEST, V1, V2, V3, V4, V5};
+use crate::wording::Wording;
 
 impl Command {
     /// Returns the minimum state version for this command. An older binary could not read it or
@@ -182,11 +183,13 @@ impl State {
             _ => "this",
         };
 
-        Err(CommandError::precondition(format!(
-            "{feature} needs state version {}, and the group still goes by {}; when all coordinators are upgraded, `runyard cluster finalize` raises it",
-            command.since(),
-            self.version
-        )))
+        let message = self.wording().needs_state_version(feature, command.since(), self.version);
+        Err(CommandError::precondition(message))
+    }
+
+    /// Returns the texts that `apply` uses for the messages that version 5 rewords.
+    pub(crate) fn wording(&self) -> Wording {
+        if self.version >= V5 { Wording::Current } else { Wording::Legacy }
     }
 
     /// Returns the elapsed clock, which attempts record in addition to the wall time because that

@@ -21,11 +21,11 @@ impl State {
         }
 
         let change = match (&authorities.next, &authorities.last) {
-            (Some(_), _) => "another one is to follow it, and both are trusted",
-            (None, Some(_)) => "coordinators show certificates of the new one",
-            (None, None) => "the new one is the only one that is trusted",
+            (Some(_), _) => self.wording().ca_added(),
+            (None, Some(_)) => self.wording().ca_switched(),
+            (None, None) => self.wording().ca_retired(),
         };
-        self.emit(ctx, None, EventKind::AuthorityChanged { change: change.to_owned(), principal });
+        self.emit(ctx, None, EventKind::AuthorityChanged { change, principal });
         self.authorities = Some(authorities.into());
         Ok(CommandReply::Done)
     }
@@ -70,6 +70,6 @@ mod tests {
         assert!(late.contains("changed concurrently"), "{late}");
         assert_eq!(decode::<State>("a state", &encode(&state)).expect("it can be read"), state);
         let said = set(&mut state, 2, None).expect("set").expect("an event");
-        assert!(said.contains("the only one"), "{said}");
+        assert!(said.contains("only the new CA"), "{said}");
     }
 }

@@ -159,7 +159,7 @@ impl State {
         if !self.attempt(key).is_some_and(is_waiting) {
             return;
         }
-        self.record_stop_request(ctx, key, Cause::Error, &format!("given back: {reason}"), true);
+        self.record_stop_request(ctx, key, Cause::Error, &self.wording().requeued(reason), true);
     }
 
     /// Returns the progress counters of the task's stage, or `None` for a replica.

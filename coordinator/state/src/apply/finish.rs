@@ -232,7 +232,7 @@ impl State {
                     ctx,
                     &key.task,
                     TaskState::Queued,
-                    &format!("tried again after: {reason}"),
+                    &self.wording().retrying(reason),
                 );
             }
             None => {

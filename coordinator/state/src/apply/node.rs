@@ -244,10 +244,11 @@ impl State {
         name: NodeName,
         change: impl FnOnce(&mut Node),
     ) {
+        let wording = self.wording();
         let Ok(node) = self.node_mut(&name) else { return };
-        let previous = node.unwell();
+        let previous = node.unavailable_reason_in(wording);
         change(node);
-        let trouble = node.unwell();
+        let trouble = node.unavailable_reason_in(wording);
         if previous.is_some() == trouble.is_some() {
             return;
         }
@@ -257,11 +258,7 @@ impl State {
 
         // Requeue prefetched attempts, which can just as well run elsewhere.
         if let Some(trouble) = trouble {
-            self.requeue_prefetched_attempts(
-                ctx,
-                &name,
-                &format!("node {name} takes no new work: {trouble}"),
-            );
+            self.requeue_prefetched_attempts(ctx, &name, &wording.node_unavailable(&name, trouble));
         }
     }
 

@@ -40,9 +40,13 @@ impl State {
         }
 
         for worker in self.forgotten_orphans(&name) {
-            let reason = "its group has forgotten this attempt, and goes on with others".into();
-            let (node, principal) = (name.clone(), "the group".into());
-            self.stop_orphan(ctx, StopOrphan { node, worker, reason, principal })?;
+            let stop = StopOrphan {
+                node: name.clone(),
+                worker,
+                reason: self.wording().orphan_forgotten(),
+                principal: self.wording().cluster_principal(),
+            };
+            self.stop_orphan(ctx, stop)?;
         }
         Ok(CommandReply::Done)
     }

@@ -229,7 +229,7 @@ impl State {
                 node.eligibility.as_str()
             )));
         }
-        if let Some(trouble) = node.unwell() {
+        if let Some(trouble) = node.unavailable_reason_in(self.wording()) {
             return Err(CommandError::precondition(format!(
                 "node {name} is not accepting new work: {trouble}"
             )));

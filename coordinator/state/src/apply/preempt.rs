@@ -54,11 +54,12 @@ impl State {
         let grounds = victims.iter().map(|victim| self.check_victim(victim, task));
         let grounds = grounds.collect::<Result<Vec<_>, _>>()?;
 
+        let wording = self.wording();
         for (victim, ground) in victims.iter().zip(grounds) {
             let preemptor = if victim.task.project == key.project {
                 key.to_string()
             } else {
-                "work of another project".to_owned()
+                wording.preemptor_in_other_project()
             };
             let ground = match ground {
                 PreemptionGround::LowerClass => None,
@@ -68,7 +69,7 @@ impl State {
                 ),
             };
             let reason =
-                format!("gives its place to {preemptor}, {}", ground.unwrap_or("which goes first"));
+                wording.preempted(&preemptor, ground.unwrap_or(&wording.higher_priority_ground()));
             let ground = ground.unwrap_or_default().to_owned();
 
             self.record_stop_request(ctx, victim, Cause::Error, &reason, true);

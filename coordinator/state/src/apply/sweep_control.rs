@@ -12,6 +12,7 @@ use crate::entity::{Run, Sweep, SweepStop, Task, TaskState};
 use crate::error::CommandError;
 use crate::event::EventKind;
 use crate::state::{ApplyContext, CommandReply, State};
+use crate::wording::Wording;
 
 impl State {
     pub(crate) fn stop_sweep(
@@ -62,12 +63,13 @@ impl State {
     ) -> Result<CommandReply, CommandError> {
         let key = &command.task;
         if key.run().is_some_and(|run| self.is_archived(&key.project, run)) {
-            return Err(cannot_extend(key, "its run is archived"));
+            return Err(cannot_extend(self.wording(), key, "its run is archived"));
         }
         let (task, sweep) = self.sweep(key)?;
         let (run, tune) =
             self.tune_of(task).ok_or_else(|| CommandError::not_found("sweep", key))?;
-        let (trials, gpu_time_budget) = extended_limits(run, tune, sweep, &command)?;
+        let (trials, gpu_time_budget) =
+            extended_limits(run, tune, sweep, &command, self.wording())?;
         let run = run.clone();
         let has_ended = task.state.is_final();
         if let Some(reason) = &run.cancelled
@@ -125,9 +127,8 @@ impl State {
                     && task.sweep().is_none_or(|sweep| sweep.origin.is_none())
             };
             if !run.state.is_final() || !tasks().all(|task| never_began(task)) {
-                let reason =
-                    format!("it has finished, and stage {} went on from there", later.name);
-                return Err(cannot_extend(key, &reason));
+                let reason = self.wording().sweep_result_used(&later.name);
+                return Err(cannot_extend(self.wording(), key, &reason));
             }
             keys.extend(tasks().map(|task| task.key.clone()));
         }
@@ -164,6 +165,7 @@ fn extended_limits(
     tune: &Tune,
     sweep: &Sweep,
     command: &ExtendSweep,
+    wording: Wording,
 ) -> Result<(u32, Option<DurationMs>), CommandError> {
     let key = &command.task;
     let invalid = |message: String| Err(CommandError::Invalid { what: message });
@@ -182,6 +184,7 @@ fn extended_limits(
     let limit = Tune::TRIALS_MAX.saturating_sub(tune.confirm);
     if trials > limit {
         return Err(cannot_extend(
+            wording,
             key,
             &format!("it would have {trials} trials, over the limit of {limit}"),
         ));
@@ -193,6 +196,7 @@ fn extended_limits(
         && sweep.stop.is_none()
     {
         return Err(cannot_extend(
+            wording,
             key,
             &format!("it already covers all {size} points of its grid"),
         ));
@@ -213,9 +217,6 @@ fn extended_limits(
     }
 }
 
-fn cannot_extend(key: &TaskKey, reason: &str) -> CommandError {
-    CommandError::precondition(format!(
-        "cannot extend sweep {key}: {reason}; to search on from its trials, add `start-with: {key}` \
-         to the stage's `tune:` and start a new run"
-    ))
+fn cannot_extend(wording: Wording, key: &TaskKey, reason: &str) -> CommandError {
+    CommandError::precondition(wording.cannot_extend_sweep(key, reason))
 }

@@ -56,7 +56,7 @@ impl State {
                 _ if is_up_to_date => NodeUpgrade::Done,
                 Some(_) => NodeUpgrade::Waiting,
                 None => NodeUpgrade::Left {
-                    reason: format!("there is no program for {}", node.platform),
+                    reason: self.wording().upgrade_lacks_binary(&node.platform),
                 },
             };
             upgrade.nodes.insert(name, step);
@@ -74,6 +74,7 @@ impl State {
         command: ControlUpgrade,
     ) -> Result<CommandReply, CommandError> {
         let ControlUpgrade { to: action, reason, principal } = command;
+        let wording = self.wording();
         let upgrade = self.upgrade_mut()?;
         let state = upgrade.state;
         if state.is_over() {
@@ -96,7 +97,7 @@ impl State {
             match (action, &*node) {
                 (UpgradeAction::Resume, NodeUpgrade::Failed { .. }) => *node = NodeUpgrade::Waiting,
                 (UpgradeAction::Cancel, NodeUpgrade::Waiting) => {
-                    *node = NodeUpgrade::Left { reason: "the upgrade was called off".into() };
+                    *node = NodeUpgrade::Left { reason: wording.upgrade_cancelled() };
                 }
                 _ => {}
             }

@@ -10,6 +10,7 @@ use runyard_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{JoinBinding, ReleaseVersion, StopRequest};
+use crate::wording::Wording;
 
 /// A host that runs an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,12 +125,12 @@ impl Node {
     /// Returns why the node gets no new work even if it is ready and open: an outdated agent or a
     /// health problem.
     pub fn unwell(&self) -> Option<String> {
-        let outdated = self.outdated.map(|oldest| {
-            format!(
-                "its agent is of version {}, and the oldest that is served is {oldest}; `runyard agent upgrade` on its host replaces it, and what runs there runs on",
-                self.version
-            )
-        });
+        self.unavailable_reason_in(Wording::Current)
+    }
+
+    /// Returns why the node gets no new work, in the `wording` that `apply` must store.
+    pub(crate) fn unavailable_reason_in(&self, wording: Wording) -> Option<String> {
+        let outdated = self.outdated.map(|minimum| wording.agent_outdated(&self.version, minimum));
         outdated.or_else(|| self.trouble.clone())
     }
 

@@ -39,3 +39,4 @@ mod stage_approvals;
 mod upgrades;
 mod usage;
 mod users;
+mod wording;

@@ -407,7 +407,7 @@ fn preemption_is_not_a_failure_and_reserves_node_for_preemptor() {
     let (_, leaving) = env.state.attempt(&attempt("long-1/train.1")).expect("an attempt");
     let stop = leaving.stop.as_ref().expect("it was asked");
     assert!(stop.given_back && stop.preempted);
-    assert_eq!(stop.reason, "gives its place to two-1/train, which goes first");
+    assert_eq!(stop.reason, "preempted by two-1/train, which has a higher priority");
     let room = env.state.rooms.get(&by).cloned().expect("it is made");
     assert!(room.nodes.contains(&node("n1")) && env.state.is_preemption_in_progress(&room));
     assert!(

@@ -546,8 +546,9 @@ fn command_generator_covers_all_expected_cases() {
         // Count prefetched attempts that were requeued or are still waiting, and attempts that
         // resumed from a checkpoint.
         for attempt in state.tasks.values().flat_map(|task| &task.attempts) {
-            let given_back =
-                attempt.stop.as_ref().is_some_and(|stop| stop.reason.starts_with("given back"));
+            let given_back = attempt.stop.as_ref().is_some_and(|stop| {
+                stop.reason.starts_with("given back") || stop.reason.starts_with("requeued")
+            });
             *seen.entry("given back").or_default() += u32::from(given_back);
             *seen.entry("waits behind").or_default() += u32::from(attempt.is_behind());
             let goes_on = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());

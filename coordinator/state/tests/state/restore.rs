@@ -95,7 +95,7 @@ fn a44_attempt_number_still_on_a_node_is_not_reused_after_restore() {
     // it is stopped.
     env.ok(Command::SetOrphans(SetOrphans { node: node("n1"), orphans: vec![old.clone()] }));
     let stop = env.state.nodes[&node("n1")].orphans[&old].clone().expect("it is to stop");
-    assert!(stop.reason.contains("has forgotten this attempt"), "{}", stop.reason);
+    assert!(stop.reason.contains("has no record of this attempt"), "{}", stop.reason);
 
     env.run_worker("two-1/train.2:0");
     env.finish("two-1/train.2", Outcome::Succeeded);

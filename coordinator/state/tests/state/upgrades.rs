@@ -138,7 +138,7 @@ fn upgrade_skips_nodes_already_upgraded_or_without_matching_binary() {
     env.ok(other);
     assert_eq!(upgrade(&env).state, UpgradeState::Done, "nobody is left to ask");
     let reason = upgrade(&env).nodes[&node("n1")].reason();
-    assert!(reason.contains("there is no program for"), "{reason}");
+    assert!(reason.contains("has no binary for"), "{reason}");
 }
 
 #[test]

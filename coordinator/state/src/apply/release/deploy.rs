@@ -90,13 +90,7 @@ impl State {
         name: &DeploymentName,
         number: u32,
     ) -> Result<CommandReply, CommandError> {
-        let reason = if self.has_release_policy() {
-            format!(
-                "no change: {name} revision {number} has the same model, server code and settings"
-            )
-        } else {
-            format!("{name} revision {number} serves just this already")
-        };
+        let reason = self.wording().deploy_unchanged(name, number);
         self.task_mut(task)?.revision = Some(number);
         self.transition_task(ctx, task, TaskState::Succeeded, &reason);
         Ok(CommandReply::Revision(number))

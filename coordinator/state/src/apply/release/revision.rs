@@ -63,15 +63,7 @@ impl State {
             }
             (RevisionStep::MakeRoom, RevisionState::Starting) if previous.is_some() => {
                 let Some(previous) = previous else { return Ok(CommandReply::Done) };
-                let reason = if self.has_release_policy() {
-                    format!(
-                        "stopped to free capacity for revision {number}; it is restarted if that fails"
-                    )
-                } else {
-                    format!(
-                        "stopped for revision {number}, for there is no room for both; it is started anew if that fails"
-                    )
-                };
+                let reason = self.wording().revision_stopped_for(number);
                 let to = RevisionState::Retired;
                 self.set_revision_state(ctx, project, name, previous, to, &reason);
                 self.stop_replicas(ctx, project, name, previous, &reason);
@@ -127,7 +119,7 @@ impl State {
         if let Some(task) = &revision.task
             && self.is_waiting_for_revision(task, number)
         {
-            let reason = format!("{name} revision {number} serves");
+            let reason = self.wording().deploy_succeeded(name, number);
             self.transition_task(ctx, task, TaskState::Succeeded, &reason);
         }
         Ok(())
@@ -289,12 +281,8 @@ impl State {
             entity.latch = entity.latch.max(number);
         }
 
-        let reason = if self.has_release_policy() {
-            "restarted, because no other revision is running"
-        } else {
-            "started anew, for nothing else is up"
-        };
-        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, reason);
+        let reason = self.wording().revision_restarted();
+        self.set_revision_state(ctx, project, name, number, RevisionState::Serving, &reason);
 
         if was_leaving {
             let to = RevisionState::RolledBack;
@@ -354,11 +342,7 @@ impl State {
             // Do not name a revision that is itself being rolled back, because it may be replaced
             // at once.
             (RevisionState::Failed, Some(serving)) if deployment.leaving != Some(serving) => {
-                if self.has_release_policy() {
-                    format!("revision {number} failed, and revision {serving} keeps serving")
-                } else {
-                    format!("revision {number} did not come to serve, revision {serving} goes on")
-                }
+                self.wording().deploy_failed(number, serving)
             }
             _ => return reason.to_owned(),
         };

@@ -177,7 +177,7 @@ impl State {
         let entity = self.deployment_mut(project, name)?;
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
-        let status = format!("{by}: {reason}; it serves until another revision does");
+        let status = self.wording().rollback_without_target(by, reason);
         self.set_revision_state(ctx, project, name, from, bad.state, &status);
         Ok(())
     }
@@ -209,11 +209,7 @@ impl State {
         entity.latch = entity.latch.max(from);
         entity.leaving = Some(from);
 
-        let restarted = if self.has_release_policy() { "restarted" } else { "started anew" };
-        let plan = format!(
-            "revision {} is {restarted} as {number}; {from} serves until it is ready",
-            earlier.number
-        );
+        let plan = self.wording().rollback_restarts(earlier.number, number, from);
         let reason = if reason.is_empty() { plan } else { format!("{reason} ({plan})") };
         let kind = EventKind::RolledBack {
             deployment: name.clone(),
@@ -272,14 +268,8 @@ impl State {
             },
         );
         if good.state == RevisionState::Warm {
-            self.set_revision_state(
-                ctx,
-                project,
-                name,
-                to,
-                RevisionState::Serving,
-                "took over again",
-            );
+            let status = self.wording().revision_restored();
+            self.set_revision_state(ctx, project, name, to, RevisionState::Serving, &status);
         }
 
         match self.baseline(&deployment, good, bad) {
