@@ -118,7 +118,7 @@ fn check_allocations(state: &State, violations: &mut Vec<StateViolation>) {
 }
 
 /// Checks that each prefetched attempt waits for an unreleased single-worker attempt with the same
-/// resources on the same node, and that the node's `next` map agrees.
+/// resources on the same node, and that the node's `prefetch_successors` agrees.
 fn check_prefetch_chains(state: &State, violations: &mut Vec<StateViolation>) {
     let mut successors: BTreeMap<&NodeName, BTreeMap<AttemptKey, AttemptKey>> = BTreeMap::new();
     for task in state.tasks.values() {
@@ -433,7 +433,7 @@ fn check_deployments(state: &State, violations: &mut Vec<StateViolation>) {
     }
 }
 
-/// Checks that a rolled-back revision is marked as `leaving` until a better one replaces it.
+/// Checks that a rolled-back revision is marked as such until a better one replaces it.
 /// Otherwise, neither the serving revision nor the gateways' fallback may have a rolled-back model.
 fn check_rollback_invariants(
     state: &State,

@@ -127,7 +127,7 @@ pub struct State {
     #[serde(default)]
     pub quotas: RedBlackTreeMapSync<ProjectName, Quota>,
     /// Projects that were reported to have reached their storage quota.
-    #[serde(default, skip_serializing_if = "RedBlackTreeSetSync::is_empty")]
+    #[serde(rename = "full", default, skip_serializing_if = "RedBlackTreeSetSync::is_empty")]
     pub full: RedBlackTreeSetSync<ProjectName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub settings: ClusterSettings,
@@ -140,7 +140,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorities: Option<Arc<CaBundle>>,
     /// The chain of rotated encryption keys. `None` means that the initial key is still in use.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "sealing", default, skip_serializing_if = "Option::is_none")]
     pub sealing: Option<Arc<EncryptionKeyChain>>,
     /// Maintenance windows by number.
     #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
@@ -175,22 +175,25 @@ pub struct State {
     #[serde(default)]
     pub archives: RedBlackTreeMapSync<ProjectName, Arc<Archive>>,
     /// The highest run number assigned for each pipeline.
+    #[serde(rename = "numbers")]
     pub(crate) numbers: RedBlackTreeMapSync<(ProjectName, PipelineName), u64>,
-    /// Run numbers of pipelines that are not in `numbers` start after this. 0 until the cluster is
+    /// Run numbers of pipelines that are not in `run_numbers` start after this. 0 until the cluster is
     /// re-bootstrapped.
-    #[serde(default)]
+    #[serde(rename = "numbers_floor", default)]
     pub(crate) numbers_floor: u64,
     /// New revision numbers of all deployments start after this. 0 until the cluster is
     /// re-bootstrapped.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) revisions_floor: u32,
     /// The submissions by principal and idempotency key.
+    #[serde(rename = "remembered")]
     pub(crate) remembered: RedBlackTreeMapSync<(String, Uid), SubmissionRecord>,
     /// The newest timestamp among the forgotten idempotency keys. A key at least this old may
     /// already have been used.
     #[serde(default)]
     pub(crate) keys_floor: TimestampMs,
-    /// The keys of `remembered`, in order of expiry.
+    /// The keys of `submissions`, in order of expiry.
+    #[serde(rename = "forgotten_at")]
     pub(crate) forgotten_at: RedBlackTreeSetSync<(DurationMs, String, Uid)>,
     /// Cached replies by the digest of the client's idempotency key. They expire after a day, or
     /// sooner if there are very many.
@@ -207,7 +210,7 @@ pub struct State {
     #[serde(default)]
     pub replaceable: RedBlackTreeMapSync<TaskKey, String>,
     /// Preemption reservations, by the queued task that they are for.
-    #[serde(default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
+    #[serde(rename = "rooms", default, skip_serializing_if = "RedBlackTreeMapSync::is_empty")]
     pub rooms: RedBlackTreeMapSync<TaskKey, PreemptionReservation>,
     /// Attempts that have a worker that is unreleased or whose log is not completely sealed.
     pub unsettled: RedBlackTreeSetSync<AttemptKey>,
@@ -416,7 +419,7 @@ impl State {
 
     /// Returns whether no attempt of the task blocks the next one by holding resources. A worker on
     /// a lost node does not block, because it is fenced. Nor does an unkillable worker, which keeps
-    /// its own devices. Exclusive stages are stricter; see `holding`.
+    /// its own devices. Exclusive stages are stricter; see `blocking_attempt`.
     pub fn has_no_blocking_attempt(&self, task: &Task) -> bool {
         self.holding(task).is_none()
     }

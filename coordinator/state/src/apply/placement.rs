@@ -301,8 +301,8 @@ fn check_device_share(
     device: &NodeDevice,
     request: &GpuRequest,
 ) -> Result<(), CommandError> {
-    let held: u32 = node.used.sharers(&device.uuid).map(|(_, share)| share).sum();
-    let free = WHOLE_GPU.saturating_sub(held);
+    let allocated: u32 = node.used.sharers(&device.uuid).map(|(_, share)| share).sum();
+    let free = WHOLE_GPU.saturating_sub(allocated);
     let requested = request.thousandths_of(device.memory);
     if requested <= free {
         return Ok(());

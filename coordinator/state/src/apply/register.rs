@@ -226,12 +226,8 @@ impl State {
 fn content_read(task: &Task, input: &ResolvedInput) -> Option<Digest> {
     match input.source {
         ResolvedSource::Tree(root) => Some(root),
-        ResolvedSource::Mount { found, .. } => {
-            if task.result.mounts_unsure.contains(&input.name) {
-                None
-            } else {
-                found
-            }
+        ResolvedSource::Mount { found: fingerprint, .. } => {
+            if task.result.mounts_unsure.contains(&input.name) { None } else { fingerprint }
         }
         ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     }

@@ -24,12 +24,8 @@ impl State {
         CommandReply::Items(items.collect())
     }
 
-    fn resolve_task(
-        &mut self,
-        ctx: &mut ApplyContext,
-        key: &TaskKey,
-        resolution: Resolution,
-    ) -> Result<(), CommandError> {
+    /// Checks that the task is due to be resolved, and that `resolution` is valid for it.
+    fn check_resolution(&self, key: &TaskKey, resolution: &Resolution) -> Result<(), CommandError> {
         let task = self.tasks.get(key).ok_or_else(|| CommandError::not_found("task", key))?;
         if task.state != TaskState::Waiting {
             return Err(CommandError::precondition(format!(
@@ -65,7 +61,7 @@ impl State {
 
         let runs_on_leader = task.sweep().is_some()
             || matches!(self.kind_of(key), Some(StageKind::Gate(_) | StageKind::Deploy(_)));
-        let fits_executor = match &resolution {
+        let fits_executor = match resolution {
             Resolution::Queue { .. } | Resolution::Restore { .. } => !runs_on_leader,
             Resolution::Begin { .. } => runs_on_leader,
             Resolution::Skip { .. } | Resolution::Fail { .. } | Resolution::RequestApproval => true,
@@ -85,6 +81,16 @@ impl State {
         if starts_task && self.missing_approval(task).is_some() {
             return Err(CommandError::precondition(format!("{key} has not been approved")));
         }
+        Ok(())
+    }
+
+    fn resolve_task(
+        &mut self,
+        ctx: &mut ApplyContext,
+        key: &TaskKey,
+        resolution: Resolution,
+    ) -> Result<(), CommandError> {
+        self.check_resolution(key, &resolution)?;
 
         match resolution {
             Resolution::RequestApproval => self.request_approval(ctx, key)?,

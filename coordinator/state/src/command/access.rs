@@ -41,6 +41,7 @@ pub struct RaiseTokenAlarm {
     pub id: String,
     pub secret_hash: Digest,
     /// The node name that the client requested, or `None` for a coordinator.
+    #[serde(rename = "asked")]
     pub asked: Option<NodeName>,
     /// The address that the request came from.
     pub address: String,
@@ -108,6 +109,7 @@ pub struct SetEncryptionKey {
     /// The new key's number. The command is rejected unless it follows the current one.
     pub number: u64,
     /// The new key, encrypted with the previous key.
+    #[serde(rename = "handed_on")]
     pub handed_on: Ciphertext,
     /// The state's CA bundle, if it has one, re-encrypted with the new key.
     pub authorities: Option<CaBundle>,

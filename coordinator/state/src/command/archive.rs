@@ -14,6 +14,7 @@ pub struct ArchiveRuns {
     pub runs: Vec<RunName>,
     /// The value of [`State::archived_runs_digest`](crate::State::archived_runs_digest) when the runs were copied. It ensures
     /// that the archived copy matches what is removed.
+    #[serde(rename = "copies")]
     pub copies: Digest,
     /// The project's events up to and including this number are in the archive.
     pub events_to: EventNumber,
@@ -26,7 +27,7 @@ pub struct ArchiveRuns {
     pub replicas: Vec<ArchivedReplica>,
     /// The manifest that the new part was appended to. If set, the command is rejected unless it is
     /// still current.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "behind", default, skip_serializing_if = "Option::is_none")]
     pub behind: Option<Digest>,
 }
 

@@ -17,7 +17,7 @@ pub struct Placement {
     pub workers: Vec<WorkerPlacement>,
     /// For a prefetched placement, the attempt on the same node whose allocation this one will
     /// inherit. It takes no resources of its own.
-    #[serde(default)]
+    #[serde(rename = "after", default)]
     pub after: Option<AttemptKey>,
 }
 
@@ -93,7 +93,7 @@ pub struct StopAttempt {
     pub reason: String,
     /// Whether to requeue the task without counting a try. Valid only while the attempt is
     /// prefetched and still waiting.
-    #[serde(default)]
+    #[serde(rename = "give_back", default)]
     pub give_back: bool,
 }
 

@@ -66,7 +66,7 @@ pub struct SetSettings {
     pub backups: BackupSchedule,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oldest_agent: Option<ReleaseVersion>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "allows_two", default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
     /// The command is rejected if the settings are at a different revision.
     pub expected_revision: u64,

@@ -117,6 +117,7 @@ pub struct ReportRevision {
     pub project: ProjectName,
     pub deployment: DeploymentName,
     pub revision: u32,
+    #[serde(rename = "what")]
     pub what: RevisionOutcome,
     pub requests: u64,
     pub errors: u64,

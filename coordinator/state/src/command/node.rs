@@ -51,7 +51,7 @@ pub struct NodeHello {
     pub taints: BTreeSet<Taint>,
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
-    #[serde(default)]
+    #[serde(rename = "chains", default)]
     pub chains: bool,
     /// A health problem because of which the node should get no new work.
     #[serde(default)]
@@ -109,6 +109,7 @@ pub struct DrainNode {
     pub node: NodeName,
     /// How long attempts that would lose work may keep running before they are evicted. `None`
     /// means no timeout.
+    #[serde(rename = "patience")]
     pub patience: Option<DurationMs>,
     pub reason: String,
     pub principal: String,
@@ -138,8 +139,10 @@ pub struct LabelNode {
 /// Schedules a maintenance window.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMaintenance {
+    #[serde(rename = "whom")]
     pub whom: NodeSelector,
     pub from: TimestampMs,
+    #[serde(rename = "lasts")]
     pub lasts: DurationMs,
     /// How long before the window draining starts. From then on nothing new is placed, and attempts
     /// that save checkpoints are evicted. All others are evicted when the window starts.
@@ -170,8 +173,9 @@ pub struct SetHealth {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetUnreachableNodes {
     pub node: NodeName,
-    /// Why the node cannot join multi-node gangs, keyed by network as in `Node::apart`. Empty if
+    /// Why the node cannot join multi-node gangs, keyed by network as in `Node::gang_exclusions`. Empty if
     /// all probes succeeded.
+    #[serde(rename = "apart")]
     pub apart: BTreeMap<String, String>,
 }
 

@@ -35,7 +35,7 @@ pub struct SubmitRun {
     pub no_cache: bool,
     pub priority: i32,
     /// The archived run that this run resubmits, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "again", default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,

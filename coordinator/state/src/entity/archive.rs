@@ -40,6 +40,7 @@ pub struct PipelineArchive {
     /// The run numbers, as sorted inclusive ranges.
     pub runs: Vec<(u64, u64)>,
     /// The number of verdicts of each gate in the archived runs.
+    #[serde(rename = "judged")]
     pub judged: BTreeMap<StageName, u32>,
 }
 

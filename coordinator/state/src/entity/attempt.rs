@@ -22,6 +22,7 @@ pub struct Attempt {
     pub ended_at: Option<TimestampMs>,
     /// Whether the workers may start the stage, because the whole gang is prepared or there is only
     /// one worker.
+    #[serde(rename = "go")]
     pub go: bool,
     /// Set once by `FinishAttempt`.
     pub outcome: Option<Outcome>,
@@ -35,7 +36,7 @@ pub struct Attempt {
     pub fencing_token: u64,
     /// For a prefetched attempt, the attempt on the same node whose allocation it waits for.
     /// Remains set if this attempt ends before inheriting it.
-    #[serde(default)]
+    #[serde(rename = "after", default)]
     pub after: Option<AttemptKey>,
     /// The time by which the outcome was known, all workers were released and all logs were
     /// complete.
@@ -50,7 +51,7 @@ pub struct Attempt {
     pub settled: Option<DurationMs>,
     /// For an exclusive attempt on a lost node, whether its lease has expired. It has then stopped
     /// itself, although its node cannot confirm that.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "lease_over", default, skip_serializing_if = "std::ops::Not::not")]
     pub lease_over: bool,
     /// Device utilization, recorded when the attempt ends.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -143,7 +144,7 @@ pub struct DeviceUse {
     pub uuid: String,
     pub time: DurationMs,
     /// The part of `time` for which the device was not sampled.
-    #[serde(default)]
+    #[serde(rename = "unread", default)]
     pub unread: DurationMs,
     /// The fraction of the time that the device was busy, in thousandths.
     pub busy_permille: Option<u16>,
@@ -153,6 +154,7 @@ pub struct DeviceUse {
     pub memory_peak: Option<ByteSize>,
     pub energy_joules: Option<u64>,
     /// How long the device's clocks were throttled.
+    #[serde(rename = "slowed")]
     pub slowed: Option<DurationMs>,
 }
 
@@ -165,7 +167,7 @@ pub struct StopRequest {
     pub index: u64,
     /// Whether the task is requeued without counting this attempt, because it is not at fault (for
     /// example, it had not started yet). A stage that saves checkpoints may save one first.
-    #[serde(default)]
+    #[serde(rename = "given_back", default)]
     pub given_back: bool,
     /// Whether the attempt is being preempted by a waiting task.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -11,12 +11,13 @@ pub struct CaBundle {
     /// Counts changes to the bundle, starting at 1.
     pub revision: u64,
     /// The CA that issued the certificates that coordinators present.
+    #[serde(rename = "shown")]
     pub shown: StoredCa,
-    /// The CA that will replace `shown`. It is already trusted.
+    /// The CA that will replace `active`. It is already trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<StoredCa>,
-    /// The CA that preceded `shown`. It is still trusted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The CA that preceded `active`. It is still trusted.
+    #[serde(rename = "last", default, skip_serializing_if = "Option::is_none")]
     pub last: Option<StoredCa>,
 }
 

@@ -69,6 +69,7 @@ pub struct Checkpoint {
     /// The parts, by the rank of the worker that wrote each.
     pub parts: BTreeMap<u32, CheckpointPart>,
     /// Whether all parts have arrived, so that an attempt can resume from the checkpoint.
+    #[serde(rename = "whole")]
     pub whole: bool,
 }
 

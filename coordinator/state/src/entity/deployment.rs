@@ -30,11 +30,11 @@ pub struct Deployment {
     pub removed: u32,
     /// The revision that was stopped to free capacity for the current rollout. It is recreated if
     /// the rollout fails. `None` while any revision is serving.
-    #[serde(default)]
+    #[serde(rename = "made_room", default)]
     pub made_room: Option<u32>,
     /// A revision that was rolled back while no other was running. It keeps serving until another
     /// one takes over.
-    #[serde(default)]
+    #[serde(rename = "leaving", default)]
     pub leaving: Option<u32>,
     /// The keys that requests need, or `None` if the deployment is open. Removing the last key or
     /// the deployment does not open it.

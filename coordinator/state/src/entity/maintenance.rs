@@ -11,6 +11,7 @@ use super::Node;
 /// A maintenance window, during which the selected nodes must be empty.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Maintenance {
+    #[serde(rename = "whom")]
     pub whom: NodeSelector,
     pub from: TimestampMs,
     pub until: TimestampMs,
@@ -21,11 +22,11 @@ pub struct Maintenance {
     pub principal: String,
     /// The nodes that this window has drained, or `None` before draining starts. A node that an
     /// operator reopens is not drained again.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "closed", default, skip_serializing_if = "Option::is_none")]
     pub closed: Option<BTreeSet<NodeName>>,
-    /// The nodes in `closed` that another window found reopened. This window no longer controls
+    /// The nodes in `drained` that another window found reopened. This window no longer controls
     /// them.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "opened", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub opened: BTreeSet<NodeName>,
     /// The interval between the starts of a recurring window, or `None` for a one-off window.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -30,7 +30,7 @@ pub struct Node {
     /// Why the node is cordoned or draining.
     pub reason: String,
     /// The drain deadline on the elapsed clock, after which all remaining attempts are evicted.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "empty_by", default, skip_serializing_if = "Option::is_none")]
     pub empty_by: Option<DurationMs>,
     /// A health problem that the agent reports, such as a full disk. It blocks new work and clears
     /// automatically.
@@ -49,7 +49,7 @@ pub struct Node {
     /// Labels from the agent and the join token.
     pub labels: BTreeMap<String, String>,
     /// Labels set by operators. They override the agent's.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(rename = "given_labels", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub given_labels: BTreeMap<String, String>,
     pub networks: Vec<String>,
     pub isolation: String,
@@ -62,7 +62,7 @@ pub struct Node {
     pub reach: NodeReachability,
     /// Why the node cannot join multi-node gangs, according to failed connectivity probes. Keyed by
     /// network if the node has a separate address on it, and otherwise by the empty string.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(rename = "apart", default, skip_serializing_if = "BTreeMap::is_empty")]
     pub apart: BTreeMap<String, String>,
     pub platform: String,
     pub mounts: Vec<String>,
@@ -77,14 +77,14 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<Taint>,
     /// Taints set by the agent.
-    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[serde(rename = "own_taints", default, skip_serializing_if = "BTreeSet::is_empty")]
     pub own_taints: BTreeSet<Taint>,
     /// The attributes fixed by the node's join token.
     #[serde(default, skip_serializing_if = "JoinBinding::is_empty")]
     pub binding: JoinBinding,
     /// Whether the agent supports prefetching, that is, holding a worker until its predecessor is
     /// gone.
-    #[serde(default)]
+    #[serde(rename = "chains", default)]
     pub chains: bool,
     /// The workers that hold resources on the node, and the prefetched workers that wait there.
     pub workers: BTreeSet<WorkerKey>,
@@ -93,7 +93,7 @@ pub struct Node {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub wedged: BTreeMap<WorkerKey, TimestampMs>,
     /// The prefetch chains: maps each attempt to the one that waits for its allocation.
-    #[serde(default)]
+    #[serde(rename = "next", default)]
     pub next: BTreeMap<AttemptKey, AttemptKey>,
     pub used: AllocatedResources,
     /// Workers on the node that the state does not know, each with its stop request, if any. They
@@ -180,6 +180,7 @@ pub struct NodeReachability {
     pub networks: BTreeMap<String, String>,
     /// The address that coordinators see, if the node is behind NAT. Only nodes with the same
     /// external address, or on one of its named networks, can reach it.
+    #[serde(rename = "behind")]
     pub behind: Option<String>,
 }
 
@@ -224,7 +225,8 @@ impl AllocatedResources {
 
     /// Records that `worker` holds the device `uuid`, or `share` thousandths of it.
     pub(crate) fn hold_device(&mut self, uuid: &str, worker: &WorkerKey, share: Option<u32>) {
-        let (uuid, worker) = (uuid.to_owned(), worker.clone());
+        let uuid = uuid.to_owned();
+        let worker = worker.clone();
         match share {
             Some(share) => _ = self.shares.entry(uuid).or_default().insert(worker, share),
             None => _ = self.devices.insert(uuid, worker),
@@ -256,7 +258,7 @@ pub struct NodeDevice {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub busy: Option<String>,
     /// A hardware warning that needs an operator's attention, although the device is still usable.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "sign", default, skip_serializing_if = "Option::is_none")]
     pub sign: Option<String>,
     #[serde(default, skip_serializing_if = "DeviceVersions::is_unknown")]
     pub versions: DeviceVersions,

@@ -66,7 +66,7 @@ pub struct Run {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub retried_by: Option<String>,
     /// The archived run that this run resubmits, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "again", default, skip_serializing_if = "Option::is_none")]
     pub again: Option<RunName>,
     #[serde(default, skip_serializing_if = "is_default")]
     pub policy: RunPolicy,

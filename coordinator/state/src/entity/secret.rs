@@ -29,6 +29,7 @@ pub struct EncryptionKeyChain {
     pub number: u64,
     /// Each rotated-in key, encrypted with its predecessor, oldest first. Never included in
     /// backups.
+    #[serde(rename = "handed_on")]
     pub handed_on: Vec<Ciphertext>,
 }
 

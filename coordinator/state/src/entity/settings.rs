@@ -16,7 +16,7 @@ pub struct ClusterSettings {
     pub oldest_agent: Option<ReleaseVersion>,
     /// Whether the cluster may have exactly two voters, although it then tolerates the loss of
     /// neither. Otherwise the second coordinator waits for a third.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(rename = "allows_two", default, skip_serializing_if = "std::ops::Not::not")]
     pub allows_two: bool,
 }
 
@@ -41,6 +41,7 @@ impl Default for BackupSchedule {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupStatus {
     /// The most recent successful backup.
+    #[serde(rename = "made")]
     pub made: Option<CompletedBackup>,
     /// Why the following backup has failed so far, if it has.
     pub trouble: Option<String>,

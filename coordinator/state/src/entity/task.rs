@@ -82,7 +82,7 @@ pub struct Task {
     pub revision: Option<u32>,
     /// Attempts that were archived before the task itself, which happens to replicas that restart
     /// often.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(rename = "earlier", default, skip_serializing_if = "is_default")]
     pub earlier: Option<Box<ArchivedAttempts>>,
     /// Set for the tasks of a stage with `tune:`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

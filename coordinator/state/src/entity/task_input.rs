@@ -62,7 +62,7 @@ pub enum ResolvedSource {
         digest: bool,
         /// The fingerprint when the task was resolved, or `None` if it was unavailable or not
         /// needed.
-        #[serde(default)]
+        #[serde(rename = "found", default)]
         found: Option<Digest>,
     },
     /// The stage's container image, pinned to the digest that its tag had when the run resolved it.

@@ -23,7 +23,7 @@ pub struct Token {
     pub used_by: Option<JoinedMember>,
     pub revoked: bool,
     /// When the token was used or revoked. Not recorded before state version 3.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "over_at", default, skip_serializing_if = "Option::is_none")]
     pub over_at: Option<TimestampMs>,
     /// Whether this user token was issued on request and may be purged after it ends. A token that
     /// came with a coordinator's data directory must stay, or it would be recreated from there.

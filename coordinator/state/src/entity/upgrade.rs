@@ -92,6 +92,7 @@ pub struct NodeUpgradeOrder {
     /// When the node entered its current step, on the elapsed clock.
     pub since: DurationMs,
     /// The number of devices that were unhealthy before the upgrade.
+    #[serde(rename = "ill")]
     pub ill: u32,
 }
 

@@ -52,7 +52,8 @@ impl State {
 
     /// Returns the pull request's current check if it follows `run`.
     pub fn current_check(&self, run: &Run) -> Option<&CommitCheck> {
-        let (trigger, pull) = (run.policy.trigger.as_ref()?, run.policy.pull_request()?);
+        let trigger = run.policy.trigger.as_ref()?;
+        let pull = run.policy.pull_request()?;
         let repository = self.repository(&run.project, &trigger.repository)?;
         let check = repository.pull_requests.get(&pull.number)?.checks.get(&trigger.file)?;
         (check.run() == Some(&run.name)).then_some(check)
