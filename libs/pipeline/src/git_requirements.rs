@@ -211,7 +211,8 @@ impl<'t> TomlSource<'t> {
         }
     }
 
-    /// Returns the table's requirement. `new_entry_affixes` surrounds the commit in a table that has no ref.
+    /// Returns the table's requirement. `new_entry_affixes` surrounds the commit in a table that
+    /// has no ref.
     fn mention(self, new_entry_affixes: (&'static str, &'static str)) -> Option<Mention> {
         let (url, entry) = self.url?;
         // The pip notation has already found such a URL.

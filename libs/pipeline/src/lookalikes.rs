@@ -29,8 +29,8 @@ fn lookalike(c: char) -> Option<(&'static str, &'static str)> {
     })
 }
 
-/// Returns one error for each line whose look-alikes cause some of `diagnostics`, or nothing if `diagnostics`
-/// has other causes. `diagnose` returns the diagnostics of a text.
+/// Returns one error for each line whose look-alikes cause some of `diagnostics`, or nothing if
+/// `diagnostics` has other causes. `diagnose` returns the diagnostics of a text.
 pub(crate) fn blame(
     file_name: &str,
     source: &str,

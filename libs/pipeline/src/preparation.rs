@@ -15,8 +15,8 @@ const RETRY_BACKOFF: DurationMs = DurationMs(2_000);
 
 impl Pipeline {
     /// Adds the built-in stages, each before the first stage that needs it. Inputs with the same
-    /// source and `include` share them. `in_place_location` returns where the data of a dataset input lies,
-    /// if its version is in place.
+    /// source and `include` share them. `in_place_location` returns where the data of a dataset
+    /// input lies, if its version is in place.
     ///
     /// A pipeline that already has built-in stages is left as it is.
     pub fn add_preparation_stages<'a>(

@@ -22,7 +22,8 @@ const NICKNAMES: &[&str] =
     &["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"];
 
 impl Schedule {
-    /// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is invalid.
+    /// Returns the first firing after `time_ms`, or `None` if there is none or the schedule is
+    /// invalid.
     pub fn next_after(&self, time_ms: u64) -> Option<u64> {
         CompiledSchedule::from_schedule(self)?.next_after(time_ms)
     }
@@ -32,10 +33,11 @@ impl Schedule {
     pub fn last_in(&self, after_ms: u64, until_ms: u64) -> Option<u64> {
         let schedule = CompiledSchedule::from_schedule(self)?;
         let next_firing =
-            |time_ms| schedule.next_after(time_ms).filter(|next_firing| *next_firing <= until_ms);
+            |time_ms| schedule.next_after(time_ms).filter(|firing| *firing <= until_ms);
 
         // Bisecting with the forward search gives both methods the same firings around a
-        // daylight-saving change. `last_firing` is a firing, and there is none in `(end, until_ms]`.
+        // daylight-saving change. `last_firing` is a firing, and there is none in
+        // `(end, until_ms]`.
         let mut last_firing = next_firing(after_ms)?;
         let mut end = until_ms;
         while last_firing < end {

@@ -1,8 +1,8 @@
 //! The JSON schema of the pipeline file, for editors.
 //!
-//! These types only describe the format; the `read` module does the parsing. A test compares the
-//! keys of both, so that a key cannot be added to only one. Keys that are not implemented yet are
-//! omitted.
+//! These types only describe the format; the `read` module does the parsing. It accepts exactly the
+//! fields of each type as keys, and lists them in this order in its messages, so a new field needs
+//! code there that reads it. Keys that are not implemented yet are omitted.
 
 use std::collections::BTreeMap;
 
@@ -36,15 +36,29 @@ fn allow_extension_keys(schema: &mut Schema) {
     }
 }
 
+/// Defines a struct for each map. A field's key is its name in kebab case, or the text after `as`.
 macro_rules! describe {
-    ($($(#[$doc:meta])* struct $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {
+    (@key $field:ident $key:literal) => { $key };
+    (@key $field:ident) => { $crate::schema::key::KebabKey::new(stringify!($field)).as_str() };
+    ($($(#[$doc:meta])* struct $name:ident {
+        $($(#[$field_doc:meta])* $field:ident $(as $key:tt)?: $type:ty,)*
+    })*) => {
         $(
             $(#[$doc])*
             #[derive(JsonSchema)]
             #[schemars(rename_all = "kebab-case", deny_unknown_fields)]
             #[expect(dead_code, reason = "only used to generate the schema")]
-            pub(crate) struct $name { $($(#[$field_doc])* $field: $type,)* }
+            pub(crate) struct $name {
+                $($(#[$field_doc])* $(#[schemars(rename = $key)])? $field: $type,)*
+            }
+
+            impl $name {
+                pub(crate) const KEYS: &[&str] = &[$(describe!(@key $field $($key)?)),*];
+            }
         )*
+
+        #[cfg(test)]
+        pub(crate) const KEYS_BY_TYPE: &[(&str, &[&str])] = &[$((stringify!($name), $name::KEYS)),*];
     };
 }
 
@@ -61,6 +75,7 @@ macro_rules! either {
     };
 }
 
+/// Defines an enum for a value that is one of a fixed set of keywords.
 macro_rules! words {
     ($($(#[$doc:meta])* enum $name:ident { $($variant:ident,)* })*) => {
         $(
@@ -73,11 +88,12 @@ macro_rules! words {
     };
 }
 
-// Declared after the macros, which it uses.
-mod data;
-mod deploy;
-mod gate;
-mod tune;
+// Declared after the macros, which they use.
+pub(crate) mod data;
+pub(crate) mod deploy;
+pub(crate) mod gate;
+mod key;
+pub(crate) mod tune;
 
 /// A name of 1 to 63 characters: a-z, 0-9, '.', '_' and '-'.
 #[derive(JsonSchema)]
@@ -180,15 +196,15 @@ describe! {
         /// The events that start a run. `push`, `pull_request` and `schedule` need a repository that
         /// is connected with `runyard repos add`.
         triggers: Option<Triggers>,
-        /// Keeps runs of the same group from overlapping.
-        concurrency: Option<Concurrency>,
-        /// Webhooks that report failed runs, gates, promotions, rollbacks, alarms and approvals.
-        notify: Option<Webhooks>,
         /// The pipeline's parameters, set with `runyard run -p NAME=VALUE`. Commands read them from
         /// `$RUNYARD_PARAM_NAME`.
         params: Option<BTreeMap<String, ParamOr>>,
         /// The project secrets that stages may use, such as `HF_TOKEN`.
         secrets: Option<OneOrMany>,
+        /// Keeps runs of the same group from overlapping.
+        concurrency: Option<Concurrency>,
+        /// Webhooks that report failed runs, gates, promotions, rollbacks, alarms and approvals.
+        notify: Option<Webhooks>,
         /// Default settings for all stages. A stage's own value replaces the default, except that
         /// `env` is merged.
         defaults: Option<Defaults>,
@@ -204,8 +220,7 @@ describe! {
         push: Option<Push>,
         /// Starts a run for the new head of an open pull request. Leave it empty for the defaults.
         /// These settings are read from the base branch.
-        #[schemars(rename = "pull_request")]
-        pull_request: Option<PullRequest>,
+        pull_request as "pull_request": Option<PullRequest>,
         /// Starts runs for the head of the default branch at fixed times.
         schedule: Option<Schedules>,
         /// Up to 16 datasets. A new version of one starts a run.
@@ -545,52 +560,4 @@ describe! {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-    use crate::read::SHAPES;
-
-    fn properties<'s>(schema: &'s Value, name: &str) -> BTreeSet<&'s str> {
-        let object = if name == "File" { schema } else { &schema["definitions"][name] };
-        let properties = object["properties"].as_object();
-        let properties = properties.unwrap_or_else(|| panic!("{name} is not in the schema"));
-        properties.keys().map(String::as_str).collect()
-    }
-
-    #[test]
-    fn the_schema_and_the_reader_know_the_same_keys() {
-        let schema = schema();
-        for (name, shape) in SHAPES {
-            let keys: BTreeSet<_> = shape.keys.iter().copied().collect();
-            assert_eq!(properties(&schema, name), keys, "{name}");
-        }
-    }
-
-    #[test]
-    fn schema_allows_x_prefixed_keys_in_every_closed_map() {
-        fn walk(value: &Value) {
-            if value["additionalProperties"] == Value::Bool(false) {
-                assert_eq!(value["patternProperties"]["^x-"], Value::Bool(true), "{value}");
-            }
-            match value {
-                Value::Object(fields) => fields.values().for_each(walk),
-                Value::Array(items) => items.iter().for_each(walk),
-                _ => {}
-            }
-        }
-        walk(&schema());
-    }
-
-    /// Run `RUNYARD_UPDATE_SCHEMA=1 cargo test -p runyard-pipeline` to regenerate the schema file.
-    #[test]
-    fn the_committed_schema_is_current() {
-        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/runyard.schema.json");
-        let current = format!("{:#}\n", schema());
-        if std::env::var_os("RUNYARD_UPDATE_SCHEMA").is_some() {
-            std::fs::write(path, &current).expect("the schema is writable");
-        }
-        let committed = std::fs::read_to_string(path).expect("the schema is committed");
-        assert!(committed == current, "run the test with RUNYARD_UPDATE_SCHEMA=1 and commit");
-    }
-}
+mod tests;

@@ -101,9 +101,9 @@ impl Pipeline {
         Ok(upstream.intersection(&downstream).cloned().collect())
     }
 
-    /// Returns the upstream stages outside `selected` whose results the selected stages use, directly
-    /// or transitively: as inputs, in a gate or promotion, or in an expression. A run of only
-    /// `selected` must take these from the cache.
+    /// Returns the upstream stages outside `selected` whose results the selected stages use,
+    /// directly or transitively: as inputs, in a gate or promotion, or in an expression. A run of
+    /// only `selected` must take these from the cache.
     pub fn lenders(&self, selected: &BTreeSet<StageName>) -> BTreeSet<StageName> {
         let mut included = selected.clone();
         // Stages are in topological order, so one reverse pass finds all of them.
@@ -134,8 +134,8 @@ impl Pipeline {
         names.iter().map(|name| self.lookup(name)).collect()
     }
 
-    /// Adds all transitive dependencies to `included`. Stages are in topological order, so one reverse
-    /// pass is enough.
+    /// Adds all transitive dependencies to `included`. Stages are in topological order, so one
+    /// reverse pass is enough.
     fn with_needs(&self, mut included: BTreeSet<StageName>) -> BTreeSet<StageName> {
         for stage in self.stages.iter().rev() {
             if included.contains(&stage.name) {

@@ -9,8 +9,8 @@ use crate::snapshot_paths::{fresh_paths, unmatched_code_patterns};
 /// Files that only keep an empty directory in git.
 const PLACEHOLDERS: [&str; 3] = [".gitkeep", ".gitignore", ".keep"];
 
-/// Returns warnings for the stages in `selected_stages`, or for all if it is empty. `paths` are the snapshot's
-/// files, and `upgrade_hint` is the command or flag that selects version 2.
+/// Returns warnings for the stages in `selected_stages`, or for all if it is empty. `paths` are the
+/// snapshot's files, and `upgrade_hint` is the command or flag that selects version 2.
 pub fn snapshot_warnings(
     pipeline: &Pipeline,
     selected_stages: &[String],

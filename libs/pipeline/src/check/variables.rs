@@ -122,8 +122,8 @@ fn param_name(reference: &Reference) -> Option<String> {
     }
 }
 
-/// Returns the `RUNYARD_…` words in a command. If `only_expansions` is set, returns only those preceded by
-/// `$` or `${`.
+/// Returns the `RUNYARD_…` words in a command. If `only_expansions` is set, returns only those
+/// preceded by `$` or `${`.
 pub(super) fn mentioned_variables(run: &str, only_expansions: bool) -> impl Iterator<Item = &str> {
     run.match_indices("RUNYARD_").filter_map(move |(offset, _)| {
         let before = &run[..offset];

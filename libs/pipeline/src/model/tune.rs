@@ -45,7 +45,7 @@ impl Tune {
         self.complete_point(earlier_point).ok()
     }
 
-    /// Builds a point from `partial_point` values and the constants. The error is the first hyperparameter
+    /// Builds a point from `partial_point` and the constants. The error is the first hyperparameter
     /// without a valid value.
     pub(crate) fn complete_point(&self, partial_point: &SearchPoint) -> Result<SearchPoint, &Name> {
         let mut point = SearchPoint::new();

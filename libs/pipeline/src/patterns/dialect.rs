@@ -14,9 +14,9 @@ pub enum PatternDialect {
     Plain,
     /// For `code:`. `*` and `?` also match `/`, and a directory selects everything in it.
     Code,
-    /// For an input's `include:` and a data check's `files:`. A pattern without `/` matches a name at
-    /// any depth, a directory selects everything in it, and a leading `!` excludes. If no pattern
-    /// includes, every path that is not excluded is selected.
+    /// For an input's `include:` and a data check's `files:`. A pattern without `/` matches a name
+    /// at any depth, a directory selects everything in it, and a leading `!` excludes. If no
+    /// pattern includes, every path that is not excluded is selected.
     Include,
     /// For a trigger's `branches:`, `tags:` and `paths:`. `**` crosses `/` even as part of a name,
     /// and a leading `!` excludes.

@@ -3,13 +3,10 @@
 use crate::codes::Code;
 use crate::model::{Checkpoint, Collect, Notice};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const CHECKPOINT: MapShape = MapShape {
-    subject: "`checkpoint`",
-    keys: &["path", "keep", "signal", "grace", "from"],
-    unbuilt: &[],
-};
+const CHECKPOINT: MapShape = MapShape::new("`checkpoint`", schema::Checkpoint::KEYS);
 
 const SIGNALS: &[(&str, Notice)] = &[
     ("USR1", Notice::Usr1),

@@ -5,10 +5,10 @@ use std::ops::Range;
 use crate::codes::Code;
 use crate::model::{Concurrency, IfRunning};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::YamlNode;
 
-pub(crate) const CONCURRENCY: MapShape =
-    MapShape { subject: "`concurrency`", keys: &["group", "if-running"], unbuilt: &[] };
+const CONCURRENCY: MapShape = MapShape::new("`concurrency`", schema::Concurrency::KEYS);
 
 /// Maximum length of `group` before its expressions are substituted, in bytes.
 const GROUP_BYTES_MAX: usize = 512;

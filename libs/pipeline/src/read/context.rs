@@ -20,9 +20,21 @@ const DIAGNOSTICS_MAX: usize = 200;
 #[derive(Debug)]
 pub(crate) struct MapShape {
     /// The map's name in messages, such as "a stage".
-    pub(crate) subject: &'static str,
+    subject: &'static str,
+    /// The `KEYS` of the map's type in the `schema` module.
     pub(crate) keys: &'static [&'static str],
-    pub(crate) unbuilt: &'static [(&'static str, Code)],
+    unimplemented_keys: &'static [(&'static str, Code)],
+}
+
+impl MapShape {
+    pub(crate) const fn new(subject: &'static str, keys: &'static [&'static str]) -> Self {
+        Self { subject, keys, unimplemented_keys: &[] }
+    }
+
+    /// Sets the keys that are reported with their own code instead of as unknown.
+    pub(crate) const fn with_unimplemented(self, keys: &'static [(&'static str, Code)]) -> Self {
+        Self { unimplemented_keys: keys, ..self }
+    }
 }
 
 /// The file being parsed and the diagnostics collected so far.
@@ -178,7 +190,8 @@ impl<'a> ReadContext<'a> {
             if key.starts_with("x-") || shape.keys.contains(&key) {
                 continue;
             }
-            if let Some((_, code)) = shape.unbuilt.iter().find(|(name, _)| *name == key) {
+            if let Some((_, code)) = shape.unimplemented_keys.iter().find(|(name, _)| *name == key)
+            {
                 self.report_unimplemented(*code, &entry.key_span, &format!("`{key}`"));
                 continue;
             }

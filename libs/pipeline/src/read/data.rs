@@ -17,19 +17,12 @@ use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::output_exclude::read_exclude;
 use crate::read::scalar::{host_path, relative_path};
 use crate::read::top_trials::{is_top_trials, read_top_trials};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const INPUT: MapShape = MapShape {
-    subject: "an input",
-    keys: &["from", "at", "digest", "include", "checks", "sha256"],
-    unbuilt: &[],
-};
+const INPUT: MapShape = MapShape::new("an input", schema::data::Input::KEYS);
 
-pub(crate) const OUTPUT: MapShape = MapShape {
-    subject: "an output",
-    keys: &["path", "type", "from", "exclude", "register"],
-    unbuilt: &[],
-};
+const OUTPUT: MapShape = MapShape::new("an output", schema::data::Output::KEYS);
 
 /// URL schemes that are recognized but cannot be fetched yet.
 const UNSUPPORTED_SCHEMES: &[&str] = &["gs://", "az://"];

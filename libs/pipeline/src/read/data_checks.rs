@@ -7,15 +7,11 @@ use crate::diagnostic::excerpt;
 use crate::include::IncludeFilter;
 use crate::model::{CheckLimit, ColumnType, DataCheck, ValueRange};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const DATA_CHECK: MapShape = MapShape {
-    subject: "a data check",
-    keys: &["files", "columns", "min-rows", "max-nulls", "ranges"],
-    unbuilt: &[],
-};
-pub(crate) const RANGE: MapShape =
-    MapShape { subject: "a range", keys: &["min", "max"], unbuilt: &[] };
+const DATA_CHECK: MapShape = MapShape::new("a data check", schema::data::DataCheck::KEYS);
+const RANGE: MapShape = MapShape::new("a range", schema::data::Range::KEYS);
 
 const PATTERNS_MAX: usize = 100;
 const CHECKS_MAX: usize = 100;

@@ -1,11 +1,11 @@
 //! Parses a stage's `deploy:` block.
 
-pub(super) mod gateway;
+mod gateway;
 mod preset;
-pub(super) mod ready;
-pub(super) mod replicas;
-pub(super) mod rollout;
-pub(super) mod watch;
+mod ready;
+mod replicas;
+mod rollout;
+mod watch;
 
 use runyard_types::{DeploymentName, DurationMs, TrafficSettings};
 
@@ -15,30 +15,13 @@ use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::data::read_model_ref;
 use crate::read::draft::{StageDraft, StagePart};
 use crate::read::stage::read_command_text;
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 const DRAIN_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 const KEEP_WARM_DEFAULT: DurationMs = DurationMs(10 * 60_000);
 
-pub(crate) const DEPLOY: MapShape = MapShape {
-    subject: "`deploy`",
-    keys: &[
-        "name",
-        "model",
-        "preset",
-        "run",
-        "port",
-        "ready",
-        "replicas",
-        "rollout",
-        "watch",
-        "gateway",
-        "protocol",
-        "drain",
-        "keep-warm",
-    ],
-    unbuilt: &[],
-};
+const DEPLOY: MapShape = MapShape::new("`deploy`", schema::deploy::Deploy::KEYS);
 
 /// Parses `deploy:`.
 pub(crate) fn read_deploy(

@@ -14,28 +14,19 @@ use crate::read::context::{MapShape, ReadContext};
 use crate::read::data::{read_model_ref, read_output_ref};
 use crate::read::draft::{LinkKind, StageDraft, StageLink, StagePart};
 use crate::read::gate_check::{read_check, read_margin};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of columns under `show`.
 const SHOWN_COLUMNS_MAX: usize = 16;
 
-pub(crate) const GATE: MapShape = MapShape {
-    subject: "`gate`",
-    keys: &["results", "against", "checks", "correct", "inconclusive", "promote", "show"],
-    unbuilt: &[],
-};
+const GATE: MapShape = MapShape::new("`gate`", schema::gate::Gate::KEYS);
 
-pub(crate) const AGAINST: MapShape = MapShape {
-    subject: "`against`",
-    keys: &["model", "if-none", "stored", "anchor"],
-    unbuilt: &[],
-};
+const AGAINST: MapShape = MapShape::new("`against`", schema::gate::Against::KEYS);
 
-pub(crate) const ANCHOR: MapShape =
-    MapShape { subject: "`anchor`", keys: &["model", "margin"], unbuilt: &[] };
+const ANCHOR: MapShape = MapShape::new("`anchor`", schema::gate::Anchor::KEYS);
 
-pub(crate) const PROMOTE: MapShape =
-    MapShape { subject: "`promote`", keys: &["model", "to"], unbuilt: &[] };
+const PROMOTE: MapShape = MapShape::new("`promote`", schema::gate::Promote::KEYS);
 
 /// Parses `gate:`.
 pub(crate) fn read_gate(

@@ -7,6 +7,7 @@ use crate::diagnostic::excerpt;
 use crate::model::{Check, Goal, OnFail};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// The allowed values of `method`. The code that evaluates gates implements them.
@@ -25,11 +26,7 @@ pub const METHODS: &[&str] = &[
 /// The default one-sided significance level.
 const ALPHA_DEFAULT: f64 = 0.05;
 
-pub(crate) const CHECK: MapShape = MapShape {
-    subject: "a check",
-    keys: &["metric", "stat", "goal", "min", "max", "margin", "by", "alpha", "method", "on-fail"],
-    unbuilt: &[],
-};
+const CHECK: MapShape = MapShape::new("a check", schema::gate::Check::KEYS);
 
 /// Parses a check. `has_baseline` says whether the gate has a baseline model.
 pub(super) fn read_check(

@@ -5,10 +5,10 @@ use runyard_types::DurationMs;
 use crate::codes::Code;
 use crate::model::{Hang, WhenHung};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const HANG: MapShape =
-    MapShape { subject: "`hang-after`", keys: &["after", "then"], unbuilt: &[] };
+const HANG: MapShape = MapShape::new("`hang-after`", schema::Hang::KEYS);
 
 const ACTIONS: &[(&str, WhenHung)] =
     &[("allow", WhenHung::Allow), ("warn", WhenHung::Warn), ("retry", WhenHung::Retry)];

@@ -3,10 +3,10 @@
 use crate::codes::Code;
 use crate::model::{Idle, Stage, WhenIdle};
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const IDLE: MapShape =
-    MapShape { subject: "`idle`", keys: &["after", "below", "then"], unbuilt: &[] };
+const IDLE: MapShape = MapShape::new("`idle`", schema::Idle::KEYS);
 
 const ACTIONS: &[(&str, WhenIdle)] =
     &[("allow", WhenIdle::Allow), ("warn", WhenIdle::Warn), ("stop", WhenIdle::Stop)];

@@ -10,16 +10,13 @@ use crate::diagnostic::excerpt;
 use crate::model::Matrix;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::StagePart;
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum length of an axis value in bytes, because values become part of directory names.
 const VALUE_BYTES_MAX: usize = 100;
 
-pub(crate) const MATRIX: MapShape = MapShape {
-    subject: "`matrix`",
-    keys: &["axes", "exclude", "fail-fast", "max-parallel"],
-    unbuilt: &[],
-};
+const MATRIX: MapShape = MapShape::new("`matrix`", schema::Matrix::KEYS);
 
 /// Parses `matrix:`.
 pub(crate) fn read_matrix(

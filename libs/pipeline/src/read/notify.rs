@@ -8,13 +8,10 @@ use crate::codes::Code;
 use crate::model::{Notify, NotifyFormat, NotifyOn, SecretName, SecretNameError};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const NOTIFY: MapShape = MapShape {
-    subject: "a `notify` entry",
-    keys: &["url", "format", "signing-key", "events"],
-    unbuilt: &[],
-};
+const NOTIFY: MapShape = MapShape::new("a `notify` entry", schema::Notify::KEYS);
 
 const WEBHOOKS_MAX: usize = 16;
 const EVENTS_MAX: usize = 16;

@@ -8,13 +8,10 @@ use crate::model::{Param, ParamType, ParamValue};
 use crate::number::parse_float;
 use crate::params::{check_value, parse_value};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const PARAM: MapShape = MapShape {
-    subject: "a parameter",
-    keys: &["type", "default", "min", "max", "choices", "help"],
-    unbuilt: &[],
-};
+const PARAM: MapShape = MapShape::new("a parameter", schema::Param::KEYS);
 
 const TYPES: &[(&str, ParamType)] = &[
     ("int", ParamType::Int),

@@ -5,22 +5,10 @@ use crate::diagnostic::excerpt;
 use crate::model::{Python, PythonSource};
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::scalar::{host_path, relative_path};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const PYTHON: MapShape = MapShape {
-    subject: "`python`",
-    keys: &[
-        "requirements",
-        "project",
-        "lock",
-        "conda",
-        "venv",
-        "version",
-        "index",
-        "no-build-isolation",
-    ],
-    unbuilt: &[],
-};
+const PYTHON: MapShape = MapShape::new("`python`", schema::Python::KEYS);
 
 const SOURCE_KEYS: &[&str] = &["requirements", "project", "lock", "conda", "venv"];
 /// Maximum number of packages in `no-build-isolation`.

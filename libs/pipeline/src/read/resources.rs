@@ -11,22 +11,16 @@ use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::gpu_share;
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of devices per worker.
 const DEVICES_MAX: u32 = 1_024;
 
-pub(crate) const RESOURCES: MapShape = MapShape {
-    subject: "`resources`",
-    keys: &["gpu", "cpu", "memory", "arch", "labels"],
-    unbuilt: &[],
-};
+const RESOURCES: MapShape = MapShape::new("`resources`", schema::Resources::KEYS);
 
-pub(crate) const GPU: MapShape = MapShape {
-    subject: "`gpu`",
-    keys: &["any", "count", "share", "mig", "memory", "driver", "cuda", "compute-capability"],
-    unbuilt: &[("nvlink", Code::DeviceShareNotBuilt)],
-};
+const GPU: MapShape = MapShape::new("`gpu`", schema::Gpu::KEYS)
+    .with_unimplemented(&[("nvlink", Code::DeviceShareNotBuilt)]);
 
 const ARCHS: &[(&str, Arch)] = &[
     ("x86_64", Arch::X86_64),

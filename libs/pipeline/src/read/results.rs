@@ -8,30 +8,12 @@ use crate::diagnostic::excerpt;
 use crate::model::{ErrorRows, Missing, Results};
 use crate::number::parse_float;
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const RESULTS: MapShape = MapShape {
-    subject: "`results`",
-    keys: &["files", "id", "error-rows", "missing", "columns"],
-    unbuilt: &[],
-};
+const RESULTS: MapShape = MapShape::new("`results`", schema::gate::Results::KEYS);
 
-pub(crate) const COLUMNS: MapShape = MapShape {
-    subject: "`columns`",
-    keys: &[
-        "id",
-        "y_true",
-        "y_pred",
-        "y_score",
-        "cluster_id",
-        "weight",
-        "error",
-        "sample",
-        "seed",
-        "target_hash",
-    ],
-    unbuilt: &[],
-};
+const COLUMNS: MapShape = MapShape::new("`columns`", schema::gate::Columns::KEYS);
 
 /// Parses `results:`, which is one or more glob patterns or a map.
 pub(crate) fn read_results(cx: &mut ReadContext<'_>, node: &YamlNode) -> Results {

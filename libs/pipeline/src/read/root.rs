@@ -8,23 +8,10 @@ use crate::model::Pipeline;
 use crate::read::context::{MapShape, ReadContext};
 use crate::read::draft::PipelineDraft;
 use crate::read::{concurrency, notify, param, secrets, stage, triggers};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
-pub(crate) const ROOT: MapShape = MapShape {
-    subject: "the file",
-    keys: &[
-        "version",
-        "name",
-        "triggers",
-        "params",
-        "secrets",
-        "concurrency",
-        "notify",
-        "defaults",
-        "stages",
-    ],
-    unbuilt: &[],
-};
+const ROOT: MapShape = MapShape::new("the file", schema::File::KEYS);
 
 /// Parses the whole YAML tree into a draft.
 pub(crate) fn read_root(cx: &mut ReadContext<'_>, node: &YamlNode) -> PipelineDraft {

@@ -16,6 +16,7 @@ use crate::read::{
     approval, checkpoint, data, deploy, exclusive, gate, hang, idle, image, matrix, python,
     resources, results, secrets, shell, tune,
 };
+use crate::schema;
 use crate::yaml::{MapEntry, YamlNode, YamlValue};
 
 /// Maximum number of workers in a gang.
@@ -23,72 +24,11 @@ const NODES_MAX: u32 = 4_096;
 /// Maximum number of retries per task.
 const RETRIES_MAX: u32 = 100;
 
-pub(crate) const STAGE: MapShape = MapShape {
-    subject: "a stage",
-    keys: &[
-        "needs",
-        "if",
-        "approval",
-        "run",
-        "shell",
-        "inputs",
-        "evaluates",
-        "outputs",
-        "resources",
-        "nodes",
-        "launch",
-        "network",
-        "matrix",
-        "tune",
-        "retry",
-        "timeout",
-        "cache",
-        "code",
-        "python",
-        "conda",
-        "image",
-        "env",
-        "secrets",
-        "args",
-        "results",
-        "gate",
-        "deploy",
-        "lost-after",
-        "exclusive",
-        "lease",
-        "checkpoint",
-        "idle",
-        "hang-after",
-        "priority",
-        "tolerations",
-    ],
-    unbuilt: &[],
-};
+const STAGE: MapShape = MapShape::new("a stage", schema::Stage::KEYS);
 
-pub(crate) const DEFAULTS: MapShape = MapShape {
-    subject: "`defaults`",
-    keys: &[
-        "resources",
-        "retry",
-        "timeout",
-        "cache",
-        "code",
-        "python",
-        "conda",
-        "image",
-        "env",
-        "shell",
-        "args",
-        "lost-after",
-        "idle",
-        "priority",
-        "tolerations",
-    ],
-    unbuilt: &[],
-};
+const DEFAULTS: MapShape = MapShape::new("`defaults`", schema::Defaults::KEYS);
 
-pub(crate) const RETRY: MapShape =
-    MapShape { subject: "`retry`", keys: &["max", "on", "backoff"], unbuilt: &[] };
+const RETRY: MapShape = MapShape::new("`retry`", schema::Retry::KEYS);
 
 /// The keys allowed in a gate stage.
 const GATE_KEYS: &[&str] = &["needs", "if", "approval", "gate"];

@@ -16,22 +16,13 @@ use crate::read::data::read_model_ref;
 use crate::read::draft::PipelineDraft;
 use crate::read::patterns::read_patterns;
 use crate::schedule::{ever_fires, parse_cron, time_zone, time_zone_names};
+use crate::schema;
 use crate::yaml::{MapEntry, YamlNode};
 
-pub(crate) const TRIGGERS: MapShape = MapShape {
-    subject: "`triggers`",
-    keys: &["push", "pull_request", "schedule", "dataset", "model"],
-    unbuilt: &[],
-};
-pub(crate) const PUSH: MapShape =
-    MapShape { subject: "`push`", keys: &["branches", "tags", "paths", "params"], unbuilt: &[] };
-pub(crate) const PULL_REQUEST: MapShape = MapShape {
-    subject: "`pull_request`",
-    keys: &["branches", "paths", "drafts", "forks", "start", "label", "params"],
-    unbuilt: &[],
-};
-pub(crate) const SCHEDULE: MapShape =
-    MapShape { subject: "a schedule", keys: &["cron", "tz", "missed", "params"], unbuilt: &[] };
+const TRIGGERS: MapShape = MapShape::new("`triggers`", schema::Triggers::KEYS);
+const PUSH: MapShape = MapShape::new("`push`", schema::Push::KEYS);
+const PULL_REQUEST: MapShape = MapShape::new("`pull_request`", schema::PullRequest::KEYS);
+const SCHEDULE: MapShape = MapShape::new("a schedule", schema::Schedule::KEYS);
 
 const SCHEDULES_MAX: usize = 16;
 /// Maximum number of datasets, and of model aliases, that start a pipeline.

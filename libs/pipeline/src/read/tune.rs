@@ -14,12 +14,11 @@ use std::ops::Range;
 use runyard_types::DurationMs;
 
 pub(crate) use self::values::json_text;
-#[cfg(test)]
-pub(crate) use self::{distribution::HYPERPARAMETER, early_stop::EARLY_STOP};
 use crate::codes::Code;
 use crate::model::{Distribution, Goal, Tune, TuneMethod, TuneMetric};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::draft::{StageDraft, StagePart};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// The default of `parallel`.
@@ -29,28 +28,11 @@ const CONFIRM_MAX: u32 = 100;
 /// Maximum budget, in GPU-hours.
 const GPU_HOURS_MAX: f64 = 1e9;
 
-pub(crate) const TUNE: MapShape = MapShape {
-    subject: "`tune`",
-    keys: &[
-        "method",
-        "metric",
-        "parameters",
-        "trials",
-        "parallel",
-        "seed",
-        "early-stop",
-        "budget",
-        "confirm",
-        "start-with",
-    ],
-    unbuilt: &[],
-};
+const TUNE: MapShape = MapShape::new("`tune`", schema::tune::Tune::KEYS);
 
-pub(crate) const METRIC: MapShape =
-    MapShape { subject: "`metric`", keys: &["name", "goal"], unbuilt: &[] };
+const METRIC: MapShape = MapShape::new("`metric`", schema::tune::TuneMetric::KEYS);
 
-pub(crate) const BUDGET: MapShape =
-    MapShape { subject: "`budget`", keys: &["gpu-hours"], unbuilt: &[] };
+const BUDGET: MapShape = MapShape::new("`budget`", schema::tune::Budget::KEYS);
 
 /// The spans of a stage's parts.
 type StageSpans = BTreeMap<StagePart, Range<usize>>;

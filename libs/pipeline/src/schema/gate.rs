@@ -30,8 +30,6 @@ describe! {
         /// The column that holds the example ID. Default: `example_id`, `id`, `doc_id` or
         /// `sample_id`.
         id: Option<String>,
-        /// The files' own names for columns, such as `{ y_true: gold, y_pred: pred }`.
-        columns: Option<Columns>,
         /// How to treat rows marked in the `error` column: count them as wrong (`zero`), exclude
         /// them up to a limit (`drop <= 10%`; `drop` alone allows 5%), or reject the results
         /// (`fail`). Default: `zero`.
@@ -39,6 +37,8 @@ describe! {
         /// The share of rows with missing or NaN values that may be dropped, such as `drop <= 1%`.
         /// Default: any missing value makes the metric untestable.
         missing: Option<String>,
+        /// The files' own names for columns, such as `{ y_true: gold, y_pred: pred }`.
+        columns: Option<Columns>,
     }
     /// Each key is a role, and its value is the name of the column that has this role. By default,
     /// a role belongs to the column of the same name.
@@ -46,17 +46,13 @@ describe! {
         /// The example ID. The same as `id` under `results`.
         id: Option<String>,
         /// The ground truth. Default: `y_true`, `target` or `label`.
-        #[schemars(rename = "y_true")]
-        y_true: Option<String>,
+        y_true as "y_true": Option<String>,
         /// The prediction. Default: `y_pred` or `prediction`.
-        #[schemars(rename = "y_pred")]
-        y_pred: Option<String>,
+        y_pred as "y_pred": Option<String>,
         /// The probability of class 1.
-        #[schemars(rename = "y_score")]
-        y_score: Option<String>,
+        y_score as "y_score": Option<String>,
         /// The group of correlated examples that a row belongs to.
-        #[schemars(rename = "cluster_id")]
-        cluster_id: Option<String>,
+        cluster_id as "cluster_id": Option<String>,
         /// The example's weight.
         weight: Option<String>,
         /// Marks a row without a prediction.
@@ -66,8 +62,7 @@ describe! {
         /// Distinguishes repeats of one example with different seeds.
         seed: Option<String>,
         /// A hash of a ground truth that is too large to include.
-        #[schemars(rename = "target_hash")]
-        target_hash: Option<String>,
+        target_hash as "target_hash": Option<String>,
     }
     struct Gate {
         /// The evaluation stage whose results are checked.

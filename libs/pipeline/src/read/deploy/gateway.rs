@@ -6,17 +6,14 @@ use super::{read_duration, reject_keys};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::YamlNode;
 
 /// The upper bound of every setting that counts concurrent requests.
 pub(super) const REQUESTS_MAX: u32 = 100_000;
 const HOSTS_MAX: usize = 16;
 
-pub(crate) const GATEWAY: MapShape = MapShape {
-    subject: "`gateway`",
-    keys: &["hosts", "timeout", "stream-timeout", "max-concurrency", "max-queue", "queue-timeout"],
-    unbuilt: &[],
-};
+const GATEWAY: MapShape = MapShape::new("`gateway`", schema::deploy::Gateway::KEYS);
 
 /// Parses `gateway:`.
 pub(super) fn read_gateway(cx: &mut ReadContext<'_>, node: &YamlNode) -> Option<TrafficSettings> {

@@ -9,6 +9,7 @@ use crate::diagnostic::excerpt;
 use crate::model::{Protocol, Ready, ReadyCheck};
 use crate::read::context::{MapFields, MapShape, ReadContext};
 use crate::read::stage::read_command_text;
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 const TIMEOUT_DEFAULT: DurationMs = DurationMs(5 * 60_000);
@@ -17,11 +18,7 @@ const LINE_BYTES_MAX: usize = 256;
 /// The keys that each select a kind of check.
 const CHECK_KEYS: [&str; 5] = ["path", "service", "exec", "file", "log"];
 
-pub(crate) const READY: MapShape = MapShape {
-    subject: "`ready`",
-    keys: &["path", "service", "exec", "file", "log", "within", "warm-up"],
-    unbuilt: &[],
-};
+const READY: MapShape = MapShape::new("`ready`", schema::deploy::Ready::KEYS);
 
 /// The settings under `ready:`.
 #[derive(Debug)]

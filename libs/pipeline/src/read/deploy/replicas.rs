@@ -7,17 +7,14 @@ use super::read_duration;
 use crate::codes::Code;
 use crate::model::{Autoscale, Protocol};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 /// Maximum number of replicas per deployment.
 const REPLICAS_MAX: u32 = 1_000;
 const SCALE_DOWN_AFTER_DEFAULT: DurationMs = DurationMs(5 * 60_000);
 
-pub(crate) const REPLICAS: MapShape = MapShape {
-    subject: "`replicas`",
-    keys: &["min", "max", "target-concurrency", "scale-down-after"],
-    unbuilt: &[],
-};
+const REPLICAS: MapShape = MapShape::new("`replicas`", schema::deploy::Replicas::KEYS);
 
 /// Parses `replicas:`. Returns the number that a revision starts with, and the range if there is one.
 pub(super) fn read_replicas(

@@ -8,6 +8,7 @@ use crate::diagnostic::excerpt;
 use crate::model::{Canary, RolloutStep};
 use crate::read::approval::read_approval;
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 const HOLD_DEFAULT: DurationMs = DurationMs(10 * 60_000);
@@ -16,14 +17,9 @@ const HEADER_BYTES_MAX: usize = 128;
 /// All of the traffic, in thousandths.
 const FULL_TRAFFIC: u16 = 1_000;
 
-pub(crate) const ROLLOUT: MapShape = MapShape {
-    subject: "`rollout`",
-    keys: &["strategy", "steps", "mirror", "hold", "approval", "sticky"],
-    unbuilt: &[],
-};
+const ROLLOUT: MapShape = MapShape::new("`rollout`", schema::deploy::Rollout::KEYS);
 
-pub(crate) const STEP: MapShape =
-    MapShape { subject: "a step", keys: &["weight", "hold", "approval"], unbuilt: &[] };
+const STEP: MapShape = MapShape::new("a step", schema::deploy::RolloutStep::KEYS);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum RolloutStrategy {

@@ -8,6 +8,7 @@ use super::{read_duration, reject_keys};
 use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::read::context::{MapFields, MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::{YamlNode, YamlValue};
 
 const FIELDS_MAX: usize = 8;
@@ -18,25 +19,10 @@ const SLOWDOWNS: RangeInclusive<u16> = 0..=50_000;
 const SHARE_CHANGES: RangeInclusive<u16> = 0..=900;
 const FALSE_ALARM_RATES: RangeInclusive<u16> = 1..=500;
 
-pub(crate) const WATCH: MapShape = MapShape {
-    subject: "`watch`",
-    keys: &[
-        "latency",
-        "first-byte",
-        "feedback",
-        "fields",
-        "false-alarm-rate",
-        "on-alarm",
-        "cool-down",
-    ],
-    unbuilt: &[],
-};
-pub(crate) const LATENCY: MapShape =
-    MapShape { subject: "a latency watch", keys: &["quantile", "tolerance"], unbuilt: &[] };
-pub(crate) const FEEDBACK: MapShape =
-    MapShape { subject: "`feedback`", keys: &["tolerance"], unbuilt: &[] };
-pub(crate) const FIELD: MapShape =
-    MapShape { subject: "a watched field", keys: &["path", "tolerance"], unbuilt: &[] };
+const WATCH: MapShape = MapShape::new("`watch`", schema::deploy::Watch::KEYS);
+const LATENCY: MapShape = MapShape::new("a latency watch", schema::deploy::LatencyWatch::KEYS);
+const FEEDBACK: MapShape = MapShape::new("`feedback`", schema::deploy::FeedbackWatch::KEYS);
+const FIELD: MapShape = MapShape::new("a watched field", schema::deploy::FieldWatch::KEYS);
 
 /// Parses `watch:`.
 pub(super) fn read_watch(

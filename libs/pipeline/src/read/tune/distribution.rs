@@ -6,26 +6,10 @@ use crate::codes::Code;
 use crate::diagnostic::excerpt;
 use crate::model::Distribution;
 use crate::read::context::{MapFields, MapShape, ReadContext, format_alternatives};
+use crate::schema;
 
-pub(crate) const HYPERPARAMETER: MapShape = MapShape {
-    subject: "a hyperparameter",
-    keys: &[
-        "distribution",
-        "value",
-        "values",
-        "probabilities",
-        "min",
-        "max",
-        "q",
-        "mu",
-        "sigma",
-        "a",
-        "b",
-        "when",
-        "parameters",
-    ],
-    unbuilt: &[],
-};
+pub(super) const HYPERPARAMETER: MapShape =
+    MapShape::new("a hyperparameter", schema::tune::Hyperparameter::KEYS);
 
 #[derive(Debug, Clone, Copy)]
 enum DistributionFamily {

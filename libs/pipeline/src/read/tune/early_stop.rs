@@ -4,13 +4,10 @@ use super::is_map;
 use crate::codes::Code;
 use crate::model::{EarlyStop, EarlyStopKind};
 use crate::read::context::{MapShape, ReadContext};
+use crate::schema;
 use crate::yaml::YamlNode;
 
-pub(crate) const EARLY_STOP: MapShape = MapShape {
-    subject: "`early-stop`",
-    keys: &["type", "min-step", "max-step", "eta"],
-    unbuilt: &[],
-};
+const EARLY_STOP: MapShape = MapShape::new("`early-stop`", schema::tune::EarlyStop::KEYS);
 
 const KINDS: &[(&str, EarlyStopKind)] =
     &[("asha", EarlyStopKind::Asha), ("median", EarlyStopKind::Median)];
