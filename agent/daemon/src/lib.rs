@@ -12,6 +12,7 @@
 //! | `session`, `reconciler` | Receive desired sets and requests; execute the state machine's effects |
 //! | `health`, `diagnostics`, `cache`, `readiness`, `stacks`, `exec`, `logs`, `mlflow` | Services that act on the workers and the host |
 //! | `worker` | The worker registry and each step of a worker's life cycle |
+//! | `checkpoints`, `metrics`, `python` | Save and restore checkpoints, read and merge metrics, resolve Python environments |
 //! | `config`, `upgrade`, `stores`, `containers`, `mounts`, `gpus`, `gateway_tls` | Settings and resources of the node |
 //! | `client`, `inbox`, `outbox`, `tasks`, `state_dir`, `host` and the rest | Shared infrastructure |
 //!
@@ -21,6 +22,7 @@
 mod agent_log;
 mod built_in_stage;
 mod cache;
+mod checkpoints;
 mod client;
 mod config;
 mod containers;
@@ -34,20 +36,26 @@ mod health;
 mod host;
 mod inbox;
 mod logs;
+mod metrics;
 mod mlflow;
 mod mounts;
 mod outbox;
+mod python;
 mod readiness;
 mod reconciler;
 mod run;
 mod session;
 mod stacks;
+mod stage_files;
 mod stage_users;
 mod state_dir;
 mod stores;
 mod tasks;
 mod upgrade;
 mod worker;
+mod worker_blobs;
+mod worker_layout;
+mod worker_spec;
 
 pub use agent_log::AgentLogBuffer;
 pub use built_in_stage::{BUILT_IN_STAGE_VERB, built_in_stage_main};

@@ -29,9 +29,10 @@ use error::EndpointError;
 use request_body::RequestBody;
 
 use crate::client::CoordinatorClient;
+use crate::metrics::MlflowRecord;
 use crate::state_dir::AgentPaths;
 use crate::tasks::TaskSpawner;
-use crate::worker::{MlflowAccess, MlflowRecord, WorkerHandle, WorkerRegistry};
+use crate::worker::{MlflowAccess, WorkerHandle, WorkerRegistry};
 
 /// Maximum concurrent requests of all workers. Others wait.
 pub(crate) const REQUESTS_MAX: usize = 256;

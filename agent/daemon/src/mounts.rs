@@ -3,11 +3,11 @@
 //! run.
 
 mod allowlist;
-#[cfg(test)]
-mod attribute_cache_tests;
 mod entries;
 mod network_fs;
 mod single_flight;
+#[cfg(test)]
+mod tests;
 mod walk;
 
 use std::path::PathBuf;

@@ -10,6 +10,7 @@ use runyard_proto::agent as wire;
 use runyard_types::{TimestampMs, WorkerKey};
 use tokio::sync::{Notify, mpsc};
 
+use crate::checkpoints;
 use crate::exec::ExecContext;
 use crate::logs::{self, LogContext};
 use crate::readiness;
@@ -100,9 +101,9 @@ fn execute(reconciler: &Reconciler, effect: CoreEffect) -> Option<CoreInput> {
             None
         }),
         CoreEffect::Stop { key, grace_ms } => with_worker_handle(&ctx.registry, &key, |job| {
-            let (paths, job) = (ctx.paths.clone(), job.clone());
+            let (task_ctx, job) = (ctx.clone(), job.clone());
             ctx.tasks.spawn("stop", async move {
-                worker::stop(&paths, &job, grace_ms).await;
+                worker::stop(&task_ctx, &job, grace_ms).await;
             });
             None
         }),
@@ -176,14 +177,13 @@ fn follow(ctx: &Arc<WorkerContext>, log_ctx: &Arc<LogContext>, job: &Arc<WorkerH
     }
 
     if job.spec().checkpoints.is_some() {
-        let (task_ctx, handle) = (ctx.clone(), job.clone());
-        ctx.tasks.spawn("checkpoints", async move {
-            worker::watch_checkpoints(&task_ctx, &handle).await
-        });
+        let task_ctx = ctx.checkpoints(job);
+        ctx.tasks
+            .spawn("checkpoints", async move { checkpoints::watch_checkpoints(&task_ctx).await });
         if job.spec().timeout_ms > 0 {
-            let (paths, outbox, handle) = (ctx.paths.clone(), ctx.outbox.clone(), job.clone());
+            let task_ctx = ctx.checkpoints(job);
             ctx.tasks.spawn("time-limit", async move {
-                worker::checkpoint_before_time_limit(&paths, &outbox, &handle).await;
+                checkpoints::checkpoint_before_time_limit(&task_ctx).await;
             });
         }
     }

@@ -8,7 +8,7 @@ use runyard_proto::agent::{IdleRule, Phase};
 use runyard_types::{DurationMs, WorkerKey};
 
 use crate::outbox::ReportOutbox;
-use crate::worker::{WorkerRegistry, duration};
+use crate::worker::{WorkerRegistry, format_duration};
 
 /// Tracks the recent utilization of each worker's devices, by UUID.
 #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ fn is_idle(
 
 /// Describes the idle devices by driver index. Returns an empty string if there are none.
 fn describe_idle(idle: &[u32], rule: &IdleRule) -> String {
-    let period = duration(rule.after_ms);
+    let period = format_duration(rule.after_ms);
     let percent = f64::from(rule.below_permille) / 10.0;
     let indices: Vec<String> = idle.iter().map(ToString::to_string).collect();
     match indices.as_slice() {

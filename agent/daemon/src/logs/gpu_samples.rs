@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use runyard_devices::DeviceSample;
 
-use crate::worker::write_gpu_line;
+use crate::metrics::write_gpu_line;
 
 /// Interval between the lines of one GPU.
 const INTERVAL_MS: u64 = 10_000;

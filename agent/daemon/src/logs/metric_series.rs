@@ -17,9 +17,10 @@ use super::seal_schedule::SealSchedule;
 use super::series_queue::{SeriesPosition, SeriesQueue};
 use super::upload::{self, SEGMENT_BYTES, SegmentBuilder, SegmentSealError};
 use crate::fault::WorkerFailure;
-use crate::worker::{
-    self, MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_BYTES_MAX, WorkerHandle,
+use crate::metrics::{
+    MERGED_POINTS_FILE, MergedSummary, MetricsTracker, SERIES_BYTES_MAX, read_metrics_chunk,
 };
+use crate::worker::{self, WorkerHandle};
 
 /// Interval between checks for new metrics.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,7 +111,7 @@ impl MetricsShipper {
         while self.read_to < size {
             let root = self.job.folder(&self.ctx.paths).join("space");
             let from = self.read_to;
-            let bytes = blocking(move || worker::read_metrics_chunk(&root, from)).await;
+            let bytes = blocking(move || read_metrics_chunk(&root, from)).await;
             let Some(bytes) =
                 self.or_log(WorkerFailure::flatten(bytes)).filter(|bytes| !bytes.is_empty())
             else {

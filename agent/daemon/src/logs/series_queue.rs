@@ -6,8 +6,8 @@ use bytes::Bytes;
 use runyard_blobs::segment::SegmentRecord;
 use serde::{Deserialize, Serialize};
 
+use crate::metrics::SERIES_BYTES_MAX;
 use crate::state_dir::replace;
-use crate::worker::SERIES_BYTES_MAX;
 
 const POSITIONS_FILE: &str = "series-positions";
 /// Number of segment ends that are saved. An earlier agent process may have had a seal in flight.

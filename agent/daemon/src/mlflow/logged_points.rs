@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use serde_json::Value;
 
-use crate::worker::{MlflowPoint, MlflowRecord};
+use crate::metrics::{MlflowPoint, MlflowRecord};
 
 /// Returns the points of a `log-metric` or `log-batch` request that arrived at `at_ms`.
 pub(super) fn from_request(body: &[u8], at_ms: u64) -> Option<MlflowRecord> {

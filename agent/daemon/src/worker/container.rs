@@ -17,13 +17,14 @@ use runyard_transport::task::blocking;
 use runyard_types::ImageRef;
 
 use super::env_vars::{fixed_container_port, server_bind_address};
-use super::prepare::PreparedWorker;
-use super::start::{PIDS_MAX, share};
-use super::{WorkerContext, WorkerHandle, directory};
+use super::limits::{PIDS_MAX, cpu_share_milli};
+use super::prepared::PreparedWorker;
+use super::{WorkerContext, WorkerHandle};
 use crate::containers::ContainerManager;
 use crate::fault::WorkerFailure;
 use crate::host::host_memory_bytes;
 use crate::state_dir::AgentPaths;
+use crate::worker_layout;
 
 /// Exit statuses that the engine's client itself uses: it failed, or the image has no shell.
 const CLIENT_EXIT_CODES: std::ops::RangeInclusive<i32> = 125..=127;
@@ -75,7 +76,7 @@ pub(super) fn shim_spec(
     }
 
     let workspace_mount =
-        BindMount { path: job.folder(&ctx.paths).join(directory::SPACE), read_only: false };
+        BindMount { path: job.folder(&ctx.paths).join(worker_layout::SPACE), read_only: false };
     let exec_env_mount = BindMount { path: exec_env_dir(&ctx.paths, job), read_only: true };
     fs_err::create_dir_all(&exec_env_mount.path)
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
@@ -106,7 +107,7 @@ pub(super) fn shim_spec(
         image,
         argv,
         // An image's default command expects the image's working directory.
-        cwd: prepared.program.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
+        cwd: prepared.entrypoint.as_ref().map_or(&work, |entrypoint| &entrypoint.cwd),
         begun: &workspace.begun(),
         binds,
         tmp: &workspace.tmp(),
@@ -114,7 +115,7 @@ pub(super) fn shim_spec(
         gpus: spec.devices.iter().filter(is_real).cloned().collect(),
         user: squash_user.map(|account| &account.user),
         memory_bytes: Some(memory_bytes).filter(|bytes| *bytes > 0),
-        cpu_milli: share(&spec),
+        cpu_milli: cpu_share_milli(&spec),
         pids: limits.pids.unwrap_or(PIDS_MAX),
         // As much shared memory as a stage without a container gets.
         shm_bytes: host_memory_bytes() / 2,
@@ -168,7 +169,7 @@ fn add_user_variables(variables: &mut Vec<(OsString, OsString)>, name: &str) {
 /// Returns the directory through which exec sessions in the worker's container receive their
 /// environment variables.
 pub(crate) fn exec_env_dir(paths: &AgentPaths, job: &WorkerHandle) -> PathBuf {
-    job.folder(paths).join(directory::EXEC_ENV)
+    job.folder(paths).join(worker_layout::EXEC_ENV)
 }
 
 /// Returns the environment for the engine's client. It contains nothing that a stage could set.
@@ -276,7 +277,7 @@ pub(super) fn told(
 ) -> Option<ContainerExitInfo> {
     let has_daemon =
         worker_container_engine(paths, containers, job).is_ok_and(|engine| engine.has_daemon());
-    let ran_out_of_memory = job.folder(paths).join(directory::OOM).exists();
+    let ran_out_of_memory = job.folder(paths).join(worker_layout::OOM).exists();
     has_daemon.then_some(ContainerExitInfo { ran_out_of_memory })
 }
 
@@ -286,7 +287,7 @@ fn remove(ctx: &WorkerContext, job: &WorkerHandle) -> Result<(), WorkerFailure> 
     // If the query fails, either the container is gone or the engine is down, in which case the
     // removal fails too.
     if engine.has_daemon() && engine.ran_out_of_memory(&job.uid).unwrap_or(false) {
-        let recorded = fs_err::write(job.folder(&ctx.paths).join(directory::OOM), "");
+        let recorded = fs_err::write(job.folder(&ctx.paths).join(worker_layout::OOM), "");
         if let Err(error) = recorded {
             tracing::warn!(worker = %job.key, %error, "failed to record OOM kill");
         }

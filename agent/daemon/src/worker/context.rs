@@ -7,6 +7,7 @@ use runyard_runtime::{Account, Isolation, Launcher, WorkerDirPool};
 
 use super::directory_pool::WorkspacePool;
 use super::{MlflowAccess, WorkerHandle, WorkerRegistry};
+use crate::checkpoints::CheckpointContext;
 use crate::client::CoordinatorClient;
 use crate::config::AgentConfig;
 use crate::inbox::ReconcilerInbox;
@@ -15,6 +16,7 @@ use crate::outbox::ReportOutbox;
 use crate::state_dir::AgentPaths;
 use crate::stores::LocalStores;
 use crate::tasks::TaskSpawner;
+use crate::worker_blobs::WorkerBlobs;
 
 /// The parts of the agent needed to prepare, start, supervise and publish a worker.
 #[derive(Debug)]
@@ -48,5 +50,26 @@ impl WorkerContext {
     /// Returns the account that runs the worker's host processes; `None` for the agent's own user.
     pub(super) fn stage_user(&self, job: &WorkerHandle) -> Option<&Account> {
         self.config.stage_users.of(job.key.attempt.task.project.as_str())
+    }
+
+    pub(super) fn blobs(&self, job: &WorkerHandle) -> WorkerBlobs {
+        WorkerBlobs {
+            key: job.key.clone(),
+            client: self.client.clone(),
+            cache: self.stores.files.clone(),
+            stop: self.tasks.stop.clone(),
+        }
+    }
+
+    pub(crate) fn checkpoints(&self, job: &Arc<WorkerHandle>) -> Arc<CheckpointContext> {
+        Arc::new(CheckpointContext {
+            key: job.key.clone(),
+            worker: job.clone(),
+            worker_dir: job.folder(&self.paths),
+            work: job.workspace(&self.paths).work(),
+            paths: self.paths.clone(),
+            outbox: self.outbox.clone(),
+            blobs: self.blobs(job),
+        })
     }
 }

@@ -1,16 +1,4 @@
-//! The agent's per-worker directory, which contains:
-//!
-//! * `worker`: the desired spec.
-//! * `report`: the collected result, if collecting it again would be costly.
-//! * `uses`: the device usage.
-//! * `space/`: the workspace.
-//! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
-//!   not from `$RUNYARD_METRICS`, and how far they are merged and sealed.
-//! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
-//!   container, and the marker of a checkpoint request.
-//! * `over-share`: why the agent stops the worker, if it exceeded its share of GPU memory.
-//! * `ready`: present if the replica has passed its readiness check.
-//! * `oom`: present if the container ran out of memory (containers only).
+//! Creates, reads and removes the agent's [per-worker directories](crate::worker_layout).
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -31,16 +19,8 @@ use super::directory_pool::write_file_hidden_from_stages;
 use super::{WorkerContext, WorkerHandle, WorkspacePool};
 use crate::fault::WorkerFailure;
 use crate::state_dir::replace;
+use crate::worker_layout::{SPACE, WORKER};
 
-pub(super) const WORKER: &str = "worker";
-pub(super) const SPACE: &str = "space";
-/// The directory that passes environment variables to exec sessions in a container.
-pub(super) const EXEC_ENV: &str = "doors";
-/// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers
-/// that read it.
-pub(super) const SAVE_REQUESTED: &str = "doors/save-requested";
-/// A marker file: the container engine reported an OOM kill.
-pub(super) const OOM: &str = "oom";
 const REPORT: &str = "report";
 const USES: &str = "uses";
 const OVER_SHARE: &str = "over-share";

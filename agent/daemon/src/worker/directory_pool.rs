@@ -15,8 +15,8 @@ use fs_err as fs;
 use fs_err::os::unix::fs::OpenOptionsExt as _;
 use runyard_runtime::workspace::{Workspace, WorkspaceFingerprint};
 
-use super::directory::{SPACE, WORKER};
 use crate::state_dir::is_non_worker_dir;
+use crate::worker_layout::{SPACE, WORKER};
 
 /// Number of directories created at startup.
 const SPARES_MIN: usize = 16;

@@ -9,7 +9,7 @@ use runyard_runtime::environment::private_cache_variables;
 use runyard_runtime::workspace::{GangEnv, StageEnv, Workspace, host_environment};
 
 use super::cache_scope::is_scoped;
-use super::prepare::PreparedWorker;
+use super::prepared::PreparedWorker;
 use super::ranks::processes;
 use crate::fault::WorkerFailure;
 use crate::host;
@@ -120,7 +120,7 @@ pub(super) fn variables(
         // Use the image's `PATH`.
         env.retain(|(name, _)| name != "PATH");
     }
-    if let Some(built) = &prepared.built {
+    if let Some(built) = &prepared.built_environment {
         built.activation.apply(&mut env, |name| spec.env.contains_key(name));
     }
     if let Some(share) = &spec.gpu_share {

@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use runyard_transport::{AgentIdentity, certificate_to_pem};
 
-use super::{WorkerHandle, directory};
+use super::WorkerHandle;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
+use crate::worker_layout;
 
 const VARIABLE: &str = "RUNYARD_GATEWAY_CA";
 
@@ -29,7 +30,7 @@ pub(super) fn provide(
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     let pem: String = identity.authorities().iter().map(certificate_to_pem).collect();
 
-    let file = job.folder(paths).join(directory::SPACE).join("gateway-ca.pem");
+    let file = job.folder(paths).join(worker_layout::SPACE).join("gateway-ca.pem");
     fs_err::write(&file, pem)
         .and_then(|()| fs_err::set_permissions(&file, Permissions::from_mode(0o644)))
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;

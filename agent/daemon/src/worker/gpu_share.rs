@@ -4,12 +4,10 @@
 //! Invariant: only memory that is attributed to a worker's own processes counts against it. If the
 //! attribution is uncertain, no worker is stopped.
 
-mod attribution;
 mod monitor;
 mod outcome;
 mod variables;
 
-pub(crate) use attribution::ShareState;
 pub(super) use monitor::own_processes_left;
 pub(crate) use monitor::watch_gpu_shares;
 pub(super) use outcome::{adjust_outcome, unchecked_warning};

@@ -3,7 +3,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use runyard_agent_core::WorkerStatus;
 use runyard_devices::WorkerDeviceUsage;
@@ -15,12 +15,13 @@ use runyard_types::{Digest, WorkerKey};
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::checkpoints::CheckpointWatcher;
-use super::gpu_share::ShareState;
-use super::merged_metrics::MergedMetrics;
-use super::prepare::PreparedWorker;
+use super::gpu_attribution::ShareState;
+use super::prepared::PreparedWorker;
 use super::watcher::WorkerEvents;
+use crate::checkpoints::{CheckpointWatcher, CheckpointedWorker};
+use crate::metrics::MergedMetrics;
 use crate::state_dir::AgentPaths;
+use crate::worker_spec::SharedWorkerSpec;
 
 /// Maximum concurrent MLflow requests of one worker. Others wait.
 const MLFLOW_REQUESTS_MAX: usize = 32;
@@ -42,7 +43,7 @@ pub(crate) struct WorkerHandle {
     /// granted.
     lease_deadline_ms: watch::Sender<u64>,
     /// The checkpoint state. The lock is held while checkpoints are saved.
-    pub(crate) checkpoint_dir: tokio::sync::Mutex<Option<CheckpointWatcher>>,
+    checkpoint_watcher: tokio::sync::Mutex<Option<CheckpointWatcher>>,
     pub(super) merged_metrics: MergedMetrics,
     /// Keeps one worker from taking all of the MLflow endpoint's capacity.
     pub(crate) mlflow_requests: Arc<Semaphore>,
@@ -104,19 +105,6 @@ pub(crate) enum CompletionAction {
     Wait,
 }
 
-/// A worker's spec, sharing the allocation of its `DesiredWorker`.
-#[derive(Debug, Clone)]
-pub(crate) struct SharedWorkerSpec(Arc<wire::DesiredWorker>);
-
-impl std::ops::Deref for SharedWorkerSpec {
-    type Target = wire::WorkerSpec;
-
-    fn deref(&self) -> &wire::WorkerSpec {
-        static NONE: LazyLock<wire::WorkerSpec> = LazyLock::new(wire::WorkerSpec::default);
-        self.0.spec.as_ref().unwrap_or(&NONE)
-    }
-}
-
 impl WorkerHandle {
     pub(super) fn new(
         key: WorkerKey,
@@ -135,7 +123,7 @@ impl WorkerHandle {
             skip_optional: CancellationToken::new(),
             finished: watch::Sender::new(false),
             lease_deadline_ms: watch::Sender::new(0),
-            checkpoint_dir: tokio::sync::Mutex::default(),
+            checkpoint_watcher: tokio::sync::Mutex::default(),
             merged_metrics: MergedMetrics::default(),
             mlflow_requests: Arc::new(Semaphore::new(MLFLOW_REQUESTS_MAX)),
             mlflow_writes: AtomicU64::new(0),
@@ -335,6 +323,32 @@ impl WorkerHandle {
 
     pub(crate) fn workspace(&self, paths: &AgentPaths) -> Workspace {
         Workspace::open(&self.folder(paths).join("space"))
+    }
+}
+
+impl CheckpointedWorker for WorkerHandle {
+    fn current_spec(&self) -> SharedWorkerSpec {
+        self.spec()
+    }
+
+    fn watcher(&self) -> &tokio::sync::Mutex<Option<CheckpointWatcher>> {
+        &self.checkpoint_watcher
+    }
+
+    fn open_shim(&self, paths: &AgentPaths) -> Result<Option<WorkerDir>, WorkerError> {
+        self.shim(paths)
+    }
+
+    fn exit_status(&self, paths: &AgentPaths) -> Result<Option<ExitStatus>, WorkerError> {
+        self.status(paths)
+    }
+
+    fn is_shim_lost(&self) -> bool {
+        self.lost().is_some()
+    }
+
+    fn finished(&self) -> watch::Receiver<bool> {
+        self.finished.subscribe()
     }
 }
 

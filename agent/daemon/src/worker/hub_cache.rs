@@ -12,8 +12,8 @@ use runyard_blobs::RelPath;
 use runyard_proto::agent::{HubSnapshot, Input};
 
 use super::shell_words::shell_script;
-use super::stage_files;
 use crate::fault::WorkerFailure;
+use crate::stage_files;
 
 /// The cache's directory in the workspace's root.
 const HUB: &str = "hub";

@@ -8,10 +8,13 @@ use runyard_proto::agent::{Input, OutputSpec, WorkerSpec};
 use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
-use super::prepare::{digest, downloader, refused};
-use super::{WorkerContext, WorkerHandle, directory, hub_cache};
+use super::input_plan::{PlannedInput, destination_of};
+use super::{WorkerContext, WorkerHandle, hub_cache};
 use crate::fault::WorkerFailure;
 use crate::mounts::{canonical_allowed_path, has_changed};
+use crate::stage_files::reject_symlink_in_path;
+use crate::worker_blobs::{fetch_failure, parse_root};
+use crate::worker_layout;
 
 /// An input of at least this size is reported to the leader, which then prefers this node for it.
 const LARGE_INPUT_BYTES: u64 = 64 << 20;
@@ -25,62 +28,6 @@ pub(super) struct PlacedInputs {
     pub(super) mounts: Vec<(PathBuf, PathBuf)>,
 }
 
-/// An input and its place in the working directory, before anything is written.
-#[derive(Debug)]
-pub(super) struct PlannedInput {
-    pub(super) name: String,
-    /// The input's file or directory. `None` for a mount that stays at its host path.
-    pub(super) path: Option<RelPath>,
-    /// The directory that the entries of `tree` are relative to, or the one that holds the mount.
-    pub(super) folder: RelPath,
-    /// The directory that the stage is given instead of `path`. The outputs of a matrix are placed
-    /// side by side in one.
-    pub(super) told: Option<RelPath>,
-    /// The input's listing. `None` for a mount.
-    pub(super) tree: Option<Tree>,
-    /// The name in its tree of an input that is a single file and is placed under another name.
-    renamed_from: Option<RelPath>,
-}
-
-impl PlannedInput {
-    /// Places a tree, or a mount if there is none. A tree of one file, requested at a path with the
-    /// same extension (`at: data/train.csv`), becomes that file. Any other becomes a directory.
-    pub(super) fn new(input: &Input, mut tree: Option<Tree>) -> Result<Self, WorkerFailure> {
-        let destination = destination_of(input)?;
-        let (parent, name) = destination.split().unwrap_or_default();
-        let extension = |name: &str| Path::new(name).extension().map(|e| e.to_owned());
-        let mut folder = if tree.is_some() { destination.clone() } else { parent.clone() };
-        let mut renamed_from = None;
-
-        if let Some(tree) = &mut tree
-            && let [file] = tree.files.as_mut_slice()
-            && tree.dirs.is_empty()
-            && tree.links.is_empty()
-            && !input.at.ends_with('/')
-            && extension(name).is_some()
-            && extension(name) == extension(file.path.as_str())
-        {
-            renamed_from = Some(file.path.clone()).filter(|original| original.as_str() != name);
-            file.path = relative(input, name)?;
-            folder = parent;
-        }
-
-        let shared_folder =
-            (!input.folder.is_empty()).then(|| relative(input, &input.folder)).transpose()?;
-        let path = (tree.is_some() || !input.at.is_empty()).then_some(destination);
-        let folder = if path.is_some() { folder } else { RelPath::default() };
-        Ok(Self { name: input.name.clone(), path, folder, told: shared_folder, tree, renamed_from })
-    }
-
-    /// Returns each file's name in the input's tree, and its absolute path.
-    fn files(&self, work: &Path) -> Vec<(RelPath, PathBuf)> {
-        let folder = work.join(self.folder.as_str());
-        let files = self.tree.iter().flat_map(|tree| &tree.files);
-        let name = |path: &RelPath| self.renamed_from.as_ref().unwrap_or(path).clone();
-        files.map(|file| (name(&file.path), folder.join(file.path.as_str()))).collect()
-    }
-}
-
 /// Fetches the listings of a worker's inputs, in the order of `spec.inputs`.
 pub(super) async fn plan(
     ctx: &WorkerContext,
@@ -91,8 +38,9 @@ pub(super) async fn plan(
     for input in &spec.inputs {
         let tree = if input.mount.is_empty() {
             let label = format!("input `{}`", input.name);
-            let listed = downloader(ctx, job, &label).tree(digest(&label, &input.root)?).await;
-            Some(included(listed.map_err(|error| refused(&label, &error))?, input)?)
+            let listed =
+                ctx.blobs(job).downloader(&label).tree(parse_root(&label, &input.root)?).await;
+            Some(included(listed.map_err(|error| fetch_failure(&label, &error))?, input)?)
         } else {
             reject_output_in_mount(input, &spec.outputs)?;
             None
@@ -127,7 +75,7 @@ pub(super) async fn place(
     workspace: &Workspace,
 ) -> Result<PlacedInputs, WorkerFailure> {
     let mut placed = PlacedInputs::default();
-    let root = job.folder(&ctx.paths).join(directory::SPACE);
+    let root = job.folder(&ctx.paths).join(worker_layout::SPACE);
     // Place outer inputs first, so that an inner one is checked against their symlinks.
     let mut inputs: Vec<_> = spec.inputs.iter().zip(planned).collect();
     inputs.sort_by_key(|(_, plan)| plan.path.as_ref().map(|path| path.names().count()));
@@ -159,7 +107,8 @@ pub(super) async fn place(
 
         let entry = (
             plan.name,
-            plan.told.map_or(path, |shared_folder| workspace.work().join(shared_folder.as_str())),
+            plan.shared_folder
+                .map_or(path, |shared_folder| workspace.work().join(shared_folder.as_str())),
         );
         if !placed.inputs.contains(&entry) {
             placed.inputs.push(entry);
@@ -205,19 +154,9 @@ async fn fetch(
         let _ = std::fs::remove_file(&path);
     }
 
-    let downloader = downloader(ctx, job, &label);
+    let downloader = ctx.blobs(job).downloader(&label);
     let fetched = downloader.fetch_tree(tree, &RelPath::default(), &folder).await;
-    fetched.map(|_| path).map_err(|error| refused(&label, &error))
-}
-
-fn destination_of(input: &Input) -> Result<RelPath, WorkerFailure> {
-    let default = format!("inputs/{}", input.name);
-    relative(input, if input.at.is_empty() { &default } else { &input.at })
-}
-
-fn relative(input: &Input, written: &str) -> Result<RelPath, WorkerFailure> {
-    RelPath::parse(written)
-        .map_err(|error| WorkerFailure::failure(format!("input `{}`: `at`: {error}", input.name)))
+    fetched.map(|_| path).map_err(|error| fetch_failure(&label, &error))
 }
 
 /// Provides a host directory or file from under an allowed directory, without copying it. Returns
@@ -292,28 +231,6 @@ fn reject_output_in_mount(input: &Input, outputs: &[OutputSpec]) -> Result<(), W
                 destination.as_str(),
                 input.name,
                 input.mount
-            )));
-        }
-    }
-    Ok(())
-}
-
-/// Rejects a destination that is or passes through a symlink. Files placed there would be written to
-/// the link's target, which for a mount is a host directory.
-pub(super) fn reject_symlink_in_path(
-    name: &str,
-    destination: &RelPath,
-    work: &Path,
-) -> Result<(), WorkerFailure> {
-    let mut path = work.to_path_buf();
-    for part in destination.as_str().split('/') {
-        path.push(part);
-        if path.symlink_metadata().is_ok_and(|metadata| metadata.is_symlink()) {
-            let link = path.strip_prefix(work).unwrap_or(&path).display();
-            return Err(WorkerFailure::failure(format!(
-                "input `{name}`: `at: {}`: cannot place files in `{link}`, which is a symlink or a `mount:` \
-                 input; use a different `at`",
-                destination.as_str()
             )));
         }
     }

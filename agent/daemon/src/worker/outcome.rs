@@ -5,8 +5,8 @@ use runyard_proto::agent::{Exit, WorkerReport, WorkerSpec};
 use runyard_runtime::{ExitReason, ExitStatus};
 use runyard_types::{Cause, Outcome};
 
-use super::checkpoints::SaveReason;
 use crate::built_in_stage::{ERROR_VALUE, TRANSIENT_EXIT};
+use crate::checkpoints::SaveReason;
 use crate::fault::WorkerFailure;
 
 /// Converts an exit status to its protocol message.
@@ -123,7 +123,7 @@ pub(super) fn adjust_for_save_request(
             reason: "asked to save a checkpoint and exit".into(),
         },
         (Some(SaveReason::ByItsLimit), Outcome::Ended { cause: Cause::Failure, reason }) => {
-            let limit = duration(spec.timeout_ms);
+            let limit = format_duration(spec.timeout_ms);
             let reason = format!(
                 "asked to save a checkpoint and exit before the timeout of {limit} ({reason})"
             );
@@ -140,7 +140,7 @@ fn classify_failure(
 ) -> Option<WorkerFailure> {
     match status.reason {
         ExitReason::Timeout => {
-            let limit = duration(spec.timeout_ms);
+            let limit = format_duration(spec.timeout_ms);
             return Some(WorkerFailure::failure(format!("timed out after {limit}")));
         }
         // A replica is wanted until the cluster stops it, and then the cluster already knows.
@@ -242,7 +242,7 @@ fn format_size(bytes: u64) -> String {
     }
 }
 
-pub(crate) fn duration(ms: u64) -> String {
+pub(crate) fn format_duration(ms: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)];
     let exact = UNITS.iter().find(|(_, unit)| ms >= *unit && ms.is_multiple_of(*unit));

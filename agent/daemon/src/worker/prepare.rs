@@ -1,53 +1,21 @@
 //! Prepares a worker: builds a workspace from its spec, ready for the start.
 
 use std::net::TcpListener;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use runyard_agent_core::CoreInput;
-use runyard_blobs::client::ProgressCallback;
-use runyard_blobs::{Downloader, RelPath, TransferProgress};
+use runyard_blobs::RelPath;
 use runyard_proto::agent as wire;
-use runyard_runtime::container::ImageEntrypoint;
-use runyard_runtime::environment::BuiltEnvironment;
 use runyard_runtime::workspace::Workspace;
-use runyard_support::error_chain;
 use runyard_transport::task::blocking;
-use runyard_types::{Digest, Outcome};
+use runyard_types::Outcome;
 
-use super::snapshot::{self, SnapshotChanges};
-use super::{WorkerContext, WorkerHandle, checkpoints, container, directory, inputs, python};
+use super::prepared::PreparedWorker;
+use super::{WorkerContext, WorkerHandle, container, directory, inputs, python_env, snapshot};
+use crate::checkpoints;
 use crate::containers::PullRequester;
 use crate::fault::WorkerFailure;
-
-/// The results of preparation that a worker is started with.
-#[derive(Debug, Default)]
-pub(crate) struct PreparedWorker {
-    pub(super) snapshot: SnapshotChanges,
-    /// Each input's name and absolute path.
-    pub(super) inputs: Vec<(String, PathBuf)>,
-    /// Read-only host mounts, as (host path, path that the stage sees).
-    pub(super) mounts: Vec<(PathBuf, PathBuf)>,
-    pub(super) venv: Option<PathBuf>,
-    /// Protects a built environment from eviction while the worker exists.
-    pub(super) built: Option<BuiltEnvironment>,
-    /// Code directories from which the stage imports packages as if they were installed.
-    pub(super) sources: Vec<PathBuf>,
-    /// The image's default command, if the stage has none.
-    pub(super) program: Option<ImageEntrypoint>,
-    /// The path of the served model.
-    pub(super) model: Option<PathBuf>,
-    /// The port for a replica or a gang's rendezvous. `holds_port` reserves it until the start.
-    pub(super) port: u16,
-    pub(super) holds_port: Option<TcpListener>,
-}
-
-impl PreparedWorker {
-    /// Returns the worker's built Python environment, if any.
-    pub(crate) fn environment(&self) -> Option<&BuiltEnvironment> {
-        self.built.as_ref()
-    }
-}
+use crate::worker_blobs::{fetch_failure, parse_root};
 
 /// Fast path: prepares a worker that needs only a directory, using a pooled one at the cost of one
 /// write and one rename. Returns `None`, having done nothing, if the worker needs more or the pool
@@ -67,7 +35,7 @@ pub(crate) fn try_prepare_inline(ctx: &WorkerContext, job: &WorkerHandle) -> Opt
     job.set_workspace_fingerprint(Some(fingerprint));
     Some(mark_worker_prepared(
         job,
-        PreparedWorker { port, holds_port: listener, ..PreparedWorker::default() },
+        PreparedWorker { port, port_reservation: listener, ..PreparedWorker::default() },
     ))
 }
 
@@ -144,9 +112,9 @@ async fn materialise_workspace(
     };
 
     if let Some(python) = &spec.python {
-        let environment = python::environment(ctx, job, python, &workspace).await?;
+        let environment = python_env::environment(ctx, job, python, &workspace).await?;
         prepared.venv = Some(environment.path);
-        prepared.built = environment.built;
+        prepared.built_environment = environment.built;
         prepared.sources = environment.sources;
         prepared.snapshot.notices.extend(environment.notices);
     }
@@ -163,11 +131,11 @@ async fn materialise_workspace(
         let containers = &ctx.stores.containers;
         containers.ensure_image(&ctx.stores.images, &requester, &image).await?;
         if spec.command.is_empty() && spec.argv.is_empty() {
-            prepared.program = Some(containers.image_entrypoint(&requester, &image).await?);
+            prepared.entrypoint = Some(containers.image_entrypoint(&requester, &image).await?);
         }
     }
 
-    (prepared.port, prepared.holds_port) = reserve_port(&spec, job.wanted().master_port)?;
+    (prepared.port, prepared.port_reservation) = reserve_port(&spec, job.wanted().master_port)?;
     Ok(prepared)
 }
 
@@ -180,7 +148,7 @@ fn needs_fetching(spec: &wire::WorkerSpec) -> bool {
 /// Downloads the code, inputs, model and checkpoint into the workspace.
 async fn fetch_all(
     ctx: &WorkerContext,
-    job: &WorkerHandle,
+    job: &Arc<WorkerHandle>,
     workspace: &Workspace,
 ) -> Result<PreparedWorker, WorkerFailure> {
     let spec = job.spec();
@@ -188,13 +156,13 @@ async fn fetch_all(
     let planned = inputs::plan(ctx, job, &spec).await?;
 
     if !spec.code_root.is_empty() {
-        let downloader = downloader(ctx, job, "code");
+        let downloader = ctx.blobs(job).downloader("code");
         let work = workspace.work();
-        let listed = downloader.tree(digest("code", &spec.code_root)?).await;
-        let mut code = listed.map_err(|error| refused("code", &error))?;
+        let listed = downloader.tree(parse_root("code", &spec.code_root)?).await;
+        let mut code = listed.map_err(|error| fetch_failure("code", &error))?;
         prepared.snapshot = snapshot::select(&mut code, &spec, &planned);
         let fetched = downloader.fetch_tree(&code, &RelPath::default(), &work).await;
-        fetched.map_err(|error| refused("code", &error))?;
+        fetched.map_err(|error| fetch_failure("code", &error))?;
     }
 
     let placed = inputs::place(ctx, job, &spec, planned, workspace).await?;
@@ -208,54 +176,23 @@ async fn fetch_all(
         prepared.model = Some(model);
     }
     if let Some(rule) = &spec.checkpoints {
-        checkpoints::restore(ctx, job, rule, workspace).await?;
+        checkpoints::restore(&ctx.checkpoints(job), rule).await?;
     }
     Ok(prepared)
 }
 
 /// Downloads a tree into a directory, logging the progress.
-pub(super) async fn fetch(
+async fn fetch(
     ctx: &WorkerContext,
     job: &WorkerHandle,
     label: &str,
     root: &str,
     dest: &std::path::Path,
 ) -> Result<(), WorkerFailure> {
-    let downloader = downloader(ctx, job, label);
-    let root = digest(label, root)?;
+    let downloader = ctx.blobs(job).downloader(label);
+    let root = parse_root(label, root)?;
     let fetched = downloader.fetch(root, dest).await;
-    fetched.map(drop).map_err(|error| refused(label, &error))
-}
-
-/// Creates a downloader for a worker's project that uses the local cache and logs its progress.
-pub(super) fn downloader(ctx: &WorkerContext, job: &WorkerHandle, label: &str) -> Downloader {
-    let project = &job.key.attempt.task.project;
-    Downloader::new(ctx.client.remote(project))
-        .with_cache(ctx.stores.files.clone())
-        .with_progress(progress_logger(job, label))
-}
-
-/// Bytes between progress lines; large enough not to flood the log.
-const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
-
-fn progress_logger(job: &WorkerHandle, label: &str) -> ProgressCallback {
-    let logged_step = std::sync::atomic::AtomicU64::new(0);
-    let (key, label) = (job.key.clone(), label.to_owned());
-    Arc::new(move |current: TransferProgress| {
-        let step = current.wire_bytes / PROGRESS_INTERVAL_BYTES;
-        if logged_step.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
-            let (done_mib, total_mib) = (current.bytes >> 20, current.bytes_total >> 20);
-            tracing::info!(worker = %key, what = label, done = done_mib, all = total_mib, "download progress (MiB)");
-        }
-    })
-}
-
-pub(super) fn digest(label: &str, root: &str) -> Result<Digest, WorkerFailure> {
-    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{label}: `{root}`: {error}")))
-}
-
-pub(super) fn refused(label: &str, error: &dyn std::error::Error) -> WorkerFailure {
-    WorkerFailure::error(format!("failed to fetch {label}: {}", error_chain(error)))
+    fetched.map(drop).map_err(|error| fetch_failure(label, &error))
 }
 
 /// Picks a free port and returns a listener that reserves it on this host. A gang's first worker

@@ -13,7 +13,7 @@ use std::time::Duration;
 use runyard_proto::agent::Progress;
 use runyard_transport::task::blocking;
 
-use super::{WorkerContext, WorkerHandle, merged_metrics};
+use super::{WorkerContext, WorkerHandle, metric_merge};
 use crate::state_dir::AgentPaths;
 
 /// A worker is polled ten times per `hang-after`, within these bounds.
@@ -78,7 +78,7 @@ impl StallTimer {
 /// Returns a value that changes whenever the worker makes progress.
 async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64> {
     // The task that normally merges metrics may be waiting for the store.
-    let _ = merged_metrics::merge_new_metrics(paths, job, Vec::new()).await;
+    let _ = metric_merge::merge_new_metrics(paths, job, Vec::new()).await;
 
     let (paths, job) = (paths.clone(), job.clone());
     let read = blocking(move || {
@@ -88,7 +88,7 @@ async fn fingerprint(paths: &AgentPaths, job: &Arc<WorkerHandle>) -> Option<u64>
         // The shim also counts output that a full disk has kept out of the spool.
         let shim = job.shim(&paths).ok().flatten();
         shim.and_then(|shim| shim.ping().ok()).map(|ping| ping.log_offset).hash(&mut hasher);
-        merged_metrics::event_bytes_read(&job).hash(&mut hasher);
+        job.merged_metrics.event_bytes_read().hash(&mut hasher);
         job.mlflow_writes.load(Ordering::Relaxed).hash(&mut hasher);
 
         for file in [workspace.metrics(), workspace.heartbeat()] {

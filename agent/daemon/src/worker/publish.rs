@@ -1,37 +1,33 @@
 //! Publishes a finished worker: uploads its outputs to the store and builds its result report.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use runyard_agent_core::CoreInput;
-use runyard_blobs::client::TransferError;
-use runyard_blobs::files::{FileError, LinkPolicy, ScanOptions};
+use runyard_blobs::files::{LinkPolicy, ScanOptions};
 use runyard_blobs::{PublishedTree, RelPath, Uploader};
 use runyard_devices::health::WorkloadImpact;
 use runyard_proto::agent::{WorkerReport, WorkerSpec};
 use runyard_proto::v1::Output;
 use runyard_runtime::workspace::Workspace;
-use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, Cause, Outcome};
 
 use super::{
-    MetricsTracker, SERIES_BYTES_MAX, WorkerContext, WorkerHandle, checkpoints, container,
-    device_usage, directory, gpu_share, hub_cache, logged_error, merged_metrics, outcome,
-    output_values, result_files, stage_files,
+    WorkerContext, WorkerHandle, container, device_usage, directory, gpu_share, hub_cache,
+    logged_error, metric_merge, outcome, output_values, result_files,
 };
+use crate::checkpoints;
 use crate::fault::WorkerFailure;
+use crate::metrics::{MetricsTracker, SERIES_BYTES_MAX};
 use crate::mounts;
+use crate::stage_files;
 use crate::state_dir::AgentPaths;
+use crate::worker_layout;
 
 /// The output name under which results files are published.
 const RESULTS: &str = "results";
 /// Summaries are truncated to this many bytes.
 const SUMMARY_BYTES_MAX: u64 = 64 << 10;
-/// How long to retry a failing store while the cluster is reachable.
-const STORE_TIMEOUT: Duration = Duration::from_secs(600);
-/// Interval between retries of a failed upload.
-const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Fast path: collects the result of a worker that left only an exit status, as most small ones do,
 /// with a few small disk reads. Returns `None` if there is more to collect, or if these reads cannot
@@ -60,7 +56,7 @@ pub(crate) fn try_publish_inline(
     if outcome == Outcome::Succeeded && (has_mounts_to_verify || !no_outputs) {
         return None;
     }
-    if !merged_metrics::has_nothing_to_merge(&ctx.paths, job) {
+    if !metric_merge::has_nothing_to_merge(&ctx.paths, job) {
         return None;
     }
 
@@ -83,8 +79,9 @@ pub(crate) async fn publish(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>, s
     // A cancelled worker is never resumed, so its final checkpoints are not saved.
     let mut checkpoint_warning = None;
     if !stopped || job.save_ms() > 0 {
-        checkpoints::save_checkpoints(ctx, job).await;
-        checkpoint_warning = checkpoints::final_warning(job).await;
+        let checkpoint_ctx = ctx.checkpoints(job);
+        checkpoints::save_checkpoints(&checkpoint_ctx).await;
+        checkpoint_warning = checkpoints::final_warning(&checkpoint_ctx).await;
     }
 
     let mut report = WorkerReport::default();
@@ -162,7 +159,7 @@ async fn collect_result(
     }
     stage_files_read?;
 
-    let root = job.folder(&ctx.paths).join(directory::SPACE);
+    let root = job.folder(&ctx.paths).join(worker_layout::SPACE);
     if let Some(warning) = hub_cache::moved_ref_warning(&root, &spec.inputs) {
         add_warning(report, warning);
     }
@@ -332,7 +329,7 @@ async fn add_merged_metrics(
     stopped: bool,
     report: &mut WorkerReport,
 ) -> Result<(), WorkerFailure> {
-    let merged = merged_metrics::merge_all_metrics(paths, job).await?;
+    let merged = metric_merge::merge_all_metrics(paths, job).await?;
     let was_killed = stopped || report.exit.as_ref().is_some_and(|exit| exit.signal.is_some());
     for warning in merged.add_to(report, was_killed) {
         add_warning(report, warning);
@@ -423,7 +420,7 @@ async fn upload_outputs(
             uploader.with_scan_options(options).publish_dir(&work, &path).await
         };
 
-        let tree = retry_until_stored(ctx, job, &label, publish).await?;
+        let tree = ctx.blobs(job).retry_until_stored(&label, publish).await?;
         if tree.files == 0 && !output.exclude.is_empty() && spec.rank == 0 {
             add_warning(report, format!("{label} has no files; check its `exclude` patterns"));
         }
@@ -457,7 +454,9 @@ async fn upload_results(
         let publish = async move |uploader: Uploader| {
             for_results(uploader).publish_dir(&folder, &RelPath::default()).await
         };
-        return retry_until_stored(ctx, job, "the files in $RUNYARD_RESULTS", publish)
+        return ctx
+            .blobs(job)
+            .retry_until_stored("the files in $RUNYARD_RESULTS", publish)
             .await
             .map(Some);
     }
@@ -483,71 +482,7 @@ async fn upload_results(
     let work = workspace.work();
     let publish =
         async move |uploader: Uploader| for_results(uploader).publish_paths(&work, &files).await;
-    retry_until_stored(ctx, job, "the results files", publish).await.map(Some)
-}
-
-/// Retries an upload until it succeeds. Waits out a cluster outage indefinitely, but a failing
-/// store with a reachable cluster for only ten minutes. Each attempt holds a transfer permit; the
-/// pauses between attempts do not.
-pub(super) async fn retry_until_stored<W>(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
-    label: &str,
-    publish: W,
-) -> Result<PublishedTree, WorkerFailure>
-where
-    W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
-{
-    let mut failing_since: Option<Instant> = None;
-    loop {
-        let uploader = Uploader::new(ctx.client.remote(&job.key.attempt.task.project));
-        let attempt = publish.clone();
-        let result = ctx.client.transfers.data(&ctx.tasks.stop, move || attempt(uploader)).await;
-        let error = match result {
-            Ok(Ok(published)) => return Ok(published),
-            Ok(Err(error)) => error,
-            Err(error) => {
-                return Err(WorkerFailure::error(format!("failed to upload {label}: {error}")));
-            }
-        };
-        if let Some(fault) = user_failure(label, &error) {
-            return Err(fault);
-        }
-
-        let connected = *ctx.client.connected.borrow();
-        let since = *failing_since.get_or_insert_with(Instant::now);
-        if !connected {
-            failing_since = None;
-        } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
-            return Err(WorkerFailure::error(format!(
-                "failed to upload {label}: {}",
-                error_chain(&error)
-            )));
-        }
-
-        tracing::warn!(what = label, error = error_chain(&error), "upload failed; retrying");
-        tokio::time::sleep(STORE_RETRY_INTERVAL).await;
-    }
-}
-
-fn is_remote(error: &TransferError) -> bool {
-    matches!(error, TransferError::Remote { .. } | TransferError::Protocol)
-}
-
-/// Returns a user failure that names the output if the stage left it missing or invalid.
-fn user_failure(label: &str, error: &TransferError) -> Option<WorkerFailure> {
-    let text = match error {
-        TransferError::File(FileError::Missing(path, _)) => {
-            format!("{label} is missing: `{path}` does not exist in the stage's working directory")
-        }
-        TransferError::File(FileError::Io { .. }) => return None,
-        TransferError::File(error) => format!("cannot upload {label}: {error}"),
-        TransferError::Growing(_) | TransferError::Tree(_) => {
-            format!("cannot upload {label}: {error}")
-        }
-        _ => return None,
-    };
-    Some(WorkerFailure::failure(text))
+    ctx.blobs(job).retry_until_stored("the results files", publish).await.map(Some)
 }
 
 fn output_to_wire(name: &str, kind: &str, tree: &PublishedTree) -> Output {

@@ -10,8 +10,9 @@ use globset::{GlobBuilder, GlobMatcher};
 use runyard_blobs::{ChunkRef, RelPath, Tree, TreeFile};
 use runyard_proto::agent::WorkerSpec;
 
-use super::inputs::{PlannedInput, reject_symlink_in_path};
+use super::input_plan::PlannedInput;
 use crate::fault::WorkerFailure;
+use crate::stage_files::reject_symlink_in_path;
 
 /// Maximum number of files that a line of the log names.
 const NAMED_MAX: usize = 5;
@@ -64,7 +65,7 @@ fn remove_replaced(snapshot: &mut Tree, input: &PlannedInput, version: u32) -> O
     let mut content: HashMap<String, &[ChunkRef]> = HashMap::new();
     // In version 1, a directory input is merged with the snapshot's other files there.
     if version >= 2 || input.tree.is_none() {
-        replaced.extend([path].into_iter().chain(&input.told).map(RelPath::to_string));
+        replaced.extend([path].into_iter().chain(&input.shared_folder).map(RelPath::to_string));
     }
     let overlaps = folder.is_empty() || snapshot.dirs.contains(&input.folder);
     if overlaps && let Some(tree) = &input.tree {

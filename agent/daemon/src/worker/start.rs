@@ -7,12 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nix::sys::resource::{Resource, getrlimit};
 use runyard_agent_core::CoreInput;
-use runyard_proto::agent as wire;
 use runyard_runtime::{
-    Account, CgroupLimits, Isolation, IsolationMode, LaunchError, PIDS_BY_NAMESPACE_MIN,
-    SpoolLimits, UnixUser, WorkerSpec,
+    Account, CgroupLimits, IsolationMode, LaunchError, SpoolLimits, UnixUser, WorkerSpec,
 };
 use runyard_transport::task::blocking;
 
@@ -22,26 +19,19 @@ use super::env_vars::{NodeEnvContext, variables};
 use super::framework_caches::uses_framework_cache;
 use super::gpu_numbers::gpu_numbers;
 use super::library_setup::{LibraryHost, LibrarySetup, library_setup};
+use super::limits::{cgroup_limits, namespace_limits_pids, rlimits};
 use super::operator_settings::{operator_mlflow_uri, operator_settings};
-use super::prepare::PreparedWorker;
+use super::prepared::PreparedWorker;
 use super::secrets::{self, WorkerSecrets};
 use super::{
-    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, directory, gateway_ca,
-    hub_cache, launcher, ranks, ready_files,
+    FrameworkCaches, WorkerContext, WorkerHandle, cache_scope, container, gateway_ca, hub_cache,
+    launcher, ranks, ready_files,
 };
 use crate::built_in_stage::BUILT_IN_STAGE_VERB;
 use crate::fault::WorkerFailure;
 use crate::state_dir::AgentPaths;
+use crate::worker_layout;
 
-/// Maximum number of processes and threads per worker, which contains a fork bomb.
-pub(super) const PIDS_MAX: u64 = 32_768;
-/// A stage's soft limit on open files, unless the host allows fewer or the stage raises it
-/// (`ulimit -n`). Data loaders use one descriptor per tensor in flight, but some old software
-/// closes every possible descriptor, so the limit is not higher.
-const OPEN_FILES_LIMIT: u64 = 65_536;
-/// Minimum CPU share of a server, in millicores. The CPU that it requests for placement says little
-/// about what it needs to serve a request.
-const SERVER_CPU_MILLI: u64 = 1_000;
 /// A GPU driver that has not responded for this long is considered hung.
 const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -102,7 +92,7 @@ fn launch(
         .create(&spec)
         .map_err(|error| WorkerFailure::with_cause_chain(&error))?;
     ctx.registry.watcher.watch(&worker);
-    job.set_environment_pin(prepared.built.take().map(|built| (built.key, built.pin)));
+    job.set_environment_pin(prepared.built_environment.take().map(|built| (built.key, built.pin)));
 
     // Release the port so that the stage can bind it.
     drop(prepared);
@@ -177,12 +167,15 @@ fn shim_spec(
     // A secret overrides any variable of the same name from the host or from Runyard.
     env.retain(|(name, _)| !spec.secrets.iter().any(|secret| name == secret.as_str()));
 
-    let argv = match &prepared.program {
+    let argv = match &prepared.entrypoint {
         Some(entrypoint) => entrypoint.argv.clone(),
         None => command(&ctx.paths, job)?,
     };
-    let argv =
-        hub_cache::with_cache(argv, &job.folder(&ctx.paths).join(directory::SPACE), &spec.inputs);
+    let argv = hub_cache::with_cache(
+        argv,
+        &job.folder(&ctx.paths).join(worker_layout::SPACE),
+        &spec.inputs,
+    );
     // A built-in stage disables core dumps itself.
     let (argv, direct) = if !spec.secrets.is_empty() && spec.preparation.is_empty() {
         (secrets::disable_core_dumps(argv), Vec::new())
@@ -192,7 +185,7 @@ fn shim_spec(
         (argv, direct(&spec))
     };
 
-    let limits = limits(&ctx.host.isolation, &spec);
+    let limits = cgroup_limits(&ctx.host.isolation, &spec);
     let shim = match &image {
         None => {
             let mut shim = host_process_spec(ctx, job, prepared, home, &libraries, limits);
@@ -251,9 +244,9 @@ fn command(paths: &AgentPaths, job: &WorkerHandle) -> Result<Vec<OsString>, Work
         return Ok(vec!["/proc/self/exe".into(), BUILT_IN_STAGE_VERB.into(), definition.into()]);
     }
 
-    let save_marker = folder.join(directory::SAVE_REQUESTED);
+    let save_marker = folder.join(worker_layout::SAVE_REQUESTED);
     if ranks::waits_for_saves(&spec) {
-        let shared = folder.join(directory::EXEC_ENV);
+        let shared = folder.join(worker_layout::EXEC_ENV);
         fs_err::create_dir_all(&shared).map_err(host_error)?;
         fs_err::set_permissions(shared, Permissions::from_mode(0o755)).map_err(host_error)?;
     }
@@ -306,7 +299,7 @@ fn host_process_spec(
     let needs_cgroup_to_kill = !ctx.host.isolation.pid_namespace;
     // Use a cgroup only for limits that nothing else can enforce, since creating and entering one
     // is the most expensive step.
-    let cgroup_limits = CgroupLimits {
+    let enforced_by_cgroup = CgroupLimits {
         pids: limits.pids.filter(|n| !namespace_limits_pids(&ctx.host.isolation, *n)),
         ..limits
     };
@@ -329,51 +322,14 @@ fn host_process_spec(
         keep: visible_paths(&ctx.paths, job, prepared, home.into_iter().chain(caches)),
         read_only,
         closed: ctx.devices.files_of_others(&job.spec().devices),
-        cgroups: ctx.host.isolation.cgroups.plan(&job.uid, &cgroup_limits, needs_cgroup_to_kill),
+        cgroups: ctx.host.isolation.cgroups.plan(
+            &job.uid,
+            &enforced_by_cgroup,
+            needs_cgroup_to_kill,
+        ),
         rlimits: rlimits(),
         ..WorkerSpec::default()
     }
-}
-
-/// Returns the rlimits for a stage's processes. A stage may raise them up to the host's hard
-/// limits.
-fn rlimits() -> Vec<(i32, u64, u64)> {
-    let raise = |(soft, hard): (u64, u64)| (soft.max(OPEN_FILES_LIMIT.min(hard)), hard);
-    // Disable core dumps: that of a training job is as large as its memory, and lands in its
-    // workspace.
-    let disable = |(_, hard): (u64, u64)| (0, hard);
-    let files = getrlimit(Resource::RLIMIT_NOFILE).map(raise);
-    let core = getrlimit(Resource::RLIMIT_CORE).map(disable);
-
-    let limits = [(Resource::RLIMIT_NOFILE, files), (Resource::RLIMIT_CORE, core)];
-    let to_rlimit = |(resource, limit): (Resource, nix::Result<(u64, u64)>)| {
-        let (soft, hard) = limit.ok()?;
-        Some((resource as i32, soft, hard))
-    };
-    limits.into_iter().filter_map(to_rlimit).collect()
-}
-
-fn limits(isolation: &Isolation, spec: &wire::WorkerSpec) -> CgroupLimits {
-    let cgroups = &isolation.cgroups;
-    let requested = spec.resources.as_ref().map_or(0, |resources| resources.memory_bytes);
-    let memory_bytes = Some(requested).filter(|bytes| *bytes > 0 && cgroups.limits("memory"));
-    let can_limit_pids = cgroups.limits("pids") || namespace_limits_pids(isolation, PIDS_MAX);
-    let pids = can_limit_pids.then_some(PIDS_MAX);
-    let cpu_milli = cgroups.limits("cpu").then(|| share(spec));
-    CgroupLimits { memory_bytes, pids, cpu_milli }
-}
-
-/// Returns a worker's CPU share under contention, in millicores. This is not a limit: the worker
-/// may use CPU that others leave idle.
-pub(super) fn share(spec: &wire::WorkerSpec) -> u64 {
-    let requested = spec.resources.as_ref().map_or(0, |resources| resources.cpu_milli);
-    let minimum = if spec.serve.is_some() { SERVER_CPU_MILLI } else { 1 };
-    requested.max(minimum)
-}
-
-/// Returns whether the stage's PID namespace can enforce this process limit without a cgroup.
-fn namespace_limits_pids(isolation: &Isolation, pids: u64) -> bool {
-    isolation.pids_by_namespace && pids >= PIDS_BY_NAMESPACE_MIN
 }
 
 /// Returns the host paths that are read-only for the stage: its mounts, and the Python environment
@@ -393,7 +349,7 @@ fn visible_paths(
     let mut visible = vec![job.folder(paths).join("space")];
     visible.extend(extra);
     if ranks::waits_for_saves(&job.spec()) {
-        visible.push(job.folder(paths).join(directory::EXEC_ENV));
+        visible.push(job.folder(paths).join(worker_layout::EXEC_ENV));
     }
     visible.extend(prepared.venv.clone());
     visible.extend(prepared.inputs.iter().filter_map(|(_, path)| path.canonicalize().ok()));

@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use runyard_runtime::{WorkerDir, WorkerDirState, WorkerError};
 use runyard_transport::task::blocking;
 
-use super::{WorkerHandle, checkpoints};
+use super::{WorkerContext, WorkerHandle};
+use crate::checkpoints;
 use crate::fault::WorkerFailure;
-use crate::state_dir::AgentPaths;
 
 /// Interval between retries of an unacknowledged stop request.
 const STOP_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -18,17 +18,18 @@ const UNANSWERED_STOPS_MAX: u32 = 5;
 
 /// Asks a worker's shim to stop it, retrying until the shim acknowledges. An unresponsive shim, for
 /// example one whose binary is on a dead file server, is eventually killed.
-pub(crate) async fn stop(paths: &AgentPaths, job: &Arc<WorkerHandle>, grace_ms: u64) {
+pub(crate) async fn stop(ctx: &WorkerContext, job: &Arc<WorkerHandle>, grace_ms: u64) {
+    let checkpoint_ctx = ctx.checkpoints(job);
     let save_ms = job.save_ms().min(grace_ms);
     if save_ms > 0 {
-        checkpoints::save_and_exit(paths, job, Duration::from_millis(save_ms)).await;
+        checkpoints::save_and_exit(&checkpoint_ctx, Duration::from_millis(save_ms)).await;
     }
-    checkpoints::note_termination(paths, job);
+    checkpoints::note_termination(&checkpoint_ctx);
 
     let grace = Duration::from_millis(grace_ms - save_ms);
     let mut unanswered = UnansweredCalls::default();
     loop {
-        let fault = match job.shim(paths) {
+        let fault = match job.shim(&ctx.paths) {
             Ok(None) => return,
             Ok(Some(worker)) => {
                 let request =

@@ -11,9 +11,10 @@ use fs_err as fs;
 use runyard_transport::task::blocking;
 use tokio::sync::Mutex;
 
-use super::{WorkerHandle, open_stage_file};
+use super::WorkerHandle;
 use crate::fault::WorkerFailure;
 use crate::host::{SyncFile, SyncScope};
+use crate::stage_files::open_stage_file;
 use crate::state_dir::AgentPaths;
 
 /// Time that a worker waits for the shared `syncfs` before it fsyncs its own files instead.

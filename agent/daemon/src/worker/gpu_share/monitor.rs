@@ -10,8 +10,8 @@ use runyard_transport::task::blocking;
 use runyard_types::{ByteSize, TimestampMs};
 use tokio::sync::watch;
 
-use super::attribution::{MemoryAttribution, attribute};
 use super::outcome::over_share_message;
+use crate::worker::gpu_attribution::{MemoryAttribution, attribute};
 use crate::worker::{WorkerContext, WorkerHandle, directory, stop};
 
 /// Maximum grace period of a worker over its share. Its neighbours may run out of memory meanwhile.
@@ -40,9 +40,9 @@ pub(crate) async fn watch_gpu_shares(
         (monitor, to_stop) = checked.await.unwrap_or_default();
 
         for job in to_stop {
-            let paths = ctx.paths.clone();
+            let task_ctx = ctx.clone();
             let grace_ms = job.spec().grace_ms.min(GRACE_MS_MAX);
-            ctx.tasks.spawn("over-share", async move { stop(&paths, &job, grace_ms).await });
+            ctx.tasks.spawn("over-share", async move { stop(&task_ctx, &job, grace_ms).await });
         }
     }
 }

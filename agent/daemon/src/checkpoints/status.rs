@@ -7,33 +7,33 @@ use runyard_proto::agent::CheckpointStatus;
 use runyard_support::error_chain;
 use runyard_types::WorkerKey;
 
+use super::CheckpointContext;
 use crate::outbox::ReportOutbox;
-use crate::worker::{WorkerContext, WorkerHandle, duration};
 
 /// How long a stage may run without writing a checkpoint before the user is warned, in ms.
 const NOTHING_WRITTEN_MS: u64 = 15 * 60_000;
 
 /// Puts `status` into the worker's report, if it has changed.
-pub(super) fn report(ctx: &WorkerContext, job: &WorkerHandle, status: CheckpointStatus) {
-    let reported = ctx.outbox.get(&job.key).and_then(|report| report.checkpoint_status);
+pub(super) fn report(ctx: &CheckpointContext, status: CheckpointStatus) {
+    let reported = ctx.outbox.get(&ctx.key).and_then(|report| report.checkpoint_status);
     if reported.unwrap_or_default() != status {
-        ctx.outbox.update_soon(&job.key, |report| report.checkpoint_status = Some(status));
+        ctx.outbox.update_soon(&ctx.key, |report| report.checkpoint_status = Some(status));
     }
 }
 
 /// Returns the warning for a stage that has written no checkpoint, once it has run for long enough.
 /// In a gang, only the first worker is expected to write.
-pub(super) fn nothing_written(ctx: &WorkerContext, job: &WorkerHandle) -> Option<String> {
-    let spec = job.spec();
-    let started_ms = ctx.outbox.get(&job.key)?.started_ms;
+pub(super) fn nothing_written(ctx: &CheckpointContext) -> Option<String> {
+    let spec = ctx.spec();
+    let started_ms = ctx.outbox.get(&ctx.key)?.started_ms;
     let ran_ms = runyard_runtime::clock::utc_ms().saturating_sub(started_ms);
     let path = &spec.checkpoints.as_ref()?.path;
 
     (spec.rank == 0 && started_ms > 0 && ran_ms >= NOTHING_WRITTEN_MS).then(|| {
         format!(
-            "no checkpoint has been saved: the stage wrote none to `{path}` in its first {}; check \
+            "no checkpoint has been saved: the stage wrote none to `{path}` in its first {}m; check \
              that it saves to $RUNYARD_CHECKPOINT_DIR",
-            duration(NOTHING_WRITTEN_MS)
+            NOTHING_WRITTEN_MS / 60_000
         )
     })
 }
@@ -47,8 +47,8 @@ pub(super) struct UploadWarning {
 }
 
 impl UploadWarning {
-    pub(super) fn new(ctx: &WorkerContext, job: &WorkerHandle, step: &str) -> Self {
-        Self { outbox: ctx.outbox.clone(), key: job.key.clone(), step: step.to_owned() }
+    pub(super) fn new(ctx: &CheckpointContext, step: &str) -> Self {
+        Self { outbox: ctx.outbox.clone(), key: ctx.key.clone(), step: step.to_owned() }
     }
 
     pub(super) fn report(&self, error: &TransferError) {

@@ -21,11 +21,11 @@ use super::scan::{FolderScan, FolderScanner};
 use super::tracker::{FolderSnapshot, FolderTracker, GangPosition, IncompleteSave};
 use super::upload::publish;
 use super::verdict::WriterState;
+use crate::checkpoints::CheckpointContext;
+use crate::checkpoints::save_request::{asked, is_terminating};
+use crate::checkpoints::status;
 use crate::fault::WorkerFailure;
 use crate::state_dir::replace;
-use crate::worker::checkpoints::save_request::{asked, is_terminating};
-use crate::worker::checkpoints::status;
-use crate::worker::{WorkerContext, WorkerHandle};
 
 /// The shortest interval between scans. It must resolve saves that are a second apart.
 const SCAN_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,42 +69,36 @@ pub(crate) struct FolderWatcher {
 
 impl FolderWatcher {
     /// Starts watching before the stage starts.
-    pub(in crate::worker::checkpoints) fn begin(
-        ctx: &WorkerContext,
-        job: &WorkerHandle,
+    pub(in crate::checkpoints) fn begin(
+        ctx: &CheckpointContext,
         path: RelPath,
         restored: RestoredSnapshot,
     ) -> Self {
         let index = SnapshotIndex { roots: restored.roots, saved: Vec::new() };
-        let watcher = Self::new(ctx, job, path, index, restored.manifest);
-        watcher.persist(&job.folder(&ctx.paths));
+        let watcher = Self::new(ctx, path, index, restored.manifest);
+        watcher.persist(&ctx.worker_dir);
         watcher
     }
 
     /// Resumes watching a stage that an earlier agent process started.
-    pub(in crate::worker::checkpoints) fn adopt(
-        ctx: &WorkerContext,
-        job: &WorkerHandle,
-        path: RelPath,
-    ) -> Self {
-        let bytes = std::fs::read(job.folder(&ctx.paths).join(INDEX_FILE)).unwrap_or_default();
+    pub(in crate::checkpoints) fn adopt(ctx: &CheckpointContext, path: RelPath) -> Self {
+        let bytes = std::fs::read(ctx.worker_dir.join(INDEX_FILE)).unwrap_or_default();
         let (index, manifest) = serde_json::from_slice(&bytes).unwrap_or_default();
-        let watcher = Self::new(ctx, job, path, index, manifest);
-        watcher.report_saved(ctx, job);
+        let watcher = Self::new(ctx, path, index, manifest);
+        watcher.report_saved(ctx);
         watcher
     }
 
     fn new(
-        ctx: &WorkerContext,
-        job: &WorkerHandle,
+        ctx: &CheckpointContext,
         path: RelPath,
         index: SnapshotIndex,
         manifest: FolderManifest,
     ) -> Self {
-        let scanner = FolderScanner::new(&job.workspace(&ctx.paths).work(), path);
+        let scanner = FolderScanner::new(&ctx.work, path);
         Self {
             scanner: Arc::new(Mutex::new(scanner)),
-            tracker: FolderTracker::new(manifest, position(job)),
+            tracker: FolderTracker::new(manifest, position(ctx)),
             index,
             scan_time: Duration::ZERO,
             planned_ms: 0,
@@ -116,12 +110,12 @@ impl FolderWatcher {
     }
 
     /// Returns the pause before the next scan. Scans of a large directory use a tenth of the time.
-    pub(in crate::worker::checkpoints) fn pause(&self) -> Duration {
+    pub(in crate::checkpoints) fn pause(&self) -> Duration {
         (self.scan_time * 10).clamp(SCAN_INTERVAL, Duration::from_secs(10))
     }
 
     /// Returns whether there is no save worth waiting for, for a stop that began at `since_ms`.
-    pub(in crate::worker::checkpoints) fn is_settled(&self, since_ms: u64) -> bool {
+    pub(in crate::checkpoints) fn is_settled(&self, since_ms: u64) -> bool {
         let is_active = |(save, _): &(IncompleteSave, u64)| {
             self.planned_ms.saturating_sub(save.written_ms) < 15_000
         };
@@ -131,28 +125,24 @@ impl FolderWatcher {
     }
 
     /// Saves the checkpoints that are complete, and updates the worker's report.
-    pub(in crate::worker::checkpoints) async fn save(
-        &mut self,
-        ctx: &Arc<WorkerContext>,
-        job: &Arc<WorkerHandle>,
-    ) {
+    pub(in crate::checkpoints) async fn save(&mut self, ctx: &Arc<CheckpointContext>) {
         // After the stage has ended there is no next call, so save all that remains.
-        let mut rounds = if job.is_finished() { GANG_REPORT_LEN } else { 1 };
-        while rounds > 0 && self.save_once(ctx, job).await {
+        let mut rounds = if ctx.is_finished() { GANG_REPORT_LEN } else { 1 };
+        while rounds > 0 && self.save_once(ctx).await {
             rounds -= 1;
         }
-        self.report_status(ctx, job);
+        self.report_status(ctx);
     }
 
     /// Takes at most one snapshot. Returns whether another call might take one more.
-    async fn save_once(&mut self, ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) -> bool {
-        let Some(scan) = self.scan(ctx, job).await else { return false };
-        let plan = self.tracker.plan(&scan, writer_state(ctx, job));
+    async fn save_once(&mut self, ctx: &Arc<CheckpointContext>) -> bool {
+        let Some(scan) = self.scan(ctx).await else { return false };
+        let plan = self.tracker.plan(&scan, writer_state(ctx));
         let since_ms = self.incomplete.as_ref().map_or(scan.at_ms, |(_, since_ms)| *since_ms);
         self.incomplete = plan.incomplete.map(|save| (save, since_ms));
 
         let is_due = self.failure.as_ref().is_none_or(|(_, retry_ms)| *retry_ms <= scan.at_ms);
-        let snapshot = if is_due || job.is_finished() { plan.snapshot } else { None };
+        let snapshot = if is_due || ctx.is_finished() { plan.snapshot } else { None };
         let Some(snapshot) = snapshot else {
             self.planned_ms = scan.at_ms;
             self.failure.take_if(|(_, retry_ms)| *retry_ms == 0);
@@ -160,7 +150,7 @@ impl FolderWatcher {
         };
 
         let step = snapshot.step.clone();
-        match Box::pin(self.upload(ctx, job, snapshot)).await {
+        match Box::pin(self.upload(ctx, snapshot)).await {
             Ok(true) => {
                 self.planned_ms = scan.at_ms;
                 self.snapshot_ms = scan.at_ms;
@@ -170,7 +160,7 @@ impl FolderWatcher {
             }
             Ok(false) => true,
             Err(fault) => {
-                tracing::warn!(worker = %job.key, step, reason = fault.reason, "failed to save checkpoint");
+                tracing::warn!(worker = %ctx.key, step, reason = fault.reason, "failed to save checkpoint");
                 let reason = format!("checkpoint `{step}` was not saved: {}", fault.reason);
                 self.failure = Some((reason, utc_ms() + RETRY_MS));
                 false
@@ -178,15 +168,11 @@ impl FolderWatcher {
         }
     }
 
-    async fn scan(
-        &mut self,
-        ctx: &Arc<WorkerContext>,
-        job: &Arc<WorkerHandle>,
-    ) -> Option<FolderScan> {
-        let (scanner, agent, worker) = (self.scanner.clone(), ctx.clone(), job.clone());
+    async fn scan(&mut self, ctx: &Arc<CheckpointContext>) -> Option<FolderScan> {
+        let (scanner, ctx) = (self.scanner.clone(), ctx.clone());
         let scanned = blocking(move || {
             let started_at = Instant::now();
-            let is_running = || writer_state(&agent, &worker) == WriterState::Running;
+            let is_running = || writer_state(&ctx) == WriterState::Running;
             let scan = scanner.lock().unwrap_or_else(PoisonError::into_inner).scan(is_running);
             Ok((
                 scan.map_err(|error| WorkerFailure::failure(error.to_string()))?,
@@ -211,14 +197,13 @@ impl FolderWatcher {
     /// Uploads a snapshot. Returns `false` if it must be planned again.
     async fn upload(
         &mut self,
-        ctx: &Arc<WorkerContext>,
-        job: &Arc<WorkerHandle>,
+        ctx: &Arc<CheckpointContext>,
         snapshot: FolderSnapshot,
     ) -> Result<bool, WorkerFailure> {
         let step = snapshot.step.clone();
         let saved_ms = snapshot.saved_ms;
         let scanner = self.scanner.clone();
-        let worker_dir = job.folder(&ctx.paths);
+        let worker_dir = ctx.worker_dir.clone();
         let previous = self.tracker.saved().clone();
         let copy_all = self.copy_all;
         let captured = blocking(move || {
@@ -229,13 +214,13 @@ impl FolderWatcher {
         });
         let Some(captured) = captured.await?? else { return Ok(false) };
 
-        let mut upload = Box::pin(publish(ctx, job, &step, &captured, self.index.roots.clone()));
+        let mut upload = Box::pin(publish(ctx, &step, &captured, self.index.roots.clone()));
         // Keep scanning, since the tracker learns from every save. Cancel-safe: the upload is only
         // borrowed.
         let published = loop {
             match tokio::time::timeout(self.pause(), &mut upload).await {
                 Ok(published) => break published,
-                Err(_) => drop(self.scan(ctx, job).await),
+                Err(_) => drop(self.scan(ctx).await),
             }
         };
         drop(upload);
@@ -245,7 +230,7 @@ impl FolderWatcher {
             return Ok(false);
         }
         let Some(tree) = published? else {
-            tracing::warn!(worker = %job.key, "previous checkpoint is lost; uploading all files again");
+            tracing::warn!(worker = %ctx.key, "previous checkpoint is lost; uploading all files again");
             let patterns = self.tracker.saved().patterns.clone();
             self.tracker.commit(FolderManifest { patterns, ..FolderManifest::default() });
             self.index.roots.clear();
@@ -253,23 +238,23 @@ impl FolderWatcher {
         };
 
         let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
-        tracing::info!(worker = %job.key, step, bytes, sent, "checkpoint saved");
+        tracing::info!(worker = %ctx.key, step, bytes, sent, "checkpoint saved");
         self.tracker.commit(captured.manifest.clone());
 
         // The clock may step backwards, but later checkpoints must count as newer.
         let saved_ms = saved_ms.max(self.index.saved.last().map_or(0, |(.., last_ms)| last_ms + 1));
         self.index.saved.push((step, tree.root, bytes, saved_ms));
-        let keep = match position(job) {
+        let keep = match position(ctx) {
             GangPosition::Alone => {
-                job.spec().checkpoints.as_ref().map_or(1, |rule| rule.keep as usize)
+                ctx.spec().checkpoints.as_ref().map_or(1, |rule| rule.keep as usize)
             }
             _ => GANG_REPORT_LEN,
         };
         self.index.saved.drain(..self.index.saved.len().saturating_sub(keep));
         self.index.roots = vec![tree.root];
 
-        self.persist(&job.folder(&ctx.paths));
-        self.report_saved(ctx, job);
+        self.persist(&ctx.worker_dir);
+        self.report_saved(ctx);
         Ok(true)
     }
 
@@ -283,14 +268,14 @@ impl FolderWatcher {
         }
     }
 
-    fn report_saved(&self, ctx: &WorkerContext, job: &WorkerHandle) {
+    fn report_saved(&self, ctx: &CheckpointContext) {
         let saved = self.index.saved.iter().cloned().map(|(step, root, bytes, saved_ms)| {
             SavedCheckpoint { step, root: root.to_string(), bytes, saved_ms }
         });
-        ctx.outbox.update_soon(&job.key, |report| report.checkpoints = saved.collect());
+        ctx.outbox.update_soon(&ctx.key, |report| report.checkpoints = saved.collect());
     }
 
-    fn report_status(&self, ctx: &WorkerContext, job: &WorkerHandle) {
+    fn report_status(&self, ctx: &CheckpointContext) {
         let now_ms = utc_ms();
         let is_unwritten = !self.tracker.has_written() && self.index.saved.is_empty();
         let is_overdue = |(_, since_ms): &&(IncompleteSave, u64)| {
@@ -299,31 +284,31 @@ impl FolderWatcher {
         let overdue = self.incomplete.as_ref().filter(is_overdue).map(|(save, _)| {
             format!("checkpoint `{}` has not been saved: {}", save.name, save.why)
         });
-        let empty = || if is_unwritten { status::nothing_written(ctx, job) } else { None };
+        let empty = || if is_unwritten { status::nothing_written(ctx) } else { None };
         let warning = self.final_warning().or(overdue).or_else(empty).unwrap_or_default();
 
         let mut status = CheckpointStatus { warning, ..CheckpointStatus::default() };
-        if position(job) != GangPosition::Alone {
+        if position(ctx) != GangPosition::Alone {
             // Rounded down, so that the report does not change with every scan.
             let rounded = |ms: u64| if ms < 2_000 { ms - ms % 250 } else { ms - ms % 2_000 };
             status.interval_ms = rounded(self.tracker.interval_ms(now_ms).min(900_000));
-            status.unwritten_until_ms = match writer_state(ctx, job) {
+            status.unwritten_until_ms = match writer_state(ctx) {
                 _ if !is_unwritten => 0,
                 WriterState::Finished => u64::MAX,
                 _ => rounded(self.planned_ms),
             };
         }
-        status::report(ctx, job, status);
+        status::report(ctx, status);
     }
 
     /// Returns why the last snapshot failed, if it did.
-    pub(in crate::worker::checkpoints) fn final_warning(&self) -> Option<String> {
+    pub(in crate::checkpoints) fn final_warning(&self) -> Option<String> {
         self.failure.as_ref().map(|(reason, _)| reason.clone())
     }
 }
 
-fn position(job: &WorkerHandle) -> GangPosition {
-    let spec = job.spec();
+fn position(ctx: &CheckpointContext) -> GangPosition {
+    let spec = ctx.spec();
     match (spec.nnodes, spec.rank) {
         (0 | 1, _) => GangPosition::Alone,
         (_, 0) => GangPosition::First,
@@ -331,19 +316,18 @@ fn position(job: &WorkerHandle) -> GangPosition {
     }
 }
 
-fn writer_state(ctx: &WorkerContext, job: &WorkerHandle) -> WriterState {
-    let worker_dir = job.folder(&ctx.paths);
-    match job.status(&ctx.paths) {
+fn writer_state(ctx: &CheckpointContext) -> WriterState {
+    match ctx.worker.exit_status(&ctx.paths) {
         Ok(Some(status)) if status.reason == ExitReason::Exit && !status.oom() => match status.code
         {
             Some(0) => WriterState::Finished,
             // A stage that saves on request may exit with any status. An uncaught exception gives
             // 1, and a shell reports a killed child with 128 or more.
-            Some(2..128) if asked(&worker_dir).is_some() => WriterState::Finished,
+            Some(2..128) if asked(&ctx.worker_dir).is_some() => WriterState::Finished,
             _ => WriterState::Interrupted,
         },
         Ok(Some(_)) => WriterState::Interrupted,
-        _ if job.is_finished() || job.lost().is_some() || is_terminating(&worker_dir) => {
+        _ if ctx.is_finished() || ctx.worker.is_shim_lost() || is_terminating(&ctx.worker_dir) => {
             WriterState::Interrupted
         }
         _ => WriterState::Running,

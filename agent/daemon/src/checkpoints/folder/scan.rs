@@ -16,7 +16,7 @@ use super::integrity::{self, FileIntegrity};
 use super::manifest::{FileVersion, SavedLink};
 use super::names::{self, FileRole};
 use super::open_files::open_for_writing;
-use crate::worker::checkpoints::directory::watch;
+use crate::checkpoints::directory::watch;
 
 /// Maximum number of entries in a checkpoint directory.
 const ENTRIES_MAX: usize = 200_000;

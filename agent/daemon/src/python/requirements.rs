@@ -22,15 +22,15 @@ const INCLUDES_MAX: usize = 256;
 
 /// The packages to install, and the additional directories to import from.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Requirements {
+pub(crate) struct Requirements {
     /// The environment, as far as the files describe it.
-    pub(super) spec: EnvironmentSpec,
+    pub(crate) spec: EnvironmentSpec,
     /// Directories that contain packages, relative to the snapshot. `.` is its root.
-    pub(super) sources: Vec<String>,
+    pub(crate) sources: Vec<String>,
     /// The variables that a conda environment file sets.
-    pub(super) variables: BTreeMap<String, String>,
+    pub(crate) variables: BTreeMap<String, String>,
     /// Describes what the files ask for but `spec` lacks, so that other packages may be installed.
-    pub(super) problems: Vec<String>,
+    pub(crate) problems: Vec<String>,
 }
 
 /// Reads the requirements file or `pyproject.toml` at `path` in the snapshot `work`. An error is a

@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::{Table, Value};
 
 use super::requirement_lines::within;
-use crate::worker::stage_files;
+use crate::stage_files;
 
 /// Maximum total size in bytes of the files that are read for one stage.
 const BYTES_MAX: u64 = 16 << 20;

@@ -4,16 +4,15 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use runyard_devices::FIRST_POLL_TIMEOUT;
+use runyard_devices::{DeviceManager, FIRST_POLL_TIMEOUT};
 use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::environment::{CudaRequirement, required_cuda};
 
 use crate::fault::WorkerFailure;
-use crate::worker::WorkerContext;
 
 /// Describes the problem if the worker has GPUs that the packages in `environment` cannot use.
-pub(super) fn mismatch(
-    ctx: &WorkerContext,
+pub(crate) fn cuda_mismatch(
+    devices: &DeviceManager,
     spec: &WorkerSpec,
     environment: &Path,
 ) -> Result<Option<String>, WorkerFailure> {
@@ -22,11 +21,11 @@ pub(super) fn mismatch(
     }
     let Some(required) = required_cuda(environment) else { return Ok(None) };
 
-    let polled = ctx.devices.wait_for_first_poll(FIRST_POLL_TIMEOUT);
+    let polled = devices.wait_for_first_poll(FIRST_POLL_TIMEOUT);
     polled.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
-    let mut devices =
-        ctx.devices.inventory().into_iter().filter(|device| spec.devices.contains(&device.uuid));
-    Ok(devices
+    let mut assigned =
+        devices.inventory().into_iter().filter(|device| spec.devices.contains(&device.uuid));
+    Ok(assigned
         .find_map(|device| describe(&required, device.cuda.as_deref()?, device.driver.as_deref())))
 }
 

@@ -12,7 +12,7 @@ use runyard_support::error_chain;
 use super::manifest::{FileVersion, FolderManifest, MANIFEST};
 use super::names::FileRole;
 use super::tracker::FolderSnapshot;
-use crate::worker::checkpoints::pin::PinnedCheckpoint;
+use crate::checkpoints::pin::PinnedCheckpoint;
 
 /// Files up to this size are always copied. Larger ones are hard-linked, which costs no space but
 /// does not protect them from being overwritten in place.

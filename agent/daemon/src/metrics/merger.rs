@@ -20,9 +20,9 @@ use super::latest::{LatestPoints, MergedSummary};
 use super::mlflow_inbox::{INBOX_FILE, MlflowInboxReader};
 use super::notes::{MergeFault, MergeNotes, shown};
 use super::point::MetricPoint;
+use super::stage_file::read_metrics_chunk;
 use crate::state_dir::replace;
-use crate::worker::directory::SPACE;
-use crate::worker::metrics::read_metrics_chunk;
+use crate::worker_layout::SPACE;
 
 /// The file of merged points, in a worker's directory.
 pub(crate) const MERGED_POINTS_FILE: &str = "merged-points";
@@ -50,7 +50,7 @@ struct MergeProgress {
 
 /// Merges the sources of one worker.
 #[derive(Debug)]
-pub(super) struct MetricMerger {
+pub(crate) struct MetricMerger {
     folder: PathBuf,
     started_ms: u64,
     progress: MergeProgress,
@@ -74,7 +74,7 @@ pub(super) fn has_no_sources(folder: &Path, entries_max: usize) -> bool {
 
 impl MetricMerger {
     /// Starts the merge for a worker's directory, or continues that of an earlier agent process.
-    pub(super) fn open(
+    pub(crate) fn open(
         folder: &Path,
         started_ms: u64,
         rule: Option<&RungRule>,

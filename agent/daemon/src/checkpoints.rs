@@ -4,6 +4,7 @@
 //! Under version 1 of the pipeline file, a checkpoint is one entry of the checkpoint directory
 //! ([`directory`]). From version 2 on, it is a snapshot of the whole directory ([`folder`]).
 
+mod context;
 mod directory;
 mod folder;
 mod pin;
@@ -11,10 +12,11 @@ mod restore;
 mod save_request;
 mod status;
 
-pub(crate) use save_request::checkpoint_before_time_limit;
-
-pub(super) use restore::restore;
-pub(super) use save_request::{SaveReason, asked, note_termination, save_and_exit};
+pub(crate) use context::{CheckpointContext, CheckpointedWorker};
+pub(crate) use restore::restore;
+pub(crate) use save_request::{
+    SaveReason, asked, checkpoint_before_time_limit, note_termination, save_and_exit,
+};
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +29,7 @@ use runyard_proto::agent::{CheckpointStatus, SavedCheckpoint, WorkerSpec};
 use runyard_support::error_chain;
 use runyard_transport::task::blocking;
 
-use super::publish::retry_until_stored;
 use crate::fault::WorkerFailure;
-use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Interval between scans for checkpoints. A scan costs a few system calls, regardless of
 /// checkpoint size.
@@ -48,48 +48,48 @@ fn saves_folder(spec: &WorkerSpec) -> bool {
 }
 
 /// Saves each of a worker's checkpoints as soon as it is complete, until the worker ends.
-pub(crate) async fn watch_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
+pub(crate) async fn watch_checkpoints(ctx: &Arc<CheckpointContext>) {
     loop {
-        let pause = match &*job.checkpoint_dir.lock().await {
+        let pause = match &*ctx.worker.watcher().lock().await {
             Some(CheckpointWatcher::Folder(folder)) => folder.pause(),
             _ => POLL_INTERVAL,
         };
         // Cancel-safe: a timer and a watched value.
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = job.ended() => return,
+            () = ctx.ended() => return,
         }
-        save_checkpoints(ctx, job).await;
+        save_checkpoints(ctx).await;
     }
 }
 
 /// Saves the checkpoints that are complete but not yet saved. Concurrent calls for a worker are
 /// serialized.
-pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerHandle>) {
-    let keep = job.spec().checkpoints.as_ref().map_or(0, |rule| rule.keep as usize);
+pub(crate) async fn save_checkpoints(ctx: &Arc<CheckpointContext>) {
+    let keep = ctx.spec().checkpoints.as_ref().map_or(0, |rule| rule.keep as usize);
     if keep == 0 {
         return;
     }
 
-    let mut watcher = job.checkpoint_dir.lock().await;
-    *watcher = match watcher.take().or_else(|| adopt(ctx, job)) {
+    let mut watcher = ctx.worker.watcher().lock().await;
+    *watcher = match watcher.take().or_else(|| adopt(ctx)) {
         Some(CheckpointWatcher::Entries(dir)) => {
-            let dir = Box::pin(save_entries(ctx, job, dir, keep)).await;
+            let dir = Box::pin(save_entries(ctx, dir, keep)).await;
             if let Some(dir) = &dir {
                 let empty = || {
                     if dir.saved_checkpoints().is_empty() {
-                        status::nothing_written(ctx, job)
+                        status::nothing_written(ctx)
                     } else {
                         None
                     }
                 };
                 let warning = dir.warning().or_else(empty).unwrap_or_default();
-                status::report(ctx, job, CheckpointStatus { warning, ..Default::default() });
+                status::report(ctx, CheckpointStatus { warning, ..Default::default() });
             }
             dir.map(CheckpointWatcher::Entries)
         }
         Some(CheckpointWatcher::Folder(mut folder)) => {
-            Box::pin(folder.save(ctx, job)).await;
+            Box::pin(folder.save(ctx)).await;
             Some(CheckpointWatcher::Folder(folder))
         }
         None => None,
@@ -98,8 +98,7 @@ pub(super) async fn save_checkpoints(ctx: &Arc<WorkerContext>, job: &Arc<WorkerH
 
 /// Saves the complete entries of a checkpoint directory. Returns its state, unless a scan panicked.
 async fn save_entries(
-    ctx: &Arc<WorkerContext>,
-    job: &Arc<WorkerHandle>,
+    ctx: &Arc<CheckpointContext>,
     mut dir: Box<CheckpointDir>,
     keep: usize,
 ) -> Option<Box<CheckpointDir>> {
@@ -112,12 +111,12 @@ async fn save_entries(
         Ok((mut dir, Err(error))) => {
             // The error may persist for the whole run, so log it only once.
             if dir.record_scan_error(&error) {
-                tracing::warn!(worker = %job.key, %error, "failed to scan checkpoints");
+                tracing::warn!(worker = %ctx.key, %error, "failed to scan checkpoints");
             }
             return Some(dir);
         }
         Err(fault) => {
-            tracing::warn!(worker = %job.key, reason = fault.reason, "failed to scan checkpoints");
+            tracing::warn!(worker = %ctx.key, reason = fault.reason, "failed to scan checkpoints");
             return None;
         }
     };
@@ -126,17 +125,17 @@ async fn save_entries(
     // `keep`.
     let skipped = completed.len().saturating_sub(keep);
     for checkpoint in completed.into_iter().skip(skipped) {
-        match publish(ctx, job, &dir, &checkpoint).await {
+        match publish(ctx, &dir, &checkpoint).await {
             Ok(saved) => {
                 dir.record_saved_checkpoint(&checkpoint, saved, keep);
-                dir.persist_index(&job.folder(&ctx.paths));
+                dir.persist_index(&ctx.worker_dir);
                 let saved_checkpoints = dir.saved_checkpoints();
-                ctx.outbox.update_soon(&job.key, |report| report.checkpoints = saved_checkpoints);
+                ctx.outbox.update_soon(&ctx.key, |report| report.checkpoints = saved_checkpoints);
             }
             // A stage may delete its old checkpoints at any time; the next scan finds any
             // replacement.
             Err(fault) => {
-                tracing::warn!(worker = %job.key, step = checkpoint.step, reason = fault.reason, "failed to save checkpoint");
+                tracing::warn!(worker = %ctx.key, step = checkpoint.step, reason = fault.reason, "failed to save checkpoint");
                 if dir.is_unchanged(&checkpoint) {
                     dir.refuse(&checkpoint, &fault.reason);
                 } else {
@@ -149,8 +148,8 @@ async fn save_entries(
 }
 
 /// Returns a warning for the user about the checkpoints of a worker that has ended, if any.
-pub(super) async fn final_warning(job: &WorkerHandle) -> Option<String> {
-    match job.checkpoint_dir.lock().await.as_ref()? {
+pub(crate) async fn final_warning(ctx: &CheckpointContext) -> Option<String> {
+    match ctx.worker.watcher().lock().await.as_ref()? {
         CheckpointWatcher::Entries(dir) => dir.final_warning(),
         CheckpointWatcher::Folder(folder) => folder.final_warning(),
     }
@@ -158,25 +157,23 @@ pub(super) async fn final_warning(job: &WorkerHandle) -> Option<String> {
 
 /// Loads the checkpoint state that an earlier agent process saved. Checkpoints completed since then
 /// are found by their timestamps.
-fn adopt(ctx: &WorkerContext, job: &WorkerHandle) -> Option<CheckpointWatcher> {
-    let rule = job.spec().checkpoints.clone()?;
+fn adopt(ctx: &CheckpointContext) -> Option<CheckpointWatcher> {
+    let rule = ctx.spec().checkpoints.clone()?;
     let path = RelPath::parse(&rule.path).ok()?;
-    if saves_folder(&job.spec()) {
-        return Some(CheckpointWatcher::Folder(Box::new(FolderWatcher::adopt(ctx, job, path))));
+    if saves_folder(&ctx.spec()) {
+        return Some(CheckpointWatcher::Folder(Box::new(FolderWatcher::adopt(ctx, path))));
     }
 
-    let work = job.workspace(&ctx.paths).work();
-    let dir = CheckpointDir::adopt(&work, path, &job.folder(&ctx.paths));
+    let dir = CheckpointDir::adopt(&ctx.work, path, &ctx.worker_dir);
     let saved_checkpoints = dir.saved_checkpoints();
     if !saved_checkpoints.is_empty() {
-        ctx.outbox.update_later(&job.key, |report| report.checkpoints = saved_checkpoints);
+        ctx.outbox.update_later(&ctx.key, |report| report.checkpoints = saved_checkpoints);
     }
     Some(CheckpointWatcher::Entries(Box::new(dir)))
 }
 
 async fn publish(
-    ctx: &Arc<WorkerContext>,
-    job: &Arc<WorkerHandle>,
+    ctx: &Arc<CheckpointContext>,
     dir: &CheckpointDir,
     checkpoint: &CompletedCheckpoint,
 ) -> Result<SavedCheckpoint, WorkerFailure> {
@@ -184,7 +181,7 @@ async fn publish(
         .map_err(|error| WorkerFailure::failure(error.to_string()))?;
     let root = Arc::new(dir.open().map_err(|error| WorkerFailure::failure(error_chain(&error)))?);
     let source = root.clone();
-    let worker_dir = job.folder(&ctx.paths);
+    let worker_dir = ctx.worker_dir.clone();
     let step = name.clone();
     let pinned = blocking(move || PinnedCheckpoint::new(&source, &step, &worker_dir)).await??;
     let changed = || WorkerFailure::failure("it was replaced or removed");
@@ -193,7 +190,7 @@ async fn publish(
     }
 
     let listing = pinned.as_ref().map(|(_, listing)| listing.clone());
-    let warning = status::UploadWarning::new(ctx, job, &checkpoint.step);
+    let warning = status::UploadWarning::new(ctx, &checkpoint.step);
     let label = format!("checkpoint {}", checkpoint.step);
     let names = [name];
     let publish = async move |uploader: Uploader| {
@@ -205,13 +202,13 @@ async fn publish(
         };
         published.inspect_err(|error| warning.report(error))
     };
-    let tree = retry_until_stored(ctx, job, &label, publish).await?;
+    let tree = ctx.blobs.retry_until_stored(&label, publish).await?;
     if pinned.is_none() && !dir.is_unchanged(checkpoint) {
         return Err(changed());
     }
 
     let (bytes, sent) = (tree.bytes, tree.uploaded_bytes);
-    tracing::info!(worker = %job.key, step = checkpoint.step, bytes, sent, "checkpoint saved");
+    tracing::info!(worker = %ctx.key, step = checkpoint.step, bytes, sent, "checkpoint saved");
     Ok(SavedCheckpoint {
         step: checkpoint.step.clone(),
         root: tree.root.to_string(),

@@ -6,41 +6,38 @@ use std::path::Path;
 use runyard_blobs::tree::Tree;
 use runyard_blobs::{RelPath, TransferError};
 use runyard_proto::agent::Checkpoints;
-use runyard_runtime::workspace::Workspace;
 use runyard_transport::task::blocking;
 
+use super::CheckpointContext;
 use super::folder::{self, FolderWatcher, RestoredSnapshot};
 use super::{CheckpointDir, CheckpointWatcher, saves_folder};
 use crate::fault::WorkerFailure;
-use crate::worker::inputs::reject_symlink_in_path;
-use crate::worker::prepare::{digest, downloader, refused};
-use crate::worker::{WorkerContext, WorkerHandle};
+use crate::stage_files::reject_symlink_in_path;
+use crate::worker_blobs::{fetch_failure, parse_root};
 
 /// Creates the checkpoint directory and downloads the checkpoint to resume from, if any.
-pub(in crate::worker) async fn restore(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
+pub(crate) async fn restore(
+    ctx: &CheckpointContext,
     rule: &Checkpoints,
-    workspace: &Workspace,
 ) -> Result<(), WorkerFailure> {
     let invalid =
         |error: &dyn std::fmt::Display| WorkerFailure::failure(format!("`checkpoint`: {error}"));
     let path = RelPath::parse(&rule.path).map_err(|error| invalid(&error))?;
-    if reject_symlink_in_path("", &path, &workspace.work()).is_err() {
+    if reject_symlink_in_path("", &path, &ctx.work).is_err() {
         let message = format!(
             "`{path}` passes through a symlink or a `mount:` input; use a different `path`"
         );
         return Err(invalid(&message));
     }
 
-    let folder = workspace.work().join(path.as_str());
+    let folder = ctx.work.join(path.as_str());
     let mut restored = RestoredSnapshot::default();
     if !rule.step.is_empty() {
         let label = format!("checkpoint {}", rule.step);
-        let downloaded = restore_checkpoint_files(ctx, job, &label, rule, &folder).await;
+        let downloaded = restore_checkpoint_files(ctx, &label, rule, &folder).await;
         if let Err(RestoreFailure { fault, is_lost: true }) = &downloaded {
             let reason = fault.reason.clone();
-            ctx.outbox.update_later(&job.key, |report| report.lost_checkpoint = reason);
+            ctx.outbox.update_later(&ctx.key, |report| report.lost_checkpoint = reason);
         }
         restored = downloaded.map_err(|failed| failed.fault)?;
     }
@@ -49,14 +46,14 @@ pub(in crate::worker) async fn restore(
         WorkerFailure::error(format!("failed to prepare the checkpoint directory: {error}"))
     };
     blocking(move || fs_err::create_dir_all(&folder).map_err(prepare_error)).await??;
-    let watcher = if saves_folder(&job.spec()) {
-        CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, job, path, restored)))
+    let watcher = if saves_folder(&ctx.spec()) {
+        CheckpointWatcher::Folder(Box::new(FolderWatcher::begin(ctx, path, restored)))
     } else {
-        let work = workspace.work();
+        let work = ctx.work.clone();
         let dir = blocking(move || CheckpointDir::begin(&work, path).map_err(prepare_error));
         CheckpointWatcher::Entries(Box::new(dir.await??))
     };
-    *job.checkpoint_dir.lock().await = Some(watcher);
+    *ctx.worker.watcher().lock().await = Some(watcher);
     Ok(())
 }
 
@@ -67,24 +64,22 @@ struct RestoreFailure {
 }
 
 async fn restore_checkpoint_files(
-    ctx: &WorkerContext,
-    job: &WorkerHandle,
+    ctx: &CheckpointContext,
     label: &str,
     rule: &Checkpoints,
     folder: &Path,
 ) -> Result<RestoredSnapshot, RestoreFailure> {
     let transfer_failure = |error: &TransferError| RestoreFailure {
-        fault: refused(label, error),
+        fault: fetch_failure(label, error),
         is_lost: is_lost(error),
     };
     let local_failure = |fault| RestoreFailure { fault, is_lost: false };
 
-    let downloader = downloader(ctx, job, label);
-    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| digest(label, root)).collect();
+    let downloader = ctx.blobs.downloader(label);
+    let roots: Result<Vec<_>, _> = rule.roots.iter().map(|root| parse_root(label, root)).collect();
     let roots = roots.map_err(local_failure)?;
-    if saves_folder(&job.spec()) {
-        let worker_dir = job.folder(&ctx.paths);
-        let restored = Box::pin(folder::restore(&downloader, roots, folder, &worker_dir)).await;
+    if saves_folder(&ctx.spec()) {
+        let restored = Box::pin(folder::restore(&downloader, roots, folder, &ctx.worker_dir)).await;
         return restored.map_err(|error| transfer_failure(&error));
     }
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use runyard_evaluation::metrics::{Line, Lines, NAMES_MAX};
 use runyard_proto::agent::{RungRule, RungValues};
 
-use super::open_stage_file;
 use super::rungs::RungTracker;
 use crate::fault::WorkerFailure;
+use crate::stage_files::open_stage_file;
 
 /// Maximum bytes of a worker's metrics that are stored as a series. The latest values cover the
 /// whole file regardless.

@@ -1,16 +1,14 @@
 //! Asks a stage to save a checkpoint and exit, before it is preempted, evicted or timed out.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use runyard_transport::task::blocking;
 
+use super::CheckpointContext;
 use super::CheckpointWatcher;
 use crate::fault::WorkerFailure;
-use crate::outbox::ReportOutbox;
-use crate::state_dir::AgentPaths;
-use crate::worker::WorkerHandle;
+use crate::worker_layout;
 
 /// The file in the worker's directory that records why the stage was asked. It is on disk because
 /// the stage may exit while no agent is running.
@@ -31,7 +29,7 @@ pub(crate) enum SaveReason {
 }
 
 /// Returns why the stage was asked to save and exit, if it was. `worker_dir` is the worker's directory.
-pub(in crate::worker) fn asked(worker_dir: &Path) -> Option<SaveReason> {
+pub(crate) fn asked(worker_dir: &Path) -> Option<SaveReason> {
     match std::fs::read(worker_dir.join(REASON_FILE)).ok()?.as_slice() {
         b"limit" => Some(SaveReason::ByItsLimit),
         _ => Some(SaveReason::ForItsPlace),
@@ -40,10 +38,10 @@ pub(in crate::worker) fn asked(worker_dir: &Path) -> Option<SaveReason> {
 
 /// Records that a stage with checkpoints is about to get SIGTERM. From then on, a file that it has
 /// closed is not necessarily complete.
-pub(in crate::worker) fn note_termination(paths: &AgentPaths, job: &WorkerHandle) {
-    if job.spec().checkpoints.is_some() {
+pub(crate) fn note_termination(ctx: &CheckpointContext) {
+    if ctx.spec().checkpoints.is_some() {
         // If this fails, the stage's exit status tells the same a moment later.
-        let _ = std::fs::write(job.folder(paths).join(TERMINATING_FILE), "");
+        let _ = std::fs::write(ctx.worker_dir.join(TERMINATING_FILE), "");
     }
 }
 
@@ -54,28 +52,24 @@ pub(super) fn is_terminating(worker_dir: &Path) -> bool {
 
 /// Asks a stage that is being preempted or evicted to save a checkpoint, and waits up to `timeout`
 /// for it to exit. A stage that does not handle the signal may only complete a save in progress.
-pub(in crate::worker) async fn save_and_exit(
-    paths: &AgentPaths,
-    job: &Arc<WorkerHandle>,
-    timeout: Duration,
-) {
+pub(crate) async fn save_and_exit(ctx: &CheckpointContext, timeout: Duration) {
     // Inspecting a process that is stuck in the kernel can block, which must not prevent the stop.
-    let request = tokio::time::timeout(timeout, request_save(paths, job, SaveReason::ForItsPlace));
+    let request = tokio::time::timeout(timeout, request_save(ctx, SaveReason::ForItsPlace));
     let Ok(signalled) = request.await else { return };
 
     if signalled > 0 {
         // Cancel-safe: a watched value and a timer.
-        let _ = tokio::time::timeout(timeout, job.ended()).await;
-    } else if job.spec().checkpoints.as_ref().is_some_and(|rule| rule.keep > 0) {
+        let _ = tokio::time::timeout(timeout, ctx.ended()).await;
+    } else if ctx.spec().checkpoints.as_ref().is_some_and(|rule| rule.keep > 0) {
         // Cancel-safe: it only reads.
-        let _ = tokio::time::timeout(timeout, wait_for_save_in_progress(job)).await;
+        let _ = tokio::time::timeout(timeout, wait_for_save_in_progress(ctx)).await;
     }
 }
 
-async fn wait_for_save_in_progress(job: &WorkerHandle) {
+async fn wait_for_save_in_progress(ctx: &CheckpointContext) {
     let since_ms = runyard_runtime::clock::utc_ms();
-    while !job.is_finished() {
-        match &*job.checkpoint_dir.lock().await {
+    while !ctx.is_finished() {
+        match &*ctx.worker.watcher().lock().await {
             Some(CheckpointWatcher::Folder(folder)) if !folder.is_settled(since_ms) => {}
             _ => return,
         }
@@ -85,15 +79,11 @@ async fn wait_for_save_in_progress(job: &WorkerHandle) {
 
 /// Asks a stage to save a checkpoint and exit one grace period before its timeout, but not within
 /// the first half of its allowed time.
-pub(crate) async fn checkpoint_before_time_limit(
-    paths: &AgentPaths,
-    outbox: &ReportOutbox,
-    job: &Arc<WorkerHandle>,
-) {
-    let spec = job.spec();
+pub(crate) async fn checkpoint_before_time_limit(ctx: &CheckpointContext) {
+    let spec = ctx.spec();
     let grace_ms = spec.checkpoints.as_ref().map_or(0, |rule| rule.grace_ms);
     let due_ms = spec.timeout_ms - grace_ms.min(spec.timeout_ms / 2);
-    let started_ms = outbox.get(&job.key).map_or(0, |report| report.started_ms);
+    let started_ms = ctx.outbox.get(&ctx.key).map_or(0, |report| report.started_ms);
     let ran_ms = match started_ms {
         0 => 0,
         started_ms => runyard_runtime::clock::utc_ms().saturating_sub(started_ms),
@@ -102,20 +92,20 @@ pub(crate) async fn checkpoint_before_time_limit(
     // Cancel-safe: a timer and a watched value.
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(due_ms.saturating_sub(ran_ms))) => {}
-        () = job.ended() => return,
+        () = ctx.ended() => return,
     }
 
     // An earlier agent process may already have asked.
-    if asked(&job.folder(paths)).is_none() {
-        request_save(paths, job, SaveReason::ByItsLimit).await;
+    if asked(&ctx.worker_dir).is_none() {
+        request_save(ctx, SaveReason::ByItsLimit).await;
     }
 }
 
 /// Sends the checkpoint signal and returns the number of processes signalled.
-async fn request_save(paths: &AgentPaths, job: &Arc<WorkerHandle>, reason: SaveReason) -> usize {
-    let Some(rule) = job.spec().checkpoints.clone() else { return 0 };
-    let shim = job.shim(paths);
-    let worker_dir = job.folder(paths);
+async fn request_save(ctx: &CheckpointContext, reason: SaveReason) -> usize {
+    let Some(rule) = ctx.spec().checkpoints.clone() else { return 0 };
+    let shim = ctx.worker.open_shim(&ctx.paths);
+    let worker_dir = ctx.worker_dir.clone();
     let request_task = blocking(move || {
         let Some(shim) = shim.map_err(|error| WorkerFailure::with_cause_chain(&error))? else {
             return Ok(0);
@@ -130,7 +120,7 @@ async fn request_save(paths: &AgentPaths, job: &Arc<WorkerHandle>, reason: SaveR
         fs_err::write(&reason_file, reason_text)
             .map_err(|error| WorkerFailure::error(error.to_string()))?;
         // Fails if the directory is missing, which means that the worker has no ranks that read it.
-        let ranks_marker = worker_dir.join(crate::worker::directory::SAVE_REQUESTED);
+        let ranks_marker = worker_dir.join(worker_layout::SAVE_REQUESTED);
         let _ = std::fs::write(&ranks_marker, "");
 
         let signalled =
@@ -144,11 +134,11 @@ async fn request_save(paths: &AgentPaths, job: &Arc<WorkerHandle>, reason: SaveR
 
     match WorkerFailure::flatten(request_task.await) {
         Ok(processes) => {
-            tracing::info!(worker = %job.key, why = ?reason, processes, "asked worker to save a checkpoint and exit");
+            tracing::info!(worker = %ctx.key, why = ?reason, processes, "asked worker to save a checkpoint and exit");
             processes
         }
         Err(fault) => {
-            tracing::warn!(worker = %job.key, reason = fault.reason, "failed to request a checkpoint");
+            tracing::warn!(worker = %ctx.key, reason = fault.reason, "failed to request a checkpoint");
             0
         }
     }

@@ -39,16 +39,16 @@ pub(super) struct EventFile {
     is_inherited: bool,
 }
 
-/// Adds the new event files in `space` to `files`, and updates the paths of those that moved.
+/// Adds the new event files in `workspace` to `files`, and updates the paths of those that moved.
 pub(super) fn discover(
     files: &mut Vec<EventFile>,
-    space: &RootDir,
+    workspace: &RootDir,
     started_ms: u64,
     notes: &mut MergeNotes,
 ) {
     let limits =
         SearchLimits { since_ms: started_ms, entries_max: usize::MAX, files_max: FILES_MAX };
-    let (discovered, mut is_complete) = find_event_files(space, limits);
+    let (discovered, mut is_complete) = find_event_files(workspace, limits);
 
     for FoundEventFile { path, inode, is_nested } in discovered {
         let path = path.as_str().to_owned();

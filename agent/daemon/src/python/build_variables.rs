@@ -9,7 +9,7 @@ use runyard_proto::agent::WorkerSpec;
 use runyard_runtime::environment::{EnvironmentSpec, is_installer_variable};
 
 /// Returns the names of the secrets that the requirements refer to or that configure an installer.
-pub(super) fn secret_names(spec: &EnvironmentSpec, stage: &WorkerSpec) -> Vec<String> {
+pub(crate) fn secret_names(spec: &EnvironmentSpec, stage: &WorkerSpec) -> Vec<String> {
     let referenced = spec.referenced_variables();
     let is_used = |name: &&String| referenced.contains(name) || is_installer_variable(name);
     stage.secrets.iter().filter(is_used).cloned().collect()

@@ -8,7 +8,7 @@ use runyard_proto::agent::{RungRule, RungValues, WorkerReport};
 
 use super::notes::{MergeFault, MergeNotes, shown};
 use super::point::MetricPoint;
-use crate::worker::rungs::RungTracker;
+use super::rungs::RungTracker;
 
 /// Maximum total length of a task's metric names, once merged ones are among them. A result that
 /// exceeds the leader's size limit would fail the task.

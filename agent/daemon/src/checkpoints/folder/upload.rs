@@ -7,27 +7,24 @@ use runyard_types::Digest;
 
 use super::capture::CapturedSnapshot;
 use super::store;
+use crate::checkpoints::CheckpointContext;
+use crate::checkpoints::restore::is_lost;
+use crate::checkpoints::status::UploadWarning;
 use crate::fault::WorkerFailure;
-use crate::worker::checkpoints::restore::is_lost;
-use crate::worker::checkpoints::status::UploadWarning;
-use crate::worker::prepare::downloader;
-use crate::worker::publish::retry_until_stored;
-use crate::worker::{WorkerContext, WorkerHandle};
 
 /// Stores a captured snapshot. Returns `None` if the store has lost the previous one, `roots`.
 pub(super) async fn publish(
-    ctx: &Arc<WorkerContext>,
-    job: &Arc<WorkerHandle>,
+    ctx: &Arc<CheckpointContext>,
     step: &str,
     captured: &CapturedSnapshot,
     roots: Vec<Digest>,
 ) -> Result<Option<PublishedTree>, WorkerFailure> {
     let label = format!("checkpoint {step}");
-    let remote = ctx.client.remote(&job.key.attempt.task.project);
-    let downloader = downloader(ctx, job, &label);
-    let worker_dir = job.folder(&ctx.paths);
+    let remote = ctx.blobs.remote();
+    let downloader = ctx.blobs.downloader(&label);
+    let worker_dir = ctx.worker_dir.clone();
     let (listing, manifest) = (captured.listing.clone(), captured.manifest.clone());
-    let warning = UploadWarning::new(ctx, job, step);
+    let warning = UploadWarning::new(ctx, step);
     let previous_lost = Arc::new(OnceLock::new());
     let lost_flag = previous_lost.clone();
 
@@ -47,7 +44,7 @@ pub(super) async fn publish(
         stored.inspect_err(|error| warning.report(error))
     };
 
-    match retry_until_stored(ctx, job, &label, publish).await {
+    match ctx.blobs.retry_until_stored(&label, publish).await {
         Err(_) if previous_lost.get().is_some() => Ok(None),
         published => published.map(Some),
     }

@@ -1,0 +1,98 @@
+//! Reads a worker's `$RUNYARD_METRICS`, and merges its TensorBoard scalars, MLflow points and GPU
+//! samples into a second file of JSON lines. The two are shipped together.
+//!
+//! Every source is a file that is read from a saved offset, so the next agent process continues
+//! without losing or repeating a point.
+
+mod discovery;
+mod duplicates;
+mod event_files;
+mod event_records;
+mod event_scalars;
+#[cfg(test)]
+mod fixtures;
+mod latest;
+mod merger;
+mod mlflow_inbox;
+mod notes;
+mod point;
+mod rungs;
+mod stage_file;
+#[cfg(test)]
+mod tests;
+
+use std::path::Path;
+use std::sync::{Mutex, PoisonError};
+
+pub(crate) use latest::MergedSummary;
+pub(crate) use merger::{MERGED_POINTS_FILE, MetricMerger};
+pub(crate) use mlflow_inbox::{MlflowPoint, MlflowRecord};
+pub(crate) use point::write_gpu_line;
+pub(crate) use stage_file::{MetricsTracker, SERIES_BYTES_MAX, read_metrics_chunk};
+
+use crate::fault::WorkerFailure;
+
+/// Maximum number of directory entries that the control thread lists to rule out event files.
+const INLINE_ENTRIES_MAX: usize = 32;
+
+/// The state of a worker's merge. The lock is held while files are read.
+#[derive(Debug, Default)]
+pub(crate) struct MergedMetrics(Mutex<MergeState>);
+
+#[derive(Debug, Default)]
+enum MergeState {
+    #[default]
+    Unopened,
+    Open(Box<MetricMerger>),
+    Finished(MergedSummary),
+}
+
+impl MergedMetrics {
+    /// Finishes the merge of an ended worker if a few small reads show that it has no sources.
+    /// Returns whether the merge is finished and empty. Does not wait for a merge in progress.
+    pub(crate) fn finish_if_empty(&self, worker_dir: &Path, is_adopted: bool) -> bool {
+        let Ok(mut state) = self.0.try_lock() else { return false };
+        if matches!(*state, MergeState::Unopened)
+            && !is_adopted
+            && merger::has_no_sources(worker_dir, INLINE_ENTRIES_MAX)
+        {
+            *state = MergeState::Finished(MergedSummary::default());
+        }
+        matches!(&*state, MergeState::Finished(summary) if *summary == MergedSummary::default())
+    }
+
+    /// Returns how much of a running worker's TensorBoard files has been read. Blocks during a merge.
+    pub(crate) fn event_bytes_read(&self) -> u64 {
+        match &*self.0.lock().unwrap_or_else(PoisonError::into_inner) {
+            MergeState::Open(merger) => merger.event_bytes_read(),
+            MergeState::Unopened | MergeState::Finished(_) => 0,
+        }
+    }
+
+    /// Merges the new points and `gpu_lines`, or with `is_final`, all remaining points. `open`
+    /// creates the merger on first use. Blocks.
+    pub(crate) fn merge(
+        &self,
+        gpu_lines: &[u8],
+        is_final: bool,
+        open: impl FnOnce() -> Result<MetricMerger, WorkerFailure>,
+    ) -> Result<MergedSummary, WorkerFailure> {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut merger = match &mut *state {
+            MergeState::Finished(summary) => return Ok(summary.clone()),
+            state => match std::mem::take(state) {
+                MergeState::Open(merger) => merger,
+                _ => Box::new(open()?),
+            },
+        };
+
+        if is_final {
+            let summary = merger.finish();
+            *state = MergeState::Finished(summary.clone());
+            return Ok(summary);
+        }
+        let summary = merger.poll(gpu_lines);
+        *state = MergeState::Open(merger);
+        Ok(summary)
+    }
+}

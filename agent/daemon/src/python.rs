@@ -1,0 +1,120 @@
+//! Resolves a stage's Python environment: reads what to build from the code's requirements, or
+//! finds an existing one on the host.
+
+mod build_variables;
+mod conda_file;
+mod cuda_check;
+mod poetry_graph;
+mod poetry_lock;
+mod pyproject;
+mod requirement_lines;
+mod requirements;
+mod snapshot_reader;
+#[cfg(test)]
+mod tests;
+mod uv_lock;
+mod uv_settings;
+
+use std::path::{Path, PathBuf};
+
+use runyard_pipeline::git_requirements::pin;
+use runyard_proto::agent::{Python, WorkerSpec};
+use runyard_runtime::environment::{
+    BuiltEnvironment, EnvironmentCache, EnvironmentError, EnvironmentSpec,
+};
+use runyard_support::error_chain;
+
+pub(crate) use self::build_variables::secret_names;
+pub(crate) use self::cuda_check::cuda_mismatch;
+use self::requirements::Requirements;
+use crate::fault::WorkerFailure;
+use crate::stage_files::open_stage_file;
+
+/// The Python environment that a stage runs in.
+#[derive(Debug)]
+pub(crate) struct ResolvedPythonEnv {
+    pub(crate) path: PathBuf,
+    pub(crate) built: Option<BuiltEnvironment>,
+    /// Absolute paths of the code directories that contain packages.
+    pub(crate) sources: Vec<PathBuf>,
+    /// Warnings for the start of the stage's log.
+    pub(crate) notices: Vec<String>,
+}
+
+/// Adds what the stage and its run decide to what the files say.
+pub(crate) fn apply_stage(spec: &mut EnvironmentSpec, python: &Python, stage: &WorkerSpec) {
+    let non_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    spec.python = non_empty(&python.version);
+    spec.index = non_empty(&python.index);
+    spec.no_build_isolation.extend(python.no_build_isolation.iter().cloned());
+    spec.no_build_isolation.sort();
+    spec.no_build_isolation.dedup();
+
+    let mut texts = vec![&mut spec.requirements, &mut spec.constraints];
+    if let Some(uv) = &mut spec.uv {
+        texts.extend(uv.requirements.iter_mut().chain([&mut uv.tables]));
+    }
+    for text in texts {
+        *text = pin(text, |key| python.git_commits.get(key).cloned());
+    }
+    spec.variables = build_variables::plain_variables(spec, stage);
+}
+
+/// Classifies a build error. Uninstallable requirements are a user failure; a missing interpreter
+/// or a disk problem is a node error.
+pub(crate) fn build_failure(error: &EnvironmentError) -> WorkerFailure {
+    match error {
+        EnvironmentError::Step { .. } | EnvironmentError::UvSourcesWithConda => {
+            WorkerFailure::failure(error_chain(error))
+        }
+        _ => WorkerFailure::with_cause_chain(error),
+    }
+}
+
+pub(crate) fn host_environment(
+    venv: &str,
+    work: &Path,
+) -> Result<ResolvedPythonEnv, WorkerFailure> {
+    let path = work.join(venv);
+    if path.join("bin/python").exists() {
+        return Ok(ResolvedPythonEnv {
+            path,
+            built: None,
+            sources: Vec::new(),
+            notices: Vec::new(),
+        });
+    }
+    Err(WorkerFailure::error(format!(
+        "`python: venv: {venv}`: `{}` does not exist on this node",
+        path.join("bin/python").display()
+    )))
+}
+
+/// Reads the stage's requirements in the format that the file's name selects.
+pub(crate) fn read_requirements(
+    environments: &EnvironmentCache,
+    python: &Python,
+    work: &Path,
+) -> Result<Requirements, WorkerFailure> {
+    let path = &python.requirements_path;
+    if path.is_empty() {
+        return requirements::of_text(work, &python.requirements)
+            .map_err(|reason| WorkerFailure::failure(format!("Python environment: {reason}")));
+    }
+
+    let invalid = |reason| WorkerFailure::failure(format!("`python: {path}`: {reason}"));
+    let read = match path.rsplit('/').next().unwrap_or_default() {
+        "uv.lock" => {
+            // Verify that the path to the lock file does not leave the snapshot through a symlink.
+            open_stage_file(work, path).map_err(invalid)?;
+            let folder = work.join(path).parent().map_or_else(|| work.into(), Path::to_path_buf);
+            let exported =
+                environments.export_uv_lock(&folder).map_err(|error| build_failure(&error))?;
+            uv_lock::read(work, path, &exported)
+        }
+        "poetry.lock" => poetry_lock::read(work, path),
+        name if name.ends_with(".yml") || name.ends_with(".yaml") => conda_file::read(work, path),
+        _ => requirements::read(work, path),
+    };
+    read.map_err(invalid)
+}

@@ -1,0 +1,60 @@
+//! Drives the [merge](crate::metrics) of a worker's metrics.
+
+use std::sync::Arc;
+
+use runyard_transport::task::blocking;
+
+use super::WorkerHandle;
+use crate::fault::WorkerFailure;
+use crate::metrics::{MergedSummary, MetricMerger};
+use crate::state_dir::AgentPaths;
+
+/// Fast path for a worker that has ended: returns `true` if a few small reads show that it has
+/// nothing to merge.
+pub(super) fn has_nothing_to_merge(paths: &AgentPaths, job: &WorkerHandle) -> bool {
+    !job.spec().merges_metrics
+        || job.merged_metrics.finish_if_empty(&job.folder(paths), job.is_adopted())
+}
+
+/// Merges the points that a running worker has logged since the last call, and `gpu_lines`.
+pub(crate) async fn merge_new_metrics(
+    paths: &AgentPaths,
+    job: &Arc<WorkerHandle>,
+    gpu_lines: Vec<u8>,
+) -> Result<MergedSummary, WorkerFailure> {
+    merge(paths, job, gpu_lines, false).await
+}
+
+/// Reads all sources of an ended worker to their end. Later calls return the same summary.
+pub(crate) async fn merge_all_metrics(
+    paths: &AgentPaths,
+    job: &Arc<WorkerHandle>,
+) -> Result<MergedSummary, WorkerFailure> {
+    if has_nothing_to_merge(paths, job) {
+        return Ok(MergedSummary::default());
+    }
+    merge(paths, job, Vec::new(), true).await
+}
+
+async fn merge(
+    paths: &AgentPaths,
+    job: &Arc<WorkerHandle>,
+    gpu_lines: Vec<u8>,
+    is_final: bool,
+) -> Result<MergedSummary, WorkerFailure> {
+    if !job.spec().merges_metrics {
+        return Ok(MergedSummary::default());
+    }
+
+    let (paths, job) = (paths.clone(), job.clone());
+    blocking(move || job.merged_metrics.merge(&gpu_lines, is_final, || open(&paths, &job))).await?
+}
+
+fn open(paths: &AgentPaths, job: &WorkerHandle) -> Result<MetricMerger, WorkerFailure> {
+    let started = job.shim(paths).and_then(|shim| shim.map(|shim| shim.started_ms()).transpose());
+    let started = started.map_err(|error| WorkerFailure::with_cause_chain(&error))?;
+    // Without a start, no event file is the stage's own.
+    let started_ms = started.flatten().unwrap_or(u64::MAX);
+    MetricMerger::open(&job.folder(paths), started_ms, job.spec().rung_rule.as_ref())
+        .map_err(|error| WorkerFailure::with_cause_chain(&error))
+}

@@ -1,0 +1,38 @@
+//! What the preparation of a worker hands to its start.
+
+use std::net::TcpListener;
+use std::path::PathBuf;
+
+use runyard_runtime::container::ImageEntrypoint;
+use runyard_runtime::environment::BuiltEnvironment;
+
+use super::snapshot::SnapshotChanges;
+
+/// The results of preparation that a worker is started with.
+#[derive(Debug, Default)]
+pub(crate) struct PreparedWorker {
+    pub(super) snapshot: SnapshotChanges,
+    /// Each input's name and absolute path.
+    pub(super) inputs: Vec<(String, PathBuf)>,
+    /// Read-only host mounts, as (host path, path that the stage sees).
+    pub(super) mounts: Vec<(PathBuf, PathBuf)>,
+    pub(super) venv: Option<PathBuf>,
+    /// Protects a built environment from eviction while the worker exists.
+    pub(super) built_environment: Option<BuiltEnvironment>,
+    /// Code directories from which the stage imports packages as if they were installed.
+    pub(super) sources: Vec<PathBuf>,
+    /// The image's default command, if the stage has none.
+    pub(super) entrypoint: Option<ImageEntrypoint>,
+    /// The path of the served model.
+    pub(super) model: Option<PathBuf>,
+    /// The port for a replica or a gang's rendezvous. `port_reservation` reserves it until the start.
+    pub(super) port: u16,
+    pub(super) port_reservation: Option<TcpListener>,
+}
+
+impl PreparedWorker {
+    /// Returns the worker's built Python environment, if any.
+    pub(crate) fn environment(&self) -> Option<&BuiltEnvironment> {
+        self.built_environment.as_ref()
+    }
+}

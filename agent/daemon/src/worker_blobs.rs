@@ -1,0 +1,131 @@
+//! Downloads and uploads blobs on behalf of one worker.
+//!
+//! A `label`, such as "checkpoint 500", names the data in messages.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use runyard_blobs::client::ProgressCallback;
+use runyard_blobs::files::FileError;
+use runyard_blobs::{
+    BlobCache, Downloader, PublishedTree, RemoteStore, TransferError, TransferProgress, Uploader,
+};
+use runyard_support::error_chain;
+use runyard_types::{Digest, WorkerKey};
+use tokio_util::sync::CancellationToken;
+
+use crate::client::CoordinatorClient;
+use crate::fault::WorkerFailure;
+
+/// Bytes between progress lines; large enough not to flood the log.
+const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
+/// How long to retry a failing store while the cluster is reachable.
+const STORE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Interval between retries of a failed upload.
+const STORE_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// A worker's access to the blobs of its project.
+#[derive(Debug)]
+pub(crate) struct WorkerBlobs {
+    pub(crate) key: WorkerKey,
+    pub(crate) client: Arc<CoordinatorClient>,
+    pub(crate) cache: Arc<BlobCache>,
+    /// Cancels uploads when the agent stops.
+    pub(crate) stop: CancellationToken,
+}
+
+impl WorkerBlobs {
+    pub(crate) fn remote(&self) -> RemoteStore {
+        self.client.remote(&self.key.attempt.task.project)
+    }
+
+    /// Creates a downloader for a worker's project that uses the local cache and logs its progress.
+    pub(crate) fn downloader(&self, label: &str) -> Downloader {
+        Downloader::new(self.remote())
+            .with_cache(self.cache.clone())
+            .with_progress(progress_logger(&self.key, label))
+    }
+
+    /// Retries an upload until it succeeds. Waits out a cluster outage indefinitely, but a failing
+    /// store with a reachable cluster for only ten minutes. Each attempt holds a transfer permit; the
+    /// pauses between attempts do not.
+    pub(crate) async fn retry_until_stored<W>(
+        &self,
+        label: &str,
+        publish: W,
+    ) -> Result<PublishedTree, WorkerFailure>
+    where
+        W: AsyncFnOnce(Uploader) -> Result<PublishedTree, TransferError> + Clone + Send + 'static,
+    {
+        let mut failing_since: Option<Instant> = None;
+        loop {
+            let uploader = Uploader::new(self.remote());
+            let attempt = publish.clone();
+            let result = self.client.transfers.data(&self.stop, move || attempt(uploader)).await;
+            let error = match result {
+                Ok(Ok(published)) => return Ok(published),
+                Ok(Err(error)) => error,
+                Err(error) => {
+                    return Err(WorkerFailure::error(format!("failed to upload {label}: {error}")));
+                }
+            };
+            if let Some(fault) = user_failure(label, &error) {
+                return Err(fault);
+            }
+
+            let connected = *self.client.connected.borrow();
+            let since = *failing_since.get_or_insert_with(Instant::now);
+            if !connected {
+                failing_since = None;
+            } else if since.elapsed() >= STORE_TIMEOUT || !is_remote(&error) {
+                return Err(WorkerFailure::error(format!(
+                    "failed to upload {label}: {}",
+                    error_chain(&error)
+                )));
+            }
+
+            tracing::warn!(what = label, error = error_chain(&error), "upload failed; retrying");
+            tokio::time::sleep(STORE_RETRY_INTERVAL).await;
+        }
+    }
+}
+
+fn progress_logger(key: &WorkerKey, label: &str) -> ProgressCallback {
+    let logged_step = std::sync::atomic::AtomicU64::new(0);
+    let (key, label) = (key.clone(), label.to_owned());
+    Arc::new(move |current: TransferProgress| {
+        let step = current.wire_bytes / PROGRESS_INTERVAL_BYTES;
+        if logged_step.swap(step, std::sync::atomic::Ordering::Relaxed) != step {
+            let (done_mib, total_mib) = (current.bytes >> 20, current.bytes_total >> 20);
+            tracing::info!(worker = %key, what = label, done = done_mib, all = total_mib, "download progress (MiB)");
+        }
+    })
+}
+
+pub(crate) fn parse_root(label: &str, root: &str) -> Result<Digest, WorkerFailure> {
+    Digest::parse(root).map_err(|error| WorkerFailure::error(format!("{label}: `{root}`: {error}")))
+}
+
+pub(crate) fn fetch_failure(label: &str, error: &dyn std::error::Error) -> WorkerFailure {
+    WorkerFailure::error(format!("failed to fetch {label}: {}", error_chain(error)))
+}
+
+fn is_remote(error: &TransferError) -> bool {
+    matches!(error, TransferError::Remote { .. } | TransferError::Protocol)
+}
+
+/// Returns a user failure that names the output if the stage left it missing or invalid.
+fn user_failure(label: &str, error: &TransferError) -> Option<WorkerFailure> {
+    let text = match error {
+        TransferError::File(FileError::Missing(path, _)) => {
+            format!("{label} is missing: `{path}` does not exist in the stage's working directory")
+        }
+        TransferError::File(FileError::Io { .. }) => return None,
+        TransferError::File(error) => format!("cannot upload {label}: {error}"),
+        TransferError::Growing(_) | TransferError::Tree(_) => {
+            format!("cannot upload {label}: {error}")
+        }
+        _ => return None,
+    };
+    Some(WorkerFailure::failure(text))
+}

@@ -1,0 +1,23 @@
+//! The layout of the agent's per-worker directory, which contains:
+//!
+//! * `worker`: the desired spec.
+//! * `report`: the collected result, if collecting it again would be costly.
+//! * `uses`: the device usage.
+//! * `space/`: the workspace.
+//! * `mlflow-points`, `merged-points`, `merged-progress`, `series-positions`: the metrics that are
+//!   not from `$RUNYARD_METRICS`, and how far they are merged and sealed.
+//! * `doors/`: files that the stage can read but not write: the environment of exec sessions in a
+//!   container, and the marker of a checkpoint request.
+//! * `over-share`: why the agent stops the worker, if it exceeded its share of GPU memory.
+//! * `ready`: present if the replica has passed its readiness check.
+//! * `oom`: present if the container ran out of memory (containers only).
+
+pub(crate) const WORKER: &str = "worker";
+pub(crate) const SPACE: &str = "space";
+/// The directory that passes environment variables to exec sessions in a container.
+pub(crate) const EXEC_ENV: &str = "doors";
+/// A marker file: the stage was asked to save a checkpoint. Its directory exists only for workers
+/// that read it.
+pub(crate) const SAVE_REQUESTED: &str = "doors/save-requested";
+/// A marker file: the container engine reported an OOM kill.
+pub(crate) const OOM: &str = "oom";
