@@ -7,17 +7,17 @@ use runyard_replication::ProposalError;
 use runyard_state::{CommandError, CommandReply};
 use runyard_support::error_chain;
 use runyard_transport::retry::busy;
-use tokio::task::JoinError;
+use runyard_transport::task::BlockingError;
 use tonic::Status;
 
 const BUSY: &str = "the coordinator's Raft log is overloaded; try again in a moment";
 
 /// Maps a failed proposal or read to a status.
-pub(crate) fn status(denied: ProposalError) -> Status {
-    match denied {
+pub(crate) fn status(failure: ProposalError) -> Status {
+    match failure {
         ProposalError::Refused(refusal) => refused(&refusal),
-        ProposalError::TooLarge { .. } => Status::invalid_argument(denied.to_string()),
-        ProposalError::NoRoom { .. } => Status::resource_exhausted(denied.to_string()),
+        ProposalError::TooLarge { .. } => Status::invalid_argument(failure.to_string()),
+        ProposalError::NoRoom { .. } => Status::resource_exhausted(failure.to_string()),
         ProposalError::Propose(ProposeError::Busy) => busy(BUSY),
         ProposalError::Read(ReadError::Busy) => busy(BUSY),
         ProposalError::Propose(error) => {
@@ -31,19 +31,19 @@ pub(crate) fn status(denied: ProposalError) -> Status {
         ProposalError::Read(error) => {
             Status::unavailable(format!("cannot read the latest state now: {error}"))
         }
-        ProposalError::WrongClock { .. } => Status::unavailable(denied.to_string()),
+        ProposalError::WrongClock { .. } => Status::unavailable(failure.to_string()),
         ProposalError::Stopping => Status::unavailable("the coordinator is stopping; try again"),
     }
 }
 
 /// Describes a blocking task that panicked or was cancelled, including the panic message.
 /// `operation` completes the phrase "failed to".
-pub(crate) fn task_failure(operation: &str, error: &JoinError) -> String {
+pub(crate) fn task_failure(operation: &str, error: &BlockingError) -> String {
     format!("failed to {operation}: {error}")
 }
 
 /// Returns a function that maps the failure of a blocking task to an `Internal` status.
-pub(crate) fn task_failed(operation: &'static str) -> impl FnOnce(JoinError) -> Status {
+pub(crate) fn task_failed(operation: &'static str) -> impl FnOnce(BlockingError) -> Status {
     move |error| Status::internal(task_failure(operation, &error))
 }
 
@@ -75,9 +75,9 @@ pub(crate) fn store(error: StoreError) -> Status {
     store_status(&error)
 }
 
-/// Runs `answer`, but fails if it read the store during an outage, and so may be wrong or incomplete.
-pub(crate) fn with_available_store<T>(answer: impl FnOnce() -> T) -> Result<T, Status> {
-    runyard_blobs::store::unless_unavailable(answer).ok_or_else(store_unavailable)
+/// Runs `respond`, but fails if it read the store during an outage, and so may be wrong or incomplete.
+pub(crate) fn with_available_store<T>(respond: impl FnOnce() -> T) -> Result<T, Status> {
+    runyard_blobs::store::unless_unavailable(respond).ok_or_else(store_unavailable)
 }
 
 pub(crate) fn store_unavailable() -> Status {
@@ -221,8 +221,7 @@ mod tests {
 
     #[tokio::test]
     async fn panic_in_blocking_task_keeps_its_message() {
-        let joined: Result<(), JoinError> =
-            tokio::task::spawn_blocking(|| panic!("index out of range")).await;
+        let joined = runyard_transport::task::blocking::<()>(|| panic!("index out of range")).await;
         let status = joined.map_err(task_failed("plan the run")).expect_err("the task panicked");
         assert_eq!(status.code(), tonic::Code::Internal);
         assert!(status.message().starts_with("failed to plan the run: "), "{status}");

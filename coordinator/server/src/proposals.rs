@@ -26,9 +26,12 @@ pub(crate) fn with_key(
 ) -> Result<Command, Status> {
     let view = replicated.local_view();
     view.state.admits(&command).map_err(|refusal| refused(&refusal))?;
-    Ok(match key.filter(|_| view.state.caches_command_replies()) {
-        Some(key) => Command::Once(Box::new(IdempotentCommand { key: key.digest(), command })),
-        None => command,
+
+    Ok(match key {
+        Some(key) if view.state.caches_command_replies() => {
+            Command::Once(Box::new(IdempotentCommand { key: key.digest(), command }))
+        }
+        _ => command,
     })
 }
 

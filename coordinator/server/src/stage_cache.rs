@@ -10,6 +10,7 @@ use runyard_replication::ReplicatedState;
 use runyard_state::State;
 use runyard_state::entity::{Run, Task, TaskResult, TaskState};
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use runyard_types::{AttemptKey, Digest, ProjectName, TaskKey, decode, encode};
 use serde::{Deserialize, Serialize};
 
@@ -67,19 +68,20 @@ pub(crate) fn find(
     // A new leader may not have all entries yet.
     store.check_caught_up().ok()?;
     let bytes = store.ac_get(project, key)?;
-    let mut cached: StageCacheEntry = decode("a cached result", &bytes).ok()?;
-    let whole = cached
+    let mut entry: StageCacheEntry = decode("a cached result", &bytes).ok()?;
+    let has_all_outputs = entry
         .result
         .outputs
         .values()
         .all(|output| store.has_tree(project, output.root).unwrap_or(false));
+
     let now = wall_ms();
-    if whole && now.saturating_sub(cached.last_used_ms()) > USE_PRECISION_MS {
-        cached.used_ms = Some(now);
+    if has_all_outputs && now.saturating_sub(entry.last_used_ms()) > USE_PRECISION_MS {
+        entry.used_ms = Some(now);
         // If this fails, the entry merely expires earlier.
-        let _ = store.ac_put(project, key, &encode(&cached));
+        let _ = store.ac_put(project, key, &encode(&entry));
     }
-    whole.then_some(cached)
+    has_all_outputs.then_some(entry)
 }
 
 /// Makes a cached result count as that of `run`, which has the same code as the run that made it.
@@ -87,15 +89,13 @@ pub(crate) fn adopt(
     store: &BlobStore,
     (state, run): (&State, &Run),
     key: &Digest,
-    cached: &StageCacheEntry,
+    entry: &StageCacheEntry,
 ) {
-    let (trust, code) = (RunTrust::of(state, run), Some(ResultCode::of(run)));
+    let trust = RunTrust::of(state, run);
+    let code = Some(ResultCode::of(run));
     // If this fails, a later commit computes the result again.
-    let _ = store.ac_put(
-        &run.project,
-        key,
-        &encode(&StageCacheEntry { trust, code, ..cached.clone() }),
-    );
+    let _ =
+        store.ac_put(&run.project, key, &encode(&StageCacheEntry { trust, code, ..entry.clone() }));
 }
 
 /// Caches the results of those `attempts` that succeeded and whose stage is cacheable.
@@ -105,27 +105,32 @@ pub(crate) async fn remember(
     attempts: &[AttemptKey],
 ) {
     let view = replicated.local_view();
-    let left: Vec<_> = attempts.iter().filter_map(|attempt| left(&view.state, attempt)).collect();
+    let entries: Vec<_> =
+        attempts.iter().filter_map(|attempt| entry_for_attempt(&view.state, attempt)).collect();
     drop(view);
-    if left.is_empty() {
+    if entries.is_empty() {
         return;
     }
+
     let store = store.clone();
-    let storing = tokio::task::spawn_blocking(move || {
-        for (project, key, cached) in left {
+    let write_task = blocking(move || {
+        for (project, key, entry) in entries {
             // A failure here only costs a later recomputation.
-            let put = || store.ac_put(&project, &key, &encode(&cached));
+            let put = || store.ac_put(&project, &key, &encode(&entry));
             if let Err(error) = store.without_waiting(put) {
-                tracing::warn!(attempt = cached.attempt, %error, "failed to cache task result");
+                tracing::warn!(attempt = entry.attempt, %error, "failed to cache task result");
             }
         }
     });
-    let _ = storing.await;
+    let _ = write_task.await;
 }
 
 /// Returns an attempt's project, content key and cache entry, or `None` if it is not cacheable.
-fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, StageCacheEntry)> {
-    let (task, ended) = state.attempt(attempt)?;
+fn entry_for_attempt(
+    state: &State,
+    attempt: &AttemptKey,
+) -> Option<(ProjectName, Digest, StageCacheEntry)> {
+    let (task, ended_attempt) = state.attempt(attempt)?;
     let key = task.content_key?;
     if task.state != TaskState::Succeeded || !may_cache(state, task) {
         return None;
@@ -139,16 +144,17 @@ fn left(state: &State, attempt: &AttemptKey) -> Option<(ProjectName, Digest, Sta
     if run.policy.reproduces.is_some() {
         return None;
     }
-    let cached = StageCacheEntry {
+
+    let entry = StageCacheEntry {
         version: 1,
         attempt: attempt.to_string(),
-        at_ms: ended.ended_at.map_or(0, |at| at.0),
+        at_ms: ended_attempt.ended_at.map_or(0, |at| at.0),
         result: TaskResult::clone(&task.result),
         used_ms: None,
         trust: RunTrust::of(state, run),
         code: Some(ResultCode::of(run)),
     };
-    Some((attempt.task.project.clone(), key, cached))
+    Some((attempt.task.project.clone(), key, entry))
 }
 
 /// Returns whether the cache is consulted for a task.
@@ -229,7 +235,7 @@ mod tests {
             let attempt = env.place(&name, &["n1"]);
             env.finish(attempt.clone(), Outcome::Succeeded, 0, TaskResult::default());
             assert!(is_asked(&env.state, &attempt.task));
-            assert_eq!(left(&env.state, &attempt).is_none(), is_fork);
+            assert_eq!(entry_for_attempt(&env.state, &attempt).is_none(), is_fork);
         }
     }
 }

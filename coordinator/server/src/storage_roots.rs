@@ -5,8 +5,6 @@
 //! names yet are not roots; the collector's grace period covers them.
 
 mod backups;
-#[cfg(test)]
-mod digest_fields;
 mod root;
 mod sources;
 #[cfg(test)]

@@ -2,8 +2,6 @@
 
 pub(super) mod audit;
 mod backup_stream;
-#[cfg(test)]
-mod backup_tests;
 pub(super) mod backups;
 pub(super) mod certificates;
 pub(super) mod cluster;

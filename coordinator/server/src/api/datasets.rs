@@ -44,13 +44,13 @@ fn parse_names(project: &str, name: &str) -> Result<(ProjectName, DatasetName), 
     Ok((names::project(project)?, DatasetName::new(name).map_err(invalid)?))
 }
 
-fn find<'a>(
+fn find_dataset<'a>(
     state: &'a State,
     project: &ProjectName,
     name: &DatasetName,
 ) -> Result<&'a entity::Dataset, Status> {
-    let found = state.dataset(project, name).filter(|dataset| dataset.latest().is_some());
-    found.ok_or_else(|| {
+    let dataset = state.dataset(project, name).filter(|dataset| dataset.latest().is_some());
+    dataset.ok_or_else(|| {
         Status::not_found(format!(
             "dataset `{name}` not found; list datasets with `runyard datasets ls`"
         ))
@@ -62,6 +62,7 @@ fn parse_in_place(text: String) -> Result<Option<String>, Status> {
     if text.is_empty() {
         return Ok(None);
     }
+
     let is_mount = text
         .strip_prefix("mount:/")
         .is_some_and(|path| !path.contains('\0') && path.split('/').all(|name| name != ".."));
@@ -84,10 +85,12 @@ impl Datasets for DatasetsService {
             request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
         let in_place = parse_in_place(in_place)?;
+
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         authorization::authorize_dataset_version(&view.state, &principal, &project, &name)?;
         drop(view);
-        let new = NewVersion {
+
+        let new_version = NewVersion {
             project: &project,
             root: &root,
             in_place: in_place.clone(),
@@ -104,14 +107,19 @@ impl Datasets for DatasetsService {
                 principal: principal.name.clone(),
             }))
         };
-        let Some((number, existed)) = new.add(&self.ctx, command).await? else {
+        let Some((number, existed)) = new_version.add(&self.ctx, command).await? else {
             return Ok(Response::new(AddDatasetResponse::default()));
         };
         principal.told.about(format!("{name}@{number}"));
+
         let view = self.ctx.replicated.local_view();
-        let version = view.state.dataset(&project, &name).and_then(|it| it.version(number));
-        let triggered =
-            if existed { Vec::new() } else { view::watchers(&view.state, &project, &name) };
+        let version =
+            view.state.dataset(&project, &name).and_then(|dataset| dataset.version(number));
+        let triggered = if existed {
+            Vec::new()
+        } else {
+            view::triggered_pipelines(&view.state, &project, &name)
+        };
         Ok(Response::new(AddDatasetResponse {
             version: version.map(view::version),
             existed,
@@ -126,8 +134,8 @@ impl Datasets for DatasetsService {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let own = view.state.datasets.values().filter(|dataset| dataset.project == project);
-        let items = own.filter_map(|dataset| view::listed(&view.state, dataset)).collect();
+        let datasets = view.state.datasets.values().filter(|dataset| dataset.project == project);
+        let items = datasets.filter_map(|dataset| view::list_item(&view.state, dataset)).collect();
         Ok(Response::new(ListDatasetsResponse { index: view.index, items }))
     }
 
@@ -136,10 +144,12 @@ impl Datasets for DatasetsService {
         let GetDatasetRequest { project, name, selector, before, limit } = request.into_inner();
         let (project, name) = parse_names(&project, &name)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let dataset = find(&view.state, &project, &name)?;
+        let dataset = find_dataset(&view.state, &project, &name)?;
+
         if selector.is_empty() {
-            return Ok(Response::new(view::paged(&view.state, dataset, before, limit)));
+            return Ok(Response::new(view::with_version_page(&view.state, dataset, before, limit)));
         }
+
         let reference: DatasetRef = format!("{name}@{selector}").parse().map_err(invalid)?;
         let version = view.state.dataset_version(&project, &reference);
         let version = version.map_err(|error| Status::not_found(error.to_string()))?;
@@ -162,8 +172,14 @@ impl Datasets for DatasetsService {
             principal: principal.name,
         });
         propose_idempotent(&self.ctx.replicated, principal.key, command).await?;
+
         let view = self.ctx.replicated.local_view();
-        Ok(Response::new(view::paged(&view.state, find(&view.state, &project, &name)?, 0, 0)))
+        Ok(Response::new(view::with_version_page(
+            &view.state,
+            find_dataset(&view.state, &project, &name)?,
+            0,
+            0,
+        )))
     }
 
     async fn remove(
@@ -174,6 +190,7 @@ impl Datasets for DatasetsService {
         let RemoveDatasetRequest { project, name, version } = request.into_inner();
         let (project, dataset) = parse_names(&project, &name)?;
         let command = RemoveDataset { project, dataset, version, principal: principal.name };
+
         match propose_idempotent(
             &self.ctx.replicated,
             principal.key,
@@ -193,19 +210,25 @@ impl Datasets for DatasetsService {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
+
         let items = view.state.data_triggers_of(&project).map(|(owner, trigger)| {
-            let delay = match owner {
+            let wait_reason = match owner {
                 TriggerOwner::Submitted(_) => trigger.delay.clone(),
                 TriggerOwner::Repository { repository, .. } => {
                     let key = (project.clone(), repository.clone());
-                    let is_paused =
-                        view.state.ci.repositories.get(&key).is_some_and(|it| it.paused);
+                    let is_paused = view
+                        .state
+                        .ci
+                        .repositories
+                        .get(&key)
+                        .is_some_and(|connected| connected.paused);
                     let problems = self.ctx.repositories.status(&key).problems;
-                    let paused = is_paused.then(|| format!("repository `{repository}` is paused"));
-                    paused.or_else(|| Some(problems.first()?.error.clone()))
+                    let pause_reason =
+                        is_paused.then(|| format!("repository `{repository}` is paused"));
+                    pause_reason.or_else(|| Some(problems.first()?.error.clone()))
                 }
             };
-            view::trigger(owner, trigger, &delay.unwrap_or_default())
+            view::trigger(owner, trigger, &wait_reason.unwrap_or_default())
         });
         Ok(Response::new(ListDataTriggersResponse { index: view.index, items: items.collect() }))
     }

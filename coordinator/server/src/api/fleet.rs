@@ -39,12 +39,12 @@ use crate::context::ServerContext;
 #[derive(Debug, Clone)]
 pub(crate) struct FleetService {
     ctx: ServerContext,
-    backups: Arc<Semaphore>,
+    backup_permits: Arc<Semaphore>,
 }
 
 impl FleetService {
     pub(crate) fn new(ctx: ServerContext) -> Self {
-        Self { ctx, backups: Arc::new(Semaphore::new(BACKUPS_MAX)) }
+        Self { ctx, backup_permits: Arc::new(Semaphore::new(BACKUPS_MAX)) }
     }
 }
 
@@ -59,7 +59,7 @@ impl Fleet for FleetService {
         &self,
         request: Request<BackupRequest>,
     ) -> Result<Response<Self::BackupStream>, Status> {
-        backups::save(&self.ctx, &self.backups, request).await.map(Response::new)
+        backups::save(&self.ctx, &self.backup_permits, request).await.map(Response::new)
     }
 
     async fn list_backups(
@@ -74,7 +74,7 @@ impl Fleet for FleetService {
         request: Request<ScheduleBackupsRequest>,
     ) -> Result<Response<BackupSchedule>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
-        backups::set(&self.ctx, principal, request.into_inner()).await.map(Response::new)
+        backups::set_schedule(&self.ctx, principal, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_nodes(
@@ -318,8 +318,8 @@ impl Fleet for FleetService {
         request: Request<RotateAuthorityRequest>,
     ) -> Result<Response<RotateAuthorityResponse>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
-        let answer = certificates::rotate(&self.ctx, principal.name, request.into_inner());
-        answer.await.map(Response::new)
+        let rotation = certificates::rotate(&self.ctx, principal.name, request.into_inner());
+        rotation.await.map(Response::new)
     }
 
     async fn status(
@@ -340,9 +340,9 @@ impl Fleet for FleetService {
         &self,
         request: Request<MoveBlobsRequest>,
     ) -> Result<Response<Self::MoveBlobsStream>, Status> {
-        let told =
+        let progress =
             blob_migration::follow(self.ctx.cluster_context(), request.into_inner().dir).await?;
-        Ok(Response::new(ReceiverStream::new(told)))
+        Ok(Response::new(ReceiverStream::new(progress)))
     }
 
     async fn add_peer(

@@ -18,6 +18,7 @@ pub(super) fn create(
     let header = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
     let token = header.and_then(UserToken::from_authorization);
     let token = token.ok_or_else(|| Status::unauthenticated("the request has no user token"))?;
+
     Ok(CreateLoginCodeResponse {
         code: ctx.login_codes.create(token, Instant::now()),
         ttl_ms: LOGIN_CODE_TTL.as_millis() as u64,

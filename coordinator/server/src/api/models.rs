@@ -48,15 +48,16 @@ impl ModelsService {
 /// Resolves `target` to a gate task: the target itself, or the only gate of the run that it names.
 fn gate_task<'a>(state: &'a State, project: &str, target: &str) -> Result<&'a Task, Status> {
     let project = names::project(project)?;
-    let found = names::target(state, &project, target)?;
+    let resolved = names::target(state, &project, target)?;
     let is_gate = |task: &Task| {
         let run = task.key.run().and_then(|run| state.run(&project, run));
         run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
             .is_some_and(|stage| matches!(stage.kind, StageKind::Gate(_)))
     };
-    let mut gates = found.tasks(state).into_iter().filter(|task| is_gate(task));
+
+    let mut gates = resolved.tasks(state).into_iter().filter(|task| is_gate(task));
     let first = gates.next().ok_or_else(|| Status::not_found(format!("`{target}` has no gate")))?;
-    match (gates.next(), &found) {
+    match (gates.next(), &resolved) {
         (Some(second), ResolvedTarget::Run(_)) => Err(Status::invalid_argument(format!(
             "`{target}` has multiple gates; specify one, such as {} or {}",
             first.key, second.key
@@ -74,7 +75,7 @@ impl Models for ModelsService {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let items = view::listed(&view.state, &project);
+        let items = view::list_items(&view.state, &project);
         Ok(Response::new(ListModelsResponse { index: view.index, items }))
     }
 
@@ -84,12 +85,20 @@ impl Models for ModelsService {
     ) -> Result<Response<Model>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let (project, name) = (names::project(&request.project)?, names::model(&request.name)?);
+        let project = names::project(&request.project)?;
+        let name = names::model(&request.name)?;
+
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let model = versions::find(&view.state, &project, &name)?;
         if request.selector.is_empty() {
-            return Ok(Response::new(view::paged(&view.state, model, request.before, PAGE_BYTES)));
+            return Ok(Response::new(view::with_version_page(
+                &view.state,
+                model,
+                request.before,
+                PAGE_BYTES,
+            )));
         }
+
         let version =
             view::version(&view.state, model, versions::select(model, &request.selector)?);
         Ok(Response::new(Model { versions: vec![version], ..view::summary(model) }))
@@ -117,9 +126,11 @@ impl Models for ModelsService {
     ) -> Result<Response<Model>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let (project, model) = (names::project(&request.project)?, names::model(&request.model)?);
+        let project = names::project(&request.project)?;
+        let model = names::model(&request.model)?;
         let alias = AliasName::new(&request.alias)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
+
         let command = SetAlias {
             project: project.clone(),
             model: model.clone(),
@@ -132,6 +143,7 @@ impl Models for ModelsService {
             task: None,
         };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::SetAlias(command)).await?;
+
         let view = self.ctx.replicated.local_view();
         let model = view
             .state
@@ -162,20 +174,16 @@ impl Models for ModelsService {
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let task = gate_task(&view.state, &request.project, &request.target)?;
-        let promote = match task.key.run().and_then(|run| view.state.run(&task.key.project, run)) {
-            Some(run) => match task
-                .stage
-                .as_ref()
-                .and_then(|stage| run.pipeline.stage(stage.as_str()))
-                .map(|s| &s.kind)
-            {
-                Some(StageKind::Gate(gate)) => {
-                    promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
-                }
-                _ => None,
-            },
-            None => None,
+
+        let run = task.key.run().and_then(|run| view.state.run(&task.key.project, run));
+        let stage = run.and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()));
+        let promote = match (run, stage.map(|stage| &stage.kind)) {
+            (Some(run), Some(StageKind::Gate(gate))) => {
+                promotion(&view.state, run, gate).map_err(Status::failed_precondition)?
+            }
+            _ => None,
         };
+
         let key = task.key.clone();
         let command = ApproveGate {
             task: key.clone(),
@@ -186,6 +194,7 @@ impl Models for ModelsService {
         };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::ApproveGate(command))
             .await?;
+
         let view = self.ctx.replicated.local_view();
         let task = view
             .state
@@ -201,6 +210,7 @@ impl Models for ModelsService {
     ) -> Result<Response<ListDeploymentsResponse>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
+
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let items = view
             .state
@@ -219,7 +229,7 @@ impl Models for ModelsService {
         authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        self.show(&view.state, &request.project, &request.name)
+        self.deployment_response(&view.state, &request.project, &request.name)
     }
 
     async fn list_releases(
@@ -237,6 +247,7 @@ impl Models for ModelsService {
     ) -> Result<Response<Deployment>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
+
         let command = Rollback {
             project: names::project(&request.project)?,
             deployment: names::deployment(&request.deployment)?,
@@ -245,7 +256,11 @@ impl Models for ModelsService {
             reason: request.reason,
         };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::Rollback(command)).await?;
-        self.show(&self.ctx.replicated.local_view().state, &request.project, &request.deployment)
+        self.deployment_response(
+            &self.ctx.replicated.local_view().state,
+            &request.project,
+            &request.deployment,
+        )
     }
 
     async fn remove_deployment(
@@ -271,7 +286,11 @@ impl Models for ModelsService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         rollout::control(&self.ctx, principal, &request).await?;
-        self.show(&self.ctx.replicated.local_view().state, &request.project, &request.deployment)
+        self.deployment_response(
+            &self.ctx.replicated.local_view().state,
+            &request.project,
+            &request.deployment,
+        )
     }
 
     async fn list_api_keys(
@@ -280,7 +299,7 @@ impl Models for ModelsService {
     ) -> Result<Response<ApiKeys>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let ApiKeysRequest { project, deployment } = request.into_inner();
-        api_keys::list(&self.ctx, (&project, &deployment)).await
+        api_keys::list(&self.ctx, &project, &deployment).await
     }
 
     async fn add_api_key(
@@ -289,9 +308,8 @@ impl Models for ModelsService {
     ) -> Result<Response<ApiKeys>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        let change = api_keys::addition(&self.ctx, &request)?;
-        api_keys::change(&self.ctx, principal, (&request.project, &request.deployment), change)
-            .await
+        let change = api_keys::parse_addition(&self.ctx, &request)?;
+        api_keys::change(&self.ctx, principal, &request.project, &request.deployment, change).await
     }
 
     async fn remove_api_key(
@@ -301,7 +319,7 @@ impl Models for ModelsService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let RemoveApiKeyRequest { project, deployment, name } = request.into_inner();
         let change = ApiKeyChange::Remove { name: api_keys::key_name(&name)? };
-        api_keys::change(&self.ctx, principal, (&project, &deployment), change).await
+        api_keys::change(&self.ctx, principal, &project, &deployment, change).await
     }
 
     async fn disable_api_keys(
@@ -310,20 +328,23 @@ impl Models for ModelsService {
     ) -> Result<Response<ApiKeys>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let ApiKeysRequest { project, deployment } = request.into_inner();
-        api_keys::change(&self.ctx, principal, (&project, &deployment), ApiKeyChange::Disable).await
+        api_keys::change(&self.ctx, principal, &project, &deployment, ApiKeyChange::Disable).await
     }
 }
 
 impl ModelsService {
-    fn show(
+    fn deployment_response(
         &self,
         state: &State,
         project: &str,
         name: &str,
     ) -> Result<Response<Deployment>, Status> {
-        let (project, name) = (names::project(project)?, names::deployment(name)?);
-        let known = state.deployment(&project, &name).filter(|known| !known.is_removed());
-        let deployment = known.ok_or_else(|| {
+        let project = names::project(project)?;
+        let name = names::deployment(name)?;
+
+        let deployment =
+            state.deployment(&project, &name).filter(|deployment| !deployment.is_removed());
+        let deployment = deployment.ok_or_else(|| {
             Status::not_found(format!(
                 "deployment `{name}` not found; list deployments with `runyard deploy ls`"
             ))

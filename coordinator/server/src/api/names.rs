@@ -36,8 +36,8 @@ pub(super) fn taints(texts: &[String]) -> Result<BTreeSet<Taint>, Status> {
 }
 
 pub(super) fn labels(texts: &[String]) -> Result<BTreeMap<String, String>, Status> {
-    let read = |text: &String| text.parse::<Label>().map(|Label { key, value }| (key, value));
-    texts.iter().map(|text| read(text).map_err(invalid)).collect()
+    let parse = |text: &String| text.parse::<Label>().map(|Label { key, value }| (key, value));
+    texts.iter().map(|text| parse(text).map_err(invalid)).collect()
 }
 
 /// Resolves a run by its name, `@last`, or a unique prefix of its UID.
@@ -46,22 +46,29 @@ pub(super) fn run<'a>(
     project: &ProjectName,
     text: &str,
 ) -> Result<&'a Run, Status> {
-    let mut own = state.runs.iter().filter(|((p, _), _)| p == project).map(|(_, run)| &**run);
+    let mut project_runs = state
+        .runs
+        .iter()
+        .filter(|((run_project, _), _)| run_project == project)
+        .map(|(_, run)| &**run);
     if text == "@last" {
-        return own
+        return project_runs
             .max_by_key(|run| (run.created_at, run.uid))
             .ok_or_else(|| Status::not_found("no runs yet; submit one with `runyard run`"));
     }
+
     if let Ok(name) = text.parse::<RunName>()
         && let Some(run) = state.run(project, &name)
     {
         return Ok(run);
     }
-    let wanted = text.to_ascii_uppercase();
-    if wanted.len() >= 4 {
-        let mut found = own.by_ref().filter(|run| run.uid.to_string().starts_with(&wanted));
-        if let Some(first) = found.next() {
-            return match found.next() {
+
+    let uid_prefix = text.to_ascii_uppercase();
+    if uid_prefix.len() >= 4 {
+        let mut matching =
+            project_runs.by_ref().filter(|run| run.uid.to_string().starts_with(&uid_prefix));
+        if let Some(first) = matching.next() {
+            return match matching.next() {
                 None => Ok(first),
                 Some(second) => Err(Status::invalid_argument(format!(
                     "UID prefix `{text}` is ambiguous ({}, {}, …); use a longer prefix",
@@ -70,6 +77,7 @@ pub(super) fn run<'a>(
             };
         }
     }
+
     Err(Status::not_found(format!("run `{text}` not found; list runs with `runyard ps -a`")))
 }
 
@@ -79,7 +87,9 @@ pub(super) enum ResolvedTarget<'a> {
     Run(&'a Run),
     Stage(&'a Run, StageName),
     Task(&'a Task),
+    /// A task and the attempt's number.
     Attempt(&'a Task, u32),
+    /// A task, the attempt's number and the worker's rank.
     Worker(&'a Task, u32, u32),
     /// The replicas of a deployment's revision.
     Revision(Vec<&'a Task>),
@@ -93,13 +103,15 @@ pub(super) fn target<'a>(
     text: &str,
 ) -> Result<ResolvedTarget<'a>, Status> {
     let Some((head, tail)) = text.split_once('/') else {
-        let replicas = revision(state, project, text);
-        return match replicas.is_empty() {
-            true => run(state, project, text).map(ResolvedTarget::Run),
-            false => Ok(ResolvedTarget::Revision(replicas)),
+        let replicas = revision_replicas(state, project, text);
+        return if replicas.is_empty() {
+            run(state, project, text).map(ResolvedTarget::Run)
+        } else {
+            Ok(ResolvedTarget::Revision(replicas))
         };
     };
-    let missing = || {
+
+    let not_found = || {
         Status::not_found(format!(
             "`{text}` not found; see `runyard describe {head}` for valid targets"
         ))
@@ -107,36 +119,41 @@ pub(super) fn target<'a>(
     if !head.contains('@') || head == "@last" {
         let run = run(state, project, head)?;
         // Replace `@last` or a UID prefix with the run's name.
-        let full = format!("{}/{tail}", run.name);
-        if let Some((stage, label)) = tail.strip_suffix(']').and_then(|open| open.split_once('['))
+        let full_name = format!("{}/{tail}", run.name);
+        if let Some((stage, label)) =
+            tail.strip_suffix(']').and_then(|unclosed| unclosed.split_once('['))
             && label.parse::<u32>().is_err()
         {
             let stage = StageName::new(stage).map_err(invalid)?;
-            let found =
+            let labelled =
                 state.stage_tasks(project, &run.name, &stage).find(|task| task.label == label);
-            return found.map(|task| ResolvedTarget::Task(task)).ok_or_else(missing);
+            return labelled.map(|task| ResolvedTarget::Task(task)).ok_or_else(not_found);
         }
         if let Ok(stage) = StageName::new(tail)
             && run.stages.contains_key(&stage)
         {
             return Ok(ResolvedTarget::Stage(run, stage));
         }
-        return exact(state, project, &full).ok_or_else(missing);
+        return resolve_key(state, project, &full_name).ok_or_else(not_found);
     }
-    exact(state, project, text).ok_or_else(missing)
+    resolve_key(state, project, text).ok_or_else(not_found)
 }
 
 /// Returns the replicas of a revision such as `digits@2`, or an empty list if `text` names no
 /// revision.
-fn revision<'a>(state: &'a State, project: &ProjectName, text: &str) -> Vec<&'a Task> {
-    let named = text.split_once('@').and_then(|(name, number)| {
+fn revision_replicas<'a>(state: &'a State, project: &ProjectName, text: &str) -> Vec<&'a Task> {
+    let parsed = text.split_once('@').and_then(|(name, number)| {
         Some((DeploymentName::new(name).ok()?, number.parse::<u32>().ok()?))
     });
-    let Some((name, number)) = named else { return Vec::new() };
+    let Some((name, number)) = parsed else { return Vec::new() };
     state.replicas(project, &name, number).map(|task| &**task).collect()
 }
 
-fn exact<'a>(state: &'a State, project: &ProjectName, text: &str) -> Option<ResolvedTarget<'a>> {
+fn resolve_key<'a>(
+    state: &'a State,
+    project: &ProjectName,
+    text: &str,
+) -> Option<ResolvedTarget<'a>> {
     if let Ok(key) = WorkerKey::parse(project, text) {
         let task = state.tasks.get(&key.attempt.task)?;
         state.worker(&key)?;
@@ -147,6 +164,7 @@ fn exact<'a>(state: &'a State, project: &ProjectName, text: &str) -> Option<Reso
     {
         return Some(ResolvedTarget::Task(task));
     }
+
     let key = AttemptKey::parse(project, text).ok()?;
     let task = state.tasks.get(&key.task)?;
     state.attempt(&key)?;
@@ -158,11 +176,11 @@ impl<'a> ResolvedTarget<'a> {
     pub(super) fn tasks(&self, state: &'a State) -> Vec<&'a Task> {
         match self {
             Self::Run(run) => {
-                let defined = run.pipeline.stages.iter().map(|stage| &stage.name);
-                let added =
+                let declared_stages = run.pipeline.stages.iter().map(|stage| &stage.name);
+                let added_stages =
                     run.stages.keys().filter(|name| run.pipeline.stage(name.as_str()).is_none());
-                defined
-                    .chain(added)
+                declared_stages
+                    .chain(added_stages)
                     .flat_map(|stage| state.stage_tasks(&run.project, &run.name, stage))
                     .map(|task| &**task)
                     .collect()

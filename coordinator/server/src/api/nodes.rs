@@ -34,28 +34,30 @@ pub(super) fn node_not_found_error(name: &NodeName) -> Status {
 
 /// Returns a node as visible to a caller with `grants`. For projects that the caller may not read,
 /// it shows that the node is in use but not by which workers.
-fn seen(ctx: &ServerContext, state: &State, node: &entity::Node, grants: &Grants) -> Node {
-    let mut shown = view::node(ctx, state, node);
-    let is_seen = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
-    let workers = node.workers.iter().filter(|key| is_seen(key));
-    shown.workers = workers.map(view::worker_name).collect();
-    shown.awaited.retain(|awaited| shown.workers.contains(&awaited.key));
-    shown.wedged.retain(|wedged| shown.workers.contains(&wedged.key));
+fn visible_node(ctx: &ServerContext, state: &State, node: &entity::Node, grants: &Grants) -> Node {
+    let mut message = view::node(ctx, state, node);
+    let is_visible = |key: &WorkerKey| grants.role_in(Some(&key.attempt.task.project)).is_some();
+    let workers = node.workers.iter().filter(|key| is_visible(key));
+    message.workers = workers.map(view::worker_name).collect();
+    message.awaited.retain(|awaited| message.workers.contains(&awaited.key));
+    message.wedged.retain(|wedged| message.workers.contains(&wedged.key));
+
     if grants.everywhere.is_none() {
-        shown.orphans.clear();
-        shown.health = view::health(node, "", &shown.wedged);
+        message.orphans.clear();
+        message.health = view::health(node, "", &message.wedged);
     }
-    for device in &mut shown.devices {
-        if node.used.holders(&device.uuid).next().is_some_and(|(key, _)| !is_seen(key)) {
+
+    for device in &mut message.devices {
+        if node.used.holders(&device.uuid).next().is_some_and(|(key, _)| !is_visible(key)) {
             "another project".clone_into(&mut device.held_by);
         }
         for ((key, _), share) in node.used.sharers(&device.uuid).zip(&mut device.shares) {
-            if !is_seen(key) {
+            if !is_visible(key) {
                 "another project".clone_into(&mut share.worker);
             }
         }
     }
-    shown
+    message
 }
 
 /// Lists the nodes, without the work of projects that the caller may not read.
@@ -66,7 +68,7 @@ pub(super) async fn list(
     let grants = authentication::user(&ctx.replicated, &request)?.grants;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &view.state;
-    let items = state.nodes.values().map(|node| seen(ctx, state, node, &grants)).collect();
+    let items = state.nodes.values().map(|node| visible_node(ctx, state, node, &grants)).collect();
     Ok(ListNodesResponse { index: view.index, items })
 }
 
@@ -79,7 +81,7 @@ pub(super) async fn get(
     let name = node_name(&request.get_ref().name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
-    Ok(seen(ctx, &view.state, node, &grants))
+    Ok(visible_node(ctx, &view.state, node, &grants))
 }
 
 /// Opens, cordons or drains a node.
@@ -100,20 +102,27 @@ pub(super) async fn set_eligibility(
             )));
         }
     };
-    let (node, key) = (name.clone(), principal.key);
-    let (reason, principal) = (request.reason, principal.name);
-    let patience = request.patience_ms.map(DurationMs);
+
+    let node = name.clone();
+    let Principal { name: principal, key, .. } = principal;
+    let reason = request.reason;
+    let timeout = request.patience_ms.map(DurationMs);
     let command = match eligibility {
         Eligibility::Draining => {
-            Command::DrainNode(DrainNode { node, patience, reason, principal })
+            Command::DrainNode(DrainNode { node, patience: timeout, reason, principal })
         }
         Eligibility::Open | Eligibility::Cordoned => {
             Command::SetEligibility(SetEligibility { node, eligibility, reason, principal })
         }
     };
     propose_idempotent(&ctx.replicated, key, command).await?;
+    updated_node(ctx, &name)
+}
+
+/// Returns a node after a change that this coordinator has applied.
+fn updated_node(ctx: &ServerContext, name: &NodeName) -> Result<Node, Status> {
     let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
+    let node = view.state.nodes.get(name).ok_or_else(|| node_not_found_error(name))?;
     Ok(view::node(ctx, &view.state, node))
 }
 
@@ -125,12 +134,12 @@ pub(super) async fn taint(
     let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
     let TaintNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
-    let (add, remove) = (names::taints(&add)?, remove.into_iter().collect());
+    let add = names::taints(&add)?;
+    let remove = remove.into_iter().collect();
+
     let command = TaintNode { node: name.clone(), add, remove, principal };
     propose_idempotent(&ctx.replicated, key, Command::TaintNode(command)).await?;
-    let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
-    Ok(view::node(ctx, &view.state, node))
+    updated_node(ctx, &name)
 }
 
 /// Adds and removes labels of a node.
@@ -141,12 +150,12 @@ pub(super) async fn label(
     let Principal { name: principal, key, .. } = authentication::user(&ctx.replicated, &request)?;
     let LabelNodeRequest { name, add, remove } = request.into_inner();
     let name = node_name(&name)?;
-    let (add, remove) = (names::labels(&add)?, remove.into_iter().collect());
+    let add = names::labels(&add)?;
+    let remove = remove.into_iter().collect();
+
     let command = LabelNode { node: name.clone(), add, remove, principal };
     propose_idempotent(&ctx.replicated, key, Command::LabelNode(command)).await?;
-    let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
-    Ok(view::node(ctx, &view.state, node))
+    updated_node(ctx, &name)
 }
 
 /// Removes a node from the cluster.
@@ -157,6 +166,7 @@ pub(super) async fn remove(
     let principal = authentication::user(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let node = node_name(&request.name)?;
+
     let command =
         RemoveNode { node: node.clone(), force: request.force, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::RemoveNode(command)).await?;
@@ -172,23 +182,27 @@ pub(super) async fn stop_orphan(
     let principal = authentication::user(&ctx.replicated, &request)?;
     let request = request.into_inner();
     let name = node_name(&request.node)?;
+
     if !already_applied(&ctx.replicated, principal.key).await? {
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
-        let listed = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
-        let worker = listed.cloned().ok_or_else(|| {
+        let orphan = node.orphans.keys().find(|key| view::worker_name(key) == request.worker);
+        let worker = orphan.cloned().ok_or_else(|| {
             Status::not_found(format!(
                 "node `{name}` has no orphan `{}`; list its orphans with `runyard nodes get {name}`",
                 request.worker
             ))
         })?;
-        let (node, reason) = (name.clone(), request.reason);
-        let command = StopOrphan { node, worker, reason, principal: principal.name };
+
+        let command = StopOrphan {
+            node: name.clone(),
+            worker,
+            reason: request.reason,
+            principal: principal.name,
+        };
         propose_idempotent(&ctx.replicated, principal.key, Command::StopOrphan(command)).await?;
     }
-    let view = ctx.replicated.local_view();
-    let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
-    Ok(view::node(ctx, &view.state, node))
+    updated_node(ctx, &name)
 }
 
 /// Runs the host checks on a node's agent.
@@ -202,7 +216,8 @@ pub(super) async fn check(
     if !view.state.nodes.contains_key(&name) {
         return Err(node_not_found_error(&name));
     }
-    let items = diagnostics::ask(ctx, &name).await?;
+
+    let items = diagnostics::run_host_checks(ctx, &name).await?;
     Ok(CheckNodeResponse { items })
 }
 
@@ -217,5 +232,5 @@ pub(super) async fn cache(
     if !view.state.nodes.contains_key(&name) {
         return Err(node_not_found_error(&name));
     }
-    cache::ask(ctx, &name, request.prune).await
+    cache::list_or_prune(ctx, &name, request.prune).await
 }

@@ -9,6 +9,7 @@ use runyard_proto::v1::{
     CompareReproductionRequest, LineageGraph, ReproduceRequest, ReproduceResponse,
     ReproductionReport, TraceRequest,
 };
+use runyard_transport::task::blocking;
 use tonic::{Request, Response, Status};
 
 use self::graph::LineageItem;
@@ -41,10 +42,9 @@ impl Provenance for ProvenanceService {
         let project = names::project(&request.project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let subject = reference::resolve(&view.state, &project, &request.reference)?;
-        let traced = tokio::task::spawn_blocking(move || {
-            graph::trace(&view.state, &project, subject, &request)
-        });
-        traced.await.map(Response::new).map_err(task_failed("trace the lineage"))
+
+        let trace_task = blocking(move || graph::trace(&view.state, &project, subject, &request));
+        trace_task.await.map(Response::new).map_err(task_failed("trace the lineage"))
     }
 
     async fn reproduce(
@@ -54,6 +54,7 @@ impl Provenance for ProvenanceService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let project = names::project(&request.project)?;
+
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         let LineageItem::Data(version) =
             reference::resolve(&view.state, &project, &request.reference)?
@@ -63,6 +64,7 @@ impl Provenance for ProvenanceService {
                 request.reference
             )));
         };
+
         let (task, _) = reference::origin(&view.state, &project, &version)?;
         drop(view);
         reproduce(&self.ctx, principal, &task, version).await.map(Response::new)

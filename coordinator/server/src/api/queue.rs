@@ -8,6 +8,7 @@ use runyard_proto::v1::{self, FairShare, QueueEntry, QueueReservation, QueueResp
 use runyard_scheduler::{AccountShare, ResourceShare};
 use runyard_state::State;
 use runyard_state::entity::Grants;
+use runyard_transport::task::blocking;
 use runyard_types::TaskKey;
 use tonic::Status;
 
@@ -22,22 +23,32 @@ const ENTRIES_MAX: usize = 10_000;
 pub(super) async fn get(
     ctx: &ServerContext,
     grants: Grants,
-    all: bool,
+    list_every_task: bool,
 ) -> Result<QueueResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let ctx = ctx.clone();
     // A pass over the whole queue is too long for an async task.
-    let answer = tokio::task::spawn_blocking(move || {
+    let ordering = blocking(move || {
         let report = queue_report(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
-        QueueResponse { index: view.index, ..response(&view.state, &report, &grants, all) }
+        QueueResponse {
+            index: view.index,
+            ..response(&view.state, &report, &grants, list_every_task)
+        }
     });
-    answer.await.map_err(task_failed("order the queue"))
+    ordering.await.map_err(task_failed("order the queue"))
 }
 
-fn response(state: &State, report: &QueueReport, grants: &Grants, all: bool) -> QueueResponse {
-    let (items, tasks_omitted) = entries(state, &queued_tasks(state, report), grants, all);
+fn response(
+    state: &State,
+    report: &QueueReport,
+    grants: &Grants,
+    list_every_task: bool,
+) -> QueueResponse {
+    let (items, tasks_omitted) =
+        entries(state, &queued_tasks(state, report), grants, list_every_task);
     let reservations = report.reservations.iter().map(|reservation| {
-        let task = Some(&reservation.task).filter(|it| grants.role_in(Some(&it.project)).is_some());
+        let task =
+            Some(&reservation.task).filter(|task| grants.role_in(Some(&task.project)).is_some());
         QueueReservation {
             task: task.map(ToString::to_string).unwrap_or_default(),
             project: task.map(|task| task.project.to_string()).unwrap_or_default(),
@@ -46,6 +57,7 @@ fn response(state: &State, report: &QueueReport, grants: &Grants, all: bool) -> 
             hidden: task.is_none(),
         }
     });
+
     let (projects, users) = fair_shares(&report.shares, grants);
     let reservations = reservations.collect();
     QueueResponse { index: 0, items, tasks_omitted, reservations, projects, users }
@@ -59,9 +71,10 @@ struct QueuedTask<'a> {
 }
 
 fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask<'a>> {
-    let reserved: BTreeSet<&TaskKey> = report.reservations.iter().map(|one| &one.task).collect();
-    let ordered = report.waiting.iter().enumerate().map(|(at, key)| {
-        let position = (at + 1).saturating_sub(report.starting) as u32;
+    let reserved: BTreeSet<&TaskKey> =
+        report.reservations.iter().map(|reservation| &reservation.task).collect();
+    let ordered = report.waiting.iter().enumerate().map(|(index, key)| {
+        let position = (index + 1).saturating_sub(report.starting) as u32;
         let status = match position {
             0 => "starting",
             _ if reserved.contains(key) => "reserved",
@@ -69,6 +82,7 @@ fn queued_tasks<'a>(state: &'a State, report: &'a QueueReport) -> Vec<QueuedTask
         };
         QueuedTask { key, status, position }
     });
+
     let listed: BTreeSet<&TaskKey> = report.waiting.iter().collect();
     let deferred = state.queued.iter().filter(|key| !listed.contains(key));
     ordered.chain(deferred.map(|key| QueuedTask { key, status: "deferred", position: 0 })).collect()
@@ -79,26 +93,33 @@ fn entries(
     state: &State,
     tasks: &[QueuedTask<'_>],
     grants: &Grants,
-    all: bool,
+    list_every_task: bool,
 ) -> (Vec<QueueEntry>, u32) {
     let mut counts = BTreeMap::new();
     for QueuedTask { key, status, .. } in tasks {
         *counts.entry((&key.project, &key.parent, *status)).or_insert(0) += 1;
     }
-    let (mut entries, mut omitted) = (Vec::<QueueEntry>::new(), 0);
-    let mut collapsed = BTreeMap::new();
+
+    let mut entries = Vec::<QueueEntry>::new();
+    let mut omitted = 0;
+    let mut entry_index_by_group = BTreeMap::new();
     for task in tasks {
         let group = (&task.key.project, &task.key.parent, task.status);
         let is_hidden = grants.role_in(Some(&task.key.project)).is_none();
-        let joined = match is_hidden {
-            true => entries.last_mut().filter(|last| last.hidden && last.status == task.status),
-            false => collapsed.get(&group).and_then(|&at: &usize| entries.get_mut(at)),
+        let shared_entry = if is_hidden {
+            entries.last_mut().filter(|last| last.hidden && last.status == task.status)
+        } else {
+            entry_index_by_group.get(&group).and_then(|&index: &usize| entries.get_mut(index))
         };
-        if let Some(entry) = joined {
-            (entry.tasks, entry.last_position) = (entry.tasks + 1, task.position);
+
+        if let Some(entry) = shared_entry {
+            entry.tasks += 1;
+            entry.last_position = task.position;
         } else if entries.len() < ENTRIES_MAX {
-            if !all && counts.get(&group).is_some_and(|&count| count > LISTED_OF_STAGE_MAX) {
-                collapsed.insert(group, entries.len());
+            if !list_every_task
+                && counts.get(&group).is_some_and(|&count| count > LISTED_OF_STAGE_MAX)
+            {
+                entry_index_by_group.insert(group, entries.len());
             }
             entries.push(entry(state, task, is_hidden));
         } else {
@@ -108,16 +129,20 @@ fn entries(
     (entries, omitted)
 }
 
-fn entry(state: &State, queued: &QueuedTask<'_>, hidden: bool) -> QueueEntry {
-    let nameless = QueueEntry {
+fn entry(state: &State, queued: &QueuedTask<'_>, is_hidden: bool) -> QueueEntry {
+    let anonymous_entry = QueueEntry {
         position: queued.position,
         last_position: queued.position,
         tasks: 1,
         status: queued.status.to_owned(),
-        hidden,
+        hidden: is_hidden,
         ..QueueEntry::default()
     };
-    let Some(task) = state.tasks.get(queued.key).filter(|_| !hidden) else { return nameless };
+    if is_hidden {
+        return anonymous_entry;
+    }
+    let Some(task) = state.tasks.get(queued.key) else { return anonymous_entry };
+
     let priority = match task.queue_class() {
         _ if task.key.run().is_none() => "replica",
         ..0 => "low",
@@ -132,52 +157,59 @@ fn entry(state: &State, queued: &QueuedTask<'_>, hidden: bool) -> QueueEntry {
         resources: Some(resources_message(&task.resources)),
         nodes: task.nodes,
         queued_at_ms: task.queued_at.map_or(0, |at| at.0),
-        ..nameless
+        ..anonymous_entry
     }
 }
 
 /// Returns the shares of the projects and of their users. The projects that the caller may not read
 /// become one nameless project without users.
 fn fair_shares(accounts: &[AccountShare], grants: &Grants) -> (Vec<FairShare>, Vec<FairShare>) {
-    let all: Vec<&AccountShare> = accounts.iter().collect();
-    let (all_gpus, all_cpus) = (sum(&all, |it| it.gpu), sum(&all, |it| it.cpu));
-    let nameless = |accounts: &[&AccountShare]| FairShare {
-        gpu: Some(resource_share(sum(accounts, |it| it.gpu), all_gpus)),
-        cpu: Some(resource_share(sum(accounts, |it| it.cpu), all_cpus)),
+    let all_accounts: Vec<&AccountShare> = accounts.iter().collect();
+    let all_gpus = sum(&all_accounts, |account| account.gpu);
+    let all_cpus = sum(&all_accounts, |account| account.cpu);
+    let anonymous_share = |accounts: &[&AccountShare]| FairShare {
+        gpu: Some(resource_share(sum(accounts, |account| account.gpu), all_gpus)),
+        cpu: Some(resource_share(sum(accounts, |account| account.cpu), all_cpus)),
         ..FairShare::default()
     };
-    let of_project = |accounts: &[&AccountShare]| {
+    let project_share = |accounts: &[&AccountShare]| {
         let AccountShare { project, weight, .. } = accounts.first()?;
-        Some(FairShare { project: project.to_string(), weight: *weight, ..nameless(accounts) })
+        Some(FairShare {
+            project: project.to_string(),
+            weight: *weight,
+            ..anonymous_share(accounts)
+        })
     };
+
     let (readable, hidden): (Vec<&AccountShare>, Vec<&AccountShare>) =
         accounts.iter().partition(|account| grants.role_in(Some(&account.project)).is_some());
-    let projects = readable.chunk_by(|a, b| a.project == b.project).filter_map(&of_project);
-    let others = (!hidden.is_empty()).then(|| FairShare { hidden: true, ..nameless(&hidden) });
+    let projects = readable.chunk_by(|a, b| a.project == b.project).filter_map(&project_share);
+    let hidden_projects =
+        (!hidden.is_empty()).then(|| FairShare { hidden: true, ..anonymous_share(&hidden) });
     let users = readable.iter().filter_map(|&account| {
-        Some(FairShare { user: account.user.clone(), ..of_project(&[account])? })
+        Some(FairShare { user: account.user.clone(), ..project_share(&[account])? })
     });
-    (projects.chain(others).collect(), users.collect())
+    (projects.chain(hidden_projects).collect(), users.collect())
 }
 
 fn sum(accounts: &[&AccountShare], resource: fn(&AccountShare) -> ResourceShare) -> ResourceShare {
     let shares = accounts.iter().map(|account| resource(account));
-    shares.fold(ResourceShare::default(), |sum, one| ResourceShare {
-        entitled: sum.entitled.saturating_add(one.entitled),
-        held: sum.held.saturating_add(one.held),
-        waiting: sum.waiting.saturating_add(one.waiting),
-        recent_ms: sum.recent_ms.saturating_add(one.recent_ms),
+    shares.fold(ResourceShare::default(), |sum, share| ResourceShare {
+        entitled: sum.entitled.saturating_add(share.entitled),
+        held: sum.held.saturating_add(share.held),
+        waiting: sum.waiting.saturating_add(share.waiting),
+        recent_ms: sum.recent_ms.saturating_add(share.recent_ms),
     })
 }
 
-fn resource_share(own: ResourceShare, all: ResourceShare) -> v1::ResourceShare {
-    let whole = |thousandths: u64| thousandths as f64 / 1_000.0;
+fn resource_share(share: ResourceShare, total: ResourceShare) -> v1::ResourceShare {
+    let to_units = |thousandths: u64| thousandths as f64 / 1_000.0;
     v1::ResourceShare {
-        share: whole(own.entitled),
-        held: whole(own.held),
-        waiting: whole(own.waiting),
-        recent_ms: own.recent_ms,
-        recent_fraction: own.recent_ms as f64 / all.recent_ms.max(1) as f64,
+        share: to_units(share.entitled),
+        held: to_units(share.held),
+        waiting: to_units(share.waiting),
+        recent_ms: share.recent_ms,
+        recent_fraction: share.recent_ms as f64 / total.recent_ms.max(1) as f64,
     }
 }
 

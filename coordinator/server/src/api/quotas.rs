@@ -15,7 +15,7 @@ use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
 /// Returns a project's quota and usage. `gpus_held` has each project's thousandths of a GPU.
-fn shown(
+fn quota_with_usage(
     ctx: &ServerContext,
     state: &State,
     gpus_held: &BTreeMap<&ProjectName, u64>,
@@ -25,6 +25,7 @@ fn shown(
     let entity::Quota { runs, tasks, stored, gpus, weight: _ } = quota;
     let (runs_used, tasks_used) = state.held_by(project);
     let thousandths = gpus_held.get(project).copied().unwrap_or(0);
+
     Quota {
         name: project.to_string(),
         runs,
@@ -48,11 +49,14 @@ pub(super) async fn list(
     grants: &Grants,
 ) -> Result<ListQuotasResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let held = view.state.holders();
-    let all: BTreeSet<&ProjectName> = view.state.quotas.keys().chain(held).collect();
-    let seen = all.into_iter().filter(|project| grants.role_in(Some(project)).is_some());
+    let active_projects = view.state.holders();
+    let projects: BTreeSet<&ProjectName> =
+        view.state.quotas.keys().chain(active_projects).collect();
+    let visible = projects.into_iter().filter(|project| grants.role_in(Some(project)).is_some());
+
     let gpus_held = view.state.gpu_thousandths_held();
-    let items = seen.map(|project| shown(ctx, &view.state, &gpus_held, project)).collect();
+    let items =
+        visible.map(|project| quota_with_usage(ctx, &view.state, &gpus_held, project)).collect();
     Ok(ListQuotasResponse { index: view.index, items })
 }
 
@@ -64,33 +68,40 @@ pub(super) async fn set(
     if request.name.is_empty() {
         return Err(Status::invalid_argument("a quota requires a project name"));
     }
-    if let Some(weight) = request.weight.filter(|it| !(1..=PROJECT_WEIGHT_MAX).contains(it)) {
+    if let Some(weight) = request.weight.filter(|weight| !(1..=PROJECT_WEIGHT_MAX).contains(weight))
+    {
         return Err(Status::invalid_argument(format!(
             "a weight must be from 1 to {PROJECT_WEIGHT_MAX}, not {weight}; to keep a project off the \
              GPUs, set its GPU quota to 0"
         )));
     }
+
     let project = names::project(&request.name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let before = view.state.quotas.get(&project).copied().unwrap_or_default();
+    let current = view.state.quotas.get(&project).copied().unwrap_or_default();
     let quota = entity::Quota {
-        runs: if request.unlimited_runs { None } else { request.runs.or(before.runs) },
-        tasks: if request.unlimited_tasks { None } else { request.tasks.or(before.tasks) },
-        stored: match request.unlimited_stored {
-            true => None,
-            false => request.stored_bytes.map(ByteSize).or(before.stored),
+        runs: if request.unlimited_runs { None } else { request.runs.or(current.runs) },
+        tasks: if request.unlimited_tasks { None } else { request.tasks.or(current.tasks) },
+        stored: if request.unlimited_stored {
+            None
+        } else {
+            request.stored_bytes.map(ByteSize).or(current.stored)
         },
-        gpus: if request.unlimited_gpus { None } else { request.gpus.or(before.gpus) },
+        gpus: if request.unlimited_gpus { None } else { request.gpus.or(current.gpus) },
         // The default is not stored, so that setting it again removes the quota.
-        weight: request.weight.or(before.weight).filter(|weight| *weight != 1),
+        weight: request.weight.or(current.weight).filter(|weight| *weight != 1),
     };
     let command = SetQuota { project: project.clone(), quota, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetQuota(command)).await?;
+
     let view = ctx.replicated.local_view();
     // A quota may be set before its project exists, so flag an unknown project instead of rejecting
     // it.
     let is_new = !view.state.knows_project(&project) && ctx.store.chunk_count(&project) == 0;
-    Ok(Quota { is_new, ..shown(ctx, &view.state, &view.state.gpu_thousandths_held(), &project) })
+    Ok(Quota {
+        is_new,
+        ..quota_with_usage(ctx, &view.state, &view.state.gpu_thousandths_held(), &project)
+    })
 }
 
 #[cfg(test)]
@@ -133,7 +144,7 @@ mod tests {
             let quota = service.set_quota(stage.request(request)).await;
             quota
                 .map(|quota| (quota.get_ref().gpus, quota.get_ref().weight))
-                .map_err(|it| it.code())
+                .map_err(|status| status.code())
         };
         assert_eq!(set(Some(8), None).await, Ok((Some(8), 1)));
         assert_eq!(set(None, Some(3)).await, Ok((Some(8), 3)));

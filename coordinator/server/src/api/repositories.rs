@@ -42,22 +42,22 @@ impl RepositoriesService {
     }
 
     /// Responds with the repository and its decisions.
-    async fn show(&self, key: &RepositoryRef) -> Result<Response<Repository>, Status> {
+    async fn details_response(&self, key: &RepositoryRef) -> Result<Response<Repository>, Status> {
         // The status is read first, so the state holds everything that its last poll recorded.
-        let polls = self.ctx.repositories.status(key);
+        let poll_status = self.ctx.repositories.status(key);
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        Ok(Response::new(view::details(&view.state, find(&view.state, key)?, polls)))
+        Ok(Response::new(view::details(&view.state, find(&view.state, key)?, poll_status)))
     }
 
     /// Polls, and responds when the poll has ended or at `deadline`. In the second case the poll
     /// continues, and the response has `polling` set.
-    async fn poll_and_show(
+    async fn poll_and_respond(
         &self,
         key: &RepositoryRef,
         deadline: Instant,
     ) -> Result<Response<Repository>, Status> {
         let has_ended = timeout_at(deadline, self.ctx.repositories.poll_now(key)).await.is_ok();
-        let mut response = self.show(key).await?;
+        let mut response = self.details_response(key).await?;
         response.get_mut().polling &= !has_ended;
         Ok(response)
     }
@@ -72,7 +72,7 @@ impl Repositories for RepositoriesService {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let key = change::add(&self.ctx, principal, request.into_inner()).await?;
-        self.poll_and_show(&key, deadline).await
+        self.poll_and_respond(&key, deadline).await
     }
 
     async fn update_repository(
@@ -82,7 +82,7 @@ impl Repositories for RepositoriesService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let key = change::update(&self.ctx, principal, request.into_inner()).await?;
         self.ctx.repositories.request_poll(&key);
-        self.show(&key).await
+        self.details_response(&key).await
     }
 
     async fn list_repositories(
@@ -92,9 +92,11 @@ impl Repositories for RepositoriesService {
         authentication::user(&self.ctx.replicated, &request)?;
         let project = names::project(&request.get_ref().project)?;
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let own = view.state.ci.repositories.iter().filter(|(key, _)| key.0 == project);
-        let items = own
-            .map(|(key, one)| view::summary(&view.state, one, self.ctx.repositories.status(key)))
+        let repositories = view.state.ci.repositories.iter().filter(|(key, _)| key.0 == project);
+        let items = repositories
+            .map(|(key, repository)| {
+                view::summary(&view.state, repository, self.ctx.repositories.status(key))
+            })
             .collect();
         Ok(Response::new(ListRepositoriesResponse { index: view.index, items }))
     }
@@ -105,7 +107,7 @@ impl Repositories for RepositoriesService {
     ) -> Result<Response<Repository>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
-        self.show(&parse_key(&request.project, &request.name)?).await
+        self.details_response(&parse_key(&request.project, &request.name)?).await
     }
 
     async fn poll_repository(
@@ -116,6 +118,7 @@ impl Repositories for RepositoriesService {
         authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
+
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
         if find(&view.state, &key)?.paused {
             let name = &key.1;
@@ -125,7 +128,8 @@ impl Repositories for RepositoriesService {
             )));
         }
         drop(view);
-        self.poll_and_show(&key, deadline).await
+
+        self.poll_and_respond(&key, deadline).await
     }
 
     async fn pause_repository(
@@ -135,13 +139,14 @@ impl Repositories for RepositoriesService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let key = parse_key(&request.project, &request.name)?;
+
         if request.paused {
             change::propose(&self.ctx, principal, &key, RepositoryChange::Pause).await?;
         } else {
             change::propose(&self.ctx, principal, &key, RepositoryChange::Resume).await?;
             self.ctx.repositories.request_poll(&key);
         }
-        self.show(&key).await
+        self.details_response(&key).await
     }
 
     async fn remove_repository(

@@ -33,7 +33,8 @@ use runyard_proto::v1::{
 };
 use runyard_replication::StateView;
 use runyard_state::{CancelRun, Command, CommandReply, DeleteRun, RetryRun};
-use runyard_transport::{FairPermit, task};
+use runyard_transport::FairPermit;
+use runyard_transport::task::{self, blocking};
 use runyard_types::{ProjectName, StageName};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -66,9 +67,9 @@ impl RunsService {
         project: &str,
         run: &str,
     ) -> Result<(ProjectName, Arc<StateView>), Status> {
-        let named = names::project(project)?;
+        let project_name = names::project(project)?;
         let ctx = self.ctx.with_archived(project, run).await?;
-        Ok((named, ctx.replicated.linearizable_view().await.map_err(status)?))
+        Ok((project_name, ctx.replicated.linearizable_view().await.map_err(status)?))
     }
 }
 
@@ -76,17 +77,17 @@ type RpcResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>
 
 /// Maximum number of log records buffered for a client. Beyond that, backpressure blocks the
 /// source.
-const RECORDS_WAITING_MAX: usize = 16;
+const BUFFERED_RECORDS_MAX: usize = 16;
 
-/// Turns a channel into a response stream that holds the permit `place` until the client has read
+/// Turns a channel into a response stream that holds `permit` until the client has read
 /// everything, because buffered messages outlive the task that sent them.
-fn answers<T: Send + 'static>(
-    sent: mpsc::Receiver<Result<T, Status>>,
-    place: FairPermit<String>,
+fn response_stream<T: Send + 'static>(
+    receiver: mpsc::Receiver<Result<T, Status>>,
+    permit: FairPermit<String>,
 ) -> RpcResponseStream<T> {
-    Box::pin(ReceiverStream::new(sent).map(move |answer| {
-        let _held = &place;
-        answer
+    Box::pin(ReceiverStream::new(receiver).map(move |message| {
+        let _permit = &permit;
+        message
     }))
 }
 
@@ -138,14 +139,12 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
         let run = names::run(&view.state, &project, &request.run)?.name.clone();
+
         let command = CancelRun { project, run, reason: request.reason, principal: principal.name };
-        let stopped = match propose_idempotent(
-            &self.ctx.replicated,
-            principal.key,
-            Command::CancelRun(command),
-        )
-        .await?
-        {
+        let reply =
+            propose_idempotent(&self.ctx.replicated, principal.key, Command::CancelRun(command))
+                .await?;
+        let stopped = match reply {
             CommandReply::Tasks(tasks) => tasks.len() as u32,
             _ => 0,
         };
@@ -170,16 +169,17 @@ impl Runs for RunsService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let known = names::run(&view.state, &project, &request.run)?;
-        if known.policy.no_promote.is_none() {
+        let run = names::run(&view.state, &project, &request.run)?;
+        if run.policy.no_promote.is_none() {
             authorization::authorize_pipeline_run(
                 &view.state,
                 &principal,
                 &project,
-                &known.pipeline,
+                &run.pipeline,
             )?;
         }
-        let run = known.name.clone();
+
+        let run_name = run.name.clone();
         let stage = match request.stage.as_str() {
             "" => None,
             text => Some(
@@ -187,27 +187,27 @@ impl Runs for RunsService {
                     .map_err(|error| Status::invalid_argument(error.to_string()))?,
             ),
         };
-        let warnings = expiry::retry_warnings(&view.state, known);
-        let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run);
-        if let Some(past) = view.state.run(&project, &run).filter(|_| is_archived) {
-            expiry::check_code_retained(&view.state, past)?;
-            let past = Arc::new(runyard_leader::sweep::with_final_limits(&view.state, past));
-            let name = resubmit::resubmit(&self.ctx, principal, past, stage).await?;
+        let warnings = expiry::retry_warnings(&view.state, run);
+
+        let is_archived = self.ctx.replicated.local_view().state.is_archived(&project, &run_name);
+        if is_archived && let Some(archived_run) = view.state.run(&project, &run_name) {
+            expiry::check_code_retained(&view.state, archived_run)?;
+            let archived_run =
+                Arc::new(runyard_leader::sweep::with_final_limits(&view.state, archived_run));
+            let new_run = resubmit::resubmit(&self.ctx, principal, archived_run, stage).await?;
             return Ok(Response::new(RetryResponse {
                 tasks: Vec::new(),
-                run: name.to_string(),
+                run: new_run.to_string(),
                 warnings,
             }));
         }
-        let name = run.to_string();
-        let command = RetryRun { project, run, stage, principal: principal.name };
-        let tasks = match propose_idempotent(
-            &self.ctx.replicated,
-            principal.key,
-            Command::RetryRun(command),
-        )
-        .await?
-        {
+
+        let name = run_name.to_string();
+        let command = RetryRun { project, run: run_name, stage, principal: principal.name };
+        let reply =
+            propose_idempotent(&self.ctx.replicated, principal.key, Command::RetryRun(command))
+                .await?;
+        let tasks = match reply {
             CommandReply::Tasks(tasks) => tasks.iter().map(ToString::to_string).collect(),
             _ => Vec::new(),
         };
@@ -222,12 +222,17 @@ impl Runs for RunsService {
         if already_applied(&self.ctx.replicated, principal.key).await? {
             return Ok(Response::new(DeleteResponse {}));
         }
+
         let request = request.into_inner();
         let (project, view) = self.view_including_run(&request.project, &request.run).await?;
-        let known = names::run(&view.state, &project, &request.run)?;
-        let (run, created_at) = (known.name.clone(), known.created_at);
-        let command =
-            DeleteRun { project: project.clone(), run, created_at, principal: principal.name };
+        let run = names::run(&view.state, &project, &request.run)?;
+
+        let command = DeleteRun {
+            project: project.clone(),
+            run: run.name.clone(),
+            created_at: run.created_at,
+            principal: principal.name,
+        };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::DeleteRun(command))
             .await?;
         crate::tracking::purge_after_run_deletion(&self.ctx.tracking, project).await;
@@ -239,14 +244,15 @@ impl Runs for RunsService {
         let request = request.into_inner();
         let ctx = self.ctx.with_archived(&request.project, &request.target).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-        let (live, now) =
-            (self.ctx.live.clone(), self.ctx.replicated.elapsed_for_read(&view.state));
+
+        let soft_state = self.ctx.live.clone();
+        let now = self.ctx.replicated.elapsed_for_read(&view.state);
         // Checking suggestions takes several scheduling passes.
-        let answer = tokio::task::spawn_blocking(move || {
-            let ctx = why::WhyContext { live: &live, grants: &principal.grants, now };
+        let response = blocking(move || {
+            let ctx = why::WhyContext { soft_state: &soft_state, grants: &principal.grants, now };
             why::why(&view.state, ctx, &request)
         });
-        answer.await.map_err(grpc_status::task_failed("explain the task"))?.map(Response::new)
+        response.await.map_err(grpc_status::task_failed("explain the task"))?.map(Response::new)
     }
 
     async fn lineage(
@@ -258,11 +264,12 @@ impl Runs for RunsService {
         let LineageRequest { project, model, selector, .. } = &request;
         let ctx = self.ctx.with_model_origin(project, model, selector).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+
         // Building the lineage reads the archive, which blocks.
-        let answer = tokio::task::spawn_blocking(move || {
+        let response = blocking(move || {
             grpc_status::with_available_store(|| lineage::lineage(&ctx, &view.state, &request))?
         });
-        answer.await.map_err(grpc_status::task_failed("build the lineage"))?.map(Response::new)
+        response.await.map_err(grpc_status::task_failed("build the lineage"))?.map(Response::new)
     }
 
     async fn events(
@@ -270,37 +277,41 @@ impl Runs for RunsService {
         request: Request<EventsRequest>,
     ) -> Result<Response<Self::EventsStream>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
-        let place = self.ctx.admission.acquire_stream_permit(&principal.name)?;
-        let (send, receive) = mpsc::channel(256);
+        let permit = self.ctx.admission.acquire_stream_permit(&principal.name)?;
+        let (sender, receiver) = mpsc::channel(256);
         self.ctx.replicated.linearizable_view().await.map_err(status)?;
+
         drop(task::spawn(
             "events",
-            events::events(self.ctx.clone(), principal.token, request.into_inner(), send),
+            events::events(self.ctx.clone(), principal.token, request.into_inner(), sender),
         ));
-        Ok(Response::new(answers(receive, place)))
+        Ok(Response::new(response_stream(receiver, permit)))
     }
 
     async fn logs(
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let place = self
+        let permit = self
             .ctx
             .admission
             .acquire_stream_permit(&authentication::user(&self.ctx.replicated, &request)?.name)?;
+
         // Stale reads do not support `follow`.
-        let is_old = request.metadata().contains_key(STALE.as_str());
+        let is_stale_read = request.metadata().contains_key(STALE.as_str());
         let request = request.into_inner();
-        let request = LogsRequest { follow: request.follow && !is_old, ..request };
-        let ctx = match request.system {
-            true => self.ctx.clone(),
-            false => self.ctx.with_archived(&request.project, &request.target).await?,
+        let request = LogsRequest { follow: request.follow && !is_stale_read, ..request };
+        let ctx = if request.system {
+            self.ctx.clone()
+        } else {
+            self.ctx.with_archived(&request.project, &request.target).await?
         };
         ctx.replicated.linearizable_view().await.map_err(status)?;
-        let (send, receive) = mpsc::channel(RECORDS_WAITING_MAX);
+
+        let (sender, receiver) = mpsc::channel(BUFFERED_RECORDS_MAX);
         logs::check(&ctx, &request)?;
-        drop(task::spawn("logs", logs::serve(ctx, request, send)));
-        Ok(Response::new(answers(receive, place)))
+        drop(task::spawn("logs", logs::serve(ctx, request, sender)));
+        Ok(Response::new(response_stream(receiver, permit)))
     }
 
     async fn metrics(

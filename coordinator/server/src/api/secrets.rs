@@ -18,7 +18,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 use crate::proposals::propose_idempotent;
 
-fn shown(name: &SecretName, secret: &Secret) -> SecretInfo {
+fn secret_info(name: &SecretName, secret: &Secret) -> SecretInfo {
     SecretInfo {
         name: name.to_string(),
         set_by: secret.set_by.clone(),
@@ -33,8 +33,9 @@ pub(super) async fn list(
 ) -> Result<ListSecretsResponse, Status> {
     let project = names::project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let own = view.state.secrets.iter().filter(|((other, _), _)| *other == project);
-    let items = own.map(|((_, name), secret)| shown(name, secret)).collect();
+    let secrets =
+        view.state.secrets.iter().filter(|((secret_project, _), _)| *secret_project == project);
+    let items = secrets.map(|((_, name), secret)| secret_info(name, secret)).collect();
     Ok(ListSecretsResponse { index: view.index, items })
 }
 
@@ -43,30 +44,33 @@ pub(super) async fn set(
     principal: Principal,
     request: SetSecretRequest,
 ) -> Result<SecretInfo, Status> {
-    let place = (names::project(&request.project)?, name(&request.name)?);
+    let secret_id = (names::project(&request.project)?, name(&request.name)?);
     loop {
         let view = ctx.replicated.local_view();
         let key = ctx.group.encryption_key_for_state(&view.state);
         let key = key.map_err(|error| Status::internal(error_chain(&error)))?;
         let nonce =
             runyard_encryption::nonce().map_err(|error| Status::internal(error.to_string()))?;
-        let by = principal.name.clone();
-        let command = set_secret(&view.state, &key, nonce, place.clone(), &request.value, by)?;
-        let key = command.key;
-        let made =
+
+        let set_by = principal.name.clone();
+        let command =
+            set_secret(&view.state, &key, nonce, secret_id.clone(), &request.value, set_by)?;
+        let key_number = command.key;
+        let result =
             propose_idempotent(&ctx.replicated, principal.key, Command::SetSecret(command)).await;
         // If the encryption key was rotated while the proposal was in flight, retry with the new
         // key.
-        if made.is_ok() || ctx.replicated.local_view().state.sealing_key() == key {
-            made?;
+        if result.is_ok() || ctx.replicated.local_view().state.sealing_key() == key_number {
+            result?;
             break;
         }
     }
+
     let view = ctx.replicated.local_view();
-    let secret = view.state.secrets.get(&place);
+    let secret = view.state.secrets.get(&secret_id);
     secret
-        .map(|secret| shown(&place.1, secret))
-        .ok_or_else(|| Status::not_found(format!("secret {} no longer exists", place.1)))
+        .map(|secret| secret_info(&secret_id.1, secret))
+        .ok_or_else(|| Status::not_found(format!("secret {} no longer exists", secret_id.1)))
 }
 
 pub(super) async fn remove(
@@ -74,7 +78,8 @@ pub(super) async fn remove(
     principal: Principal,
     request: RemoveSecretRequest,
 ) -> Result<(), Status> {
-    let (project, name) = (names::project(&request.project)?, name(&request.name)?);
+    let project = names::project(&request.project)?;
+    let name = name(&request.name)?;
     let command = RemoveSecret { project, name, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::RemoveSecret(command))
         .await
@@ -83,24 +88,29 @@ pub(super) async fn remove(
 
 /// Checks that the project has every secret that the pipeline uses, and that no stage names a
 /// reserved one.
-pub(super) fn check_known(
+pub(super) fn check_available(
     state: &State,
     project: &ProjectName,
     pipeline: &Pipeline,
-    (file, text): (&str, &str),
+    file: &str,
+    text: &str,
 ) -> Result<(), Status> {
-    let given = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
-    for secret in given.clone() {
+    let used_secrets = pipeline.stages.iter().flat_map(|stage| &stage.secrets);
+    for secret in used_secrets.clone() {
         check_not_reserved(state, project, secret).map_err(Status::invalid_argument)?;
     }
-    let given = given.chain(pipeline.notify.iter().flat_map(|webhook| webhook.secrets()));
-    let missing =
-        given.filter(|name| !state.secrets.contains_key(&(project.clone(), (*name).clone())));
+
+    let used_secrets =
+        used_secrets.chain(pipeline.notify.iter().flat_map(|webhook| webhook.secrets()));
+    let missing = used_secrets
+        .filter(|name| !state.secrets.contains_key(&(project.clone(), (*name).clone())));
     let missing = missing.cloned().collect();
-    let found = missing_secrets(file, text, &missing);
-    if found.is_empty() {
+    let diagnostics = missing_secrets(file, text, &missing);
+    if diagnostics.is_empty() {
         return Ok(());
     }
-    let found: Vec<String> = found.iter().map(|one| one.render(text)).collect();
-    Err(Status::invalid_argument(found.join("\n")))
+
+    let diagnostics: Vec<String> =
+        diagnostics.iter().map(|diagnostic| diagnostic.render(text)).collect();
+    Err(Status::invalid_argument(diagnostics.join("\n")))
 }

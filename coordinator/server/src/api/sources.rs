@@ -27,13 +27,14 @@ pub(crate) fn log(
     target: &str,
     rank: Option<u32>,
 ) -> Result<LogSource, Status> {
-    let found = names::target(state, project, target)?;
-    let task = only_task(state, &found, target)?;
-    let (attempt, rank) = match found {
-        ResolvedTarget::Worker(_, number, own) => (task.attempt(number), own),
+    let resolved = names::target(state, project, target)?;
+    let task = only_task(state, &resolved, target)?;
+    let (attempt, rank) = match resolved {
+        ResolvedTarget::Worker(_, number, worker_rank) => (task.attempt(number), worker_rank),
         ResolvedTarget::Attempt(_, number) => (task.attempt(number), rank.unwrap_or(0)),
         _ => (task.attempts.last(), rank.unwrap_or(0)),
     };
+
     let Some(attempt) = attempt else {
         let is_final = task.state.is_final();
         let reason = match (task.cached, is_final) {
@@ -43,11 +44,13 @@ pub(crate) fn log(
         };
         return Ok(LogSource::Missing { reason: format!("{} {reason}", task.key), is_final });
     };
+
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     if rank as usize >= attempt.workers.len() {
         let count = attempt.workers.len();
         return Err(Status::not_found(format!("{key} has no worker {rank}; it has {count}")));
     }
+
     Ok(match state.log_expiry(&task.key, attempt) {
         Some(reason) => {
             LogSource::Missing { reason: format!("the log of {key} has {reason}"), is_final: true }
@@ -70,6 +73,7 @@ pub(crate) fn output(
             task.key
         ))
     })?;
+
     if let Some(run) = task.key.run().and_then(|run| state.run(project, run))
         && state.is_past_retention(run, RetainedData::Outputs)
         && let BlobLifetime::Expired(_) =
@@ -99,18 +103,18 @@ pub(crate) fn dataset(state: &State, project: &ProjectName, text: &str) -> Resul
     let version = version.map_err(|error| Status::not_found(error.to_string()))?;
     match &version.in_place {
         None => Ok(version.root),
-        Some(place) => Err(Status::failed_precondition(format!(
-            "the files of {text} are not in the blob store; read them at {place}"
+        Some(location) => Err(Status::failed_precondition(format!(
+            "the files of {text} are not in the blob store; read them at {location}"
         ))),
     }
 }
 
 fn only_task<'a>(
     state: &'a State,
-    found: &ResolvedTarget<'a>,
+    resolved: &ResolvedTarget<'a>,
     target: &str,
 ) -> Result<&'a Task, Status> {
-    match found.tasks(state).as_slice() {
+    match resolved.tasks(state).as_slice() {
         [task] => Ok(*task),
         [] => Err(Status::not_found(format!("`{target}` has no tasks"))),
         [first, ..] => Err(Status::invalid_argument(format!(

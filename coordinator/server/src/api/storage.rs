@@ -36,12 +36,12 @@ const SCANS_MAX: usize = 2;
 #[derive(Debug, Clone)]
 pub(crate) struct StorageService {
     ctx: ServerContext,
-    scans: Arc<Semaphore>,
+    scan_permits: Arc<Semaphore>,
 }
 
 impl StorageService {
     pub(crate) fn new(ctx: ServerContext) -> Self {
-        Self { ctx, scans: Arc::new(Semaphore::new(SCANS_MAX)) }
+        Self { ctx, scan_permits: Arc::new(Semaphore::new(SCANS_MAX)) }
     }
 
     /// Admits a long request, and returns the state that it starts from.
@@ -56,19 +56,21 @@ impl StorageService {
     }
 
     /// Returns the project that a request names, or all that have data if it names none.
-    fn projects(&self, state: &State, named: &str) -> Result<Vec<ProjectName>, Status> {
-        let mut all: BTreeSet<ProjectName> = self.ctx.store.project_names().into_iter().collect();
-        all.extend(state.projects_with_blobs().into_iter().cloned());
-        if named.is_empty() {
-            return Ok(all.into_iter().collect());
+    fn projects(&self, state: &State, requested: &str) -> Result<Vec<ProjectName>, Status> {
+        let mut projects: BTreeSet<ProjectName> =
+            self.ctx.store.project_names().into_iter().collect();
+        projects.extend(state.projects_with_blobs().into_iter().cloned());
+        if requested.is_empty() {
+            return Ok(projects.into_iter().collect());
         }
-        let project = names::project(named)?;
-        match all.contains(&project) || state.knows_project(&project) {
-            true => Ok(vec![project]),
-            false => Err(Status::not_found(format!(
-                "project `{project}` has no stored data; `runyard storage du` lists those that have"
-            ))),
+
+        let project = names::project(requested)?;
+        if projects.contains(&project) || state.knows_project(&project) {
+            return Ok(vec![project]);
         }
+        Err(Status::not_found(format!(
+            "project `{project}` has no stored data; `runyard storage du` lists those that have"
+        )))
     }
 }
 
@@ -101,8 +103,10 @@ impl Storage for StorageService {
     ) -> Result<Response<Self::MeasureStorageStream>, Status> {
         let (permit, state) = self.admit(&request).await?;
         let projects = self.projects(&state, &request.get_ref().project)?;
-        let (job, store) = (StorageJob::default(), Arc::clone(&self.ctx.store));
-        let work = job.clone().scan(Arc::clone(&self.scans), move |job| {
+
+        let job = StorageJob::default();
+        let store = Arc::clone(&self.ctx.store);
+        let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
             usage::measure(job, &state, &store, &projects)
         });
         Ok(job
@@ -117,8 +121,10 @@ impl Storage for StorageService {
         let ExplainStorageRequest { project, target } = request.into_inner();
         let project = names::project(&project)?;
         let items = explain::resolve(&self.ctx, &state, &project, &target).await?;
-        let (job, store) = (StorageJob::default(), Arc::clone(&self.ctx.store));
-        let work = job.clone().scan(Arc::clone(&self.scans), move |job| {
+
+        let job = StorageJob::default();
+        let store = Arc::clone(&self.ctx.store);
+        let work = job.clone().scan(Arc::clone(&self.scan_permits), move |job| {
             explain::explain(job, &state, &store, &project, items)
         });
         Ok(job
@@ -138,6 +144,7 @@ impl Storage for StorageService {
                  coordinators are upgraded",
             ));
         }
+
         let job = StorageJob::default();
         let work = collect::collect(job.clone(), self.ctx.controller_context(), projects, request);
         Ok(job
@@ -150,10 +157,12 @@ impl Storage for StorageService {
     ) -> Result<Response<Self::CheckStorageStream>, Status> {
         let (permit, state) = self.admit(&request).await?;
         let projects = self.projects(&state, &request.get_ref().project)?;
-        let (job, ctx) = (StorageJob::default(), self.ctx.clone());
+
+        let job = StorageJob::default();
+        let ctx = self.ctx.clone();
         let work = job
             .clone()
-            .scan(Arc::clone(&self.scans), move |job| check::check(job, &ctx, &projects));
+            .scan(Arc::clone(&self.scan_permits), move |job| check::check(job, &ctx, &projects));
         Ok(job.respond(permit, work, |progress, result| CheckStorageResponse { progress, result }))
     }
 }

@@ -10,6 +10,7 @@ use runyard_proto::v1::{
 };
 use runyard_state::entity::Run;
 use runyard_state::{Command, ExtendSweep, State, StopSweep};
+use runyard_transport::task::blocking;
 use runyard_types::{DurationMs, TaskKey};
 use tonic::{Request, Response, Status};
 
@@ -31,27 +32,34 @@ impl SweepsService {
     }
 
     /// Calls `read` with the sweep that a request names, even if its run is archived.
-    async fn read<T: Send + 'static>(
+    async fn read_sweep<T: Send + 'static>(
         &self,
-        [project, run, stage]: [String; 3],
+        project: String,
+        run: String,
+        stage: String,
         read: impl FnOnce(&State, &Run, &SweepSummary<'_>) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         let ctx = self.ctx.with_archived(&project, &run).await?;
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
+
         // The importance of thousands of trials takes too long for an async task.
-        let reading = tokio::task::spawn_blocking(move || {
+        let read_task = blocking(move || {
             let run = names::run(&view.state, &names::project(&project)?, &run)?;
             read(&view.state, run, &find(&view.state, run, &stage)?)
         });
-        reading.await.map_err(grpc_status::task_failed("read the sweep"))?
+        read_task.await.map_err(grpc_status::task_failed("read the sweep"))?
     }
 
     /// Returns a sweep's progress after a command. The command stands even if that cannot be read.
     async fn progress(&self, sweep: &TaskKey) -> Option<SweepProgress> {
         let name = sweep.to_string();
         let (run, stage) = name.split_once('/')?;
-        let names = [sweep.project.to_string(), run.to_owned(), stage.to_owned()];
-        self.read(names, |_, _, summary| Ok(view::progress(summary))).await.ok()
+        let project = sweep.project.to_string();
+        self.read_sweep(project, run.to_owned(), stage.to_owned(), |_, _, summary| {
+            Ok(view::progress(summary))
+        })
+        .await
+        .ok()
     }
 }
 
@@ -63,7 +71,7 @@ impl Sweeps for SweepsService {
     ) -> Result<Response<Sweep>, Status> {
         authentication::user(&self.ctx.replicated, &request)?;
         let GetSweepRequest { project, run, stage } = request.into_inner();
-        let sweep = self.read([project, run, stage], |_, _, summary| Ok(view::sweep(summary)));
+        let sweep = self.read_sweep(project, run, stage, |_, _, summary| Ok(view::sweep(summary)));
         sweep.await.map(Response::new)
     }
 
@@ -73,19 +81,23 @@ impl Sweeps for SweepsService {
     ) -> Result<Response<ExtendSweepResponse>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let ExtendSweepRequest { project, run, stage, trials, gpu_ms } = request.into_inner();
+
         let caller = principal.clone();
-        let task = self.read([project, run, stage], move |state, run, summary| {
+        let task = self.read_sweep(project, run, stage, move |state, run, summary| {
             // Reopening a sweep also restarts the stages after it, as a retry does.
             if summary.task.state.is_final() && run.policy.no_promote.is_none() {
                 authorization::authorize_pipeline_run(state, &caller, &run.project, &run.pipeline)?;
             }
             Ok(summary.task.key.clone())
         });
-        let (task, gpu_time) = (task.await?, DurationMs(gpu_ms));
+        let task = task.await?;
+
+        let gpu_time = DurationMs(gpu_ms);
         let command =
             ExtendSweep { task: task.clone(), trials, gpu_time, principal: principal.name };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::ExtendSweep(command))
             .await?;
+
         let progress = self.progress(&task).await;
         Ok(Response::new(ExtendSweepResponse { sweep: task.to_string(), progress }))
     }
@@ -95,12 +107,15 @@ impl Sweeps for SweepsService {
         request: Request<StopSweepRequest>,
     ) -> Result<Response<StopSweepResponse>, Status> {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
-        let StopSweepRequest { project, run, stage, now } = request.into_inner();
-        let task = self.read([project, run, stage], |_, _, summary| Ok(summary.task.key.clone()));
+        let StopSweepRequest { project, run, stage, now: immediately } = request.into_inner();
+        let task =
+            self.read_sweep(project, run, stage, |_, _, summary| Ok(summary.task.key.clone()));
         let task = task.await?;
-        let command = StopSweep { task: task.clone(), now, principal: principal.name };
+
+        let command = StopSweep { task: task.clone(), now: immediately, principal: principal.name };
         propose_idempotent(&self.ctx.replicated, principal.key, Command::StopSweep(command))
             .await?;
+
         let progress = self.progress(&task).await;
         Ok(Response::new(StopSweepResponse { sweep: task.to_string(), progress }))
     }
@@ -108,26 +123,30 @@ impl Sweeps for SweepsService {
 
 /// Summarizes the sweep in `stage`, or the run's only sweep if `stage` is empty.
 fn find<'a>(state: &'a State, run: &'a Run, stage: &str) -> Result<SweepSummary<'a>, Status> {
-    let sweeps: Vec<_> = run.pipeline.stages.iter().filter(|it| it.tune.is_some()).collect();
-    let names: Vec<_> = sweeps.iter().map(|it| format!("{}/{}", run.name, it.name)).collect();
-    let (name, names) = (&run.name, names.join(" or "));
-    let found = match (stage, sweeps.as_slice()) {
+    let sweeps: Vec<_> = run.pipeline.stages.iter().filter(|stage| stage.tune.is_some()).collect();
+    let choices: Vec<_> =
+        sweeps.iter().map(|sweep| format!("{}/{}", run.name, sweep.name)).collect();
+    let choices = choices.join(" or ");
+    let name = &run.name;
+
+    let selected = match (stage, sweeps.as_slice()) {
         (_, []) => {
             return Err(Status::not_found(format!(
                 "run {name} has no sweep: none of its stages has `tune:`"
             )));
         }
-        ("", [only]) => Some(only),
+        ("", [only_sweep]) => Some(only_sweep),
         ("", _) => {
             return Err(Status::invalid_argument(format!(
-                "run {name} has several sweeps; name one: {names}"
+                "run {name} has several sweeps; name one: {choices}"
             )));
         }
-        _ => sweeps.iter().find(|it| it.name.as_str() == stage),
+        _ => sweeps.iter().find(|sweep| sweep.name.as_str() == stage),
     };
-    found
-        .and_then(|it| summarize_sweep(state, run, &it.name, state.clock.wall))
-        .ok_or_else(|| Status::not_found(format!("`{name}/{stage}` is not a sweep; use {names}")))
+
+    selected
+        .and_then(|sweep| summarize_sweep(state, run, &sweep.name, state.clock.wall))
+        .ok_or_else(|| Status::not_found(format!("`{name}/{stage}` is not a sweep; use {choices}")))
 }
 
 #[cfg(test)]

@@ -38,27 +38,32 @@ fn report(
         "user" => (false, true),
         _ => return Err(Status::invalid_argument("usage is grouped by `user` or `project`")),
     };
+
     let now = now.max(state.clock.wall);
     let since_ms = request.since_ms - request.since_ms % USAGE_DAY.0;
     if since_ms > now.0 {
         return Err(Status::invalid_argument("the start of the period is in the future"));
     }
+
     let mut groups: BTreeMap<(String, String), UsageTotals> = BTreeMap::new();
-    let (mut hidden, mut total) = (None::<UsageTotals>, UsageTotals::default());
-    for ((project, user), used) in state.usage_totals(TimestampMs(since_ms), now) {
-        total += used;
+    let mut hidden_total = None::<UsageTotals>;
+    let mut total = UsageTotals::default();
+    for ((project, user), usage) in state.usage_totals(TimestampMs(since_ms), now) {
+        total += usage;
         if grants.role_in(Some(&project)).is_none() {
-            *hidden.get_or_insert_default() += used;
+            *hidden_total.get_or_insert_default() += usage;
             continue;
         }
         let project = if by_project { project.to_string() } else { String::new() };
-        *groups.entry((project, if by_user { user } else { String::new() })).or_default() += used;
+        *groups.entry((project, if by_user { user } else { String::new() })).or_default() += usage;
     }
-    let named =
-        groups.into_iter().map(|((project, user), used)| Usage { project, user, ..row(used) });
-    let mut items: Vec<Usage> = named.collect();
+
+    let visible_rows =
+        groups.into_iter().map(|((project, user), usage)| Usage { project, user, ..row(usage) });
+    let mut items: Vec<Usage> = visible_rows.collect();
     items.sort_by_key(|item| Reverse((item.gpu_ms, item.cpu_ms)));
-    items.extend(hidden.map(|used| Usage { hidden: true, ..row(used) }));
+    items.extend(hidden_total.map(|usage| Usage { hidden: true, ..row(usage) }));
+
     let recorded_since = state.usage.since.or(state.records_usage().then_some(now));
     Ok(UsageResponse {
         index: 0,
@@ -70,8 +75,8 @@ fn report(
     })
 }
 
-fn row(used: UsageTotals) -> Usage {
-    let UsageTotals { gpu_ms, measured_ms, busy_ms, cpu_ms } = used;
+fn row(usage: UsageTotals) -> Usage {
+    let UsageTotals { gpu_ms, measured_ms, busy_ms, cpu_ms } = usage;
     Usage {
         gpu_ms,
         gpu_hours: gpu_ms as f64 / HOUR_MS,

@@ -37,16 +37,16 @@ const JOIN_TTL_MS_MAX: u64 = 3_600_000;
 
 fn role(text: &str) -> Result<Role, Status> {
     Role::parse(text).ok_or_else(|| {
-        let known: Vec<_> = Role::ALL.iter().map(|role| role.as_str()).collect();
+        let role_names: Vec<_> = Role::ALL.iter().map(|role| role.as_str()).collect();
         Status::invalid_argument(format!(
             "unknown role `{text}`; expected one of {}",
-            known.join(", ")
+            role_names.join(", ")
         ))
     })
 }
 
 /// Parses an optional project name. An empty string means no particular project.
-fn place(text: &str) -> Result<Option<ProjectName>, Status> {
+fn optional_project(text: &str) -> Result<Option<ProjectName>, Status> {
     if text.is_empty() { Ok(None) } else { names::project(text).map(Some) }
 }
 
@@ -56,21 +56,21 @@ fn validate_user_name(text: &str) -> Result<(), Status> {
 
 pub(super) fn grants(grants: &Grants) -> Vec<Grant> {
     let everywhere = grants.everywhere.map(|role| (String::new(), role));
-    let single = grants.projects.iter().map(|(project, role)| (project.to_string(), *role));
-    let all = everywhere.into_iter().chain(single);
-    all.map(|(project, role)| Grant { project, role: role.as_str().to_owned() }).collect()
+    let per_project = grants.projects.iter().map(|(project, role)| (project.to_string(), *role));
+    let roles = everywhere.into_iter().chain(per_project);
+    roles.map(|(project, role)| Grant { project, role: role.as_str().to_owned() }).collect()
 }
 
 /// Converts a user to a response. If `project` is set, shows only the user's grants for it, so that
 /// grants elsewhere are not revealed.
-fn shown(user: &entity::User, project: Option<&ProjectName>) -> User {
-    let held = match project {
+fn user_message(user: &entity::User, project: Option<&ProjectName>) -> User {
+    let visible_grants = match project {
         None => grants(&user.grants),
         Some(_) => grants(&user.grants.restricted_to(None, project)),
     };
     User {
         name: user.name.clone(),
-        grants: held,
+        grants: visible_grants,
         disabled: user.disabled,
         created_ms: user.created_at.0,
     }
@@ -80,12 +80,13 @@ pub(super) async fn list_users(
     ctx: &ServerContext,
     request: &ListUsersRequest,
 ) -> Result<ListUsersResponse, Status> {
-    let project = place(&request.project)?;
+    let project = optional_project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let is_there =
+
+    let is_in_scope =
         |user: &&entity::User| project.is_none() || user.grants.role_in(project.as_ref()).is_some();
-    let in_project = |user| shown(user, project.as_ref());
-    let items = view.state.users.values().filter(is_there).map(in_project).collect();
+    let to_message = |user| user_message(user, project.as_ref());
+    let items = view.state.users.values().filter(is_in_scope).map(to_message).collect();
     Ok(ListUsersResponse { index: view.index, items })
 }
 
@@ -95,19 +96,21 @@ pub(super) async fn set_user(
     request: SetUserRequest,
 ) -> Result<User, Status> {
     validate_user_name(&request.name)?;
-    let project = place(&request.project)?;
-    let place = project.clone();
+    let project = optional_project(&request.project)?;
+    let grant_project = project.clone();
     let grant = match request.role.as_str() {
         "" => None,
-        "none" => Some(runyard_state::Grant { project: place, role: None }),
-        text => Some(runyard_state::Grant { project: place, role: Some(role(text)?) }),
+        "none" => Some(runyard_state::Grant { project: grant_project, role: None }),
+        text => Some(runyard_state::Grant { project: grant_project, role: Some(role(text)?) }),
     };
+
     let SetUserRequest { name, disabled, .. } = request;
     let command = SetUser { name: name.clone(), grant, disabled, principal: principal.token };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetUser(command)).await?;
+
     let view = ctx.replicated.local_view();
     let user = view.state.users.get(&name);
-    user.map(|user| shown(user, project.as_ref()))
+    user.map(|user| user_message(user, project.as_ref()))
         .ok_or_else(|| Status::not_found(format!("user {name} no longer exists")))
 }
 
@@ -120,25 +123,27 @@ pub(super) async fn create_token(
     if !binding.is_empty() && request.kind != "agent" {
         return Err(Status::invalid_argument("only an agent token can have node settings"));
     }
+
     // Derive the token from the idempotency key, so that a retry returns the same token. Otherwise
     // the first token, which the client never saw, would stay valid.
-    let call = principal.key.unwrap_or_else(RequestKey::generate);
+    let request_key = principal.key.unwrap_or_else(RequestKey::generate);
     let (id, token, ttl, command) = match request.kind.as_str() {
         "user" => {
-            let token = UserToken::of(&call);
-            let (id, ttl) =
-                (token.id.as_str().to_owned(), Some(request.ttl_ms).filter(|ms| *ms > 0));
+            let token = UserToken::of(&request_key);
+            let id = token.id.as_str().to_owned();
+            let ttl = Some(request.ttl_ms).filter(|ms| *ms > 0);
             validate_user_name(&request.name)?;
             let role = match request.role.as_str() {
                 "" => None,
                 text => Some(role(text)?),
             };
+
             let command = Command::IssueToken(IssueToken {
                 id: id.clone(),
                 user: request.name,
                 hash: token.hash(),
                 role,
-                project: place(&request.project)?,
+                project: optional_project(&request.project)?,
                 ttl: ttl.map(DurationMs),
                 principal: principal.token,
             });
@@ -152,8 +157,10 @@ pub(super) async fn create_token(
                     "{kind} join tokens cannot have a project or a role"
                 )));
             }
-            let token = JoinToken::of(&call, ctx.group.authorities().shown.pin());
-            let (id, ttl) = (token.id.as_str().to_owned(), request.ttl_ms.min(JOIN_TTL_MS_MAX));
+
+            let token = JoinToken::of(&request_key, ctx.group.authorities().shown.pin());
+            let id = token.id.as_str().to_owned();
+            let ttl = request.ttl_ms.min(JOIN_TTL_MS_MAX);
             let ttl = if ttl == 0 { JOIN_TTL_MS_MAX } else { ttl };
             let command = Command::CreateToken(CreateToken {
                 id: id.clone(),
@@ -171,6 +178,7 @@ pub(super) async fn create_token(
             )));
         }
     };
+
     let mut commands = vec![with_key(&ctx.replicated, principal.key, command)?];
     if !binding.is_empty() {
         let bind = Command::BindToken(BindToken { id: id.clone(), binding });
@@ -179,13 +187,14 @@ pub(super) async fn create_token(
     for applied in ctx.replicated.propose_all(commands).await.map_err(status)? {
         applied.outcome.map_err(|refusal| refused(&refusal))?;
     }
+
     principal.told.say(format!("token {id}"));
     let expires_ms = ttl.map_or(0, |ttl| wall_ms().saturating_add(ttl));
     Ok(CreateTokenResponse { token, id, expires_ms })
 }
 
-fn binding(asked: NodeBinding) -> Result<JoinBinding, Status> {
-    let NodeBinding { labels, networks, devices, taints } = asked;
+fn binding(requested: NodeBinding) -> Result<JoinBinding, Status> {
+    let NodeBinding { labels, networks, devices, taints } = requested;
     for (key, value) in &labels {
         Price::check_label(key, value)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -197,10 +206,11 @@ pub(super) async fn list_tokens(
     ctx: &ServerContext,
     request: &ListTokensRequest,
 ) -> Result<ListTokensResponse, Status> {
-    let project = place(&request.project)?;
+    let project = optional_project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let wanted = |token: &&Token| project.is_none() || token.project == project;
-    let shown = |token: &Token| TokenInfo {
+
+    let is_in_scope = |token: &&Token| project.is_none() || token.project == project;
+    let token_info = |token: &Token| TokenInfo {
         id: token.id.clone(),
         kind: match token.kind {
             TokenKind::User => "user",
@@ -221,7 +231,8 @@ pub(super) async fn list_tokens(
             NodeBinding { labels, networks, devices, taints }
         }),
     };
-    let items = view.state.tokens.values().filter(wanted).map(shown).collect();
+
+    let items = view.state.tokens.values().filter(is_in_scope).map(token_info).collect();
     Ok(ListTokensResponse { index: view.index, items })
 }
 
@@ -230,7 +241,7 @@ pub(super) async fn revoke_token(
     principal: Principal,
     request: RevokeTokenRequest,
 ) -> Result<(), Status> {
-    let project = place(&request.project)?;
+    let project = optional_project(&request.project)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let id = token_id(&request.id);
     // A project's admin must learn nothing about tokens that give access to other projects.
@@ -240,6 +251,7 @@ pub(super) async fn revoke_token(
             "token `{id}` not found among the tokens limited to this project"
         )));
     }
+
     let command = RevokeToken { id, principal: principal.token };
     propose_idempotent(&ctx.replicated, principal.key, Command::RevokeToken(command))
         .await
@@ -249,7 +261,7 @@ pub(super) async fn revoke_token(
 /// Returns the token ID in `text`, which may be an ID or a whole token. A user who finds a leaked
 /// token can thus paste it to revoke it.
 fn token_id(text: &str) -> String {
-    let user = text.parse().map(|token: UserToken| token.id);
-    let id = user.or_else(|_| text.parse().map(|token: JoinToken| token.id));
+    let user_token_id = text.parse().map(|token: UserToken| token.id);
+    let id = user_token_id.or_else(|_| text.parse().map(|token: JoinToken| token.id));
     id.map_or_else(|_| text.trim().to_owned(), |id| id.as_str().to_owned())
 }

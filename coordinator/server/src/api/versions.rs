@@ -6,6 +6,7 @@ use runyard_blobs::{BlobStore, StoreError, Tree};
 use runyard_remote::RemoteManifest;
 use runyard_state::{Command, CommandReply, VersionContent};
 use runyard_transport::RequestKey;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
@@ -41,8 +42,13 @@ impl NewVersion<'_> {
             let view = ctx.replicated.linearizable_view().await.map_err(status)?;
             check_stored(&ctx.replicated, &ctx.store, self.project)?;
             let content = VersionContent { root: Digest::of(b"not uploaded"), bytes: 0, files: 0 };
-            return view.state.try_out(command(content)).map(|()| None).map_err(|it| refused(&it));
+            return view
+                .state
+                .try_out(command(content))
+                .map(|()| None)
+                .map_err(|refusal| refused(&refusal));
         }
+
         let root = Digest::parse(self.root)
             .map_err(|error| Status::invalid_argument(format!("root: {error}")))?;
         // Keeps collection away from the tree until the state refers to it.
@@ -50,14 +56,14 @@ impl NewVersion<'_> {
         let content = if already_applied(&ctx.replicated, self.key).await? {
             VersionContent { root, bytes: 0, files: 0 }
         } else {
-            let (store, project, in_place) =
-                (ctx.store.clone(), self.project.clone(), self.in_place);
-            tokio::task::spawn_blocking(move || {
-                measure(&store, &project, root, in_place.as_deref())
-            })
-            .await
-            .map_err(grpc_status::task_failed("read the uploaded tree"))??
+            let store = ctx.store.clone();
+            let project = self.project.clone();
+            let in_place = self.in_place;
+            blocking(move || measure(&store, &project, root, in_place.as_deref()))
+                .await
+                .map_err(grpc_status::task_failed("read the uploaded tree"))??
         };
+
         match propose_idempotent(&ctx.replicated, self.key, command(content)).await? {
             CommandReply::Registered { version, existed } => Ok(Some((version, existed))),
             reply => Err(grpc_status::unexpected_reply("add the version", &reply)),
@@ -72,13 +78,14 @@ fn measure(
     root: Digest,
     in_place: Option<&str>,
 ) -> Result<VersionContent, Status> {
-    if !store.has_tree(project, root).map_err(unreadable)? {
+    if !store.has_tree(project, root).map_err(tree_read_error)? {
         return Err(Status::failed_precondition(format!(
             "the tree {} is incomplete in the store; upload it again",
             root.short()
         )));
     }
-    let tree = store.tree(project, root).map_err(unreadable)?;
+
+    let tree = store.tree(project, root).map_err(tree_read_error)?;
     let (bytes, files) = match in_place {
         Some(location) => measure_manifest(store, project, &tree, location)?,
         None => (tree.bytes(), tree.files.len() as u64),
@@ -95,19 +102,22 @@ fn measure_manifest(
     tree: &Tree,
     location: &str,
 ) -> Result<(u64, u64), Status> {
-    let invalid = |why: String| {
+    let invalid = |reason: String| {
         Status::invalid_argument(format!(
-            "invalid manifest of an in-place version: {why}; make it with `runyard datasets add \
+            "invalid manifest of an in-place version: {reason}; make it with `runyard datasets add \
              --in-place`"
         ))
     };
+
     let file = match tree.files.as_slice() {
-        [only] if only.path.as_str() == RemoteManifest::FILE_NAME => only,
+        [only_file] if only_file.path.as_str() == RemoteManifest::FILE_NAME => only_file,
         _ => return Err(invalid(format!("the tree must hold only {}", RemoteManifest::FILE_NAME))),
     };
-    let bytes = read_file(&store.source(project), file, MANIFEST_BYTES_MAX).map_err(unreadable)?;
+    let bytes =
+        read_file(&store.source(project), file, MANIFEST_BYTES_MAX).map_err(tree_read_error)?;
     let manifest =
         RemoteManifest::from_bytes(&bytes).map_err(|error| invalid(error.to_string()))?;
+
     // Users and lineage see the location, but agents read what the manifest names.
     if manifest.source.trim_end_matches('/') != location.trim_end_matches('/') {
         return Err(invalid(format!("it describes other data than {location:?}")));
@@ -115,34 +125,40 @@ fn measure_manifest(
     Ok((manifest.total_bytes(), manifest.files.len() as u64))
 }
 
-fn unreadable(error: StoreError) -> Status {
+fn tree_read_error(error: StoreError) -> Status {
     let text =
         format!("failed to read the uploaded tree: {}", runyard_support::error_chain(&error));
-    match error.is_transient() {
-        true => Status::unavailable(format!("{text}; try again in a moment")),
-        false => Status::invalid_argument(text),
+    if error.is_transient() {
+        Status::unavailable(format!("{text}; try again in a moment"))
+    } else {
+        Status::invalid_argument(text)
     }
 }
 
-/// Takes versions, which come newest first with their numbers, until `count` of them or `bytes` are
-/// reached. Returns at least one, oldest first, and the `before` of the next page, or else 0.
+/// Takes versions, which come newest first with their numbers, until `count_max` of them or
+/// `bytes_max` are reached. Returns at least one, oldest first, and the `before` of the next page,
+/// or else 0.
 pub(super) fn page<M: Message>(
     versions: impl Iterator<Item = (u64, M)>,
-    (count, bytes): (usize, usize),
+    count_max: usize,
+    bytes_max: usize,
 ) -> (Vec<M>, u64) {
-    let (mut taken, mut size, mut next_before) = (Vec::new(), 0, 0);
+    let mut items = Vec::new();
+    let mut size = 0;
+    let mut next_before = 0;
     let mut oldest = 0;
     for (number, version) in versions {
         size += version.encoded_len();
-        if !taken.is_empty() && (taken.len() >= count || size > bytes) {
+        if !items.is_empty() && (items.len() >= count_max || size > bytes_max) {
             next_before = oldest;
             break;
         }
         oldest = number;
-        taken.push(version);
+        items.push(version);
     }
-    taken.reverse();
-    (taken, next_before)
+
+    items.reverse();
+    (items, next_before)
 }
 
 #[cfg(test)]
@@ -159,13 +175,13 @@ mod tests {
         let (mut before, mut seen) = (10_001, Vec::new());
         while before > 0 {
             let older = (1..before).rev().map(|number| (number, version(number)));
-            let (found, next) = page(older, (usize::MAX, PAGE_BYTES));
+            let (found, next) = page(older, usize::MAX, PAGE_BYTES);
             assert!(found.iter().map(Message::encoded_len).sum::<usize>() <= PAGE_BYTES);
-            seen.splice(0..0, found.iter().map(|it| it.version));
+            seen.splice(0..0, found.iter().map(|item| item.version));
             before = next;
         }
         assert_eq!(seen, (1..=10_000).collect::<Vec<u64>>());
-        let (found, next) = page([3, 2].into_iter().map(|it| (it, version(it))), (9, 0));
+        let (found, next) = page([3, 2].into_iter().map(|number| (number, version(number))), 9, 0);
         assert_eq!((found.len(), next), (1, 3), "a version larger than the page is still returned");
     }
 }

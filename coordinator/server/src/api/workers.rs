@@ -34,30 +34,30 @@ use crate::context::ServerContext;
 use crate::grpc_status::status;
 
 /// Limits on open tunnels: in total, and per user.
-const OPEN_MAX: usize = 2_048;
-const OPEN_OF_ONE_MAX: usize = 512;
+const TUNNELS_MAX: usize = 2_048;
+const TUNNELS_PER_USER_MAX: usize = 512;
 /// How long to wait for a placed worker to start. A worker with nothing to prepare starts within
 /// this time.
-const SOON: Duration = Duration::from_secs(3);
+const WORKER_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of messages buffered for a user.
 const OUTGOING_MAX: usize = 4;
 /// Timeout for the agent to call back. It may have to open a connection first.
-const TIMEOUT: Duration = Duration::from_secs(15);
+const CALLBACK_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Implements the `Workers` gRPC service.
 #[derive(Debug, Clone)]
 pub(crate) struct WorkersService {
     ctx: ServerContext,
-    open: Arc<FairLimiter<String>>,
+    tunnel_limiter: Arc<FairLimiter<String>>,
 }
 
 impl WorkersService {
     pub(crate) fn new(ctx: ServerContext) -> Self {
-        Self { ctx, open: FairLimiter::new(OPEN_OF_ONE_MAX, OPEN_MAX) }
+        Self { ctx, tunnel_limiter: FairLimiter::new(TUNNELS_PER_USER_MAX, TUNNELS_MAX) }
     }
 
     /// Resolves a target to a running worker, waiting briefly for a worker that is about to start.
-    async fn place(
+    async fn locate_worker(
         &self,
         project: &ProjectName,
         target: &str,
@@ -65,13 +65,14 @@ impl WorkersService {
     ) -> Result<WorkerLocation, Status> {
         let mut changes = self.ctx.replicated.watch();
         let mut view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let give_up = Instant::now() + SOON;
+        let deadline = Instant::now() + WORKER_START_TIMEOUT;
+
         loop {
-            if let Some(place) = target::find(&view.state, project, target, rank)? {
-                return Ok(place);
+            if let Some(location) = target::find(&view.state, project, target, rank)? {
+                return Ok(location);
             }
             // Treat a state that has shut down like a timeout.
-            if !matches!(timeout_at(give_up, changes.changed()).await, Ok(Ok(()))) {
+            if !matches!(timeout_at(deadline, changes.changed()).await, Ok(Ok(()))) {
                 return Err(Status::failed_precondition(format!(
                     "{target} is still being prepared; wait for it with `runyard watch {target} --wait-for \
                      running`"
@@ -81,37 +82,47 @@ impl WorkersService {
         }
     }
 
-    /// Asks the agent on the worker's node to open the tunnel, and waits for its stream.
-    async fn call(&self, place: &WorkerLocation, errand: Errand) -> Result<AgentStream, Status> {
-        let WorkerLocation { worker, node } = place;
-        let away = || {
+    /// Asks the agent on the worker's node to open the tunnel for `action`, which is a command or a
+    /// port, and waits for its stream.
+    async fn open_tunnel(
+        &self,
+        location: &WorkerLocation,
+        action: Errand,
+    ) -> Result<AgentStream, Status> {
+        let WorkerLocation { worker, node } = location;
+        let not_connected = || {
             Status::failed_precondition(format!(
                 "cannot reach {worker}: node {node} is not connected; the worker keeps running"
             ))
         };
-        let session = self.ctx.live.wait_for_session(node).await.ok_or_else(away)?;
+
+        let session = self.ctx.live.wait_for_session(node).await.ok_or_else(not_connected)?;
         if !session.capabilities.enter {
             return Err(Status::failed_precondition(format!(
                 "the agent on node {node} is older than this coordinator and does not support tunnels into \
                  workers; upgrade it (its workers keep running)"
             )));
         }
-        let (project, worker) = (worker.attempt.task.project.to_string(), worker.to_string());
+
+        let project = worker.attempt.task.project.to_string();
+        let worker = worker.to_string();
         let request = |ticket| {
-            let errand = Some(errand);
-            to_agent::Message::Enter(EnterRequest { ticket, project, worker, errand })
+            let action = Some(action);
+            to_agent::Message::Enter(EnterRequest { ticket, project, worker, errand: action })
         };
         let ticket = self.ctx.exec_tunnels.ask(&self.ctx.live, node, request).await;
-        let mut ticket = ticket.ok_or_else(away)?;
-        let arrival = tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await.ok().flatten();
-        let arrival = arrival.ok_or_else(|| {
+        let mut ticket = ticket.ok_or_else(not_connected)?;
+
+        let agent_stream =
+            tokio::time::timeout(CALLBACK_TIMEOUT, ticket.parts.recv()).await.ok().flatten();
+        let agent_stream = agent_stream.ok_or_else(|| {
             Status::failed_precondition(format!(
-                "timed out after {TIMEOUT:?} waiting for the agent on node {node} to open the tunnel; try again"
+                "timed out after {CALLBACK_TIMEOUT:?} waiting for the agent on node {node} to open the tunnel; try again"
             ))
         })?;
-        match arrival.first.refused.as_str() {
-            "" => Ok(arrival),
-            why => Err(Status::failed_precondition(format!("{why} (on node {node})"))),
+        match agent_stream.first.refused.as_str() {
+            "" => Ok(agent_stream),
+            reason => Err(Status::failed_precondition(format!("{reason} (on node {node})"))),
         }
     }
 }
@@ -127,14 +138,18 @@ impl Workers for WorkersService {
         let principal = authentication::user(&self.ctx.replicated, &request)?;
         let address = admission::address(request.extensions());
         let mut incoming = request.into_inner();
-        let first = incoming.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
-        let project = names::project(&first.project)?;
-        let place = self.place(&project, &first.target, first.rank).await?;
+        let first_message = incoming.message().await?;
+        let first_message =
+            first_message.ok_or_else(|| Status::invalid_argument("the request is empty"))?;
+
+        let project = names::project(&first_message.project)?;
+        let location =
+            self.locate_worker(&project, &first_message.target, first_message.rank).await?;
         let view = self.ctx.replicated.local_view();
-        target::check(&view.state, &principal.name, &principal.token, &place)?;
-        let errand = first.errand.unwrap_or_default();
-        let what = match &errand.what {
+        target::authorize(&view.state, &principal.name, &principal.token, &location)?;
+
+        let action = first_message.errand.unwrap_or_default();
+        let description = match &action.what {
             Some(What::Exec(exec)) => exec.argv.join(" "),
             Some(What::Port(port)) => format!("port {port}"),
             None => {
@@ -143,18 +158,21 @@ impl Workers for WorkersService {
                 ));
             }
         };
-        let seat = self.open.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
-            busy("too many tunnels into workers are open; close some, or try again in a moment")
-        })?;
-        principal.told.say(format!("{} on node {}: {what}", place.worker, place.node));
-        let arrival = self.call(&place, errand).await?;
-        let (send, receive) = mpsc::channel(OUTGOING_MAX);
-        let visit = ExecSession::new(principal, address, first.target, place);
+
+        let permit =
+            self.tunnel_limiter.try_acquire_for_owner(principal.name.clone()).ok_or_else(|| {
+                busy("too many tunnels into workers are open; close some, or try again in a moment")
+            })?;
+        principal.told.say(format!("{} on node {}: {description}", location.worker, location.node));
+        let agent_stream = self.open_tunnel(&location, action).await?;
+
+        let (sender, receiver) = mpsc::channel(OUTGOING_MAX);
+        let session = ExecSession::new(principal, address, first_message.target, location);
         let ctx = self.ctx.clone();
         drop(task::spawn("inside", async move {
-            relay(ctx, visit, arrival, (first.input, incoming), send).await;
-            drop(seat);
+            relay(ctx, session, agent_stream, first_message.input, incoming, sender).await;
+            drop(permit);
         }));
-        Ok(Response::new(Box::pin(ReceiverStream::new(receive))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 }

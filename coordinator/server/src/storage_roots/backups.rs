@@ -19,7 +19,7 @@ pub(super) struct ProjectBackups {
 /// A project's archive as a backup has it, with the rules that applied to it then.
 #[derive(Debug)]
 pub(super) struct BackupArchive {
-    saved: TimestampMs,
+    saved_at: TimestampMs,
     pub(super) file: Arc<str>,
     pub(super) archive: Arc<Archive>,
     pub(super) rules: RetentionRules,
@@ -33,20 +33,28 @@ impl KeptBackups {
     /// Adds what a restore of `state` needs. That is judged by its own retention, because data that
     /// has expired since would be missing from the restored cluster.
     pub(super) fn add(&mut self, file: &str, state: &State) {
-        let (saved, file) = (state.clock.wall, Arc::<str>::from(file));
+        let saved_at = state.clock.wall;
+        let file = Arc::<str>::from(file);
+
         for project in state.projects_with_blobs() {
-            let own = self.0.entry(project.clone()).or_default();
+            let backups = self.0.entry(project.clone()).or_default();
             let rules = RetentionRules::new(state, project);
-            state.for_each_project_blob_ref(&rules, &mut |held| {
-                let key = (held.digest, held.shape);
-                if !held.is_expired() && own.roots.get(&key).is_none_or(|known| known.0 < saved) {
-                    own.roots.insert(key, (saved, Arc::clone(&file)));
+            state.for_each_project_blob_ref(&rules, &mut |reference| {
+                let key = (reference.digest, reference.shape);
+                if !reference.is_expired()
+                    && backups.roots.get(&key).is_none_or(|(newest, _)| *newest < saved_at)
+                {
+                    backups.roots.insert(key, (saved_at, Arc::clone(&file)));
                 }
             });
+
             if let Some(archive) = state.archives.get(project).cloned() {
-                let at = own.archives.partition_point(|known| known.saved > saved);
-                own.archives
-                    .insert(at, BackupArchive { saved, file: Arc::clone(&file), archive, rules });
+                let position =
+                    backups.archives.partition_point(|existing| existing.saved_at > saved_at);
+                backups.archives.insert(
+                    position,
+                    BackupArchive { saved_at, file: Arc::clone(&file), archive, rules },
+                );
             }
         }
     }

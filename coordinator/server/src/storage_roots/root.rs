@@ -17,9 +17,9 @@ pub(crate) struct StorageRoot<'a> {
 }
 
 impl<'a> From<BlobRef<'a>> for StorageRoot<'a> {
-    fn from(held: BlobRef<'a>) -> Self {
-        let BlobRef { digest, shape, kind, .. } = held;
-        Self { digest, shape, kind, keeper: RootKeeper::Reference(held), is_required: true }
+    fn from(reference: BlobRef<'a>) -> Self {
+        let BlobRef { digest, shape, kind, .. } = reference;
+        Self { digest, shape, kind, keeper: RootKeeper::Reference(reference), is_required: true }
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) enum RootKeeper<'a> {
 impl fmt::Display for RootKeeper<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Reference(held) => held.fmt(f),
+            Self::Reference(reference) => reference.fmt(f),
             Self::AgentUpgrade(version) => write!(f, "the upgrade of agents to {version}"),
             Self::CacheEntry { attempt, .. } => write!(f, "cached result of {attempt}"),
             Self::Backup(file) => write!(f, "backup {file}"),

@@ -38,8 +38,10 @@ impl<'a> RootSources<'a> {
     /// Reads the kept backups.
     pub(crate) fn load(state: &'a State, store: &'a BlobStore) -> Result<Self, RootsError> {
         let mut backups = KeptBackups::default();
-        runyard_backup::for_each_kept_state(store, |file, saved| backups.add(file, saved))
-            .map_err(|error| RootsError::Backups(Box::new(error)))?;
+        runyard_backup::for_each_kept_state(store, |file, backup_state| {
+            backups.add(file, backup_state)
+        })
+        .map_err(|error| RootsError::Backups(Box::new(error)))?;
         Ok(Self { state, store, backups })
     }
 
@@ -53,23 +55,27 @@ impl<'a> RootSources<'a> {
         visit: &mut dyn FnMut(StorageRoot<'_>),
     ) -> Result<(), RootsError> {
         let rules = RetentionRules::new(self.state, project);
-        self.state.for_each_project_blob_ref(&rules, &mut |held| {
-            if !held.is_expired() {
-                visit(held.into());
+        self.state.for_each_project_blob_ref(&rules, &mut |reference| {
+            if !reference.is_expired() {
+                visit(reference.into());
             }
         });
-        self.agent_binaries(project, visit);
-        self.cache_entries(&rules, visit)?;
+        self.visit_agent_binaries(project, visit);
+        self.visit_cache_entries(&rules, visit)?;
+
         let backups = self.backups.0.get(project);
-        for ((digest, shape), (_, file)) in backups.iter().flat_map(|own| &own.roots) {
+        for ((digest, shape), (_, file)) in backups.iter().flat_map(|backups| &backups.roots) {
             visit(StorageRoot::of_backup(*digest, *shape, file));
         }
-        self.archives(&rules, backups.map_or(&[][..], |own| &own.archives), visit)
+        self.visit_archives(&rules, backups.map_or(&[][..], |backups| &backups.archives), visit)
     }
 
-    fn agent_binaries(&self, project: &ProjectName, visit: &mut dyn FnMut(StorageRoot<'_>)) {
-        let upgrade = self.state.upgrade.as_ref().filter(|_| project.as_str() == PROGRAMS_PROJECT);
-        let Some(upgrade) = upgrade else { return };
+    fn visit_agent_binaries(&self, project: &ProjectName, visit: &mut dyn FnMut(StorageRoot<'_>)) {
+        if project.as_str() != PROGRAMS_PROJECT {
+            return;
+        }
+        let Some(upgrade) = &self.state.upgrade else { return };
+
         for binary in upgrade.programs.values() {
             visit(StorageRoot {
                 digest: binary.root,
@@ -81,7 +87,7 @@ impl<'a> RootSources<'a> {
         }
     }
 
-    fn cache_entries(
+    fn visit_cache_entries(
         &self,
         rules: &RetentionRules,
         visit: &mut dyn FnMut(StorageRoot<'_>),
@@ -98,6 +104,7 @@ impl<'a> RootSources<'a> {
             {
                 continue;
             }
+
             for output in entry.result.outputs.values() {
                 visit(StorageRoot {
                     digest: output.root,
@@ -113,7 +120,7 @@ impl<'a> RootSources<'a> {
 
     /// Visits the roots in the archive, and in the older versions of it that backups have. They share
     /// most segments, so each record is read once and judged for all that may have it.
-    fn archives(
+    fn visit_archives(
         &self,
         rules: &RetentionRules,
         backups: &[BackupArchive],
@@ -122,19 +129,20 @@ impl<'a> RootSources<'a> {
         let mut scanner = ArchiveScanner::new(self.store, rules.project());
         if let Some(archive) = self.state.archives.get(rules.project()) {
             scanner.scan(archive, &mut |work| {
-                let mut kept = HashSet::new();
-                visit_work(&work, archive, rules, &mut |held| {
-                    kept.insert((held.digest, held.shape));
-                    visit(held.into());
+                let mut visited = HashSet::new();
+                visit_work(&work, archive, rules, &mut |reference| {
+                    visited.insert((reference.digest, reference.shape));
+                    visit(reference.into());
                 });
-                visit_for_backups(&work, backups, kept, visit);
+                visit_for_backups(&work, backups, visited, visit);
             })?;
         }
+
         for backup in backups {
-            let scanned = scanner.scan(&backup.archive, &mut |work| {
+            let result = scanner.scan(&backup.archive, &mut |work| {
                 visit_for_backups(&work, backups, HashSet::new(), visit);
             });
-            match scanned {
+            match result {
                 // A restore could not read that part either.
                 Err(error) if error.is_damage() => {
                     tracing::warn!(backup = %backup.file, %error, "part of a backup's archive is gone");
@@ -146,17 +154,17 @@ impl<'a> RootSources<'a> {
     }
 }
 
-/// Visits what only backups keep of `work`. `kept` has the roots that were already visited.
+/// Visits what only backups keep of `work`. `visited` has the roots that were already visited.
 fn visit_for_backups(
     work: &ArchivedWork,
     backups: &[BackupArchive],
-    mut kept: HashSet<(Digest, BlobKind)>,
+    mut visited: HashSet<(Digest, BlobKind)>,
     visit: &mut dyn FnMut(StorageRoot<'_>),
 ) {
     for backup in backups {
-        visit_work(work, &backup.archive, &backup.rules, &mut |held| {
-            if kept.insert((held.digest, held.shape)) {
-                visit(StorageRoot::of_backup(held.digest, held.shape, &backup.file));
+        visit_work(work, &backup.archive, &backup.rules, &mut |reference| {
+            if visited.insert((reference.digest, reference.shape)) {
+                visit(StorageRoot::of_backup(reference.digest, reference.shape, &backup.file));
             }
         });
     }
@@ -169,16 +177,17 @@ fn visit_work(
     rules: &RetentionRules,
     visit: &mut dyn FnMut(BlobRef<'_>),
 ) {
-    let mut unexpired = |held: BlobRef<'_>| {
-        if !held.is_expired() {
-            visit(held);
+    let mut visit_unexpired = |reference: BlobRef<'_>| {
+        if !reference.is_expired() {
+            visit(reference);
         }
     };
+
     match work {
         ArchivedWork::Run(run, tasks) if archive.has(&run.name) => {
-            rules.visit_run(run, tasks.iter().map(|task| &**task), &mut unexpired);
+            rules.visit_run(run, tasks.iter().map(|task| &**task), &mut visit_unexpired);
         }
         ArchivedWork::Run(..) => {}
-        ArchivedWork::Replica(task) => rules.visit_replica(task, &mut unexpired),
+        ArchivedWork::Replica(task) => rules.visit_replica(task, &mut visit_unexpired),
     }
 }

@@ -1,5 +1,7 @@
 //! Tests the roots that come from the archive and from backups.
 
+mod digest_fields;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

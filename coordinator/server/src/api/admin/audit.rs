@@ -8,7 +8,7 @@ use futures::future::{join_all, ready};
 use futures::stream::once;
 use futures::{Stream, StreamExt as _};
 use runyard_proto::v1::{AuditEntry, AuditRequest};
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
@@ -29,89 +29,98 @@ pub(crate) fn serve(
     ctx: &ServerContext,
     request: AuditRequest,
 ) -> Result<AuditEntryReceiver, Status> {
-    let own = of_folder(ctx.audit.dir(), ctx.group.peer, &request)?;
-    let Some(links) = ctx.links.as_ref().filter(|_| request.group) else { return Ok(own) };
-    let others: Vec<(u64, bool)> = {
-        let view = ctx.replicated.local_view();
-        let others = view.state.peers.iter().filter(|(id, _)| **id != ctx.group.peer);
-        others.map(|(id, peer)| (*id, peer.removed)).collect()
+    let local_entries = of_folder(ctx.audit.dir(), ctx.group.peer, &request)?;
+    let transport = match &ctx.links {
+        Some(transport) if request.group => transport.clone(),
+        _ => return Ok(local_entries),
     };
-    let (send, receive) = mpsc::channel(WAITING_MAX);
-    let (links, peer, store) = (links.clone(), ctx.group.peer, ctx.store.side_files().clone());
+
+    let local_peer = ctx.group.peer;
+    let other_peers: Vec<(u64, bool)> = {
+        let view = ctx.replicated.local_view();
+        let other_peers = view.state.peers.iter().filter(|(id, _)| **id != local_peer);
+        other_peers.map(|(id, peer)| (*id, peer.removed)).collect()
+    };
+
+    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    let store = ctx.store.side_files().clone();
     drop(task::spawn("audit-of-all", async move {
         let limit = request.limit as usize;
-        let asked = others.into_iter().map(|(other, is_removed)| {
-            let (links, copy) = (&links, AuditLocation::of_copy(&store, other));
+        let opening = other_peers.into_iter().map(|(peer, is_removed)| {
+            let transport = &transport;
+            let copy = AuditLocation::of_copy(&store, peer);
             let request = AuditRequest { group: false, ..request.clone() };
             async move {
-                let silent = match is_removed {
-                    true => None,
-                    false => match ask(links, other, request.clone()).await {
-                        Ok(entries) => return (other, entries),
+                let peer_error = if is_removed {
+                    None
+                } else {
+                    match request_peer_log(transport, peer, request.clone()).await {
+                        Ok(entries) => return (peer, entries),
                         Err(status) => Some(status),
-                    },
+                    }
                 };
-                (other, left(copy, other, &request, silent).await)
+                (peer, read_shared_copy(copy, peer, &request, peer_error).await)
             }
         });
-        let mut sources: Vec<(u64, AuditEntryStream)> = join_all(asked).await;
-        sources.push((peer, Box::pin(ReceiverStream::new(own))));
-        merge(sources, limit, &send).await;
+
+        let mut sources: Vec<(u64, AuditEntryStream)> = join_all(opening).await;
+        sources.push((local_peer, Box::pin(ReceiverStream::new(local_entries))));
+        merge(sources, limit, &sender).await;
     }));
-    Ok(receive)
+    Ok(receiver)
 }
 
 /// Requests another coordinator's own audit log.
-async fn ask(
-    links: &PeerTransport,
+async fn request_peer_log(
+    transport: &PeerTransport,
     peer: u64,
     request: AuditRequest,
 ) -> Result<AuditEntryStream, Status> {
-    let call = async { Ok(links.client(peer)?.audit(request).await?.into_inner()) };
-    let silent = |_| {
+    let call = async { Ok(transport.client(peer)?.audit(request).await?.into_inner()) };
+    let timed_out = |_| {
         Status::deadline_exceeded(format!(
             "timed out after {RESPONSE_TIMEOUT:?} waiting for a response"
         ))
     };
-    let entries = timeout(RESPONSE_TIMEOUT, call).await.map_err(silent).flatten()?;
+    let entries = timeout(RESPONSE_TIMEOUT, call).await.map_err(timed_out).flatten()?;
     Ok(Box::pin(entries))
 }
 
 /// Reads the copy of another coordinator's audit log.
 ///
-/// `silent` is the error from that coordinator if it did not respond. Its latest entries may then
+/// `peer_error` is the error from that coordinator if it did not respond. Its latest entries may then
 /// be missing, so the stream ends with an error that says so. If there is no copy, the stream
 /// yields only an error.
-async fn left(
+async fn read_shared_copy(
     copy: AuditLocation,
     peer: u64,
     request: &AuditRequest,
-    silent: Option<Status>,
+    peer_error: Option<Status>,
 ) -> AuditEntryStream {
     // The file server may be unresponsive too.
-    let looked = copy.clone();
-    let is_there =
-        timeout(RESPONSE_TIMEOUT, tokio::task::spawn_blocking(move || looked.exists())).await;
-    let entries = match is_there {
+    let location = copy.clone();
+    let exists = timeout(RESPONSE_TIMEOUT, blocking(move || location.exists())).await;
+    let entries = match exists {
         Ok(Ok(Ok(true))) => of_location(copy, peer, request),
         Ok(Ok(Err(error))) => Err(Status::unavailable(format!("failed to read its copy: {error}"))),
         _ => {
             Err(Status::not_found(format!("no copy of its audit log found in {}", copy.describe())))
         }
     };
-    let end = |status| once(ready(Err(status)));
-    match (entries, silent) {
+
+    let error_item = |status| once(ready(Err(status)));
+    match (entries, peer_error) {
         (Ok(entries), None) => Box::pin(ReceiverStream::new(entries)),
-        (Ok(entries), Some(silent)) => {
-            let told = format!(
+        (Ok(entries), Some(peer_error)) => {
+            let message = format!(
                 "it is not responding, and the copy in the shared blob directory may lack its latest \
                  entries: {}",
-                silent.message()
+                peer_error.message()
             );
-            Box::pin(ReceiverStream::new(entries).chain(end(Status::unavailable(told))))
+            Box::pin(ReceiverStream::new(entries).chain(error_item(Status::unavailable(message))))
         }
         // Prefer the reason why the coordinator did not respond, which is more informative.
-        (Err(missing), silent) => Box::pin(end(silent.unwrap_or(missing))),
+        (Err(copy_error), peer_error) => Box::pin(error_item(peer_error.unwrap_or(copy_error))),
     }
 }
 
@@ -120,30 +129,34 @@ async fn left(
 async fn merge(
     mut sources: Vec<(u64, AuditEntryStream)>,
     limit: usize,
-    send: &mpsc::Sender<Result<AuditEntry, Status>>,
+    sender: &mpsc::Sender<Result<AuditEntry, Status>>,
 ) {
     let mut heads: Vec<Option<AuditEntry>> = Vec::with_capacity(sources.len());
     for (peer, source) in &mut sources {
-        heads.push(next(*peer, source, send).await);
+        heads.push(next_entry(*peer, source, sender).await);
     }
+
     let mut newest = VecDeque::new();
     loop {
-        let waiting = heads.iter().enumerate().filter_map(|(n, head)| Some((head.as_ref()?, n)));
-        let Some((_, first)) = waiting.min_by_key(|(head, _)| head.at_ms) else { break };
-        let (peer, source) = &mut sources[first];
-        let following = next(*peer, source, send).await;
-        let Some(entry) = std::mem::replace(&mut heads[first], following) else { break };
+        let candidates =
+            heads.iter().enumerate().filter_map(|(index, head)| Some((head.as_ref()?, index)));
+        let Some((_, oldest)) = candidates.min_by_key(|(head, _)| head.at_ms) else { break };
+        let (peer, source) = &mut sources[oldest];
+        let next_head = next_entry(*peer, source, sender).await;
+        let Some(entry) = std::mem::replace(&mut heads[oldest], next_head) else { break };
+
         if limit > 0 {
             newest.push_back(entry);
             if newest.len() > limit {
                 newest.pop_front();
             }
-        } else if send.send(Ok(entry)).await.is_err() {
+        } else if sender.send(Ok(entry)).await.is_err() {
             return;
         }
     }
+
     for entry in newest {
-        if send.send(Ok(entry)).await.is_err() {
+        if sender.send(Ok(entry)).await.is_err() {
             return;
         }
     }
@@ -151,23 +164,25 @@ async fn merge(
 
 /// Returns the next entry of a source. If the source fails, reports that to the client and ends the
 /// source.
-async fn next(
+async fn next_entry(
     peer: u64,
     source: &mut AuditEntryStream,
-    send: &mpsc::Sender<Result<AuditEntry, Status>>,
+    sender: &mpsc::Sender<Result<AuditEntry, Status>>,
 ) -> Option<AuditEntry> {
     let failure = match source.next().await? {
         Ok(entry) => return Some(entry),
         Err(status) => status,
     };
-    let missing = AuditEntry {
+
+    let gap_marker = AuditEntry {
         peer: format!("{peer:016x}"),
         missing: true,
         message: failure.message().to_owned(),
         ..AuditEntry::default()
     };
     // The client may have disconnected.
-    let _ = send.send(Ok(missing)).await;
+    let _ = sender.send(Ok(gap_marker)).await;
+
     *source = Box::pin(futures::stream::empty());
     None
 }

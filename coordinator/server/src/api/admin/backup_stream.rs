@@ -8,7 +8,7 @@ use runyard_backup::{keep_saved, write};
 use runyard_proto::v1::BackupChunk;
 use runyard_replication::StateView;
 use runyard_support::{error_chain, wall_ms};
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 use runyard_types::TimestampMs;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::SendTimeoutError;
@@ -19,12 +19,12 @@ use crate::cluster::collection_hold::CollectionHold;
 use crate::context::ServerContext;
 
 /// Maximum number of buffered chunks. A slow client applies backpressure to the writer.
-const PARTS_MAX: usize = 2;
+const BUFFERED_CHUNKS_MAX: usize = 2;
 /// Timeout for a client that reads nothing. Such a client holds one of only a few permits and keeps
 /// an old state in memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 5 } else { 300 });
 /// How long a finished download waits for its copy to reach the blob store, which may be down.
-const COPY_MAX: Duration = Duration::from_secs(20);
+const COPY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A blocking writer that sends each write to the client as a chunk.
 struct BackupStreamWriter(mpsc::Sender<Result<BackupChunk, Status>>);
@@ -51,7 +51,7 @@ impl io::Write for BackupStreamWriter {
 /// Streams a backup of `view`, which is at most `age_ms` stale.
 ///
 /// Views are immutable, so the backup is consistent however slowly it is read. Only a few chunks
-/// are in memory at a time. The permit `place` is released when the backup ends.
+/// are in memory at a time. The permit `permit` is released when the backup ends.
 ///
 /// The last chunk says how long the backup's blobs are kept. That takes a `hold` from before `view`
 /// was read.
@@ -59,58 +59,66 @@ pub(crate) fn save(
     ctx: ServerContext,
     view: Arc<StateView>,
     age_ms: u64,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     hold: Result<CollectionHold, Status>,
 ) -> mpsc::Receiver<Result<BackupChunk, Status>> {
-    let (send, receive) = mpsc::channel(PARTS_MAX);
-    let (index, caller) = (view.index, BackupStreamWriter(send.clone()));
-    let kept = task::spawn("backup-copy", keep_copy(ctx.clone(), Arc::clone(&view), hold));
-    let written = tokio::task::spawn_blocking(move || {
-        let _place = place;
-        write(&ctx.store, &ctx.group, &view, age_ms, caller)
+    let (sender, receiver) = mpsc::channel(BUFFERED_CHUNKS_MAX);
+    let index = view.index;
+    let writer = BackupStreamWriter(sender.clone());
+    let copy_task = task::spawn("backup-copy", store_copy(ctx.clone(), Arc::clone(&view), hold));
+    let write_task = blocking(move || {
+        let _permit = permit;
+        write(&ctx.store, &ctx.group, &view, age_ms, writer)
     });
+
     drop(task::spawn("backup", async move {
-        match written.await.unwrap_or_else(|lost| Err(io::Error::other(lost))) {
+        match write_task.await.map_err(io::Error::from).flatten() {
             Ok(()) => {
                 tracing::info!(index, "backup completed");
-                let last = match tokio::time::timeout(COPY_MAX, kept).await {
+                let last_chunk = match tokio::time::timeout(COPY_TIMEOUT, copy_task).await {
                     Ok(Ok(Ok(until))) => {
                         BackupChunk { blobs_kept_until_ms: until.0, ..Default::default() }
                     }
-                    Ok(Ok(Err(why))) => BackupChunk { blobs_not_kept: why, ..Default::default() },
+                    Ok(Ok(Err(reason))) => {
+                        BackupChunk { blobs_not_kept: reason, ..Default::default() }
+                    }
                     _ => BackupChunk {
                         blobs_not_kept: "timed out storing a copy in the blob store".to_owned(),
                         ..Default::default()
                     },
                 };
                 // The client may have disconnected.
-                let _ = send.send_timeout(Ok(last), IDLE_TIMEOUT).await;
+                let _ = sender.send_timeout(Ok(last_chunk), IDLE_TIMEOUT).await;
             }
             Err(error) => {
                 tracing::warn!(index, %error, "backup failed");
                 // The client may have disconnected.
-                let _ = send.send(Err(Status::internal(error_chain(&error)))).await;
+                let _ = sender.send(Err(Status::internal(error_chain(&error)))).await;
             }
         }
     }));
-    receive
+    receiver
 }
 
 /// Stores a copy of the backup, which collection finds. Returns until when it is kept.
-async fn keep_copy(
+async fn store_copy(
     ctx: ServerContext,
     view: Arc<StateView>,
     hold: Result<CollectionHold, Status>,
 ) -> Result<TimestampMs, String> {
-    let (hold, ctx) = (hold.map_err(|status| status.message().to_owned())?, ctx.cluster_context());
-    let (store, group) = (Arc::clone(&ctx.store), Arc::clone(&ctx.group));
-    let stored = move || keep_saved(&store, &group, &view, TimestampMs(wall_ms()));
-    let stored = tokio::task::spawn_blocking(stored).await;
-    let until = stored.unwrap_or_else(|lost| Err(io::Error::other(lost)));
-    let until =
-        until.map_err(|error| format!("failed to store a copy: {}", error_chain(&error)))?;
+    let hold = hold.map_err(|status| status.message().to_owned())?;
+    let ctx = ctx.cluster_context();
+
+    let store = Arc::clone(&ctx.store);
+    let cluster = Arc::clone(&ctx.group);
+    let kept_until = blocking(move || keep_saved(&store, &cluster, &view, TimestampMs(wall_ms())))
+        .await
+        .map_err(io::Error::from)
+        .flatten()
+        .map_err(|error| format!("failed to store a copy: {}", error_chain(&error)))?;
+
     hold.release(&ctx).await.map_err(|status| status.message().to_owned())?;
-    Ok(until)
+    Ok(kept_until)
 }
 
 #[cfg(test)]
@@ -140,8 +148,8 @@ mod tests {
         while let Some(part) = parts.recv().await {
             last = Some(part);
         }
-        let told = last.expect("parts").expect_err("it is not whole");
-        assert!(told.message().starts_with("timed out after "), "{told}");
-        assert!(told.message().contains("waiting for the client to read the backup"), "{told}");
+        let status = last.expect("parts").expect_err("it is not whole");
+        assert!(status.message().starts_with("timed out after "), "{status}");
+        assert!(status.message().contains("waiting for the client to read the backup"), "{status}");
     }
 }

@@ -8,6 +8,7 @@ use runyard_proto::v1::{
 };
 use runyard_state::{Command, SetSettings, State, entity};
 use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::DurationMs;
 use tokio::sync::Semaphore;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,15 +25,17 @@ use crate::proposals::propose_idempotent;
 /// Returns the backup schedule and the outcome of the last scheduled backup.
 pub(super) fn schedule(state: &State) -> BackupSchedule {
     let entity::BackupSchedule { every, keep } = state.settings.backups;
-    let entity::BackupStatus { made, trouble } = &state.backups;
-    let too_old = "scheduled backups start once `runyard cluster finalize` completes the upgrade";
+    let entity::BackupStatus { made: last_backup, trouble } = &state.backups;
+    let needs_finalize =
+        "scheduled backups start once `runyard cluster finalize` completes the upgrade";
     BackupSchedule {
         every_ms: every.map(DurationMs::get),
         keep,
-        saved_ms: made.as_ref().map_or(0, |made| made.saved.0),
-        trouble: match state.saves_itself() {
-            true => trouble.clone().unwrap_or_default(),
-            false => too_old.to_owned(),
+        saved_ms: last_backup.as_ref().map_or(0, |last_backup| last_backup.saved.0),
+        trouble: if state.saves_itself() {
+            trouble.clone().unwrap_or_default()
+        } else {
+            needs_finalize.to_owned()
         },
     }
 }
@@ -40,30 +43,30 @@ pub(super) fn schedule(state: &State) -> BackupSchedule {
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListBackupsResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let store = Arc::clone(&ctx.store);
-    let list = move || runyard_backup::list_in_store(&store).map_err(Box::new);
-    let found = tokio::task::spawn_blocking(list).await;
-    let found = found
-        .map_err(|error| Status::aborted(grpc_status::task_failure("list the backups", &error)))?;
-    let found = found.map_err(|error| Status::internal(error_chain(&*error)))?;
+    let backups = blocking(move || runyard_backup::list_in_store(&store).map_err(Box::new))
+        .await
+        .map_err(|error| Status::aborted(grpc_status::task_failure("list the backups", &error)))?
+        .map_err(|error| Status::internal(error_chain(&*error)))?;
+
     Ok(ListBackupsResponse {
         index: view.index,
-        items: found.into_iter().map(BackupFile::from).collect(),
+        items: backups.into_iter().map(BackupFile::from).collect(),
         schedule: Some(schedule(&view.state)),
     })
 }
 
-pub(crate) async fn set(
+pub(crate) async fn set_schedule(
     ctx: &ServerContext,
     principal: Principal,
     request: ScheduleBackupsRequest,
 ) -> Result<BackupSchedule, Status> {
     let ScheduleBackupsRequest { every_ms, keep, off } = request;
     let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
-    let every = every_ms.map(DurationMs).or(settings.backups.every);
     let backups = entity::BackupSchedule {
-        every: every.filter(|_| !off),
+        every: if off { None } else { every_ms.map(DurationMs).or(settings.backups.every) },
         keep: keep.unwrap_or(settings.backups.keep),
     };
+
     let expected_revision = settings.revision;
     let command = SetSettings {
         backups,
@@ -87,20 +90,26 @@ pub(crate) async fn save(
     request: Request<BackupRequest>,
 ) -> Result<ReceiverStream<Result<BackupChunk, Status>>, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
-    let place = Arc::clone(permits).try_acquire_owned().map_err(|_| {
+    let permit = Arc::clone(permits).try_acquire_owned().map_err(|_| {
         Status::resource_exhausted(format!(
             "{BACKUPS_MAX} backups are already in progress on this coordinator; try again when one finishes"
         ))
     })?;
-    let is_old = request.metadata().contains_key(STALE.as_str());
-    let hold = match is_old {
-        true => Err(Status::unavailable("the state may be out of date")),
-        false => CollectionHold::take(&ctx.cluster_context()).await,
+
+    let is_stale_read = request.metadata().contains_key(STALE.as_str());
+    let hold = if is_stale_read {
+        Err(Status::unavailable("the state may be out of date"))
+    } else {
+        CollectionHold::take(&ctx.cluster_context()).await
     };
     // Unless this is a stale read, this peer has caught up to the leader's read index.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let age_ms = if is_old { ctx.replicated.age_ms() } else { 0 };
+    let age_ms = if is_stale_read { ctx.replicated.age_ms() } else { 0 };
+
     tracing::info!(principal = principal.name, index = view.index, "backup started");
-    let parts = backup_stream::save(ctx.clone(), view, age_ms, place, hold);
-    Ok(ReceiverStream::new(parts))
+    let chunks = backup_stream::save(ctx.clone(), view, age_ms, permit, hold);
+    Ok(ReceiverStream::new(chunks))
 }
+
+#[cfg(test)]
+mod tests;

@@ -33,36 +33,49 @@ const NAMED_MAX: usize = 5;
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListCertificatesResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let authorities = authorities(ctx, &view.state)?;
-    let mut items: Vec<Certificate> = authorities.all().map(authority).collect();
-    for PeerCertificates { id, address, peer_address, shown } in
+    let mut items: Vec<Certificate> = authorities.all().map(ca_certificate).collect();
+
+    for PeerCertificates { id, address, peer_address, shown: presented } in
         certificates(&ctx.cluster_context()).await
     {
-        let name = |kind: &str| if kind == "peer" { &peer_address } else { &address }.clone();
-        match shown {
-            Ok(shown) => items.extend(shown.items.into_iter().map(|one| Certificate {
-                name: name(&one.kind),
-                peer: id.clone(),
-                ..one
-            })),
-            Err(trouble) => {
-                let (kind, name, peer) = ("coordinator".to_owned(), address, id);
-                items.push(Certificate { kind, name, peer, trouble, ..Certificate::default() });
+        let address_for =
+            |kind: &str| if kind == "peer" { &peer_address } else { &address }.clone();
+        match presented {
+            Ok(presented) => {
+                items.extend(presented.items.into_iter().map(|certificate| Certificate {
+                    name: address_for(&certificate.kind),
+                    peer: id.clone(),
+                    ..certificate
+                }))
             }
+            Err(trouble) => items.push(Certificate {
+                kind: "coordinator".to_owned(),
+                name: address,
+                peer: id,
+                trouble,
+                ..Certificate::default()
+            }),
         }
     }
-    let newest = authorities.newest().pin().to_string();
+
+    let newest_pin = authorities.newest().pin().to_string();
     items.extend(view.state.nodes.values().map(|node| {
         // A node that trusts the newest CA got its certificate from that CA.
-        let known = ctx.live.authorities(&node.name).unwrap_or_default();
+        let trusted_pins = ctx.live.authorities(&node.name).unwrap_or_default();
         Certificate {
             kind: "node".to_owned(),
             name: node.name.to_string(),
             fingerprint: node.fingerprint.to_string(),
             until_ms: ctx.live.certificate_until_ms(&node.name),
-            authority: if known.contains(&newest) { newest.clone() } else { String::new() },
+            authority: if trusted_pins.contains(&newest_pin) {
+                newest_pin.clone()
+            } else {
+                String::new()
+            },
             ..Certificate::default()
         }
     }));
+
     Ok(ListCertificatesResponse { index: view.index, items })
 }
 
@@ -70,7 +83,7 @@ fn authorities(ctx: &ServerContext, state: &State) -> Result<Arc<CaSet>, Status>
     ctx.group.ca_set_for_state(state).map_err(|error| Status::internal(error.to_string()))
 }
 
-fn authority(ca: &Ca) -> Certificate {
+fn ca_certificate(ca: &Ca) -> Certificate {
     Certificate {
         kind: "authority".to_owned(),
         name: ca.name(),
@@ -88,14 +101,16 @@ pub(crate) async fn rotate(
     request: RotateAuthorityRequest,
 ) -> Result<RotateAuthorityResponse, Status> {
     let rotation = CaRotation { ctx, principal };
-    match request.finish {
-        true => rotation.finish(request.force).await?,
-        false => rotation.begin(&request).await?,
+    if request.finish {
+        rotation.finish(request.force).await?;
+    } else {
+        rotation.begin(&request).await?;
     }
+
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let now = authorities(ctx, &view.state)?;
-    let fingerprint = now.newest().pin().to_string();
-    Ok(RotateAuthorityResponse { fingerprint, is_alone: now.all().count() == 1 })
+    let ca_set = authorities(ctx, &view.state)?;
+    let fingerprint = ca_set.newest().pin().to_string();
+    Ok(RotateAuthorityResponse { fingerprint, is_alone: ca_set.all().count() == 1 })
 }
 
 /// The steps of a CA rotation.
@@ -108,88 +123,117 @@ impl CaRotation<'_> {
     /// Adds the new CA, after which both CAs are trusted.
     async fn begin(&self, request: &RotateAuthorityRequest) -> Result<(), Status> {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let now = authorities(self.ctx, &view.state)?;
-        let given = match request.certificates_pem.as_str() {
+        let ca_set = authorities(self.ctx, &view.state)?;
+        let supplied_ca = match request.certificates_pem.as_str() {
             "" => None,
             certificates => {
-                let given = Ca::given(certificates, &request.key_pem, SystemTime::now());
-                Some(given.map_err(|error| Status::invalid_argument(error_chain(&error)))?)
+                let supplied_ca = Ca::given(certificates, &request.key_pem, SystemTime::now());
+                Some(supplied_ca.map_err(|error| Status::invalid_argument(error_chain(&error)))?)
             }
         };
-        if now.last.is_some() {
+
+        if ca_set.last.is_some() {
             return Err(Status::failed_precondition(
                 "the previous CA is still trusted; run `runyard cert rotate --authority --finish` first",
             ));
         }
-        if let Some(next) = &now.next {
-            return match given.is_none_or(|given| given.pin() == next.pin()) {
-                true => Ok(()),
-                false => Err(Status::failed_precondition(format!(
-                    "a rotation to {} is already in progress; run `runyard cert rotate --authority \
-                     --finish` first",
-                    next.name()
-                ))),
-            };
+        if let Some(next) = &ca_set.next {
+            if supplied_ca.is_none_or(|ca| ca.pin() == next.pin()) {
+                return Ok(());
+            }
+            return Err(Status::failed_precondition(format!(
+                "a rotation to {} is already in progress; run `runyard cert rotate --authority \
+                 --finish` first",
+                next.name()
+            )));
         }
-        let new = match given {
-            Some(given) => given,
-            None => self.create()?,
+
+        let new_ca = match supplied_ca {
+            Some(supplied_ca) => supplied_ca,
+            None => self.create_ca()?,
         };
-        let (state, revision) = (&view.state, revision(&view.state));
-        if new.pin() != now.shown.pin() {
-            let (shown, next) = (self.seal(state, &now.shown)?, Some(self.seal(state, &new)?));
-            let both = entity::CaBundle { revision, shown, next, last: None };
-            return self.set(state, both).await;
+        let state = &view.state;
+        let revision = next_revision(state);
+        if new_ca.pin() != ca_set.shown.pin() {
+            let bundle = entity::CaBundle {
+                revision,
+                shown: self.encrypt(state, &ca_set.shown)?,
+                next: Some(self.encrypt(state, &new_ca)?),
+                last: None,
+            };
+            return self.propose_bundle(state, bundle).await;
         }
+
         // The key is unchanged, so this only renews the CA's certificate, and existing trust
         // remains valid.
-        if new.name() != now.shown.name() {
+        if new_ca.name() != ca_set.shown.name() {
             return Err(Status::invalid_argument(format!(
                 "this certificate has the key of the cluster's CA but is named `{}` instead of `{}`, so it \
                  would not be trusted; use a different key or the same name",
-                new.name(),
-                now.shown.name()
+                new_ca.name(),
+                ca_set.shown.name()
             )));
         }
-        let shown = self.seal(state, &new)?;
-        self.set(state, entity::CaBundle { revision, shown, next: None, last: None }).await
+        let presented_ca = self.encrypt(state, &new_ca)?;
+        self.propose_bundle(
+            state,
+            entity::CaBundle { revision, shown: presented_ca, next: None, last: None },
+        )
+        .await
     }
 
     /// Switches the coordinators to certificates from the new CA, then stops trusting the old CA.
     async fn finish(&self, force: bool) -> Result<(), Status> {
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let now = authorities(self.ctx, &view.state)?;
-        if let Some(next) = &now.next {
+        let ca_set = authorities(self.ctx, &view.state)?;
+        if let Some(next) = &ca_set.next {
             let state = &view.state;
-            self.check_known(state, &next.pin().to_string(), force).await?;
-            let (shown, last) = (self.seal(state, next)?, Some(self.seal(state, &now.shown)?));
-            let revision = revision(state);
-            self.set(state, entity::CaBundle { revision, shown, next: None, last }).await?;
-        } else if now.last.is_none() {
+            self.check_new_ca_is_trusted(state, &next.pin().to_string(), force).await?;
+            let bundle = entity::CaBundle {
+                revision: next_revision(state),
+                shown: self.encrypt(state, next)?,
+                next: None,
+                last: Some(self.encrypt(state, &ca_set.shown)?),
+            };
+            self.propose_bundle(state, bundle).await?;
+        } else if ca_set.last.is_none() {
             return Ok(());
         }
+
         let state = self.ctx.replicated.local_view().state.clone();
-        let new = authorities(self.ctx, &state)?;
-        self.wait_for_peers_to_present_ca(&new.shown.pin().to_string()).await?;
-        let (revision, shown) = (revision(&state), self.seal(&state, &new.shown)?);
-        self.set(&state, entity::CaBundle { revision, shown, next: None, last: None }).await
+        let ca_set = authorities(self.ctx, &state)?;
+        self.wait_for_peers_to_present_ca(&ca_set.shown.pin().to_string()).await?;
+        let bundle = entity::CaBundle {
+            revision: next_revision(&state),
+            shown: self.encrypt(&state, &ca_set.shown)?,
+            next: None,
+            last: None,
+        };
+        self.propose_bundle(&state, bundle).await
     }
 
-    fn create(&self) -> Result<Ca, Status> {
+    fn create_ca(&self) -> Result<Ca, Status> {
         let now = SystemTime::now();
         let since = instant(TimestampMs(wall_ms()));
-        let made = Ca::create(&format!("{} since {since}", self.ctx.group.id), now);
-        made.map_err(|error| Status::internal(error_chain(&error)))
+        let ca = Ca::create(&format!("{} since {since}", self.ctx.group.id), now);
+        ca.map_err(|error| Status::internal(error_chain(&error)))
     }
 
-    fn seal(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, Status> {
+    fn encrypt(&self, state: &State, ca: &Ca) -> Result<entity::StoredCa, Status> {
         self.ctx.group.seal(state, ca)
     }
 
     /// Proposes a CA bundle that was encrypted with the key of `state`.
-    async fn set(&self, state: &State, authorities: entity::CaBundle) -> Result<(), Status> {
-        let (key, principal) = (state.sealing_key(), self.principal.clone());
-        let command = SetCaBundle { authorities, key, principal };
+    async fn propose_bundle(
+        &self,
+        state: &State,
+        authorities: entity::CaBundle,
+    ) -> Result<(), Status> {
+        let command = SetCaBundle {
+            authorities,
+            key: state.sealing_key(),
+            principal: self.principal.clone(),
+        };
         propose_idempotent(&self.ctx.replicated, None, Command::SetAuthorities(Box::new(command)))
             .await
             .map(drop)
@@ -197,31 +241,37 @@ impl CaRotation<'_> {
 
     /// Checks that all coordinators and, unless `force` is set, all nodes trust the new CA. The
     /// error names those that would stop trusting the cluster.
-    async fn check_known(&self, state: &State, new: &str, force: bool) -> Result<(), Status> {
+    async fn check_new_ca_is_trusted(
+        &self,
+        state: &State,
+        new_pin: &str,
+        force: bool,
+    ) -> Result<(), Status> {
         let coordinators: Vec<String> = certificates(&self.ctx.cluster_context())
             .await
             .into_iter()
-            .filter_map(|one| match one.shown {
-                Ok(shown) if shown.authorities.iter().any(|known| known == new) => None,
-                Ok(_) => Some(format!("{} (lagging)", one.id)),
-                Err(trouble) => Some(format!("{} ({trouble})", one.id)),
+            .filter_map(|peer| match peer.shown {
+                Ok(presented) if presented.authorities.iter().any(|pin| pin == new_pin) => None,
+                Ok(_) => Some(format!("{} (lagging)", peer.id)),
+                Err(trouble) => Some(format!("{} ({trouble})", peer.id)),
             })
             .collect();
         if !coordinators.is_empty() {
             return Err(Status::failed_precondition(format!(
                 "these coordinators trust only the previous CA: {}; start them, or remove them with \
                  `runyard cluster replace` or `remove`",
-                listed(&coordinators)
+                abbreviated_list(&coordinators)
             )));
         }
-        let behind = |node: &entity::Node| match self.ctx.live.authorities(&node.name) {
+
+        let lag_reason = |node: &entity::Node| match self.ctx.live.authorities(&node.name) {
             None => Some("not connected"),
-            Some(known) if known.is_empty() => Some("its agent is too old: upgrade it"),
-            Some(known) if !known.iter().any(|known| known == new) => Some("renewal pending"),
+            Some(pins) if pins.is_empty() => Some("its agent is too old: upgrade it"),
+            Some(pins) if !pins.iter().any(|pin| pin == new_pin) => Some("renewal pending"),
             Some(_) => None,
         };
         let nodes = state.nodes.values();
-        let nodes = nodes.filter_map(|node| Some(format!("{} ({})", node.name, behind(node)?)));
+        let nodes = nodes.filter_map(|node| Some(format!("{} ({})", node.name, lag_reason(node)?)));
         let nodes: Vec<String> = nodes.collect();
         if nodes.is_empty() || force {
             return Ok(());
@@ -229,26 +279,29 @@ impl CaRotation<'_> {
         Err(Status::failed_precondition(format!(
             "these nodes may trust only the previous CA: {}; wait for them (`runyard cert rotate NODE` \
              retries one), or skip them with --force, after which they must rejoin",
-            listed(&nodes)
+            abbreviated_list(&nodes)
         )))
     }
 
-    async fn wait_for_peers_to_present_ca(&self, new: &str) -> Result<(), Status> {
-        let give_up = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
+    async fn wait_for_peers_to_present_ca(&self, new_pin: &str) -> Result<(), Status> {
+        let deadline = tokio::time::Instant::now() + ROLLOUT_TIMEOUT;
         loop {
-            let is_new = |one: &PeerCertificates| {
-                one.shown.as_ref().is_ok_and(|shown| {
-                    let mut items = shown.items.iter();
-                    !shown.items.is_empty() && items.all(|item| item.authority == new)
+            let presents_new_ca = |peer: &PeerCertificates| {
+                peer.shown.as_ref().is_ok_and(|presented| {
+                    let mut items = presented.items.iter();
+                    !presented.items.is_empty() && items.all(|item| item.authority == new_pin)
                 })
             };
-            let all = certificates(&self.ctx.cluster_context()).await;
-            let Some(one) = all.iter().find(|one| !is_new(one)) else { return Ok(()) };
-            if tokio::time::Instant::now() >= give_up {
+            let peers = certificates(&self.ctx.cluster_context()).await;
+            let Some(peer) = peers.iter().find(|peer| !presents_new_ca(peer)) else {
+                return Ok(());
+            };
+
+            if tokio::time::Instant::now() >= deadline {
                 return Err(Status::failed_precondition(format!(
                     "coordinator {} does not present a certificate from the new CA yet, so the previous CA \
                      is still trusted; try again when `runyard cluster status` shows it as healthy",
-                    one.id
+                    peer.id
                 )));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -257,11 +310,11 @@ impl CaRotation<'_> {
 }
 
 /// Returns the revision number for the next CA bundle.
-fn revision(state: &State) -> u64 {
-    state.authorities.as_ref().map_or(0, |known| known.revision) + 1
+fn next_revision(state: &State) -> u64 {
+    state.authorities.as_ref().map_or(0, |bundle| bundle.revision) + 1
 }
 
-fn listed(names: &[String]) -> String {
+fn abbreviated_list(names: &[String]) -> String {
     let named = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
         0 => named,
@@ -279,14 +332,16 @@ pub(crate) async fn renew(
         let until_ms = admin::renew_certificates(&ctx.cluster_context(), peer).await?;
         return Ok(RotateCertificateResponse { until_ms });
     }
+
     let name = node_name(name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let node = view.state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))?;
     let until_ms = view::node(ctx, &view.state, node).certificate_until_ms;
+
     let message = ToAgent { message: Some(to_agent::Message::Renew(RenewNow {})) };
     let session = ctx.live.wait_for_session(&name).await;
-    let is_told = session.is_some_and(|session| session.send.try_send(Box::new(message)).is_ok());
-    if !is_told {
+    let is_sent = session.is_some_and(|session| session.send.try_send(Box::new(message)).is_ok());
+    if !is_sent {
         return Err(Status::failed_precondition(format!(
             "node {name} is not connected or is too busy; its agent renews its certificate automatically \
              when due, even if it has expired"

@@ -22,13 +22,14 @@ pub(crate) async fn cluster_status(
     let principal = authentication::user(&ctx.replicated, &request)?;
     let consensus = ctx.replicated.status();
     let view = ctx.replicated.local_view();
-    let group = &ctx.group;
+    let cluster = &ctx.group;
+
     Ok(StatusResponse {
         version: VERSION.to_owned(),
         commit: COMMIT.to_owned(),
-        group: group.id.clone(),
-        generation: group.generation,
-        peer: group.peer,
+        group: cluster.id.clone(),
+        generation: cluster.generation,
+        peer: cluster.peer,
         role: format!("{:?}", consensus.role).to_lowercase(),
         term: consensus.term,
         commit_index: consensus.commit,
@@ -36,16 +37,16 @@ pub(crate) async fn cluster_status(
         state_version: view.state.version,
         now_ms: wall_ms(),
         principal: principal.name,
-        page: group.page.clone(),
+        page: cluster.page.clone(),
         disk: disks::state_label(consensus.disk).to_owned(),
-        started_ms: group.started_ms,
+        started_ms: cluster.started_ms,
         peers: admin::views(&ctx.cluster_context()),
         age_ms: ctx.replicated.age_ms(),
         known_state_version: versions::known(&view.state).0,
         grants: users::grants(&principal.grants),
         log_disk: ctx.disks.log(consensus.disk),
         blobs_disk: ctx.disks.blobs(),
-        awaited: invitations::awaited(&view.state),
+        awaited: invitations::invited_peers(&view.state),
         oldest_agent: view
             .state
             .settings
@@ -60,11 +61,11 @@ pub(crate) async fn cluster_status(
         ),
         backups: Some(backups::schedule(&view.state)),
         trouble: admin::quorum_loss_message(&ctx.replicated).unwrap_or_default(),
-        authorities_der: group
+        authorities_der: cluster
             .authorities()
             .certificates()
             .iter()
-            .map(|one| one.to_vec().into())
+            .map(|certificate| certificate.to_vec().into())
             .collect(),
     })
 }
@@ -75,8 +76,8 @@ pub(crate) async fn remove_peer(
     request: Request<RemovePeerRequest>,
 ) -> Result<StatusResponse, Status> {
     let principal = authentication::user(&ctx.replicated, &request)?;
-    let RemovePeerRequest { id, two } = request.get_ref();
-    admin::remove(&ctx.cluster_context(), id, *two, principal.name).await?;
+    let RemovePeerRequest { id, two: allow_two_voters } = request.get_ref();
+    admin::remove(&ctx.cluster_context(), id, *allow_two_voters, principal.name).await?;
     cluster_status(ctx, request.map(|_| StatusRequest {})).await
 }
 

@@ -21,7 +21,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::{refused, status};
 
 /// The token name that is used if no host was specified.
-const UNNAMED: &str = "a new coordinator";
+const DEFAULT_TOKEN_NAME: &str = "a new coordinator";
 
 /// Returns the host part of `host:port`.
 fn host_of(address: &str) -> &str {
@@ -37,20 +37,22 @@ fn valid_peer_join_tokens(state: &State) -> impl Iterator<Item = &Token> {
 
 /// Returns the coordinator that the holder of `token` is to replace.
 fn peer_replaced_by_token(state: &State, token: &Token) -> Option<u64> {
-    let waits = |peer: &Peer| peer.replacement.as_ref().is_some_and(|it| it.token == token.id);
-    state.peers.iter().find(|(_, peer)| waits(peer)).map(|(id, _)| *id)
+    let awaits_token = |peer: &Peer| {
+        peer.replacement.as_ref().is_some_and(|replacement| replacement.token == token.id)
+    };
+    state.peers.iter().find(|(_, peer)| awaits_token(peer)).map(|(id, _)| *id)
 }
 
 /// Lists the coordinators that have a valid invitation to join.
-pub(super) fn awaited(state: &State) -> Vec<AwaitedPeer> {
-    let shown = |token: &Token| AwaitedPeer {
+pub(super) fn invited_peers(state: &State) -> Vec<AwaitedPeer> {
+    let to_message = |token: &Token| AwaitedPeer {
         host: token.name.clone(),
         until_ms: token.expires_at.map_or(0, |at| at.0),
         replaces: peer_replaced_by_token(state, token)
             .map(|id| format!("{id:016x}"))
             .unwrap_or_default(),
     };
-    valid_peer_join_tokens(state).map(shown).collect()
+    valid_peer_join_tokens(state).map(to_message).collect()
 }
 
 /// Invites an additional coordinator.
@@ -61,24 +63,26 @@ pub(crate) async fn add(
 ) -> Result<AddPeerResponse, Status> {
     check_uses_shared_blob_dir(ctx)?;
     set_allow_two_voters(&ctx.cluster_context(), request.two, &principal.name).await?;
+
     let host = request.host.trim().to_owned();
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let is_there = |peer: &&Peer| {
+    let is_member_on_host = |peer: &&Peer| {
         !peer.removed && peer.addresses.iter().any(|address| host_of(address) == host)
     };
-    let there = view.state.peers.iter().find(|(_, peer)| is_there(peer));
-    if let Some((id, _)) = there {
+    let existing = view.state.peers.iter().find(|(_, peer)| is_member_on_host(peer));
+    if let Some((id, _)) = existing {
         return Ok(AddPeerResponse { peer: format!("{id:016x}"), host, ..Default::default() });
     }
+
     // Revoke only earlier tokens for the same host. Tokens without a host may be meant for
     // different coordinators.
-    let before = valid_peer_join_tokens(&view.state).filter(|token| {
+    let superseded_ids = valid_peer_join_tokens(&view.state).filter(|token| {
         !host.is_empty()
             && token.name == host
             && peer_replaced_by_token(&view.state, token).is_none()
     });
-    let before: Vec<String> = before.map(|token| token.id.clone()).collect();
-    invite(ctx, &principal, host, before).await
+    let superseded_ids: Vec<String> = superseded_ids.map(|token| token.id.clone()).collect();
+    invite(ctx, &principal, host, superseded_ids).await
 }
 
 /// Invites a coordinator that is to replace an existing one.
@@ -90,44 +94,48 @@ pub(crate) async fn replace(
     check_uses_shared_blob_dir(ctx)?;
     let peer = peer_id(&request.id)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let known = view.state.peers.get(&peer).ok_or_else(|| {
+    let old_peer = view.state.peers.get(&peer).ok_or_else(|| {
         Status::not_found(format!(
             "coordinator `{}` not found; list coordinators with `runyard cluster status`",
             request.id
         ))
     })?;
-    if let Some(by) = known.replacement.as_ref().and_then(|replacement| replacement.by) {
-        return Ok(AddPeerResponse { peer: format!("{by:016x}"), ..Default::default() });
+
+    if let Some(successor) = old_peer.replacement.as_ref().and_then(|replacement| replacement.by) {
+        return Ok(AddPeerResponse { peer: format!("{successor:016x}"), ..Default::default() });
     }
-    if known.removed {
+    if old_peer.removed {
         return Err(Status::failed_precondition(format!(
             "{} has already left the cluster; add a new coordinator with `runyard cluster add`",
             request.id
         )));
     }
+
     let command = |token: String| {
         Command::ReplacePeer(ReplacePeer { peer, token, principal: principal.name.clone() })
     };
     // Validate before creating the token, which would otherwise admit a coordinator that replaces
     // no other.
     view.state.admits(&command(String::new())).map_err(|refusal| refused(&refusal))?;
+
     let host = match request.host.trim() {
-        "" => known.addresses.first().map_or("", |address| host_of(address)),
+        "" => old_peer.addresses.first().map_or("", |address| host_of(address)),
         host => host,
     };
-    let before = valid_peer_join_tokens(&view.state)
+    let superseded_ids = valid_peer_join_tokens(&view.state)
         .filter(|token| peer_replaced_by_token(&view.state, token) == Some(peer));
-    let before: Vec<String> = before.map(|token| token.id.clone()).collect();
-    let made = invite(ctx, &principal, host.to_owned(), before).await?;
-    if let Err(denied) = ctx.replicated.propose(command(made.id.clone())).await {
+    let superseded_ids: Vec<String> = superseded_ids.map(|token| token.id.clone()).collect();
+    let invitation = invite(ctx, &principal, host.to_owned(), superseded_ids).await?;
+
+    if let Err(error) = ctx.replicated.propose(command(invitation.id.clone())).await {
         // Revoke the token only on a rejection. After any other failure the client retries, and it
         // has not seen the token yet.
-        if matches!(denied, ProposalError::Refused(_)) {
-            revoke(ctx, &principal, made.id).await?;
+        if matches!(error, ProposalError::Refused(_)) {
+            revoke(ctx, &principal, invitation.id).await?;
         }
-        return Err(status(denied));
+        return Err(status(error));
     }
-    Ok(made)
+    Ok(invitation)
 }
 
 /// Checks that this coordinator uses a shared blob directory. Multiple coordinators cannot use
@@ -144,28 +152,32 @@ fn check_uses_shared_blob_dir(ctx: &ServerContext) -> Result<(), Status> {
 }
 
 /// Creates a join token and returns it with everything else that the new coordinator needs. Revokes
-/// the tokens in `before`.
+/// the tokens in `superseded_ids`.
 async fn invite(
     ctx: &ServerContext,
     principal: &Principal,
     host: String,
-    before: Vec<String>,
+    superseded_ids: Vec<String>,
 ) -> Result<AddPeerResponse, Status> {
-    let name = if host.is_empty() { UNNAMED.to_owned() } else { host.clone() };
+    let name = if host.is_empty() { DEFAULT_TOKEN_NAME.to_owned() } else { host.clone() };
     let request = CreateTokenRequest { kind: "peer".to_owned(), name, ..Default::default() };
-    let made = users::create_token(ctx, principal.clone(), request).await?;
-    // If this is a retry after a lost response, `before` includes the token that is being returned.
-    for id in before.into_iter().filter(|id| *id != made.id) {
+    let join_token = users::create_token(ctx, principal.clone(), request).await?;
+
+    // On a retry after a lost response, `superseded_ids` includes the token that is being returned.
+    for id in superseded_ids.into_iter().filter(|id| *id != join_token.id) {
         revoke(ctx, principal, id).await?;
     }
-    let log = ctx.replicated.consensus().dir();
+
+    let log_dir = ctx.replicated.consensus().dir();
     Ok(AddPeerResponse {
-        token: made.token,
-        id: made.id,
-        expires_ms: made.expires_ms,
-        addresses: ways(ctx.group.cluster_addresses(&ctx.replicated.local_view().state)),
+        token: join_token.token,
+        id: join_token.id,
+        expires_ms: join_token.expires_ms,
+        addresses: without_loopback(
+            ctx.group.cluster_addresses(&ctx.replicated.local_view().state),
+        ),
         blobs: ctx.store.location().to_string(),
-        dir: whole(log.parent().unwrap_or(log)),
+        dir: absolute_path(log_dir.parent().unwrap_or(log_dir)),
         peer: String::new(),
         host,
     })
@@ -173,9 +185,9 @@ async fn invite(
 
 /// Returns a directory's absolute path, so that it is meaningful on another host regardless of this
 /// process's working directory.
-fn whole(folder: &Path) -> String {
-    let whole = std::path::absolute(folder);
-    whole.as_deref().unwrap_or(folder).display().to_string()
+fn absolute_path(folder: &Path) -> String {
+    let absolute = std::path::absolute(folder);
+    absolute.as_deref().unwrap_or(folder).display().to_string()
 }
 
 async fn revoke(ctx: &ServerContext, principal: &Principal, id: String) -> Result<(), Status> {
@@ -185,14 +197,14 @@ async fn revoke(ctx: &ServerContext, principal: &Principal, id: String) -> Resul
 }
 
 /// Removes loopback addresses, which are useless from another host, unless there are no others.
-fn ways(all: Vec<String>) -> Vec<String> {
+fn without_loopback(addresses: Vec<String>) -> Vec<String> {
     // Several coordinators on one host may each have their own address in 127.0.0.0/8.
-    let is_own = |address: &String| {
+    let is_loopback = |address: &String| {
         let host = host_of(address);
         host.starts_with("127.") || matches!(host, "localhost" | "[::1]")
     };
-    match all.iter().all(is_own) {
-        true => all,
-        false => all.into_iter().filter(|address| !is_own(address)).collect(),
+    if addresses.iter().all(is_loopback) {
+        return addresses;
     }
+    addresses.into_iter().filter(|address| !is_loopback(address)).collect()
 }

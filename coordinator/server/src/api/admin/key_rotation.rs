@@ -21,25 +21,32 @@ pub(crate) async fn rotate(
     principal: Principal,
 ) -> Result<RotateSealingKeyResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let group = &ctx.group;
-    let now = group.encryption_key_for_state(&view.state).map_err(|error| internal(&error))?;
-    let (next, handed_on) = now.replaced(&group.id).map_err(|error| internal(&error))?;
-    let known = view.state.authorities.as_deref();
-    let authorities = known.map(|known| reencrypt(known, &group.id, &now, &next)).transpose()?;
+    let cluster = &ctx.group;
+    let old_key =
+        cluster.encryption_key_for_state(&view.state).map_err(|error| internal(&error))?;
+    let (new_key, encrypted_new_key) =
+        old_key.replaced(&cluster.id).map_err(|error| internal(&error))?;
+    let ca_bundle = view.state.authorities.as_deref();
+    let authorities = ca_bundle
+        .map(|ca_bundle| reencrypt(ca_bundle, &cluster.id, &old_key, &new_key))
+        .transpose()?;
+
     let command = SetEncryptionKey {
         number: view.state.sealing_key() + 1,
-        handed_on: Ciphertext(handed_on),
+        handed_on: Ciphertext(encrypted_new_key),
         authorities,
         principal: principal.name,
     };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetSealingKey(Box::new(command)))
         .await?;
+
     // Re-encrypt everything before responding: the client takes a backup next, and the old key must
     // not decrypt any of it.
     while reencrypt_next_batch(&ctx.controller_context()).await? {}
+
     // Read the key from the state, so that a retry returns the same key as the first response. This
     // also persists the key on this coordinator's disk.
-    let key = group
+    let key = cluster
         .encryption_key_for_state(&ctx.replicated.local_view().state)
         .map_err(|error| internal(&error))?;
     Ok(RotateSealingKeyResponse { key: key.id() })
@@ -115,8 +122,8 @@ mod tests {
         assert_eq!(opened(&stage, &new), values);
         assert!(opened(&stage, &old).iter().all(Option::is_none));
         let state = stage.ctx.replicated.local_view().state.clone();
-        let known = state.authorities.as_deref().expect("they are there");
-        assert_eq!(old.open(&group.id, &known.shown.key.0), None);
+        let ca_bundle = state.authorities.as_deref().expect("they are there");
+        assert_eq!(old.open(&group.id, &ca_bundle.shown.key.0), None);
         let held = group.ca_set_for_state(&state).expect("they open");
         assert_eq!(held.shown.pin(), group.authorities().shown.pin());
 
@@ -127,7 +134,7 @@ mod tests {
         let bytes: Vec<u8> =
             parts.into_iter().flat_map(|part| part.expect("a part").data).collect();
         let has = |wanted: &[u8]| bytes.windows(wanted.len()).any(|part| part == wanted);
-        assert!(has(&known.shown.key.0) && !has(handed_on));
+        assert!(has(&ca_bundle.shown.key.0) && !has(handed_on));
         assert!(has(new.id().as_bytes()), "it says which key opens it");
 
         // The key can be rotated again.

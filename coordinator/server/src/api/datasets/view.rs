@@ -30,10 +30,17 @@ pub(super) fn version(version: &DatasetVersion) -> v1::DatasetVersion {
 }
 
 /// Returns the pipelines that a new version of the dataset starts.
-pub(super) fn watchers(state: &State, project: &ProjectName, name: &DatasetName) -> Vec<String> {
+pub(super) fn triggered_pipelines(
+    state: &State,
+    project: &ProjectName,
+    name: &DatasetName,
+) -> Vec<String> {
     let data = WatchedData::Dataset(name.clone());
-    let declared = state.data_triggers_of(project).map(|(_, trigger)| &trigger.declaration);
-    declared.filter(|it| it.watched.contains(&data)).map(|it| it.pipeline.to_string()).collect()
+    let declarations = state.data_triggers_of(project).map(|(_, trigger)| &trigger.declaration);
+    declarations
+        .filter(|declaration| declaration.watched.contains(&data))
+        .map(|declaration| declaration.pipeline.to_string())
+        .collect()
 }
 
 /// Converts a dataset without its versions.
@@ -52,12 +59,12 @@ pub(super) fn summary(state: &State, dataset: &Dataset) -> v1::Dataset {
         versions_total: dataset.live_versions().count() as u64,
         latest: dataset.latest().map_or(0, |latest| latest.number),
         next_before: 0,
-        triggers: watchers(state, &dataset.project, &dataset.name),
+        triggers: triggered_pipelines(state, &dataset.project, &dataset.name),
     }
 }
 
 /// Converts a dataset with a short form of its latest version. `None` if all were removed.
-pub(super) fn listed(state: &State, dataset: &Dataset) -> Option<v1::Dataset> {
+pub(super) fn list_item(state: &State, dataset: &Dataset) -> Option<v1::Dataset> {
     let mut latest = version(dataset.latest()?);
     latest.message = shortened(&latest.message, LISTED_TEXT_BYTES_MAX);
     latest.in_place = shortened(&latest.in_place, LISTED_TEXT_BYTES_MAX);
@@ -66,16 +73,25 @@ pub(super) fn listed(state: &State, dataset: &Dataset) -> Option<v1::Dataset> {
 }
 
 /// Converts a dataset with one page of its versions. `before` and `limit` are 0 if there is none.
-pub(super) fn paged(state: &State, dataset: &Dataset, before: u64, limit: u32) -> v1::Dataset {
-    let older = dataset.live_versions().rev().filter(|it| before == 0 || it.number < before);
+pub(super) fn with_version_page(
+    state: &State,
+    dataset: &Dataset,
+    before: u64,
+    limit: u32,
+) -> v1::Dataset {
+    let older = dataset.live_versions().rev().filter(|entry| before == 0 || entry.number < before);
     let count = if limit == 0 { usize::MAX } else { limit as usize };
     let (versions, next_before) =
-        page(older.map(|it| (it.number, version(it))), (count, PAGE_BYTES));
+        page(older.map(|entry| (entry.number, version(entry))), count, PAGE_BYTES);
     v1::Dataset { versions, next_before, ..summary(state, dataset) }
 }
 
-/// Converts a trigger whose pending firings wait because of `delay`.
-pub(super) fn trigger(owner: &TriggerOwner, trigger: &DataTrigger, delay: &str) -> v1::DataTrigger {
+/// Converts a trigger whose pending firings wait because of `wait_reason`.
+pub(super) fn trigger(
+    owner: &TriggerOwner,
+    trigger: &DataTrigger,
+    wait_reason: &str,
+) -> v1::DataTrigger {
     let ended = trigger.recent.iter().map(|record| v1::DataFiring {
         cause: record.firing.to_string(),
         state: if record.outcome.is_ok() { "started" } else { "refused" }.to_owned(),
@@ -86,9 +102,10 @@ pub(super) fn trigger(owner: &TriggerOwner, trigger: &DataTrigger, delay: &str) 
     let pending = trigger.pending.iter().enumerate().map(|(position, firing)| v1::DataFiring {
         cause: firing.to_string(),
         state: "pending".to_owned(),
-        reason: if position == 0 { delay } else { "" }.to_owned(),
+        reason: if position == 0 { wait_reason } else { "" }.to_owned(),
         ..Default::default()
     });
+
     let mut view = v1::DataTrigger {
         pipeline: trigger.declaration.pipeline.to_string(),
         watched: trigger.declaration.watched.iter().map(ToString::to_string).collect(),
@@ -96,10 +113,12 @@ pub(super) fn trigger(owner: &TriggerOwner, trigger: &DataTrigger, delay: &str) 
         ..Default::default()
     };
     if let TriggerOwner::Repository { repository, file } = owner {
-        (view.repository, view.file) = (repository.to_string(), file.clone());
+        view.repository = repository.to_string();
+        view.file = file.clone();
     }
     if let Some(template) = &trigger.template {
-        (view.run, view.principal) = (template.run.to_string(), template.principal.clone());
+        view.run = template.run.to_string();
+        view.principal = template.principal.clone();
         view.file.clone_from(&template.file.name);
     }
     view

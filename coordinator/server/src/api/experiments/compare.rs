@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use runyard_proto::v1::{CompareRunsRequest, CompareRunsResponse, ComparedRun};
 use runyard_tracking::TrackingSnapshot;
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use tonic::Status;
 
@@ -23,31 +24,34 @@ pub(super) async fn compare(
     ctx: &ServerContext,
     request: CompareRunsRequest,
 ) -> Result<CompareRunsResponse, Status> {
-    let (project, query) = (names::project(&request.project)?, CurveQuery::new(&request)?);
+    let project = names::project(&request.project)?;
+    let query = CurveQuery::new(&request)?;
     ctx.replicated.linearizable_view().await.map_err(status)?;
-    let tracked = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
-    let read = |target: String| compared(ctx, &project, target, &query, &tracked);
+    let tracking_data = mlflow_runs::snapshot_or_note(&ctx.tracking.project(&project)).await;
+
+    let read = |target: String| read_target(ctx, &project, target, &query, &tracking_data);
     let mut items: Vec<ComparedRun> =
         stream::iter(request.targets).map(read).buffered(CONCURRENT_READS).try_collect().await?;
     shorten_keys(&mut items);
     Ok(CompareRunsResponse { items })
 }
 
-async fn compared(
+async fn read_target(
     ctx: &ServerContext,
     project: &ProjectName,
     target: String,
     query: &CurveQuery,
-    tracked: &Result<TrackingSnapshot, String>,
+    tracking_data: &Result<TrackingSnapshot, String>,
 ) -> Result<ComparedRun, Status> {
     if mlflow_runs::is_run_id(&target) {
         return mlflow_runs::compared_run(&ctx.tracking.project(project), &target, query).await;
     }
+
     let target = CurveTarget::load(ctx, project, &target).await?;
-    let (query, tracked) = (query.clone(), tracked.clone());
-    let read = tokio::task::spawn_blocking(move || {
-        let mut compared = compared_tasks(&target, &query, tracked.as_ref().ok())?;
-        compared.notes.extend(tracked.err());
+    let (query, tracking_data) = (query.clone(), tracking_data.clone());
+    let read = blocking(move || {
+        let mut compared = compared_tasks(&target, &query, tracking_data.as_ref().ok())?;
+        compared.notes.extend(tracking_data.err());
         Ok(compared)
     });
     read.await.map_err(grpc_status::task_failed("read curves"))?
@@ -56,13 +60,16 @@ async fn compared(
 /// Removes the task from the key of each metric that needs none. Whole runs all keep it if one of
 /// them needs it, so that a run that failed before its second stage still lines up with the others.
 fn shorten_keys(items: &mut [ComparedRun]) {
-    let is_run = |item: &ComparedRun| item.summary.as_ref().is_some_and(|it| it.run.is_some());
-    let of_runs: BTreeSet<String> =
+    let is_run =
+        |item: &ComparedRun| item.summary.as_ref().is_some_and(|summary| summary.run.is_some());
+    let repeated_in_runs: BTreeSet<String> =
         items.iter().filter(|item| is_run(item)).flat_map(repeated_names).collect();
+
     for item in items {
-        let own = repeated_names(item);
-        let repeated = if is_run(item) { &of_runs } else { &own };
+        let repeated_in_item = repeated_names(item);
+        let repeated = if is_run(item) { &repeated_in_runs } else { &repeated_in_item };
         let Some(summary) = &mut item.summary else { continue };
+
         let mut shortened = Vec::new();
         for curve in item.curves.iter_mut().filter(|curve| !repeated.contains(&curve.name)) {
             let key = std::mem::replace(&mut curve.key, curve.name.clone());

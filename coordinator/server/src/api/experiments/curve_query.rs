@@ -37,10 +37,10 @@ impl CurveQuery {
     pub(super) const ALL_STEPS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
     pub(super) fn new(request: &CompareRunsRequest) -> Result<Self, Status> {
-        let targets = request.targets.len();
-        if !(1..=TARGETS_MAX).contains(&targets) {
+        let target_count = request.targets.len();
+        if !(1..=TARGETS_MAX).contains(&target_count) {
             return Err(Status::invalid_argument(format!(
-                "cannot compare {targets} runs; name 1 to {TARGETS_MAX}"
+                "cannot compare {target_count} runs; name 1 to {TARGETS_MAX}"
             )));
         }
         if request.names.len() > NAMES_MAX {
@@ -52,6 +52,7 @@ impl CurveQuery {
         if steps.is_empty() {
             return Err(Status::invalid_argument("`from_step` is greater than `to_step`"));
         }
+
         Ok(Self {
             names: request.names.clone(),
             is_summary_only: request.summary_only,
@@ -60,20 +61,23 @@ impl CurveQuery {
                 0 => CURVE_POINTS_DEFAULT,
                 points => points as usize,
             },
-            points_max: 250_000 / targets,
-            gpu_points_max: 50_000 / targets,
-            curves_max: 50_000 / targets,
-            tasks_max: (1_000 / targets).min(200),
-            mlflow_runs_max: (1_000 / targets).min(100),
-            detail_bytes_max: (128 << 20) / targets as u64,
+            points_max: 250_000 / target_count,
+            gpu_points_max: 50_000 / target_count,
+            curves_max: 50_000 / target_count,
+            tasks_max: (1_000 / target_count).min(200),
+            mlflow_runs_max: (1_000 / target_count).min(100),
+            detail_bytes_max: (128 << 20) / target_count as u64,
         })
     }
 
     /// Returns whether the request names this metric of `task`, as `loss` or as `train:loss`.
     pub(super) fn is_named(&self, task: &str, name: &str) -> bool {
         let stage = task.split('[').next().unwrap_or(task);
-        self.names.iter().filter(|asked| asked.ends_with(name)).any(|asked| {
-            asked == name || [task, stage].iter().any(|own| *asked == qualified_name(own, name))
+        self.names.iter().filter(|requested| requested.ends_with(name)).any(|requested| {
+            requested == name
+                || [task, stage]
+                    .iter()
+                    .any(|qualifier| *requested == qualified_name(qualifier, name))
         })
     }
 
@@ -93,10 +97,10 @@ impl CurveQuery {
     }
 }
 
-/// Returns a curve with the statistics of `whole`, and `points` ordered by step.
+/// Returns a curve with the statistics of `full_sample`, and `points` ordered by step.
 pub(super) fn curve_message(
     name: &str,
-    whole: &CurveSample,
+    full_sample: &CurveSample,
     mut points: Vec<CurvePoint>,
 ) -> MetricCurve {
     points.sort_by_key(|point| point.step);
@@ -108,10 +112,10 @@ pub(super) fn curve_message(
         steps: points.iter().map(|point| point.step).collect(),
         times_ms: points.iter().map(|point| point.at_ms).collect(),
         values: points.iter().map(|point| point.value).collect(),
-        count: whole.count(),
-        last: whole.last().map(message),
-        lowest: whole.lowest().map(message),
-        highest: whole.highest().map(message),
+        count: full_sample.count(),
+        last: full_sample.last().map(message),
+        lowest: full_sample.lowest().map(message),
+        highest: full_sample.highest().map(message),
         lower_is_better: lower_is_better(name),
         ..MetricCurve::default()
     }
@@ -119,7 +123,7 @@ pub(super) fn curve_message(
 
 /// Returns the direction that a name such as `train/loss` or `eval_f1_macro` implies.
 fn lower_is_better(name: &str) -> Option<bool> {
-    let direction = |name: &str| KnownMetric::of(name).map(|known| known.lower_is_better);
+    let direction = |name: &str| KnownMetric::of(name).map(|metric| metric.lower_is_better);
     let last_part = name.rsplit('/').next().unwrap_or(name);
     let without_split = ["train_", "val_", "valid_", "validation_", "eval_", "test_"]
         .into_iter()

@@ -10,6 +10,7 @@ use runyard_proto::v1::{ComparedRun, ExperimentRun, MetricCurve, MlflowRunInfo};
 use runyard_tracking::{
     MetricPoint, ProjectTracking, TrackedRun, TrackedRunStatus, TrackingSnapshot,
 };
+use runyard_transport::task::blocking;
 use tonic::Status;
 
 use super::curve_query::{CurveQuery, curve_message};
@@ -38,37 +39,42 @@ pub(super) async fn snapshot_or_note(data: &ProjectTracking) -> Result<TrackingS
 }
 
 /// Adds the parameters of each source's top-level MLflow runs, from its last attempt that has any.
-pub(super) fn add_logged_params(tracked: &TrackingSnapshot, values: &mut RunValues) {
+pub(super) fn add_logged_params(snapshot: &TrackingSnapshot, values: &mut RunValues) {
     for (name, source) in &values.sources {
-        let mut runs = tracked.active_runs_of_task(source);
+        let mut runs = snapshot.active_runs_of_task(source);
         // As for metrics, a run counts as nested only in a run of the same task.
-        let is_own = |id: &str| tracked.run(id).is_ok_and(|run| run.task() == Some(source));
-        runs.retain(|run| !run.parent_id().is_some_and(is_own) && !run.params.is_empty());
-        let last = runs.iter().filter_map(|run| run.attempt()).max_by_key(|it| it.number);
-        let of_last = runs.iter().filter(|run| run.attempt() == last);
-        let params: BTreeMap<&String, &String> = of_last.flat_map(|run| &run.params).collect();
+        let is_of_same_task =
+            |id: &str| snapshot.run(id).is_ok_and(|run| run.task() == Some(source));
+        runs.retain(|run| !run.parent_id().is_some_and(is_of_same_task) && !run.params.is_empty());
+
+        let last_attempt =
+            runs.iter().filter_map(|run| run.attempt()).max_by_key(|attempt| attempt.number);
+        let last_runs = runs.iter().filter(|run| run.attempt() == last_attempt);
+        let params: BTreeMap<&String, &String> = last_runs.flat_map(|run| &run.params).collect();
         params.into_iter().for_each(|(key, value)| values.params.insert(name, key, value.clone()));
     }
 }
 
 /// Returns up to `limit` MLflow runs that `stages`, or the producers of their results, logged.
 pub(super) fn logged_by(
-    tracked: &TrackingSnapshot,
+    snapshot: &TrackingSnapshot,
     stages: &[Vec<NamedTask<'_>>],
     limit: usize,
 ) -> Vec<ExperimentRun> {
-    let runs = stages.iter().flat_map(|tasks| tasks.iter().take(limit)).flat_map(|own| {
-        let producer = producing_attempt(own.task).map(|attempt| attempt.task);
-        tracked.active_runs_of_task(producer.as_ref().unwrap_or(&own.task.key))
+    let runs = stages.iter().flat_map(|tasks| tasks.iter().take(limit)).flat_map(|named_task| {
+        let producer = producing_attempt(named_task.task).map(|attempt| attempt.task);
+        snapshot.active_runs_of_task(producer.as_ref().unwrap_or(&named_task.task.key))
     });
-    runs.take(limit).map(|run| search_row(tracked, run).into_message()).collect()
+    runs.take(limit).map(|run| search_row(snapshot, run).into_message()).collect()
 }
 
-pub(super) fn search_row(tracked: &TrackingSnapshot, run: &TrackedRun) -> SearchRow {
+pub(super) fn search_row(snapshot: &TrackingSnapshot, run: &TrackedRun) -> SearchRow {
     let mut values = RunValues::default();
     run.params.iter().for_each(|(key, value)| values.params.insert("", key, value.clone()));
     run.metrics.iter().for_each(|(key, last)| values.metrics.insert("", key, last.value));
-    let experiment = tracked.experiment(&run.experiment_id).map(|it| it.name.clone());
+
+    let experiment =
+        snapshot.experiment(&run.experiment_id).map(|experiment| experiment.name.clone());
     let head = ExperimentRun {
         target: run.id.clone(),
         label: run.name.clone(),
@@ -82,10 +88,11 @@ pub(super) fn search_row(tracked: &TrackingSnapshot, run: &TrackedRun) -> Search
         .to_owned(),
         created_ms: unsigned_ms(run.start_ms),
         // A run that is resumed keeps its earlier end.
-        ended_ms: run
-            .end_ms
-            .filter(|_| run.status != TrackedRunStatus::Running)
-            .map_or(0, unsigned_ms),
+        ended_ms: if run.status == TrackedRunStatus::Running {
+            0
+        } else {
+            run.end_ms.map_or(0, unsigned_ms)
+        },
         mlflow: Some(MlflowRunInfo {
             experiment: experiment.unwrap_or_default(),
             user: run.user.clone(),
@@ -108,31 +115,35 @@ pub(super) async fn compared_run(
     id: &str,
     query: &CurveQuery,
 ) -> Result<ComparedRun, Status> {
-    let tracked = data.snapshot().await.map_err(tracking::status)?;
-    let run = tracked.active_run(id).map_err(|_| {
+    let snapshot = data.snapshot().await.map_err(tracking::status)?;
+    let run = snapshot.active_run(id).map_err(|_| {
         Status::not_found(format!(
             "MLflow run `{id}` not found; list them with `runyard ps --mlflow`"
         ))
     })?;
+
     let names = run.metrics.keys().enumerate();
-    let names = names.filter(|(at, name)| *at < query.curves_max || query.is_named("", name));
+    let names = names.filter(|(index, name)| *index < query.curves_max || query.is_named("", name));
     let names: Vec<String> = names.map(|(_, name)| name.clone()).collect();
-    let children = tracked.active_children(id).into_iter().take(query.mlflow_runs_max);
+    let children = snapshot.active_children(id).into_iter().take(query.mlflow_runs_max);
     let mut compared = ComparedRun {
-        summary: Some(search_row(&tracked, run).into_message()),
+        summary: Some(search_row(&snapshot, run).into_message()),
         notes: Vec::from_iter(query.omitted_curves_note(id, run.metrics.len() - names.len())),
-        mlflow_runs: children.map(|run| search_row(&tracked, run).into_message()).collect(),
+        mlflow_runs: children.map(|run| search_row(&snapshot, run).into_message()).collect(),
         ..ComparedRun::default()
     };
-    drop(tracked);
+    drop(snapshot);
 
-    let wanted = names.iter().filter(|name| query.wants_points("", name)).count();
-    let limit = query.points_per_curve(query.points_max, wanted);
+    let curves_with_points = names.iter().filter(|name| query.wants_points("", name)).count();
+    let limit = query.points_per_curve(query.points_max, curves_with_points);
     for names in names.chunks(METRICS_PER_READ) {
-        let (series, query) =
-            (data.points(id, names).await.map_err(tracking::status)?, query.clone());
-        let curves = tokio::task::spawn_blocking(move || {
-            series.iter().map(|(name, all)| curve(name, all, &query, limit)).collect::<Vec<_>>()
+        let series = data.points(id, names).await.map_err(tracking::status)?;
+        let query = query.clone();
+        let curves = blocking(move || {
+            series
+                .iter()
+                .map(|(name, points)| curve(name, points, &query, limit))
+                .collect::<Vec<_>>()
         });
         compared.curves.extend(curves.await.map_err(grpc_status::task_failed("downsample"))?);
     }
@@ -142,19 +153,21 @@ pub(super) async fn compared_run(
 fn curve(name: &str, points: &[MetricPoint], query: &CurveQuery, limit: usize) -> MetricCurve {
     // A client sends step 0 for every point that was logged without a step.
     let has_steps = points.iter().any(|point| point.step != 0);
-    let (mut whole, mut zoomed) = (CurveSample::default(), CurveSample::default());
+    let (mut full_sample, mut zoomed_sample) = (CurveSample::default(), CurveSample::default());
     for (point, index) in points.iter().zip(0..) {
         let step = if has_steps { point.step } else { index };
         let at_ms = unsigned_ms(point.timestamp_ms);
-        whole.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+        full_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
         if query.steps.as_ref().is_some_and(|steps| steps.contains(&step)) {
-            zoomed.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
+            zoomed_sample.push(Some(step), at_ms, point.value, SAMPLE_POINTS);
         }
     }
-    let shown = if query.steps.is_some() { &zoomed } else { &whole };
-    let points = match query.wants_points("", name) {
-        true => shown.select(&CurveQuery::ALL_STEPS, limit),
-        false => Vec::new(),
+
+    let sample = if query.steps.is_some() { &zoomed_sample } else { &full_sample };
+    let points = if query.wants_points("", name) {
+        sample.select(&CurveQuery::ALL_STEPS, limit)
+    } else {
+        Vec::new()
     };
-    curve_message(name, &whole, points)
+    curve_message(name, &full_sample, points)
 }

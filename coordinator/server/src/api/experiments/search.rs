@@ -10,6 +10,7 @@ use runyard_proto::v1::{SearchRunsRequest, SearchRunsResponse};
 use runyard_state::State;
 use runyard_support::wall_ms;
 use runyard_tracking::TrackingSnapshot;
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use tonic::Status;
 
@@ -32,28 +33,33 @@ pub(super) async fn search(
     let project = names::project(&request.project)?;
     let mut search = RunSearch::new(&request, wall_ms()).map_err(invalid)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let (data, mut notes) = (ctx.tracking.project(&project), Vec::new());
-    let tracked = match request.mlflow {
-        true => Some(data.snapshot().await.map_err(tracking::status)?),
-        false => mlflow_runs::snapshot_or_note(&data).await.map_err(|note| notes.push(note)).ok(),
+
+    let project_tracking = ctx.tracking.project(&project);
+    let mut notes = Vec::new();
+    let tracking_data = if request.mlflow {
+        Some(project_tracking.snapshot().await.map_err(tracking::status)?)
+    } else {
+        mlflow_runs::snapshot_or_note(&project_tracking).await.map_err(|note| notes.push(note)).ok()
     };
+
     let ctx = ctx.clone();
-    let searched = tokio::task::spawn_blocking(move || {
-        match &tracked {
-            Some(tracked) if request.mlflow => {
-                for run in tracked.runs().filter(|run| !run.is_deleted()) {
-                    search.offer(mlflow_runs::search_row(tracked, run));
+    let search_task = blocking(move || {
+        match &tracking_data {
+            Some(tracking_data) if request.mlflow => {
+                for run in tracking_data.runs().filter(|run| !run.is_deleted()) {
+                    search.offer(mlflow_runs::search_row(tracking_data, run));
                 }
             }
             _ => {
                 let runs =
-                    ProjectRuns { ctx: &ctx, state: &view.state, project: &project, tracked };
+                    ProjectRuns { ctx: &ctx, state: &view.state, project: &project, tracking_data };
                 runs.offer_live(&mut search);
                 notes.extend(runs.offer_archived(&mut search).map_err(|error| {
                     Status::unavailable(format!("failed to search archived runs: {error}"))
                 })?);
             }
         }
+
         let page = search.finish().map_err(|error| match notes.first() {
             // The name may be among what was left out.
             Some(note) => Status::failed_precondition(format!("{error} (but {note})")),
@@ -61,7 +67,7 @@ pub(super) async fn search(
         })?;
         Ok(SearchRunsResponse { index: view.index, notes, ..page })
     });
-    searched.await.map_err(grpc_status::task_failed("search runs"))?
+    search_task.await.map_err(grpc_status::task_failed("search runs"))?
 }
 
 fn invalid(error: SearchError) -> Status {
@@ -73,13 +79,13 @@ struct ProjectRuns<'a> {
     ctx: &'a ServerContext,
     state: &'a State,
     project: &'a ProjectName,
-    tracked: Option<TrackingSnapshot>,
+    tracking_data: Option<TrackingSnapshot>,
 }
 
 impl ProjectRuns<'_> {
     fn offer(&self, mut row: SearchRow, search: &mut RunSearch) {
-        if let Some(tracked) = &self.tracked {
-            mlflow_runs::add_logged_params(tracked, &mut row.values);
+        if let Some(tracking_data) = &self.tracking_data {
+            mlflow_runs::add_logged_params(tracking_data, &mut row.values);
         }
         search.offer(row);
     }
@@ -97,30 +103,37 @@ impl ProjectRuns<'_> {
 
     /// Offers the runs that are archived in this state. Returns a note if some may be missing.
     fn offer_archived(&self, search: &mut RunSearch) -> Result<Option<String>, ReadModelError> {
-        let archive = self.state.archives.get(self.project);
-        let Some(archive) = archive.filter(|_| search.needs_finished_runs()) else {
+        let Some(archive) = self.state.archives.get(self.project) else { return Ok(None) };
+        if !search.needs_finished_runs() {
             return Ok(None);
+        }
+
+        let read_model = &self.ctx.read_model;
+        let is_indexed = || {
+            read_model
+                .archive_indexed_to(self.project)
+                .is_ok_and(|indexed_to| indexed_to >= archive.end)
         };
-        let model = &self.ctx.read_model;
-        let is_indexed =
-            || model.archive_indexed_to(self.project).is_ok_and(|to| to >= archive.end);
-        let is_whole = (0..INDEXING_WAITS_MAX).any(|_| {
+        let is_fully_indexed = (0..INDEXING_WAITS_MAX).any(|_| {
             is_indexed() || {
                 std::thread::sleep(INDEXING_WAIT);
                 false
             }
         });
-        model.visit_archived_runs(self.project, |row| {
+
+        read_model.visit_archived_runs(self.project, |row| {
             // The read model may have runs that were deleted, or archived after this state.
             if row.head.target.parse().is_ok_and(|name| archive.has(&name)) {
                 self.offer(row, search);
             }
-            match search.needs_finished_runs() {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if search.needs_finished_runs() {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         })?;
-        Ok((!is_whole).then(|| {
+
+        Ok((!is_fully_indexed).then(|| {
             "some archived runs are not indexed; try again, or run `runyard storage check`".into()
         }))
     }

@@ -7,6 +7,7 @@ use runyard_history::curves::{AttemptSelection, CurveReader};
 use runyard_state::entity::Task;
 use runyard_state::{EventKind, EventNumber, State};
 use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 use runyard_types::TaskKey;
 use tokio_util::sync::CancellationToken;
 
@@ -21,16 +22,18 @@ const SEAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Summarizes series, one task at a time, until `stop`.
 pub(crate) async fn run(ctx: ServerContext, stop: CancellationToken) {
     let mut changes = ctx.replicated.watch();
-    let mut ended = EndedTasks::after(&ctx.replicated.local_view().state);
+    let mut ended_tasks = EndedTasks::after(&ctx.replicated.local_view().state);
+
     let work = async {
         loop {
-            let ready = ended.take_sealed(&ctx.replicated.local_view().state);
+            let ready = ended_tasks.take_sealed(&ctx.replicated.local_view().state);
             for key in ready {
                 let ctx = ctx.clone();
-                drop(tokio::task::spawn_blocking(move || summarize(&ctx, &key)).await);
+                drop(blocking(move || summarize(&ctx, &key)).await);
             }
+
             tokio::time::sleep(INTERVAL).await;
-            if ended.waiting.is_empty() && changes.changed().await.is_err() {
+            if ended_tasks.waiting_since.is_empty() && changes.changed().await.is_err() {
                 return;
             }
         }
@@ -50,30 +53,32 @@ fn summarize(ctx: &ServerContext, key: &TaskKey) {
 /// The tasks with an attempt that has ended, until their series are sealed.
 #[derive(Debug)]
 struct EndedTasks {
-    seen: EventNumber,
-    waiting: BTreeMap<TaskKey, Instant>,
+    last_event: EventNumber,
+    waiting_since: BTreeMap<TaskKey, Instant>,
 }
 
 impl EndedTasks {
     fn after(state: &State) -> Self {
-        let seen = state.events.last().map_or((0, 0), |(number, _)| *number);
-        Self { seen, waiting: BTreeMap::new() }
+        let last_event = state.events.last().map_or((0, 0), |(number, _)| *number);
+        Self { last_event, waiting_since: BTreeMap::new() }
     }
 
     /// Returns the tasks whose series are now worth summarizing.
     fn take_sealed(&mut self, state: &State) -> Vec<TaskKey> {
-        for (number, event) in state.events.range((self.seen.0, self.seen.1 + 1)..) {
-            self.seen = *number;
+        for (number, event) in state.events.range((self.last_event.0, self.last_event.1 + 1)..) {
+            self.last_event = *number;
             if let EventKind::AttemptFinished { task, .. } = &event.kind {
-                self.waiting.insert(task.clone(), Instant::now());
+                self.waiting_since.insert(task.clone(), Instant::now());
             }
         }
+
         let mut ready = Vec::new();
-        self.waiting.retain(|key, since| {
+        self.waiting_since.retain(|key, since| {
             let Some(task) = state.tasks.get(key) else { return false };
             let is_open = awaits_seal(task) && since.elapsed() < SEAL_TIMEOUT;
             let workers = task.attempts.iter().flat_map(|attempt| &attempt.workers);
-            if !is_open && workers.map(|it| it.metrics.to).sum::<u64>() >= SERIES_BYTES_MIN {
+            if !is_open && workers.map(|worker| worker.metrics.to).sum::<u64>() >= SERIES_BYTES_MIN
+            {
                 ready.push(key.clone());
             }
             is_open
@@ -86,7 +91,7 @@ impl EndedTasks {
 /// seals nothing.
 fn awaits_seal(task: &Task) -> bool {
     let workers = task.attempts.last().map_or(&[][..], |attempt| &attempt.workers);
-    let sealed = || workers.iter().map(|worker| &worker.metrics);
-    sealed().any(|series| series.to > 0 && !series.complete)
-        || !task.result.metrics.is_empty() && sealed().all(|series| series.to == 0)
+    let sealed_series = || workers.iter().map(|worker| &worker.metrics);
+    sealed_series().any(|series| series.to > 0 && !series.complete)
+        || !task.result.metrics.is_empty() && sealed_series().all(|series| series.to == 0)
 }

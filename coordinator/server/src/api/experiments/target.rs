@@ -45,13 +45,15 @@ impl CurveTarget {
             .filter(|task| !task.result.metrics.is_empty())
             .filter_map(|task| producing_attempt(task)?.task.run().cloned())
             .collect();
+
         let mut producers = BTreeMap::new();
         for run in runs.into_iter().take(PRODUCERS_MAX) {
             // Without its producer, a task still has its last values, and gets a note.
-            if let Ok(with_run) = ctx.with_archived(project.as_str(), &run.to_string()).await {
-                producers.insert(run, with_run.replicated.local_view());
+            if let Ok(producer_ctx) = ctx.with_archived(project.as_str(), &run.to_string()).await {
+                producers.insert(run, producer_ctx.replicated.local_view());
             }
         }
+
         Ok(Self { ctx: ctx.clone(), project: project.clone(), text: text.into(), view, producers })
     }
 
@@ -88,19 +90,23 @@ impl CurveTarget {
             }
             _ => (self.state(), task, selection),
         };
+
         let curves = self.reader().read(state, source, selection).map_err(curve_status)?;
-        let note = curves.expiry.as_ref().map(|reason| match curves.metrics.is_empty() {
-            true => format!("the metric series of {} have {reason}", source.key),
-            false => format!("the series of earlier attempts of {} have {reason}", source.key),
+        let note = curves.expiry.as_ref().map(|reason| {
+            if curves.metrics.is_empty() {
+                format!("the metric series of {} have {reason}", source.key)
+            } else {
+                format!("the series of earlier attempts of {} have {reason}", source.key)
+            }
         });
         Ok((curves, note))
     }
 
-    fn producer(&self, cached: &Task, key: &AttemptKey) -> Option<(&State, &Task)> {
+    fn producer(&self, cached_task: &Task, key: &AttemptKey) -> Option<(&State, &Task)> {
         let state = &self.producers.get(key.task.run()?)?.state;
         let (task, _) = state.attempt(key)?;
         // After a restore from a backup, the name may belong to another run.
-        (task.content_key == cached.content_key).then_some((state, task))
+        (task.content_key == cached_task.content_key).then_some((state, task))
     }
 }
 
@@ -115,7 +121,7 @@ pub(in crate::api) fn attempts_of(target: &ResolvedTarget<'_>) -> AttemptSelecti
 
 /// Returns whether the task's own last values belong to `selection`.
 pub(in crate::api) fn has_last_values(task: &Task, selection: AttemptSelection) -> bool {
-    let last = task.attempts.last().filter(|_| !task.cached);
+    let last = if task.cached { None } else { task.attempts.last() };
     match selection {
         AttemptSelection::Latest => true,
         AttemptSelection::Only(number) | AttemptSelection::EndingWith(number) => {
@@ -129,18 +135,19 @@ pub(in crate::api) fn has_last_values(task: &Task, selection: AttemptSelection) 
 
 /// Returns a task's last value of each metric: from its agents while it runs, or else its result.
 pub(super) fn last_values<'a>(
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     task: &'a Task,
 ) -> Cow<'a, BTreeMap<String, f64>> {
     let Some(attempt) = task.attempts.last().filter(|attempt| attempt.outcome.is_none()) else {
         return Cow::Borrowed(&task.result.metrics);
     };
+
     let has_resumed = attempt.progress.as_ref().is_some_and(|progress| progress.from.is_some());
     let mut values = if has_resumed { task.result.metrics.clone() } else { BTreeMap::new() };
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     // The lowest rank that reports a metric counts, so it comes last.
     for rank in (0..attempt.workers.len() as u32).rev() {
-        if let Some(report) = live.worker(&WorkerKey { attempt: key.clone(), rank }) {
+        if let Some(report) = soft_state.worker(&WorkerKey { attempt: key.clone(), rank }) {
             values.extend(report.metrics);
         }
     }

@@ -22,50 +22,61 @@ use crate::api::runs::listed_run;
 pub(super) fn compared_tasks(
     target: &CurveTarget,
     query: &CurveQuery,
-    tracked: Option<&TrackingSnapshot>,
+    tracking_data: Option<&TrackingSnapshot>,
 ) -> Result<ComparedRun, Status> {
-    let (state, resolved) = (target.state(), target.resolve()?);
+    let state = target.state();
+    let resolved = target.resolve()?;
     let tasks = resolved.tasks(state);
     let run = tasks.first().and_then(|task| state.run(&task.key.project, task.key.run()?));
     let run = run.map(|run| &**run);
     let stages = match &resolved {
         ResolvedTarget::Run(run) => representative_tasks(run, tasks),
         _ => {
-            vec![tasks.into_iter().filter(|it| it.sweep().is_none()).map(NamedTask::new).collect()]
+            vec![
+                tasks
+                    .into_iter()
+                    .filter(|task| task.sweep().is_none())
+                    .map(NamedTask::new)
+                    .collect(),
+            ]
         }
     };
+
     let mut values = RunValues::params_of(run, &stages);
     let mut compared = ComparedRun::default();
-    if let Some(tracked) = tracked {
-        mlflow_runs::add_logged_params(tracked, &mut values);
-        compared.mlflow_runs = mlflow_runs::logged_by(tracked, &stages, query.mlflow_runs_max);
+    if let Some(tracking_data) = tracking_data {
+        mlflow_runs::add_logged_params(tracking_data, &mut values);
+        compared.mlflow_runs =
+            mlflow_runs::logged_by(tracking_data, &stages, query.mlflow_runs_max);
     }
-    let summary = SearchRow { head: head(state, &resolved, run), values }.into_message();
+    let summary = SearchRow { head: target_summary(state, &resolved, run), values }.into_message();
 
-    let mut shown = Vec::new();
+    let mut included_tasks = Vec::new();
     for mut tasks in stages {
-        tasks.retain(|own| may_have_curves(own.task));
-        if let Some(first) = tasks.get(query.tasks_max) {
+        tasks.retain(|named_task| may_have_curves(named_task.task));
+        if let Some(first_omitted) = tasks.get(query.tasks_max) {
             compared.notes.push(format!(
                 "the curves of {} more tasks of {} are left out; compare fewer targets, or name tasks",
                 tasks.len() - query.tasks_max,
-                first.task.key.parent
+                first_omitted.task.key.parent
             ));
         }
-        shown.extend(tasks.into_iter().take(query.tasks_max));
+        included_tasks.extend(tasks.into_iter().take(query.tasks_max));
     }
+
     let mut builder = ComparedRunBuilder {
         target,
         query,
         selection: attempts_of(&resolved),
-        tasks: shown.len(),
-        omitted: 0,
+        task_count: included_tasks.len(),
+        omitted_curves: 0,
         summary,
         compared,
     };
-    shown.iter().try_for_each(|own| builder.add_task(own))?;
-    let ComparedRunBuilder { omitted, summary, mut compared, .. } = builder;
-    compared.notes.extend(query.omitted_curves_note(&summary.target, omitted));
+    included_tasks.iter().try_for_each(|named_task| builder.add_task(named_task))?;
+
+    let ComparedRunBuilder { omitted_curves, summary, mut compared, .. } = builder;
+    compared.notes.extend(query.omitted_curves_note(&summary.target, omitted_curves));
     Ok(ComparedRun { summary: Some(summary), ..compared })
 }
 
@@ -77,15 +88,15 @@ fn may_have_curves(task: &Task) -> bool {
 }
 
 /// Describes a target, without its parameters and metrics.
-fn head(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>) -> ExperimentRun {
+fn target_summary(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>) -> ExperimentRun {
     let created_ms = run.map_or(0, |run| run.created_at.0);
-    let named = |target: String, state: &str| ExperimentRun {
+    let base_summary = |target: String, state: &str| ExperimentRun {
         target,
         state: state.to_owned(),
         created_ms,
         ..ExperimentRun::default()
     };
-    let of_attempt = |task: &Task, number: u32, suffix: &str| {
+    let attempt_summary = |task: &Task, number: u32, suffix: &str| {
         let attempt = task.attempt(number);
         let outcome = attempt.and_then(|attempt| attempt.outcome.as_ref());
         let state = outcome.map_or(TaskState::Active, TaskState::of);
@@ -93,32 +104,35 @@ fn head(state: &State, target: &ResolvedTarget<'_>, run: Option<&Run>) -> Experi
             label: task.label.clone(),
             created_ms: attempt.map_or(0, |attempt| attempt.placed_at.0),
             ended_ms: attempt.and_then(|attempt| attempt.ended_at).map_or(0, |at| at.0),
-            ..named(format!("{}.{number}{suffix}", task.key), state.as_str())
+            ..base_summary(format!("{}.{number}{suffix}", task.key), state.as_str())
         }
     };
+
     match target {
         ResolvedTarget::Run(run) => {
             SearchRow::of_run(listed_run(state, run), RunValues::default()).head
         }
         ResolvedTarget::Stage(run, stage) => {
-            let ends = target.tasks(state).into_iter().map(|task| task.ended_at.map(|at| at.0));
-            let ends: Vec<u64> = ends.collect::<Option<_>>().unwrap_or_default();
-            let word = run.stages.get(stage).map_or("", |progress| progress.state().as_str());
-            let ended_ms = ends.into_iter().max().unwrap_or(0);
-            ExperimentRun { ended_ms, ..named(format!("{}/{stage}", run.name), word) }
+            let end_times =
+                target.tasks(state).into_iter().map(|task| task.ended_at.map(|at| at.0));
+            let end_times: Vec<u64> = end_times.collect::<Option<_>>().unwrap_or_default();
+            let stage_state =
+                run.stages.get(stage).map_or("", |progress| progress.state().as_str());
+            let ended_ms = end_times.into_iter().max().unwrap_or(0);
+            ExperimentRun { ended_ms, ..base_summary(format!("{}/{stage}", run.name), stage_state) }
         }
         ResolvedTarget::Task(task) => ExperimentRun {
             label: task.label.clone(),
             ended_ms: task.ended_at.map_or(0, |at| at.0),
-            ..named(task.key.to_string(), task.state.as_str())
+            ..base_summary(task.key.to_string(), task.state.as_str())
         },
-        ResolvedTarget::Attempt(task, number) => of_attempt(task, *number, ""),
+        ResolvedTarget::Attempt(task, number) => attempt_summary(task, *number, ""),
         ResolvedTarget::Worker(task, number, rank) => {
-            of_attempt(task, *number, &format!(":{rank}"))
+            attempt_summary(task, *number, &format!(":{rank}"))
         }
         ResolvedTarget::Revision(replicas) => {
             let replica = replicas.first().map(|task| task.key.to_string()).unwrap_or_default();
-            named(replica.split('/').next().unwrap_or_default().to_owned(), "")
+            base_summary(replica.split('/').next().unwrap_or_default().to_owned(), "")
         }
     }
 }
@@ -128,85 +142,101 @@ struct ComparedRunBuilder<'a> {
     query: &'a CurveQuery,
     selection: AttemptSelection,
     /// The number of tasks, which share the target's limits.
-    tasks: usize,
+    task_count: usize,
     /// The number of curves beyond the limit.
-    omitted: usize,
+    omitted_curves: usize,
     summary: ExperimentRun,
     compared: ComparedRun,
 }
 
 impl ComparedRunBuilder<'_> {
-    fn add_task(&mut self, own: &NamedTask<'_>) -> Result<(), Status> {
-        let (target, query, task) = (self.target, self.query, own.task);
+    fn add_task(&mut self, named_task: &NamedTask<'_>) -> Result<(), Status> {
+        let Self { target, query, .. } = *self;
+        let task = named_task.task;
         let (curves, note) = target.curves(task, self.selection)?;
         self.compared.notes.extend(note);
-        let reported = match has_last_values(task, self.selection) {
-            true => last_values(&target.ctx.live, task).into_owned(),
-            false => BTreeMap::new(),
+
+        let reported_values = if has_last_values(task, self.selection) {
+            last_values(&target.ctx.live, task).into_owned()
+        } else {
+            BTreeMap::new()
         };
-        let names: BTreeSet<&String> = curves.metrics.keys().chain(reported.keys()).collect();
-        let wanted =
-            || curves.metrics.iter().filter(|(name, _)| query.wants_points(&own.name, name));
-        let limit = query.points_per_curve(query.points_max / self.tasks, wanted().count());
+        let names: BTreeSet<&String> =
+            curves.metrics.keys().chain(reported_values.keys()).collect();
+        let requested_curves =
+            || curves.metrics.iter().filter(|(name, _)| query.wants_points(&named_task.name, name));
+        let limit =
+            query.points_per_curve(query.points_max / self.task_count, requested_curves().count());
 
         let steps = query.steps.clone().unwrap_or(CurveQuery::ALL_STEPS);
-        let may_parse =
-            query.steps.is_some() && curves.bytes() <= query.detail_bytes_max / self.tasks as u64;
-        let coarse = wanted().filter(|(_, it)| may_parse && it.sample.is_too_coarse(&steps, limit));
-        let coarse: Vec<&str> = coarse.map(|(name, _)| name.as_str()).collect();
-        let detail = target.reader().read_detail(&curves, &coarse, &steps, limit);
+        let may_parse = query.steps.is_some()
+            && curves.bytes() <= query.detail_bytes_max / self.task_count as u64;
+        let coarse_names = requested_curves()
+            .filter(|(_, curve)| may_parse && curve.sample.is_too_coarse(&steps, limit));
+        let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();
+        let detail = target.reader().read_detail(&curves, &coarse_names, &steps, limit);
         let detail = detail.map_err(curve_status)?;
 
-        let of_task =
+        let with_task =
             |curve| MetricCurve { task: task.key.to_string(), label: task.label.clone(), ..curve };
         let objective = target.state().tune_of(task).map(|(_, tune)| &tune.metric);
         for name in names {
-            if !query.is_named(&own.name, name) && !self.has_room() {
+            if !query.is_named(&named_task.name, name) && !self.admit_curve() {
                 continue;
             }
+
             let mut curve = match curves.metrics.get(name) {
                 Some(curve) => {
-                    let points = match query.wants_points(&own.name, name) {
-                        true => detail.get(name).unwrap_or(&curve.sample).select(&steps, limit),
-                        false => Vec::new(),
+                    let points = if query.wants_points(&named_task.name, name) {
+                        detail.get(name).unwrap_or(&curve.sample).select(&steps, limit)
+                    } else {
+                        Vec::new()
                     };
                     let resumed_at = curve.resumed_at.clone();
                     MetricCurve { resumed_at, ..curve_message(name, &curve.sample, points) }
                 }
                 None => {
                     let at_ms = task.ended_at.map_or(0, |at| at.0);
-                    let last = reported.get(name).map(|&value| Point { step: 0, at_ms, value });
+                    let last =
+                        reported_values.get(name).map(|&value| Point { step: 0, at_ms, value });
                     MetricCurve { last, ..curve_message(name, &CurveSample::default(), Vec::new()) }
                 }
             };
-            curve.key = qualified_name(&own.name, name);
+            curve.key = qualified_name(&named_task.name, name);
             if let Some(objective) = objective.filter(|objective| objective.name == *name) {
                 curve.lower_is_better = Some(objective.goal == Goal::Min);
             }
+
             // The reported value is newer if the series is not sealed yet, or was truncated.
-            let value = reported.get(name).copied().or(curve.last.map(|last| last.value));
+            let value = reported_values.get(name).copied().or(curve.last.map(|last| last.value));
             self.summary.metrics.extend(value.map(|value| (curve.key.clone(), value)));
-            self.compared.curves.push(of_task(curve));
+            self.compared.curves.push(with_task(curve));
         }
 
-        let limit = query.points_per_curve(query.gpu_points_max / self.tasks, curves.gpus.len());
+        let limit =
+            query.points_per_curve(query.gpu_points_max / self.task_count, curves.gpus.len());
         for (name, curve) in &curves.gpus {
-            if self.has_room() {
-                let points = match query.is_summary_only {
-                    true => Vec::new(),
-                    false => curve.sample.select(&CurveQuery::ALL_STEPS, limit),
+            if self.admit_curve() {
+                let points = if query.is_summary_only {
+                    Vec::new()
+                } else {
+                    curve.sample.select(&CurveQuery::ALL_STEPS, limit)
                 };
-                self.compared.gpu_curves.push(of_task(curve_message(name, &curve.sample, points)));
+                self.compared.gpu_curves.push(with_task(curve_message(
+                    name,
+                    &curve.sample,
+                    points,
+                )));
             }
         }
         Ok(())
     }
 
     /// Returns whether another curve fits, and counts it as omitted if not.
-    fn has_room(&mut self) -> bool {
+    fn admit_curve(&mut self) -> bool {
         let curves = self.compared.curves.len() + self.compared.gpu_curves.len();
-        let has_room = curves < self.query.curves_max;
-        self.omitted += usize::from(!has_room);
-        has_room
+        let fits = curves < self.query.curves_max;
+        self.omitted_curves += usize::from(!fits);
+        fits
     }
 }

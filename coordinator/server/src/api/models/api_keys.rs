@@ -17,16 +17,21 @@ const PERIOD_MS_MAX: u64 = 24 * 3_600_000;
 
 pub(super) async fn list(
     ctx: &ServerContext,
-    (project, deployment): (&str, &str),
+    project: &str,
+    deployment: &str,
 ) -> Result<Response<v1::ApiKeys>, Status> {
-    let (project, name) = (names::project(project)?, names::deployment(deployment)?);
+    let project = names::project(project)?;
+    let name = names::deployment(deployment)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let deployment = view.state.deployment(&project, &name).ok_or_else(|| {
         Status::not_found(format!("deployment `{name}` not found; see `runyard deploy ls`"))
     })?;
+
     let items = deployment.keys.iter().flatten().map(|(name, key)| v1::ApiKey {
         name: name.to_string(),
-        rate: key.rate.map(|it| v1::RateLimit { requests: it.requests, period_ms: it.period.0 }),
+        rate: key
+            .rate
+            .map(|limit| v1::RateLimit { requests: limit.requests, period_ms: limit.period.0 }),
         principal: key.principal.clone(),
         created_ms: key.created_at.0,
     });
@@ -35,23 +40,27 @@ pub(super) async fn list(
 }
 
 /// Validates a request to add a key.
-pub(super) fn addition(
+pub(super) fn parse_addition(
     ctx: &ServerContext,
     request: &v1::AddApiKeyRequest,
 ) -> Result<ApiKeyChange, Status> {
     check_gateways_support(&ctx.replicated.local_view().state, "API keys")
         .map_err(Status::failed_precondition)?;
+
     let hash = Digest::parse(&request.digest)
         .map_err(|_| Status::invalid_argument("`digest` must be the BLAKE3 digest of the key"))?;
     let rate = request
         .rate
-        .map(|it| RateLimit { requests: it.requests, period: DurationMs(it.period_ms) });
-    if rate.is_some_and(|it| it.requests == 0 || !(1..=PERIOD_MS_MAX).contains(&it.period.0)) {
+        .map(|limit| RateLimit { requests: limit.requests, period: DurationMs(limit.period_ms) });
+    if rate
+        .is_some_and(|limit| limit.requests == 0 || !(1..=PERIOD_MS_MAX).contains(&limit.period.0))
+    {
         let message = "a rate limit needs at least one request, and a period of at most one day";
         return Err(Status::invalid_argument(message));
     }
-    let (name, before_deploy) = (key_name(&request.name)?, request.before_deploy);
-    Ok(ApiKeyChange::Add { name, hash, rate, before_deploy })
+
+    let name = key_name(&request.name)?;
+    Ok(ApiKeyChange::Add { name, hash, rate, before_deploy: request.before_deploy })
 }
 
 pub(super) fn key_name(text: &str) -> Result<Name, Status> {
@@ -62,7 +71,8 @@ pub(super) fn key_name(text: &str) -> Result<Name, Status> {
 pub(super) async fn change(
     ctx: &ServerContext,
     principal: Principal,
-    (project, deployment): (&str, &str),
+    project: &str,
+    deployment: &str,
     change: ApiKeyChange,
 ) -> Result<Response<v1::ApiKeys>, Status> {
     let command = ChangeApiKeys {
@@ -72,5 +82,5 @@ pub(super) async fn change(
         principal: principal.name,
     };
     propose_idempotent(&ctx.replicated, principal.key, Command::ChangeApiKeys(command)).await?;
-    list(ctx, (project, deployment)).await
+    list(ctx, project, deployment).await
 }

@@ -21,37 +21,40 @@ pub(super) fn deployment(
     let newest = deployment.revisions.last();
     // Show the deployment's current activity. The outcome of an earlier revision is shown with that
     // revision.
-    let word = match (rolling, deployment.serving) {
+    let state_label = match (rolling, deployment.serving) {
         (Some(rolling), _) => rolling.state.as_str(),
         (None, Some(_)) => RevisionState::Serving.as_str(),
         (None, None) => newest.map_or("retired", |newest| newest.state.as_str()),
     };
-    let shown =
-        rolling.or_else(|| deployment.serving.and_then(|n| deployment.revision(n))).or(newest);
-    let protocol = shown.map(|revision| revision.spec.protocol).unwrap_or_default();
-    let addresses = state
-        .nodes
-        .values()
-        .filter(|_| protocol != Protocol::None)
-        .filter_map(|node| Some(format!("{}/{}/", node.gateway_url()?, deployment.name)))
-        .collect();
+
+    let leading_revision = rolling
+        .or_else(|| deployment.serving.and_then(|number| deployment.revision(number)))
+        .or(newest);
+    let protocol = leading_revision.map(|revision| revision.spec.protocol).unwrap_or_default();
+    let addresses = if protocol == Protocol::None {
+        Vec::new()
+    } else {
+        let gateway_urls = state.nodes.values().filter_map(|node| node.gateway_url());
+        gateway_urls.map(|url| format!("{url}/{}/", deployment.name)).collect()
+    };
+
     v1::Deployment {
         project: deployment.project.to_string(),
         name: deployment.name.to_string(),
-        model: shown.map(|revision| revision.spec.model.to_string()).unwrap_or_default(),
-        alias: shown
+        model: leading_revision.map(|revision| revision.spec.model.to_string()).unwrap_or_default(),
+        alias: leading_revision
             .and_then(|revision| revision.spec.alias.as_ref())
             .map(ToString::to_string)
             .unwrap_or_default(),
-        state: word.to_owned(),
+        state: state_label.to_owned(),
         serving_revision: deployment.serving.unwrap_or(0),
         revisions: deployment
             .current()
             .iter()
-            .map(|own| revision(ctx, state, deployment, own))
+            .map(|current| revision(ctx, state, deployment, current))
             .collect(),
         addresses,
-        rollout: rolling.map(|it| rollout(deployment, it, ctx.replicated.elapsed(state))),
+        rollout: rolling.map(|rolling| rollout(deployment, rolling, ctx.replicated.elapsed(state))),
         protocol: match protocol {
             Protocol::Http => "http",
             Protocol::Grpc => "grpc",
@@ -72,19 +75,21 @@ pub(super) fn deployment(
 
 fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1::Rollout {
     // Without a serving revision, the steps are skipped.
-    let steps = revision.spec.steps().into_iter().filter(|_| deployment.serving.is_some());
-    let steps = steps.map(|step| v1::RolloutStep {
+    let steps = if deployment.serving.is_some() { revision.spec.steps() } else { Vec::new() };
+    let steps = steps.into_iter().map(|step| v1::RolloutStep {
         weight_permille: step.weight_permille.into(),
         mirror_permille: step.mirror_permille.into(),
         hold_ms: step.hold.0,
         approval: step.approval.map(|role| role.as_str().to_owned()).unwrap_or_default(),
     });
-    let (current, held) = (revision.step(), now.0.saturating_sub(revision.since.0));
+
+    let current_step = revision.step();
+    let held_ms = now.0.saturating_sub(revision.since.0);
     v1::Rollout {
         revision: revision.number,
         steps: steps.collect(),
-        step: current.map_or(0, |_| revision.progress.step + 1),
-        hold_left_ms: current.map_or(0, |step| step.hold.0.saturating_sub(held)),
+        step: current_step.map_or(0, |_| revision.progress.step + 1),
+        hold_left_ms: current_step.map_or(0, |step| step.hold.0.saturating_sub(held_ms)),
         paused_by: revision.progress.paused_by.clone().unwrap_or_default(),
         awaits_approval: revision.progress.awaits_approval,
         status: deployment.describe_rollout().unwrap_or_default(),
@@ -95,9 +100,9 @@ fn rollout(deployment: &Deployment, revision: &Revision, now: DurationMs) -> v1:
 fn signals(reports: &[RevisionReport]) -> Vec<v1::WatchSignal> {
     let mut strongest: Vec<v1::WatchSignal> = Vec::new();
     for signal in reports.iter().flat_map(|report| &report.signals) {
-        match strongest.iter_mut().find(|known| known.name == signal.name) {
-            Some(known) if (signal.evidence, signal.samples) > (known.evidence, known.samples) => {
-                known.clone_from(signal);
+        match strongest.iter_mut().find(|best| best.name == signal.name) {
+            Some(best) if (signal.evidence, signal.samples) > (best.evidence, best.samples) => {
+                best.clone_from(signal);
             }
             Some(_) => {}
             None => strongest.push(signal.clone()),
@@ -114,13 +119,16 @@ fn revision(
 ) -> v1::Revision {
     let key = (deployment.project.clone(), deployment.name.clone(), revision.number);
     let reports = ctx.live.revision(&key);
-    let is_ready = revision.spec.protocol == Protocol::None || reports.iter().any(|it| it.ready);
-    let current = if revision.state.wants_replicas() { reports.as_slice() } else { &[] };
+    let is_ready =
+        revision.spec.protocol == Protocol::None || reports.iter().any(|report| report.ready);
+    let current_reports = if revision.state.wants_replicas() { reports.as_slice() } else { &[] };
+
     let mut latency_ms = BTreeMap::<u32, u64>::new();
     for (bound, count) in reports.iter().flat_map(|report| &report.latency_ms) {
         let sum = latency_ms.entry(*bound).or_default();
         *sum = sum.saturating_add(*count);
     }
+
     v1::Revision {
         number: revision.number,
         model: revision.spec.model.to_string(),
@@ -128,15 +136,18 @@ fn revision(
         model_version: revision.spec.model_version,
         commit: state
             .release_of(&deployment.project, revision)
-            .map(|it| it.commit.clone())
+            .map(|release| release.commit.clone())
             .unwrap_or_default(),
         model_root: revision.spec.model_root.to_string(),
         code_root: revision.spec.code_root.map(|root| root.to_string()).unwrap_or_default(),
         state: revision.state.as_str().to_owned(),
         weight_permille: deployment.weight_of(revision),
-        signals: signals(current),
-        concurrency: current.iter().map(|it| it.concurrency).fold(0, u32::saturating_add),
-        rejected: reports.iter().map(|it| it.rejected).fold(0, u64::saturating_add),
+        signals: signals(current_reports),
+        concurrency: current_reports
+            .iter()
+            .map(|report| report.concurrency)
+            .fold(0, u32::saturating_add),
+        rejected: reports.iter().map(|report| report.rejected).fold(0, u64::saturating_add),
         alarm: revision.progress.alarm.as_ref().map(|alarm| v1::RevisionAlarm {
             reason: alarm.reason.clone(),
             action: alarm.action.clone(),
@@ -171,14 +182,14 @@ fn revision(
     }
 }
 
-fn replica(state: &State, task: &Task, ready: bool) -> v1::Replica {
+fn replica(state: &State, task: &Task, is_ready: bool) -> v1::Replica {
     let worker = task.attempts.last().and_then(|attempt| attempt.workers.first());
     let address = task.attempts.last().and_then(|attempt| replica_address(state, attempt));
     v1::Replica {
         task: task.key.to_string(),
         node: worker.map(|worker| worker.node.to_string()).unwrap_or_default(),
         address: address.unwrap_or_default(),
-        ready: ready && running_attempt(task).is_some(),
+        ready: is_ready && running_attempt(task).is_some(),
         state: task.state.as_str().to_owned(),
     }
 }

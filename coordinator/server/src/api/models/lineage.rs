@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use runyard_evaluation::gate::DecisionRecord;
 use runyard_history::lookup::run_events;
-use runyard_proto::v1::{DataInput, Git, LineageRequest, LineageResponse};
-use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task};
+use runyard_proto::v1::{self, DataInput, Git, LineageRequest, LineageResponse};
+use runyard_state::entity::{ModelVersion, ResolvedInput, ResolvedSource, Run, Task};
 use runyard_state::{Event, EventKind, EventNumber, State};
-use runyard_types::{AliasName, ProjectName, TaskKey};
+use runyard_types::{AliasName, ModelName, ProjectName, TaskKey};
 use tonic::Status;
 
 use crate::api::names;
@@ -30,11 +30,12 @@ pub(crate) fn lineage(
     let model = state.model(&project, &name).ok_or_else(|| {
         Status::not_found(format!("model `{name}` not found; list models with `runyard models ls`"))
     })?;
+
     let number = match request.selector.parse::<u64>() {
         Ok(number) => number,
         Err(_) => {
             let alias = AliasName::new(&request.selector)
-                .map_err(|e| Status::invalid_argument(e.to_string()))?;
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let missing = || Status::not_found(format!("model `{name}` has no alias `{alias}`"));
             model.aliases.get(&alias).ok_or_else(missing)?.version
         }
@@ -42,7 +43,8 @@ pub(crate) fn lineage(
     let version = model
         .version(number)
         .ok_or_else(|| Status::not_found(format!("model `{name}` has no version {number}")))?;
-    let mut answer = LineageResponse {
+
+    let mut response = LineageResponse {
         model: name.to_string(),
         version: number,
         aliases: model
@@ -58,50 +60,67 @@ pub(crate) fn lineage(
         gate_record: version.gate_record.map(|record| record.to_string()).unwrap_or_default(),
         ..Default::default()
     };
+
     if let Some(run) =
         version.task.as_ref().and_then(TaskKey::run).and_then(|run| state.run(&project, run))
     {
-        fill_run(state, run, version, &mut answer);
+        fill_run(state, run, version, &mut response);
     }
     if let Some(record) = version.gate_record
         && let Ok(bytes) = ctx.store.get_blob(&project, &record)
     {
-        answer.gate_json = String::from_utf8_lossy(&bytes).into_owned();
+        response.gate_json = String::from_utf8_lossy(&bytes).into_owned();
         if let Ok(record) = DecisionRecord::from_bytes(&bytes) {
-            answer.evaluation_rows = record.candidate.examples.unwrap_or(0);
-            answer.evaluation_root.clone_from(&record.candidate.results_digest);
+            response.evaluation_rows = record.candidate.examples.unwrap_or(0);
+            response.evaluation_root.clone_from(&record.candidate.results_digest);
         }
     }
+
+    response.events = version_events(ctx, state, &project, &name, version);
+    Ok(response)
+}
+
+/// Returns the events about a version of the model `name`, its gate and its deployments.
+fn version_events(
+    ctx: &ServerContext,
+    state: &State,
+    project: &ProjectName,
+    name: &ModelName,
+    version: &ModelVersion,
+) -> Vec<v1::Event> {
+    let number = version.number;
     // Collect the revisions that deploy this version, because their later events identify only the
     // revision.
     let revisions: Vec<_> = state
         .deployments
         .values()
-        .filter(|deployment| deployment.project == project)
+        .filter(|deployment| deployment.project == *project)
         .flat_map(|deployment| {
             deployment.revisions.iter().map(move |revision| (deployment, revision))
         })
         .filter(|(_, revision)| {
-            revision.spec.model == name && revision.spec.model_version == number
+            revision.spec.model == *name && revision.spec.model_version == number
         })
         .map(|(deployment, revision)| (deployment.name.clone(), revision.number))
         .collect();
+
     let subjects = revisions.iter().map(|(deployment, _)| deployment.to_string());
     let subjects: BTreeSet<String> = subjects
         .chain([name.to_string()])
         .chain(version.task.as_ref().and_then(TaskKey::run).map(ToString::to_string))
         .collect();
-    let mut events = older_events(ctx, state, &project, &subjects);
+    let mut events = older_events(ctx, state, project, &subjects);
     events.extend(state.events.iter().map(|(number, event)| (*number, Arc::clone(event))));
-    answer.events = events
+
+    events
         .values()
-        .filter(|event| event.project.as_ref() == Some(&project))
+        .filter(|event| event.project.as_ref() == Some(project))
         .filter(|event| match &event.kind {
             EventKind::VersionRegistered { model, version, .. } => {
-                *model == name && *version == number
+                model == name && *version == number
             }
             EventKind::AliasMoved { model, from, to, .. } => {
-                *model == name && (*from == Some(number) || *to == Some(number))
+                model == name && (*from == Some(number) || *to == Some(number))
             }
             EventKind::RevisionCreated { deployment, revision, .. }
             | EventKind::RevisionMoved { deployment, revision, .. } => {
@@ -119,8 +138,7 @@ pub(crate) fn lineage(
             _ => false,
         })
         .map(|event| event_view::event(event))
-        .collect();
-    Ok(answer)
+        .collect()
 }
 
 /// Fetches the events that the state no longer has from the read model and the archive. Events that
@@ -134,27 +152,23 @@ fn older_events(
     if state.events_floor == (0, 0) {
         return BTreeMap::new();
     }
-    let found = subjects.iter().filter_map(|subject| {
-        let past = run_events(&ctx.history_context(), project, subject);
-        past.unwrap_or_else(|| ctx.read_model.newest(project, subject, OLDER_EVENTS_MAX)).ok()
+
+    let events_by_subject = subjects.iter().filter_map(|subject| {
+        let archived = run_events(&ctx.history_context(), project, subject);
+        archived.unwrap_or_else(|| ctx.read_model.newest(project, subject, OLDER_EVENTS_MAX)).ok()
     });
-    found.flatten().map(|event| (event.number, Arc::new(event))).collect()
+    events_by_subject.flatten().map(|event| (event.number, Arc::new(event))).collect()
 }
 
-fn fill_run(
-    state: &State,
-    run: &Run,
-    version: &runyard_state::entity::ModelVersion,
-    answer: &mut LineageResponse,
-) {
+fn fill_run(state: &State, run: &Run, version: &ModelVersion, response: &mut LineageResponse) {
     let git = &run.git;
-    answer.run = run.name.to_string();
-    answer.principal.clone_from(&run.principal);
-    answer.params.clone_from(&run.params);
+    response.run = run.name.to_string();
+    response.principal.clone_from(&run.principal);
+    response.params.clone_from(&run.params);
     // A trial's values override the run's parameters.
-    answer.params.extend(version.tuned_params.clone());
-    answer.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
-    answer.git = Some(Git {
+    response.params.extend(version.tuned_params.clone());
+    response.code_root = run.code_root.map(|root| root.to_string()).unwrap_or_default();
+    response.git = Some(Git {
         commit: git.commit.clone(),
         branch: git.branch.clone(),
         author: git.author.clone(),
@@ -163,15 +177,17 @@ fn fill_run(
         remote: git.remote.clone(),
         tag: git.tag.clone(),
     });
+
     // Collect the input data of the version's task and of all its upstream stages.
-    let mut stages = Vec::from_iter(version.task.clone());
-    let mut seen = BTreeSet::new();
-    while let Some(key) = stages.pop() {
-        if !seen.insert(key.clone()) {
+    let mut pending_tasks = Vec::from_iter(version.task.clone());
+    let mut visited = BTreeSet::new();
+    while let Some(key) = pending_tasks.pop() {
+        if !visited.insert(key.clone()) {
             continue;
         }
         let Some(task) = state.tasks.get(&key) else { continue };
-        answer.data.extend(task.inputs.iter().map(|input| data(task, input)));
+        response.data.extend(task.inputs.iter().map(|input| data_input(task, input)));
+
         let Some(stage) = task.stage.as_ref().and_then(|stage| run.pipeline.stage(stage.as_str()))
         else {
             continue;
@@ -181,24 +197,30 @@ fn fill_run(
             let tasks = state.stage_tasks(&run.project, &run.name, stage);
             // The best trial stands for a sweep, whose trials all have the same inputs.
             let tasks = tasks.filter(|task| task.sweep_role.is_none());
-            stages.extend(tasks.chain(state.result_task(run, stage)).map(|task| task.key.clone()));
+            pending_tasks
+                .extend(tasks.chain(state.result_task(run, stage)).map(|task| task.key.clone()));
         }
     }
 }
 
 /// Describes one input of a task. The digest is empty if it is unknown.
-fn data(task: &Task, input: &ResolvedInput) -> DataInput {
-    let unsure = task.result.mounts_unsure.contains(&input.name);
+fn data_input(task: &Task, input: &ResolvedInput) -> DataInput {
+    let may_have_changed = task.result.mounts_unsure.contains(&input.name);
     let root = match &input.source {
         ResolvedSource::Tree(root) => Some(root.to_string()),
-        ResolvedSource::Mount { found, .. } => found.filter(|_| !unsure).map(|it| it.to_string()),
+        ResolvedSource::Mount { .. } if may_have_changed => None,
+        ResolvedSource::Mount { found: fingerprint, .. } => {
+            fingerprint.as_ref().map(ToString::to_string)
+        }
         ResolvedSource::Image(image) => image.digest().map(|digest| digest.to_string()),
         ResolvedSource::Git { commit, .. } => Some(commit.clone()),
     };
-    let source = match unsure {
-        true => format!("{} (may have changed, or differ on its node)", input.from),
-        false => input.from.clone(),
+    let source = if may_have_changed {
+        format!("{} (may have changed, or differ on its node)", input.from)
+    } else {
+        input.from.clone()
     };
+
     DataInput {
         stage: task.stage.as_ref().map(ToString::to_string).unwrap_or_default(),
         name: input.name.clone(),
@@ -245,9 +267,9 @@ mod tests {
         let model = env.state.model(&project, &"digits".parse().expect("a name")).expect("a model");
         let mut answer = LineageResponse::default();
         fill_run(&env.state, run, model.version(1).expect("a version"), &mut answer);
-        let told = answer.data.iter().map(|data| (data.source.as_str(), data.root.clone()));
+        let inputs = answer.data.iter().map(|input| (input.source.as_str(), input.root.clone()));
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            inputs.collect::<Vec<_>>(),
             [
                 ("mount:/data/rows (may have changed, or differ on its node)", String::new()),
                 ("mount:/data/words", Digest::of(b"words").to_string()),

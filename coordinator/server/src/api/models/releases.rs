@@ -17,7 +17,9 @@ pub(super) fn list(
     view: &StateView,
     request: &v1::ListReleasesRequest,
 ) -> Result<v1::ListReleasesResponse, Status> {
-    let (state, project, name) = (&view.state, names::project(&request.project)?, &request.name);
+    let state = &view.state;
+    let project = names::project(&request.project)?;
+    let name = &request.name;
     let (model, deployment, noun) = match request.kind.as_str() {
         "" => (names::model(name).ok(), names::deployment(name).ok(), "model or deployment"),
         "model" => (Some(names::model(name)?), None, "model"),
@@ -32,7 +34,9 @@ pub(super) fn list(
 
     let is_of_model = |release: &Release| model.as_ref() == Some(&release.model.name);
     let mut releases: Vec<&Release> = (state.releases_in(&project))
-        .filter(|it| is_of_model(it) || deployment.iter().any(|name| it.deployments.contains(name)))
+        .filter(|release| {
+            is_of_model(release) || deployment.iter().any(|name| release.deployments.contains(name))
+        })
         .collect();
     if releases.is_empty()
         && model.iter().all(|name| state.model(&project, name).is_none())
@@ -47,8 +51,8 @@ pub(super) fn list(
     releases.sort_by_key(|release| release.created_at);
     let limit = if request.limit == 0 { ITEMS_MAX } else { request.limit.min(ITEMS_MAX) };
     let items = releases.iter().rev().take(limit as usize).map(|release| {
-        let only = if is_of_model(release) { None } else { deployment.as_ref() };
-        to_message(release, &state.release_status(release, only))
+        let only_deployment = if is_of_model(release) { None } else { deployment.as_ref() };
+        to_message(release, &state.release_status(release, only_deployment))
     });
     Ok(v1::ListReleasesResponse {
         index: view.index,

@@ -33,24 +33,27 @@ pub(super) async fn control(
         let message = format!("the reason is too long; the limit is {REASON_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(message));
     }
+
     if already_applied(&ctx.replicated, principal.key).await? {
         return Ok(());
     }
+
     // The command checks the role again, but cannot answer `PermissionDenied`.
     let role = principal.grants.role_in(Some(&project)).unwrap_or(Role::Viewer);
     let state = &ctx.replicated.local_view().state;
-    let needed = state.deployment(&project, &deployment).and_then(|known| {
-        let to_follow = || Some(state.awaited_follow_request(known)?.role.into());
-        known.rolling().map(|rolling| rolling.role_for(action)).or_else(to_follow)
+    let required_role = state.deployment(&project, &deployment).and_then(|current| {
+        let role_to_follow_alias = || Some(state.awaited_follow_request(current)?.role.into());
+        current.rolling().map(|rolling| rolling.role_for(action)).or_else(role_to_follow_alias)
     });
-    if let Some(needed) = needed.filter(|needed| role < *needed) {
+    if let Some(required_role) = required_role.filter(|required_role| role < *required_role) {
         return Err(Status::permission_denied(format!(
             "changing the rollout of {deployment} now needs the {} role in project {project}, and {} has the {} role",
-            needed.as_str(),
+            required_role.as_str(),
             principal.name,
             role.as_str()
         )));
     }
+
     let command = ControlRollout {
         project,
         deployment,

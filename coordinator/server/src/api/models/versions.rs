@@ -37,7 +37,7 @@ pub(crate) fn select<'a>(model: &'a Model, selector: &str) -> Result<&'a ModelVe
     })
 }
 
-fn show(
+fn version_response(
     ctx: &ServerContext,
     project: &ProjectName,
     name: &ModelName,
@@ -55,14 +55,16 @@ pub(super) async fn add(
 ) -> Result<AddModelResponse, Status> {
     let AddModelRequest { project, name, root, source, description, tags, alias, check_only } =
         request;
-    let (project, name) = (names::project(&project)?, names::model(&name)?);
+    let project = names::project(&project)?;
+    let name = names::model(&name)?;
     let alias = (!alias.is_empty()).then(|| AliasName::new(&alias)).transpose();
     let alias = alias.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let notes = ModelNotes {
         description: (!description.is_empty()).then_some(description),
         tags: tags.into_iter().map(|(key, value)| (key, Some(value))).collect(),
     };
-    let new = NewVersion {
+
+    let new_version = NewVersion {
         project: &project,
         root: &root,
         in_place: None,
@@ -81,11 +83,12 @@ pub(super) async fn add(
             task: None,
         }))
     };
-    let Some((number, existed)) = new.add(ctx, command).await? else {
+    let Some((number, existed)) = new_version.add(ctx, command).await? else {
         return Ok(AddModelResponse::default());
     };
+
     principal.told.about(format!("{name}@{number}"));
-    Ok(AddModelResponse { version: Some(show(ctx, &project, &name, number)?), existed })
+    Ok(AddModelResponse { version: Some(version_response(ctx, &project, &name, number)?), existed })
 }
 
 pub(super) async fn update(
@@ -94,9 +97,11 @@ pub(super) async fn update(
     request: UpdateModelRequest,
 ) -> Result<v1::ModelVersion, Status> {
     let UpdateModelRequest { project, name, selector, description, tags, remove_tags } = request;
-    let (project, name) = (names::project(&project)?, names::model(&name)?);
+    let project = names::project(&project)?;
+    let name = names::model(&name)?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let version = select(find(&view.state, &project, &name)?, &selector)?.number;
+
     let removed = remove_tags.into_iter().map(|key| (key, None));
     let tags = removed.chain(tags.into_iter().map(|(key, value)| (key, Some(value)))).collect();
     let command = Command::UpdateModelVersion(UpdateModelVersion {
@@ -107,5 +112,5 @@ pub(super) async fn update(
         principal: principal.name,
     });
     propose_idempotent(&ctx.replicated, principal.key, command).await?;
-    show(ctx, &project, &name, version)
+    version_response(ctx, &project, &name, version)
 }

@@ -5,7 +5,6 @@ use runyard_evaluation::gate::DecisionRecord;
 use runyard_proto::v1;
 use runyard_state::entity::{GateDecision, Model, ModelVersion, Task, TaskState, promoted_alias};
 use runyard_state::{ReleaseStatus, State};
-
 use runyard_types::ProjectName;
 
 use crate::api::versions::{PAGE_BYTES, page};
@@ -21,6 +20,7 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
             .map_or("", |run| run.git.commit.as_str()),
         commit => commit,
     };
+
     v1::ModelVersion {
         version: version.number,
         root: version.root.to_string(),
@@ -44,25 +44,32 @@ pub(super) fn version(state: &State, model: &Model, version: &ModelVersion) -> v
 
 /// Converts a model with as many of its newest versions as fit in a response.
 pub(crate) fn model(state: &State, model: &Model) -> v1::Model {
-    paged(state, model, 0, PAGE_BYTES)
+    with_version_page(state, model, 0, PAGE_BYTES)
 }
 
 /// Converts a project's models. Versions are left out only if they do not all fit in a response,
 /// because the CLI of release 0.1.0 counts those that it gets.
-pub(super) fn listed(state: &State, project: &ProjectName) -> Vec<v1::Model> {
-    let own = || state.models.values().filter(|model| model.project == *project);
-    let mut sizes = own()
-        .flat_map(|model| model.versions.iter().map(|it| version(state, model, it).encoded_len()));
-    let fits = sizes.try_fold(PAGE_BYTES, |room, size| room.checked_sub(size)).is_some();
-    let bytes = if fits { PAGE_BYTES } else { PAGE_BYTES / own().count() };
-    own().map(|model| paged(state, model, 0, bytes)).collect()
+pub(super) fn list_items(state: &State, project: &ProjectName) -> Vec<v1::Model> {
+    let models = || state.models.values().filter(|model| model.project == *project);
+    let mut sizes = models().flat_map(|model| {
+        model.versions.iter().map(|entry| version(state, model, entry).encoded_len())
+    });
+    let fits = sizes.try_fold(PAGE_BYTES, |remaining, size| remaining.checked_sub(size)).is_some();
+
+    let bytes_max = if fits { PAGE_BYTES } else { PAGE_BYTES / models().count() };
+    models().map(|model| with_version_page(state, model, 0, bytes_max)).collect()
 }
 
-/// Converts a model with `bytes` of its versions below `before`, or of its newest if that is 0.
-pub(super) fn paged(state: &State, model: &Model, before: u64, bytes: usize) -> v1::Model {
-    let older = model.versions.iter().rev().filter(|it| before == 0 || it.number < before);
-    let older = older.map(|it| (it.number, version(state, model, it)));
-    let (versions, next_before) = page(older, (usize::MAX, bytes));
+/// Converts a model with `bytes_max` of its versions below `before`, or of its newest if that is 0.
+pub(super) fn with_version_page(
+    state: &State,
+    model: &Model,
+    before: u64,
+    bytes_max: usize,
+) -> v1::Model {
+    let older = model.versions.iter().rev().filter(|entry| before == 0 || entry.number < before);
+    let older = older.map(|entry| (entry.number, version(state, model, entry)));
+    let (versions, next_before) = page(older, usize::MAX, bytes_max);
     v1::Model { versions, next_before, ..summary(model) }
 }
 
@@ -101,6 +108,7 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         ..Default::default()
     };
     let Some(gate) = &task.gate else { return view };
+
     view.verdict = gate.verdict.as_str().to_owned();
     view.decision = match gate.decision {
         GateDecision::Passed if no_promote.is_some() || gate.not_promoted.is_some() => "passed",
@@ -111,13 +119,14 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
         GateDecision::Refused => "refused",
     }
     .to_owned();
-    view.objections = gate.objections.iter().map(|it| it.message.clone()).collect();
+    view.objections = gate.objections.iter().map(|objection| objection.message.clone()).collect();
     view.not_promoted = gate.not_promoted.clone().unwrap_or_default();
     view.record = gate.record.to_string();
     view.approver = gate.approver.clone().unwrap_or_default();
     if !gate.reason.is_empty() {
         view.reason.clone_from(&gate.reason);
     }
+
     if let Ok(bytes) = ctx.store.get_blob(&task.key.project, &gate.record) {
         view.record_json = String::from_utf8_lossy(&bytes).into_owned();
         if let Ok(record) = DecisionRecord::from_bytes(&bytes) {
@@ -133,7 +142,11 @@ pub(crate) fn gate(ctx: &ServerContext, state: &State, task: &Task) -> v1::GateV
 
 /// Says how the release of a gate that passed has ended, if it did not go live or was taken back.
 fn describe_undone_release(state: &State, task: &Task) -> Option<String> {
-    let stage = task.stage.as_ref().filter(|_| task.state == TaskState::Succeeded)?;
+    if task.state != TaskState::Succeeded {
+        return None;
+    }
+
+    let stage = task.stage.as_ref()?;
     let run = state.run(&task.key.project, task.key.run()?)?;
     let model = promoted_alias(run.pipeline.stage(stage.as_str())?)?.name;
     let release = state.releases_of(&run.project, &model).find(|release| {

@@ -14,18 +14,19 @@ use crate::context::ServerContext;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Asks a node's agent to list its cache and, if `prune` is set, to prune it.
-pub(super) async fn ask(
+pub(super) async fn list_or_prune(
     ctx: &ServerContext,
     node: &NodeName,
     prune: Option<CachePrune>,
 ) -> Result<NodeCacheResponse, Status> {
-    let away = || {
+    let not_connected = || {
         Status::failed_precondition(format!(
             "cannot access the cache: the agent on node {node} is not connected"
         ))
     };
     let request = |ticket| to_agent::Message::Cache(CacheRequest { ticket, prune });
-    let mut ticket = ctx.caches.ask(&ctx.live, node, request).await.ok_or_else(away)?;
+    let mut ticket = ctx.caches.ask(&ctx.live, node, request).await.ok_or_else(not_connected)?;
+
     match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
         Ok(Some(report)) if report.refused.is_empty() => Ok(report.found.unwrap_or_default()),
         Ok(Some(report)) => Err(Status::internal(format!("node {node}: {}", report.refused))),

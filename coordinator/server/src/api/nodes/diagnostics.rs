@@ -8,7 +8,7 @@ use runyard_support::wall_ms;
 use runyard_types::NodeName;
 use tonic::Status;
 
-use super::view::CLOCK_MS_MAX;
+use super::view::CLOCK_OFFSET_MS_MAX;
 use crate::context::ServerContext;
 
 /// Timeout for the agent's response. The checks take a second or two, but a hung driver would block
@@ -16,14 +16,18 @@ use crate::context::ServerContext;
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Asks a node's agent to run its host checks, and adds a check of its clock.
-pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<HostCheck>, Status> {
-    let away = || {
+pub(super) async fn run_host_checks(
+    ctx: &ServerContext,
+    node: &NodeName,
+) -> Result<Vec<HostCheck>, Status> {
+    let not_connected = || {
         Status::failed_precondition(format!(
             "cannot run host checks: the agent on node {node} is not connected"
         ))
     };
     let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: None });
-    let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await.ok_or_else(away)?;
+    let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await.ok_or_else(not_connected)?;
+
     let report = match tokio::time::timeout(TIMEOUT, ticket.parts.recv()).await {
         Ok(Some(report)) => report,
         Ok(None) | Err(_) => {
@@ -33,15 +37,18 @@ pub(super) async fn ask(ctx: &ServerContext, node: &NodeName) -> Result<Vec<Host
             )));
         }
     };
+
     let mut checks = report.checks;
-    checks.push(clock(report.now_ms, wall_ms()));
+    checks.push(clock_check(report.now_ms, wall_ms()));
     Ok(checks)
 }
 
-fn clock(theirs_ms: u64, ours_ms: u64) -> HostCheck {
-    let off = format!("{} ms offset from the coordinator", theirs_ms.abs_diff(ours_ms));
-    match theirs_ms.abs_diff(ours_ms) > CLOCK_MS_MAX {
-        true => HostCheck::warn("clock", off, "synchronize both clocks with NTP or chrony"),
-        false => HostCheck::ok("clock", off),
+fn clock_check(node_ms: u64, coordinator_ms: u64) -> HostCheck {
+    let offset_ms = node_ms.abs_diff(coordinator_ms);
+    let detail = format!("{offset_ms} ms offset from the coordinator");
+    if offset_ms > CLOCK_OFFSET_MS_MAX {
+        HostCheck::warn("clock", detail, "synchronize both clocks with NTP or chrony")
+    } else {
+        HostCheck::ok("clock", detail)
     }
 }

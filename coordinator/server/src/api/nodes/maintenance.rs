@@ -13,8 +13,8 @@ use crate::proposals::propose_idempotent;
 
 pub(crate) async fn list(ctx: &ServerContext) -> Result<ListMaintenanceResponse, Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let all = view.state.maintenance.iter();
-    let items = all.map(|(number, planned)| shown(&view.state, *number, planned)).collect();
+    let windows = view.state.maintenance.iter();
+    let items = windows.map(|(number, window)| to_message(&view.state, *number, window)).collect();
     Ok(ListMaintenanceResponse { index: view.index, items })
 }
 
@@ -25,7 +25,7 @@ pub(crate) async fn plan(
 ) -> Result<v1::Maintenance, Status> {
     let PlanMaintenanceRequest { node, label, from_ms, lasts_ms, lead_ms, reason, every_ms } =
         request;
-    let whom = match (node.as_str(), label.split_once('=')) {
+    let selector = match (node.as_str(), label.split_once('=')) {
         ("", Some((key, value))) => NodeSelector::Label(key.to_owned(), value.to_owned()),
         (name, None) if label.is_empty() => NodeSelector::Node(
             NodeName::new(name).map_err(|error| Status::invalid_argument(error.to_string()))?,
@@ -36,8 +36,9 @@ pub(crate) async fn plan(
             ));
         }
     };
+
     let command = Command::PlanMaintenance(PlanMaintenance {
-        whom,
+        whom: selector,
         from: TimestampMs(from_ms),
         lasts: DurationMs(lasts_ms),
         lead: DurationMs(lead_ms),
@@ -49,11 +50,12 @@ pub(crate) async fn plan(
         CommandReply::Maintenance(number) => number,
         reply => return Err(grpc_status::unexpected_reply("schedule maintenance", &reply)),
     };
+
     let view = ctx.replicated.local_view();
-    let planned = view.state.maintenance.get(&number);
-    let planned = planned
+    let window = view.state.maintenance.get(&number);
+    let window = window
         .ok_or_else(|| Status::aborted("the maintenance window has already been cancelled"))?;
-    Ok(shown(&view.state, number, planned))
+    Ok(to_message(&view.state, number, window))
 }
 
 pub(crate) async fn cancel(
@@ -67,27 +69,28 @@ pub(crate) async fn cancel(
         .map(drop)
 }
 
-fn shown(state: &State, number: u64, planned: &Maintenance) -> v1::Maintenance {
-    let (node, label) = match &planned.whom {
+fn to_message(state: &State, number: u64, window: &Maintenance) -> v1::Maintenance {
+    let (node, label) = match &window.whom {
         NodeSelector::Node(name) => (name.to_string(), String::new()),
         label @ NodeSelector::Label(..) => (String::new(), label.to_string()),
     };
-    let word = match planned.closed {
+    let state_label = match window.closed {
         None => "planned",
-        Some(_) if state.clock.wall < planned.from => "draining",
+        Some(_) if state.clock.wall < window.from => "draining",
         Some(_) => "away",
     };
+
     v1::Maintenance {
         number,
         node,
         label,
-        from_ms: planned.from.0,
-        until_ms: planned.until.0,
-        lead_ms: planned.lead.0,
-        reason: planned.reason.clone(),
-        principal: planned.principal.clone(),
-        closed: planned.closed.iter().flatten().map(ToString::to_string).collect(),
-        state: word.to_owned(),
-        every_ms: planned.every.map_or(0, |every| every.0),
+        from_ms: window.from.0,
+        until_ms: window.until.0,
+        lead_ms: window.lead.0,
+        reason: window.reason.clone(),
+        principal: window.principal.clone(),
+        closed: window.closed.iter().flatten().map(ToString::to_string).collect(),
+        state: state_label.to_owned(),
+        every_ms: window.every.map_or(0, |every| every.0),
     }
 }

@@ -8,6 +8,7 @@ use runyard_proto::v1::{
 };
 use runyard_state::entity::{AgentBinary, Node};
 use runyard_state::{BeginUpgrade, Command, ControlUpgrade, State, UpgradeAction};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, DurationMs, NodeName, ProjectName};
 use tonic::Status;
 
@@ -18,9 +19,9 @@ use crate::grpc_status::{self, status};
 use crate::proposals::propose_idempotent;
 
 /// Default percentage of the selected nodes that are upgraded at once.
-const PERCENT: u32 = 10;
+const DEFAULT_BATCH_PERCENT: u32 = 10;
 /// Default time that an upgraded node must stay healthy before the next batch starts.
-const SETTLE_MS: u64 = 30_000;
+const DEFAULT_SETTLE_MS: u64 = 30_000;
 /// Default timeout for the new binary to take over from the old one.
 const DEFAULT_TIMEOUT_MS: u64 = 60_000;
 /// Upper limit on the durations in a request.
@@ -35,55 +36,69 @@ pub(crate) async fn begin(
     if version.is_empty() || version.len() > 100 {
         return Err(Status::invalid_argument("the binary's version must be 1 to 100 bytes long"));
     }
-    let settle = DurationMs(request.settle_ms.unwrap_or(SETTLE_MS));
-    let within = DurationMs(request.within_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
-    if settle.max(within).0 > WAIT_MS_MAX || within.0 < 1_000 {
+    let settle_time = DurationMs(request.settle_ms.unwrap_or(DEFAULT_SETTLE_MS));
+    let timeout = DurationMs(request.within_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
+    if settle_time.max(timeout).0 > WAIT_MS_MAX || timeout.0 < 1_000 {
         return Err(Status::invalid_argument(
             "the settle time and the timeout must be at most 7 days, and the timeout at least 1 second",
         ));
     }
+
     let _guard = ctx.store.guard();
-    let programs = programs(ctx, request.programs.clone()).await?;
+    let binaries = check_binaries(ctx, request.programs.clone()).await?;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let nodes = select(&view.state, &request)?;
+    let nodes = select_nodes(&view.state, &request)?;
     let batch = match (request.max_unavailable, request.max_unavailable_percent) {
-        (0, 0) => part(nodes.len(), PERCENT),
-        (0, percent) => part(nodes.len(), percent),
+        (0, 0) => batch_size(nodes.len(), DEFAULT_BATCH_PERCENT),
+        (0, percent) => batch_size(nodes.len(), percent),
         (count, _) => count,
     };
-    let (key, version, principal) = (principal.key, version.to_owned(), principal.name);
-    let command = BeginUpgrade { version, programs, nodes, batch, settle, within, principal };
+
+    let version = version.to_owned();
+    let Principal { name: principal, key, .. } = principal;
+    let command = BeginUpgrade {
+        version,
+        programs: binaries,
+        nodes,
+        batch,
+        settle: settle_time,
+        within: timeout,
+        principal,
+    };
     propose_idempotent(&ctx.replicated, key, Command::BeginUpgrade(command)).await?;
     ctx.live.notify();
     get(ctx).await
 }
 
-/// Returns `percent` percent of `nodes`, rounded down, but at least one.
-fn part(nodes: usize, percent: u32) -> u32 {
-    let nodes = u64::try_from(nodes).unwrap_or(u64::MAX);
-    let part = nodes.saturating_mul(u64::from(percent.min(100))) / 100;
-    u32::try_from(part).unwrap_or(u32::MAX).max(1)
+/// Returns `percent` percent of `node_count`, rounded down, but at least one.
+fn batch_size(node_count: usize, percent: u32) -> u32 {
+    let node_count = u64::try_from(node_count).unwrap_or(u64::MAX);
+    let size = node_count.saturating_mul(u64::from(percent.min(100))) / 100;
+    u32::try_from(size).unwrap_or(u32::MAX).max(1)
 }
 
 /// Checks that each given binary is in the store as a single file, and returns the binaries by
 /// platform.
-async fn programs(
+async fn check_binaries(
     ctx: &ServerContext,
-    given: Vec<AgentProgram>,
+    uploads: Vec<AgentProgram>,
 ) -> Result<BTreeMap<String, AgentBinary>, Status> {
     let store = ctx.store.clone();
     let project = ProjectName::new(PROGRAMS_PROJECT).expect("the constant is a valid project name");
-    let look = move || {
-        let mut programs = BTreeMap::new();
-        for AgentProgram { platform, root, bytes } in given {
-            let is_name = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
-            if platform.is_empty() || platform.len() > 63 || !platform.bytes().all(is_name) {
+    let check = move || {
+        let mut binaries = BTreeMap::new();
+        for AgentProgram { platform, root, bytes } in uploads {
+            let is_name_byte =
+                |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+            if platform.is_empty() || platform.len() > 63 || !platform.bytes().all(is_name_byte) {
                 return Err(Status::invalid_argument(format!(
                     "invalid platform `{}`; use linux-x86_64 or linux-aarch64",
                     platform.escape_default()
                 )));
             }
-            let root = Digest::parse(&root).map_err(|e| Status::invalid_argument(e.to_string()))?;
+
+            let root = Digest::parse(&root)
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let tree = store.tree(&project, root).map_err(|error| {
                 if error.is_transient() {
                     return crate::grpc_status::store(error);
@@ -100,35 +115,40 @@ async fn programs(
                      it again"
                 )));
             }
-            programs.insert(platform, AgentBinary { root, bytes });
+
+            binaries.insert(platform, AgentBinary { root, bytes });
         }
-        Ok(programs)
+        Ok(binaries)
     };
-    tokio::task::spawn_blocking(look)
-        .await
-        .map_err(grpc_status::task_failed("look up the agent binaries"))?
+
+    blocking(check).await.map_err(grpc_status::task_failed("look up the agent binaries"))?
 }
 
 /// Returns the nodes that the request selects by name and label.
-fn select(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>, Status> {
+fn select_nodes(state: &State, request: &UpgradeNodesRequest) -> Result<Vec<NodeName>, Status> {
     let named = request.nodes.iter().map(|name| {
         let name = node_name(name)?;
         state.nodes.get(&name).ok_or_else(|| node_not_found_error(&name))
     });
-    let all = match request.nodes.is_empty() {
-        true => state.nodes.values().collect::<Vec<_>>(),
-        false => named.collect::<Result<_, Status>>()?,
+    let candidates: Vec<_> = if request.nodes.is_empty() {
+        state.nodes.values().collect()
+    } else {
+        named.collect::<Result<_, Status>>()?
     };
+
     let has_labels =
         |node: &Node| request.labels.iter().all(|(name, value)| node.label(name) == Some(value));
-    let meant = all.into_iter().filter(|node| has_labels(node)).map(|node| node.name.clone());
-    let meant: Vec<NodeName> = meant.collect();
-    match meant.is_empty() {
-        true => Err(Status::failed_precondition(
+    let selected: Vec<NodeName> = candidates
+        .into_iter()
+        .filter(|node| has_labels(node))
+        .map(|node| node.name.clone())
+        .collect();
+    if selected.is_empty() {
+        return Err(Status::failed_precondition(
             "no nodes match; list nodes and their labels with `runyard nodes ls -o wide`",
-        )),
-        false => Ok(meant),
+        ));
     }
+    Ok(selected)
 }
 
 pub(crate) async fn steer(
@@ -136,7 +156,7 @@ pub(crate) async fn steer(
     principal: Principal,
     request: SteerUpgradeRequest,
 ) -> Result<NodesUpgrade, Status> {
-    let to = match request.to.as_str() {
+    let action = match request.to.as_str() {
         "pause" => UpgradeAction::Pause,
         "resume" => UpgradeAction::Resume,
         "cancel" => UpgradeAction::Cancel,
@@ -146,7 +166,8 @@ pub(crate) async fn steer(
             )));
         }
     };
-    let command = ControlUpgrade { to, reason: request.reason, principal: principal.name };
+
+    let command = ControlUpgrade { to: action, reason: request.reason, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SteerUpgrade(command)).await?;
     ctx.live.notify();
     get(ctx).await
@@ -160,6 +181,7 @@ pub(crate) async fn get(ctx: &ServerContext) -> Result<NodesUpgrade, Status> {
             "no node upgrade has been started; start one with `runyard nodes upgrade`",
         )
     })?;
+
     let version = |name| state.nodes.get(name).map(|node| node.version.clone());
     let items = upgrade.nodes.iter().map(|(name, node)| NodeUpgrade {
         name: name.to_string(),
@@ -189,7 +211,7 @@ mod tests {
         for (nodes, percent, wanted) in
             [(3, 10, 1), (0, 10, 1), (19, 10, 1), (20, 10, 2), (7, 999, 7)]
         {
-            assert_eq!(part(nodes, percent), wanted, "{percent} % of {nodes}");
+            assert_eq!(batch_size(nodes, percent), wanted, "{percent} % of {nodes}");
         }
     }
 }

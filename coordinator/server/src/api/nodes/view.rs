@@ -10,19 +10,19 @@ use runyard_types::{DurationMs, ProjectName, TimestampMs, WorkerKey};
 use crate::context::ServerContext;
 
 /// Clock offset beyond which timestamps are misleading.
-pub(crate) const CLOCK_MS_MAX: u64 = 2_000;
+pub(crate) const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 
 pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node {
-    let live = &ctx.live;
-    let samples = live.devices(&node.name);
+    let soft_state = &ctx.live;
+    let samples = soft_state.devices(&node.name);
     let devices = node
         .devices
         .iter()
         .map(|device| {
-            let live = samples.iter().find(|sample| sample.uuid == device.uuid).cloned();
-            (device, live.unwrap_or_default())
+            let reported = samples.iter().find(|sample| sample.uuid == device.uuid).cloned();
+            (device, reported.unwrap_or_default())
         })
-        .map(|(device, live)| v1::Device {
+        .map(|(device, reported)| v1::Device {
             index: device.index,
             uuid: device.uuid.clone(),
             model: device.model.clone(),
@@ -35,33 +35,35 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
                 .next()
                 .map(|(key, _)| worker_name(key))
                 .unwrap_or_default(),
-            shares: shares(state, node, device, &live.shares),
-            busy: match (&device.busy, live.busy.as_str()) {
+            shares: shares(state, node, device, &reported.shares),
+            busy: match (&device.busy, reported.busy.as_str()) {
                 (None, _) => String::new(),
                 (Some(user), "") => user.clone(),
-                (Some(_), now) => now.to_owned(),
+                (Some(_), current_user) => current_user.to_owned(),
             },
             sign: device.sign.clone().unwrap_or_default(),
-            ..live
+            ..reported
         })
         .collect();
+
     // If a maintenance window has closed the node, show when it ends.
-    let maintained = state.maintained(node);
-    let until =
-        maintained.filter(|_| state.is_draining_for_maintenance(node)).map(|(_, until)| until);
-    let reason = match until {
-        Some(until) => format!("{}, until {}", node.reason, minute(until)),
-        None => node.reason.clone(),
+    let maintenance_window = state.maintained(node);
+    let reason = match maintenance_window {
+        Some((_, until)) if state.is_draining_for_maintenance(node) => {
+            format!("{}, until {}", node.reason, minute(until))
+        }
+        _ => node.reason.clone(),
     };
-    let silent = live.silence(&node.name).map_or(0, |heard| heard.silent_ms);
+
+    let silent_ms = soft_state.silence(&node.name).map_or(0, |silence| silence.silent_ms);
     let speed = ctx.connectivity.speed(&node.name);
     let wedged: Vec<_> = node.wedged.keys().filter_map(|key| wedged(state, key)).collect();
     v1::Node {
         name: node.name.to_string(),
         liveness: node.liveness.as_str().to_owned(),
         eligibility: eligibility(node).to_owned(),
-        health: health(node, &live.disk_owners(&node.name), &wedged),
-        warning: clock(live.clock_ahead_ms(&node.name)).unwrap_or_default(),
+        health: health(node, &soft_state.disk_owners(&node.name), &wedged),
+        warning: clock_warning(soft_state.clock_ahead_ms(&node.name)).unwrap_or_default(),
         cpu_milli: node.cpu.0,
         cpu_milli_used: node.used.cpu.0,
         memory_bytes: node.memory.0,
@@ -73,23 +75,33 @@ pub(crate) fn node(ctx: &ServerContext, state: &State, node: &Node) -> v1::Node 
         isolation: node.isolation.clone(),
         workers: node.workers.iter().map(worker_name).collect(),
         orphans: node.orphans.keys().map(worker_name).collect(),
-        last_seen_ms: if live.silence(&node.name).is_some() { wall_ms() - silent } else { 0 },
+        last_seen_ms: if soft_state.silence(&node.name).is_some() {
+            wall_ms() - silent_ms
+        } else {
+            0
+        },
         boot_id: node.boot_id.clone(),
         reason,
         gateway: node.gateway.clone(),
         networks: node.networks.clone(),
         key_fingerprint: node.fingerprint.to_string(),
-        certificate_until_ms: live.certificate_until_ms(&node.name),
-        awaited: awaited(live, state, node)
-            .map(|(key, why)| v1::AwaitedWorker { key: worker_name(key), why })
+        certificate_until_ms: soft_state.certificate_until_ms(&node.name),
+        awaited: awaited(soft_state, state, node)
+            .map(|(key, reason)| v1::AwaitedWorker { key: worker_name(key), why: reason })
             .collect(),
-        empty_in_ms: node.empty_by.map(|by| by.0.saturating_sub(ctx.replicated.elapsed(state).0)),
+        empty_in_ms: node
+            .empty_by
+            .map(|deadline| deadline.0.saturating_sub(ctx.replicated.elapsed(state).0)),
         until_ms: node.until.map_or(0, |until| until.0),
         taints: node.all_taints().into_iter().map(ToString::to_string).collect(),
-        maintenance_ms: maintained.map_or(0, |(from, _)| from.0),
+        maintenance_ms: maintenance_window.map_or(0, |(from, _)| from.0),
         wedged,
         behind_nat: node.reach.behind.is_some(),
-        apart: node.apart.iter().map(apart).collect(),
+        apart: node
+            .apart
+            .iter()
+            .map(|(network, reason)| describe_unreachable(network, reason))
+            .collect(),
         link_bytes_per_second: speed.last,
         link_slow: speed.complaint().unwrap_or_default(),
     }
@@ -105,12 +117,12 @@ fn shares(
     let share = |(key, thousandths): (&WorkerKey, u32)| {
         let request = state.attempt(&key.attempt).and_then(|(task, _)| task.resources.gpu.share);
         let name = format!("{}/{key}", key.attempt.task.project);
-        let live = reported.iter().find(|share| share.worker == name);
+        let reported_share = reported.iter().find(|share| share.worker == name);
         v1::DeviceShare {
             worker: worker_name(key),
             thousandths,
             memory_bytes: request.map_or(0, |request| request.memory_of(device.memory).get()),
-            memory_used_bytes: live.and_then(|share| share.memory_used_bytes),
+            memory_used_bytes: reported_share.and_then(|share| share.memory_used_bytes),
         }
     };
     node.used.sharers(&device.uuid).map(share).collect()
@@ -118,8 +130,8 @@ fn shares(
 
 /// Describes why no gang can include a node. Names the network if the node has a separate address
 /// on it.
-fn apart((network, why): (&String, &String)) -> String {
-    if network.is_empty() { why.clone() } else { format!("on network {network}, {why}") }
+fn describe_unreachable(network: &str, reason: &str) -> String {
+    if network.is_empty() { reason.to_owned() } else { format!("on network {network}, {reason}") }
 }
 
 /// Returns the node's eligibility for display. A draining node is shown as `drained` once it is
@@ -144,7 +156,7 @@ pub(crate) fn wedged(state: &State, key: &WorkerKey) -> Option<v1::WedgedWorker>
 }
 
 /// Formats the text that follows a wedged worker's name.
-pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
+pub(crate) fn describe_wedged(wedged: &v1::WedgedWorker) -> String {
     let since = match wedged.since_ms {
         0 => String::new(),
         at => format!(" (since {})", minute(TimestampMs(at))),
@@ -155,28 +167,32 @@ pub(crate) fn in_words(wedged: &v1::WedgedWorker) -> String {
 /// Describes a node's health. Pass `disk_owners` only for callers that may read all projects, and
 /// in `wedged` only the workers that the caller may see.
 pub(crate) fn health(node: &Node, disk_owners: &str, wedged: &[v1::WedgedWorker]) -> String {
-    let sick = node.devices.iter().filter(|device| device.unhealthy.is_some()).count();
-    let devices = (sick > 0).then(|| format!("{sick} of {} devices unhealthy", node.devices.len()));
-    let owners = (!disk_owners.is_empty()).then(|| format!("largest disk usage: {disk_owners}"));
-    let stuck = wedged.first().map(|first| {
+    let unhealthy_count = node.devices.iter().filter(|device| device.unhealthy.is_some()).count();
+    let device_problem = (unhealthy_count > 0)
+        .then(|| format!("{unhealthy_count} of {} devices unhealthy", node.devices.len()));
+    let disk_problem =
+        (!disk_owners.is_empty()).then(|| format!("largest disk usage: {disk_owners}"));
+    let wedged_problem = wedged.first().map(|first| {
         let others = match wedged.len() - 1 {
             0 => String::new(),
             others => format!(" and {others} more"),
         };
-        format!("{}{others} {}", first.key, in_words(first))
+        format!("{}{others} {}", first.key, describe_wedged(first))
     });
-    let all = node.unwell().into_iter().chain(owners).chain(devices).chain(stuck);
-    let all: Vec<String> = all.collect();
-    if all.is_empty() { "ok".to_owned() } else { all.join("; ") }
+
+    let problems =
+        node.unwell().into_iter().chain(disk_problem).chain(device_problem).chain(wedged_problem);
+    let problems: Vec<String> = problems.collect();
+    if problems.is_empty() { "ok".to_owned() } else { problems.join("; ") }
 }
 
 /// Returns a warning if a node's clock is skewed.
-fn clock(ahead_ms: i64) -> Option<String> {
-    let off_ms = ahead_ms.unsigned_abs();
-    (off_ms > CLOCK_MS_MAX).then(|| {
-        let way = if ahead_ms > 0 { "ahead of" } else { "behind" };
-        let off = DurationMs(off_ms);
-        format!("its clock is {off} {way} the coordinator's; synchronize both with NTP or chrony")
+fn clock_warning(ahead_ms: i64) -> Option<String> {
+    let offset_ms = ahead_ms.unsigned_abs();
+    (offset_ms > CLOCK_OFFSET_MS_MAX).then(|| {
+        let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+        let offset = DurationMs(offset_ms);
+        format!("its clock is {offset} {direction} the coordinator's; synchronize both with NTP or chrony")
     })
 }
 

@@ -7,6 +7,7 @@ use runyard_proto::v1::{
     CompareReproductionRequest, ComparedMetric, ComparedOutput, ReproductionReport,
 };
 use runyard_state::entity::{Reproduction, ResolvedSource, Task, TaskResult, TaskState};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, Parent, ProjectName, TaskKey};
 use tonic::Status;
 
@@ -24,19 +25,21 @@ pub(super) async fn compare(
     request: CompareReproductionRequest,
 ) -> Result<ReproductionReport, Status> {
     let project = names::project(&request.project)?;
-    let now = ctx.with_archived(&request.project, &request.run).await?;
-    let now = now.replicated.linearizable_view().await.map_err(status)?;
-    let run = names::run(&now.state, &project, &request.run)?;
+    let run_ctx = ctx.with_archived(&request.project, &request.run).await?;
+    let view = run_ctx.replicated.linearizable_view().await.map_err(status)?;
+    let run = names::run(&view.state, &project, &request.run)?;
     let reproduction = run.policy.reproduces.as_deref().ok_or_else(|| {
         Status::invalid_argument(format!(
             "run {} does not reproduce a version; start one with `runyard reproduce NAME@VERSION`",
             run.name
         ))
     })?;
-    let (maker, root) = reference::origin(&now.state, &project, &reproduction.version)?;
+
+    let (producer, root) = reference::origin(&view.state, &project, &reproduction.version)?;
     let original_run = reproduction.original_run.to_string();
-    let before = ctx.with_archived(&request.project, &original_run).await?.replicated.local_view();
-    names::run(&before.state, &project, &original_run)?;
+    let original_view =
+        ctx.with_archived(&request.project, &original_run).await?.replicated.local_view();
+    names::run(&original_view.state, &project, &original_run)?;
 
     let mut report = ReproductionReport {
         run: run.name.to_string(),
@@ -45,20 +48,30 @@ pub(super) async fn compare(
         ..Default::default()
     };
     for stage in run.pipeline.stages.iter().filter(|stage| stage.preparation.is_none()) {
-        let tasks = now.state.stage_tasks(&project, &run.name, &stage.name);
+        let tasks = view.state.stage_tasks(&project, &run.name, &stage.name);
         for task in tasks.filter(|task| task.sweep().is_none()) {
             let key = original_key(reproduction, task);
-            if let Some(original) = key.and_then(|key| before.state.tasks.get(&key)) {
-                compare_task(&mut report, original, task, (original.key == maker).then_some(root));
+            if let Some(original) = key.and_then(|key| original_view.state.tasks.get(&key)) {
+                compare_task(
+                    &mut report,
+                    original,
+                    task,
+                    (original.key == producer).then_some(root),
+                );
             }
         }
     }
-    let of_version = report.outputs.iter().find(|output| output.is_version);
-    report.verdict = of_version.map_or("missing", |output| &output.verdict).to_owned();
+
+    let version_output = report.outputs.iter().find(|output| output.is_version);
+    report.verdict = version_output.map_or("missing", |output| &output.verdict).to_owned();
+
     let store = ctx.store.clone();
-    let listing = tokio::task::spawn_blocking(move || {
-        let different = report.outputs.iter_mut().rev().filter(|it| it.verdict == "different");
-        different.take(LISTED_OUTPUTS_MAX).for_each(|it| list_changed_files(&store, &project, it));
+    let listing = blocking(move || {
+        let different =
+            report.outputs.iter_mut().rev().filter(|output| output.verdict == "different");
+        different
+            .take(LISTED_OUTPUTS_MAX)
+            .for_each(|output| list_changed_files(&store, &project, output));
         report
     });
     listing.await.map_err(task_failed("compare the outputs"))
@@ -74,51 +87,62 @@ fn original_key(reproduction: &Reproduction, task: &Task) -> Option<TaskKey> {
     Some(TaskKey { project: task.key.project.clone(), parent, index })
 }
 
-/// Adds a task's outputs, metrics and mounts to the report. `version` is the version's tree, if
+/// Adds a task's outputs, metrics and mounts to the report. `version_root` is the version's tree, if
 /// `original` made it.
 fn compare_task(
     report: &mut ReproductionReport,
     original: &Task,
     task: &Task,
-    version: Option<Digest>,
+    version_root: Option<Digest>,
 ) {
     let key = original.key.to_string();
     let name = key.split_once('/').map_or(key.as_str(), |(_, name)| name);
-    let nothing = TaskResult::default();
+    let empty_result = TaskResult::default();
     let succeeded = task.state == TaskState::Succeeded;
-    let result = if succeeded { &*task.result } else { &nothing };
-    for (output, before) in &original.result.outputs {
+    let result = if succeeded { &*task.result } else { &empty_result };
+
+    for (output, original_output) in &original.result.outputs {
         let root = result.outputs.get(output).map(|output| output.root);
         let verdict =
-            root.map_or("missing", |root| if root == before.root { "same" } else { "different" });
+            root.map_or(
+                "missing",
+                |root| if root == original_output.root { "same" } else { "different" },
+            );
         report.outputs.push(ComparedOutput {
             name: format!("{name}.{output}"),
             verdict: verdict.to_owned(),
-            original_root: before.root.to_string(),
+            original_root: original_output.root.to_string(),
             root: root.map(|root| root.to_string()).unwrap_or_default(),
-            is_version: version == Some(before.root),
+            is_version: version_root == Some(original_output.root),
             ..Default::default()
         });
     }
     if !succeeded {
         return;
     }
+
     let metrics: BTreeSet<_> =
         original.result.metrics.keys().chain(result.metrics.keys()).collect();
     for metric in metrics {
-        let [before, value] = [&*original.result, result].map(|it| it.metrics.get(metric).copied());
-        if before.map(f64::to_bits) != value.map(f64::to_bits) {
+        let [original_value, value] =
+            [&*original.result, result].map(|side| side.metrics.get(metric).copied());
+        if original_value.map(f64::to_bits) != value.map(f64::to_bits) {
             report.metrics.push(ComparedMetric {
                 name: format!("{name}.{metric}"),
-                original: before,
+                original: original_value,
                 value,
             });
         }
     }
-    let before = mounts(original);
-    for (path, found) in mounts(task) {
-        let change = match (before.get(path).copied().flatten(), found) {
-            (Some(before), Some(found)) if before == found => continue,
+
+    let original_mounts = mounts(original);
+    for (path, fingerprint) in mounts(task) {
+        let change = match (original_mounts.get(path).copied().flatten(), fingerprint) {
+            (Some(original_fingerprint), Some(fingerprint))
+                if original_fingerprint == fingerprint =>
+            {
+                continue;
+            }
             (Some(_), Some(_)) => format!("mount:{path} has changed"),
             _ => format!("mount:{path} may have changed"),
         };
@@ -131,8 +155,11 @@ fn compare_task(
 /// Returns the fingerprint of each of a task's mounts, where it is certain.
 fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
     let mounts = task.inputs.iter().filter_map(|input| {
-        let ResolvedSource::Mount { path, found, .. } = &input.source else { return None };
-        Some((path.as_str(), found.filter(|_| !task.result.mounts_unsure.contains(&input.name))))
+        let ResolvedSource::Mount { path, found: fingerprint, .. } = &input.source else {
+            return None;
+        };
+        let may_have_changed = task.result.mounts_unsure.contains(&input.name);
+        Some((path.as_str(), if may_have_changed { None } else { *fingerprint }))
     });
     mounts.collect()
 }
@@ -141,24 +168,26 @@ fn mounts(task: &Task) -> BTreeMap<&str, Option<Digest>> {
 /// unreadable.
 fn list_changed_files(store: &BlobStore, project: &ProjectName, output: &mut ComparedOutput) {
     let tree = |root: &str| store.tree(project, Digest::parse(root).ok()?).ok();
-    let (Some(before), Some(now)) = (tree(&output.original_root), tree(&output.root)) else {
+    let (Some(original), Some(reproduced)) = (tree(&output.original_root), tree(&output.root))
+    else {
         return;
     };
-    let changed = changed_files(&before, &now);
+    let changed = changed_files(&original, &reproduced);
     output.changed_files_total = changed.len() as u64;
     output.changed_files = changed.into_iter().take(CHANGED_FILES_MAX).map(str::to_owned).collect();
 }
 
-fn changed_files<'a>(before: &'a Tree, now: &'a Tree) -> BTreeSet<&'a str> {
+fn changed_files<'a>(original: &'a Tree, reproduced: &'a Tree) -> BTreeSet<&'a str> {
     let mut unmatched: BTreeMap<_, _> =
-        before.files.iter().map(|file| (file.path.as_str(), file)).collect();
+        original.files.iter().map(|file| (file.path.as_str(), file)).collect();
     let mut changed = BTreeSet::new();
-    for file in &now.files {
+    for file in &reproduced.files {
         let old = unmatched.remove(file.path.as_str());
         if old.is_none_or(|old| old.chunks != file.chunks || old.executable != file.executable) {
             changed.insert(file.path.as_str());
         }
     }
+
     changed.extend(unmatched.into_keys());
     changed
 }

@@ -26,15 +26,17 @@ pub(super) fn trace(
 ) -> LineageGraph {
     let records = ProjectRecords { state, project };
     let mut graph = LineageGraph { subject: Some(records.node(&subject)), ..Default::default() };
+
     if !request.skip_upstream {
-        graph.upstream = records.reach(&subject, |item| records.inputs(item));
+        graph.upstream = records.reachable_nodes(&subject, |item| records.inputs(item));
     }
     if !request.skip_downstream {
-        let users = records.users();
-        graph.downstream =
-            records.reach(&subject, |item| users.get(item).cloned().unwrap_or_default());
+        let consumers = records.consumers();
+        graph.downstream = records
+            .reachable_nodes(&subject, |item| consumers.get(item).cloned().unwrap_or_default());
         graph.unrecorded_versions = records.unrecorded_since(&subject);
     }
+
     for nodes in [&mut graph.upstream, &mut graph.downstream] {
         graph.truncated |= nodes.len() > NODES_MAX;
         nodes.truncate(NODES_MAX);
@@ -50,19 +52,23 @@ struct ProjectRecords<'a> {
 
 impl ProjectRecords<'_> {
     /// Searches breadth first, and stops once it has more than `NODES_MAX` nodes.
-    fn reach(
+    fn reachable_nodes(
         &self,
         start: &LineageItem,
-        next: impl Fn(&LineageItem) -> Vec<LineageItem>,
+        neighbours_of: impl Fn(&LineageItem) -> Vec<LineageItem>,
     ) -> Vec<LineageNode> {
-        let (mut seen, mut found) = (BTreeSet::from([start.clone()]), vec![start.clone()]);
-        let mut visited = 0;
-        while let Some(item) = found.get(visited).filter(|_| found.len() <= NODES_MAX + 1) {
-            let neighbours = next(item);
-            found.extend(neighbours.into_iter().filter(|item| seen.insert(item.clone())));
-            visited += 1;
+        let mut seen = BTreeSet::from([start.clone()]);
+        let mut queue = vec![start.clone()];
+        let mut next_index = 0;
+        while queue.len() <= NODES_MAX + 1
+            && let Some(item) = queue.get(next_index)
+        {
+            let neighbours = neighbours_of(item);
+            queue.extend(neighbours.into_iter().filter(|item| seen.insert(item.clone())));
+            next_index += 1;
         }
-        found.iter().skip(1).map(|item| self.node(item)).collect()
+
+        queue.iter().skip(1).map(|item| self.node(item)).collect()
     }
 
     fn model_version(&self, item: &LineageItem) -> Option<&ModelVersion> {
@@ -78,13 +84,17 @@ impl ProjectRecords<'_> {
         let made_from = match item {
             LineageItem::Data(Ancestor::Dataset { name, version }) => {
                 let dataset = self.state.dataset(self.project, name);
-                dataset.and_then(|it| it.version(*version)).map(|it| it.made_from.clone())
+                dataset
+                    .and_then(|dataset| dataset.version(*version))
+                    .map(|version| version.made_from.clone())
             }
-            LineageItem::Data(_) => self.model_version(item).map(|it| it.made_from.clone()),
-            LineageItem::Revision(name, number) => self.revision(name, *number).map(|it| {
+            LineageItem::Data(_) => {
+                self.model_version(item).map(|version| version.made_from.clone())
+            }
+            LineageItem::Revision(name, number) => self.revision(name, *number).map(|revision| {
                 vec![Ancestor::Model {
-                    name: it.spec.model.clone(),
-                    version: it.spec.model_version,
+                    name: revision.spec.model.clone(),
+                    version: revision.spec.model_version,
                 }]
             }),
         };
@@ -92,88 +102,107 @@ impl ProjectRecords<'_> {
     }
 
     /// Returns for each item the items that were made directly from it.
-    fn users(&self) -> BTreeMap<LineageItem, Vec<LineageItem>> {
+    fn consumers(&self) -> BTreeMap<LineageItem, Vec<LineageItem>> {
         let mut items = Vec::new();
-        for it in self.state.deployments.values().filter(|it| it.project == *self.project) {
+        for deployment in
+            self.state.deployments.values().filter(|deployment| deployment.project == *self.project)
+        {
             items.extend(
-                it.revisions.iter().map(|one| LineageItem::Revision(it.name.clone(), one.number)),
+                deployment.revisions.iter().map(|revision| {
+                    LineageItem::Revision(deployment.name.clone(), revision.number)
+                }),
             );
         }
-        for it in self.state.datasets.values().filter(|it| it.project == *self.project) {
-            let item =
-                |version| LineageItem::Data(Ancestor::Dataset { name: it.name.clone(), version });
-            items.extend(it.versions.iter().map(|version| item(version.number)));
+        for dataset in
+            self.state.datasets.values().filter(|dataset| dataset.project == *self.project)
+        {
+            let item = |version| {
+                LineageItem::Data(Ancestor::Dataset { name: dataset.name.clone(), version })
+            };
+            items.extend(dataset.versions.iter().map(|version| item(version.number)));
         }
-        for it in self.state.models.values().filter(|it| it.project == *self.project) {
+        for model in self.state.models.values().filter(|model| model.project == *self.project) {
             let item =
-                |version| LineageItem::Data(Ancestor::Model { name: it.name.clone(), version });
-            items.extend(it.versions.iter().map(|version| item(version.number)));
+                |version| LineageItem::Data(Ancestor::Model { name: model.name.clone(), version });
+            items.extend(model.versions.iter().map(|version| item(version.number)));
         }
-        let mut users: BTreeMap<_, Vec<_>> = BTreeMap::new();
+
+        let mut consumers: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for item in items {
             for input in self.inputs(&item) {
-                users.entry(input).or_default().push(item.clone());
+                consumers.entry(input).or_default().push(item.clone());
             }
         }
-        users
+        consumers
     }
 
     /// Counts the model versions that are newer than `subject` and have no recorded inputs.
     fn unrecorded_since(&self, subject: &LineageItem) -> u64 {
         let Some(subject) = self.model_version(subject) else { return 0 };
-        let models = self.state.models.values().filter(|it| it.project == *self.project);
+        let models = self.state.models.values().filter(|model| model.project == *self.project);
         let versions = models.flat_map(|model| model.versions.iter());
-        versions.filter(|it| is_unrecorded(it) && it.created_at > subject.created_at).count() as u64
+        versions
+            .filter(|version| is_unrecorded(version) && version.created_at > subject.created_at)
+            .count() as u64
     }
 
     fn node(&self, item: &LineageItem) -> LineageNode {
         let made_from = self.inputs(item).iter().map(id).collect();
         let mut node = LineageNode { id: id(item), made_from, ..Default::default() };
+
         let kind = match item {
-            LineageItem::Data(Ancestor::Dataset { name, version }) => {
-                (node.name, node.version) = (name.to_string(), *version);
-                let dataset = self.state.dataset(self.project, name);
-                if let Some((dataset, it)) =
-                    dataset.and_then(|all| Some((all, all.version(*version)?)))
+            LineageItem::Data(Ancestor::Dataset { name, version: number }) => {
+                node.name = name.to_string();
+                node.version = *number;
+                if let Some(dataset) = self.state.dataset(self.project, name)
+                    && let Some(version) = dataset.version(*number)
                 {
                     let aliases =
-                        dataset.aliases.iter().filter(|(_, alias)| alias.version == *version);
+                        dataset.aliases.iter().filter(|(_, alias)| alias.version == *number);
                     node.aliases = aliases.map(|(name, _)| name.to_string()).collect();
-                    node.state = it.removed.as_ref().map_or("", |_| "removed").to_owned();
-                    node.source = it.in_place.clone().unwrap_or_default();
-                    (node.run, node.principal) = (run_of(it.task.as_ref()), it.principal.clone());
-                    node.pin = it.root.to_string();
+                    node.state = if version.removed.is_some() { "removed" } else { "" }.to_owned();
+                    node.source = version.in_place.clone().unwrap_or_default();
+                    node.run = run_of(version.task.as_ref());
+                    node.principal = version.principal.clone();
+                    node.pin = version.root.to_string();
                 }
                 "dataset"
             }
-            LineageItem::Data(Ancestor::Model { name, version }) => {
-                (node.name, node.version) = (name.to_string(), *version);
-                if let Some((model, it)) =
-                    self.state.model(self.project, name).zip(self.model_version(item))
+            LineageItem::Data(Ancestor::Model { name, version: number }) => {
+                node.name = name.to_string();
+                node.version = *number;
+                if let Some(model) = self.state.model(self.project, name)
+                    && let Some(version) = model.version(*number)
                 {
                     let aliases =
-                        model.aliases.iter().filter(|(_, alias)| alias.version == *version);
+                        model.aliases.iter().filter(|(_, alias)| alias.version == *number);
                     node.aliases = aliases.map(|(name, _)| name.to_string()).collect();
-                    (node.state, node.commit) = (it.status.as_str().to_owned(), it.commit.clone());
-                    node.source = it.source.clone().unwrap_or_default();
-                    (node.run, node.principal) = (run_of(it.task.as_ref()), it.principal.clone());
-                    (node.pin, node.unrecorded) = (it.root.to_string(), is_unrecorded(it));
+                    node.state = version.status.as_str().to_owned();
+                    node.commit = version.commit.clone();
+                    node.source = version.source.clone().unwrap_or_default();
+                    node.run = run_of(version.task.as_ref());
+                    node.principal = version.principal.clone();
+                    node.pin = version.root.to_string();
+                    node.unrecorded = is_unrecorded(version);
                 }
                 "model"
             }
             LineageItem::Data(Ancestor::Remote { source, pin, .. }) => {
-                (node.name, node.pin) = (source.clone(), pin.clone());
+                node.name = source.clone();
+                node.pin = pin.clone();
                 if source.starts_with("mount:") { "mount" } else { "remote" }
             }
             LineageItem::Data(Ancestor::File { path, root }) => {
-                (node.name, node.pin) = (format!("file:{path}"), root.to_string());
+                node.name = format!("file:{path}");
+                node.pin = root.to_string();
                 "file"
             }
             LineageItem::Revision(name, number) => {
-                (node.name, node.version) = (name.to_string(), u64::from(*number));
-                if let Some(it) = self.revision(name, *number) {
-                    (node.state, node.run) =
-                        (it.state.as_str().to_owned(), run_of(it.task.as_ref()));
+                node.name = name.to_string();
+                node.version = u64::from(*number);
+                if let Some(revision) = self.revision(name, *number) {
+                    node.state = revision.state.as_str().to_owned();
+                    node.run = run_of(revision.task.as_ref());
                 }
                 "deployment"
             }

@@ -16,21 +16,23 @@ pub(super) fn resolve(
 ) -> Result<LineageItem, Status> {
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));
     let name = rest.split_once('@').map_or(rest, |(name, _)| name);
-    let is_dataset = DatasetName::new(name).is_ok_and(|it| state.dataset(project, &it).is_some());
-    let is_model = ModelName::new(name).is_ok_and(|it| state.model(project, &it).is_some());
-    let shown = text.escape_debug();
+    let is_dataset =
+        DatasetName::new(name).is_ok_and(|name| state.dataset(project, &name).is_some());
+    let is_model = ModelName::new(name).is_ok_and(|name| state.model(project, &name).is_some());
+
+    let escaped = text.escape_debug();
     match (scheme, rest.contains('@'), is_dataset, is_model) {
         ("deployment", ..) | ("", false, ..) => revision(state, project, rest),
         ("dataset", _, true, _) | ("", _, true, false) => dataset(state, project, rest),
         ("model", _, _, true) | ("", _, false, true) => model(state, project, rest),
         ("", _, true, true) => Err(Status::invalid_argument(format!(
-            "both a dataset and a model are named `{name}`; write dataset://{shown} or model://{shown}"
+            "both a dataset and a model are named `{name}`; write dataset://{escaped} or model://{escaped}"
         ))),
         ("" | "dataset" | "model", ..) => Err(Status::not_found(format!(
-            "`{shown}` not found; `runyard datasets ls` and `runyard models ls` list the names"
+            "`{escaped}` not found; `runyard datasets ls` and `runyard models ls` list the names"
         ))),
         _ => Err(Status::invalid_argument(format!(
-            "invalid reference `{shown}`; write NAME@VERSION, NAME@ALIAS or the name of a deployment"
+            "invalid reference `{escaped}`; write NAME@VERSION, NAME@ALIAS or the name of a deployment"
         ))),
     }
 }
@@ -44,10 +46,11 @@ fn dataset(state: &State, project: &ProjectName, text: &str) -> Result<LineageIt
     // A removed version still has a lineage.
     let numbered = match reference.at {
         DatasetAt::Version(number) => {
-            state.dataset(project, &reference.name).and_then(|it| it.version(number))
+            state.dataset(project, &reference.name).and_then(|dataset| dataset.version(number))
         }
         _ => None,
     };
+
     let version = numbered.map_or_else(|| state.dataset_version(project, &reference), Ok);
     let version = version.map_err(|error| Status::not_found(error.to_string()))?.number;
     Ok(LineageItem::Data(Ancestor::Dataset { name: reference.name, version }))
@@ -75,6 +78,7 @@ fn revision(state: &State, project: &ProjectName, text: &str) -> Result<LineageI
             name.escape_debug()
         ))
     })?;
+
     let number = match number {
         Some(text) => text.parse().ok(),
         None => deployment.serving.or(Some(deployment.newest())),
@@ -91,32 +95,36 @@ fn revision(state: &State, project: &ProjectName, text: &str) -> Result<LineageI
 pub(super) fn origin(
     state: &State,
     project: &ProjectName,
-    of: &Ancestor,
+    subject: &Ancestor,
 ) -> Result<(TaskKey, Digest), Status> {
-    let found = match of {
+    let task_and_root = match subject {
         Ancestor::Dataset { name, version } => {
-            let version = state.dataset(project, name).and_then(|it| it.version(*version));
-            version.filter(|it| it.removed.is_none()).map(|it| (it.task.clone(), it.root))
+            let version =
+                state.dataset(project, name).and_then(|dataset| dataset.version(*version));
+            version
+                .filter(|version| version.removed.is_none())
+                .map(|version| (version.task.clone(), version.root))
         }
         Ancestor::Model { name, version } => {
-            let version = state.model(project, name).and_then(|it| it.version(*version));
-            if version.is_some_and(|it| it.task.is_some() && it.source.is_some()) {
+            let version = state.model(project, name).and_then(|model| model.version(*version));
+            if version.is_some_and(|version| version.task.is_some() && version.source.is_some()) {
                 return Err(Status::failed_precondition(format!(
-                    "{of} was registered through MLflow, so it is no output that a new run could be \
+                    "{subject} was registered through MLflow, so it is no output that a new run could be \
                      compared with; register models with an output's `register:` to reproduce them"
                 )));
             }
-            version.map(|it| (it.task.clone(), it.root))
+            version.map(|version| (version.task.clone(), version.root))
         }
         Ancestor::Remote { .. } | Ancestor::File { .. } => None,
     };
-    match found {
+
+    match task_and_root {
         Some((Some(task), root)) => Ok((task, root)),
         Some((None, _)) => Err(Status::failed_precondition(format!(
-            "{of} was added by a user, so there is no run to repeat; `runyard lineage {of}` shows who added it"
+            "{subject} was added by a user, so there is no run to repeat; `runyard lineage {subject}` shows who added it"
         ))),
         None => Err(Status::failed_precondition(format!(
-            "{of} has been removed, and its inputs are no longer kept"
+            "{subject} has been removed, and its inputs are no longer kept"
         ))),
     }
 }

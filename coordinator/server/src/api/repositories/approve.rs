@@ -20,27 +20,31 @@ pub(super) async fn approve(
     request: ApproveRunRequest,
 ) -> Result<ApproveRunResponse, Status> {
     let project = names::project(&request.project)?;
-    let is_repeated = already_applied(&ctx.replicated, principal.key).await?;
-    let archived = ctx.with_archived(&request.project, &request.run).await?;
-    let view = archived.replicated.linearizable_view().await.map_err(status)?;
+    let is_retry = already_applied(&ctx.replicated, principal.key).await?;
+    let run_ctx = ctx.with_archived(&request.project, &request.run).await?;
+    let view = run_ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &*view.state;
     let run = names::run(state, &project, &request.run)?;
-    let Some((trigger, pull)) = run.policy.trigger.as_ref().zip(run.policy.pull_request()) else {
+    let Some((trigger, pull_request)) = run.policy.trigger.as_ref().zip(run.policy.pull_request())
+    else {
         return Err(nothing_to_approve(state, run));
     };
+
     let awaits_gates = state.awaits_gate_approval(run);
-    let approves_run = match is_repeated {
-        true => gate_approver(state, run).is_none() && pull.fork,
-        false => state.hold_on(run) == Some(RunHold::Approval),
+    let approves_run = if is_retry {
+        gate_approver(state, run).is_none() && pull_request.fork
+    } else {
+        state.hold_on(run) == Some(RunHold::Approval)
     };
-    if !is_repeated {
-        let (name, user) = (run.name.clone(), principal.name);
+    if !is_retry {
+        let name = run.name.clone();
+        let user = principal.name;
         let command = if approves_run {
             Command::ApproveRun(ApproveRun { project, run: name, principal: user })
         } else if awaits_gates {
             Command::ApproveGateChanges(ApproveGateChanges {
                 repository: (project, trigger.repository.clone()),
-                pull_request: pull.number,
+                pull_request: pull_request.number,
                 run: name,
                 principal: user,
             })
@@ -49,14 +53,19 @@ pub(super) async fn approve(
         };
         propose_idempotent(&ctx.replicated, principal.key, command).await?;
     }
+
     let approved = if approves_run { "run" } else { "gates" };
     principal.told.say(format!("approved {approved}, commit {}", trigger.commit));
-    let pending_gates = pull.changed_gates.iter().filter(|_| approves_run && awaits_gates);
+    let pending_gates = if approves_run && awaits_gates {
+        pull_request.changed_gates.iter().map(ToString::to_string).collect()
+    } else {
+        Vec::new()
+    };
     Ok(ApproveRunResponse {
         run: run.name.to_string(),
         commit: trigger.commit.clone(),
         approved: approved.to_owned(),
-        pending_gates: pending_gates.map(ToString::to_string).collect(),
+        pending_gates,
     })
 }
 
@@ -77,13 +86,15 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
             "approving stage {stage} needs a reason; use `{command}`"
         ));
     }
+
     let mut tasks =
         run.stages.keys().flat_map(|stage| state.stage_tasks(&run.project, name, stage));
     let waiting_gate = tasks.find(|task| {
         task.state == TaskState::Active
             && task.gate.as_ref().is_some_and(|gate| gate.decision == GateDecision::Waiting)
     });
-    let why = match (waiting_gate, run.policy.pull_request(), gate_approver(state, run)) {
+
+    let reason = match (waiting_gate, run.policy.pull_request(), gate_approver(state, run)) {
         (Some(gate), ..) => format!(
             "its gate is waiting for a decision on the model; use `runyard gate approve {} \
              --reason TEXT`",
@@ -91,10 +102,10 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
         ),
         (None, None, _) => "it was not started by a pull request".to_owned(),
         (None, Some(_), Some(user)) => format!("{user} has already approved its changed gates"),
-        (None, Some(pull), None) if state.current_check(run).is_none() => format!(
+        (None, Some(pull_request), None) if state.current_check(run).is_none() => format!(
             "it is not the current run of open pull request #{}; approve the run that the pull \
              request's comment names",
-            pull.number
+            pull_request.number
         ),
         (None, Some(_), None) if run.state.is_final() => {
             "it has finished, and its pull request changes no gate".to_owned()
@@ -103,5 +114,5 @@ fn nothing_to_approve(state: &State, run: &Run) -> Status {
             "it is already allowed to start, and its pull request changes no gate".to_owned()
         }
     };
-    Status::failed_precondition(format!("run {name} has nothing to approve: {why}"))
+    Status::failed_precondition(format!("run {name} has nothing to approve: {reason}"))
 }

@@ -27,7 +27,7 @@ pub(super) async fn add(
     principal: Principal,
     request: SetRepositoryRequest,
 ) -> Result<RepositoryRef, Status> {
-    set(ctx, principal, request, true).await
+    store_settings(ctx, principal, request, true).await
 }
 
 pub(super) async fn update(
@@ -35,7 +35,7 @@ pub(super) async fn update(
     principal: Principal,
     request: SetRepositoryRequest,
 ) -> Result<RepositoryRef, Status> {
-    set(ctx, principal, request, false).await
+    store_settings(ctx, principal, request, false).await
 }
 
 pub(super) async fn propose(
@@ -49,11 +49,14 @@ pub(super) async fn propose(
 }
 
 fn command(principal: &Principal, key: &RepositoryRef, change: RepositoryChange) -> Command {
-    let (repository, principal) = (key.clone(), principal.name.clone());
-    Command::ChangeRepository(Box::new(ChangeRepository { repository, change, principal }))
+    Command::ChangeRepository(Box::new(ChangeRepository {
+        repository: key.clone(),
+        change,
+        principal: principal.name.clone(),
+    }))
 }
 
-async fn set(
+async fn store_settings(
     ctx: &ServerContext,
     principal: Principal,
     request: SetRepositoryRequest,
@@ -63,24 +66,29 @@ async fn set(
     if already_applied(&ctx.replicated, principal.key).await? {
         return Ok(key);
     }
+
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     let state = &*view.state;
     let settings = settings::parse(request.settings.unwrap_or_default())?;
     principal.told.say(format!("url {:?}", settings.url));
-    let change = match is_new {
-        true => RepositoryChange::Add(settings.clone()),
-        false => RepositoryChange::Update(settings.clone()),
+    let change = if is_new {
+        RepositoryChange::Add(settings.clone())
+    } else {
+        RepositoryChange::Update(settings.clone())
     };
+
     state.admits(&command(&principal, &key, change.clone())).map_err(|error| refused(&error))?;
     if is_new || find(state, &key)?.settings.url != settings.url {
         authorize_url(state, &principal, &settings.url)?;
     }
     settings::check_secrets(state, &key, &settings)?;
     probe(ctx, state, &key, &settings).await.map_err(|Problem { error, remedy }| {
-        let (verb, name) = (if is_new { "add" } else { "change" }, &key.1);
+        let verb = if is_new { "add" } else { "change" };
+        let name = &key.1;
         Status::failed_precondition(format!("cannot {verb} repository `{name}`: {error}; {remedy}"))
     })?;
     drop(view);
+
     propose(ctx, principal, &key, change).await?;
     Ok(key)
 }
@@ -91,9 +99,10 @@ fn authorize_url(state: &State, principal: &Principal, url: &str) -> Result<(), 
     if matches!(check_url(url), Ok(UrlKind::Http | UrlKind::Ssh)) {
         return Ok(());
     }
+
     let token = principal.token.clone();
-    let needed = AuthzContext { token, role: Some(Role::Admin), place: AuthzScope::All };
-    needed.permit(state).map_err(|refusal| {
+    let requirement = AuthzContext { token, role: Some(Role::Admin), place: AuthzScope::All };
+    requirement.permit(state).map_err(|refusal| {
         let message = format!("cannot use a path on the coordinator: {}", refusal.message());
         Status::new(refusal.code(), message)
     })
@@ -115,14 +124,16 @@ async fn probe(
             "give the key with `--ssh-key` and a token with `--credential`, or use `--forge none`",
         ));
     }
-    let (mirror, forge) =
-        (access.mirror(state, key, settings)?, access.forge(state, key, settings)?);
+
+    let mirror = access.mirror(state, key, settings)?;
+    let forge = access.forge(state, key, settings)?;
     let timed_out = |server: &str| {
         Problem::new(
             format!("{server} did not answer within {}s", PROBE_TIMEOUT.as_secs()),
             "check that the coordinators can reach it, and try again",
         )
     };
+
     let refs = async {
         timeout(PROBE_TIMEOUT, mirror.list_refs())
             .await
@@ -131,11 +142,12 @@ async fn probe(
     };
     let pull_requests = async {
         if let Some(forge) = &forge {
-            let listed = timeout(PROBE_TIMEOUT, forge.open_pull_requests()).await;
-            listed.map_err(|_| timed_out("the forge's API"))??;
+            let listing = timeout(PROBE_TIMEOUT, forge.open_pull_requests()).await;
+            listing.map_err(|_| timed_out("the forge's API"))??;
         }
         Ok::<_, Problem>(())
     };
+
     let (refs, pull_requests) = tokio::join!(refs, pull_requests);
     refs.and(pull_requests)
 }

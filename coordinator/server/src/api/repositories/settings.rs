@@ -25,14 +25,15 @@ const URL_BYTES_MAX: usize = 2_000;
 const ITEM_BYTES_MAX: usize = 255;
 
 /// Parses the settings of a request.
-pub(super) fn parse(given: v1::RepositorySettings) -> Result<RepositorySettings, Status> {
-    if given.url.len() > URL_BYTES_MAX {
+pub(super) fn parse(requested: v1::RepositorySettings) -> Result<RepositorySettings, Status> {
+    if requested.url.len() > URL_BYTES_MAX {
         return Err(invalid("repository URL", format!("it is longer than {URL_BYTES_MAX} bytes")));
     }
-    check_url(&given.url)
+    check_url(&requested.url)
         .map_err(|error| Status::invalid_argument(format!("{error}; {}", error.remedy())))?;
-    let (forge, api) = forge_and_api(&given)?;
-    let credential = optional_secret("--credential", &given.credential)?;
+
+    let (forge, api) = forge_and_api(&requested)?;
+    let credential = optional_secret("--credential", &requested.credential)?;
     if forge.is_some() && credential.is_none() {
         return Err(Status::invalid_argument(
             "the forge needs an access token to list pull requests and post statuses; store one \
@@ -40,25 +41,32 @@ pub(super) fn parse(given: v1::RepositorySettings) -> Result<RepositorySettings,
              for pushes and schedules only",
         ));
     }
-    check_list("--release", &given.release, RELEASE_PATTERNS_MAX)?;
-    for pattern in &given.release {
+
+    check_list("--release", &requested.release, RELEASE_PATTERNS_MAX)?;
+    for pattern in &requested.release {
         runyard_leader::triggers::check_release_pattern(pattern)
-            .map_err(|why| invalid(&format!("--release {pattern:?}"), why))?;
+            .map_err(|reason| invalid(&format!("--release {pattern:?}"), reason))?;
     }
-    check_list("--branch-secret", &given.branch_secrets, BRANCH_SECRETS_MAX)?;
-    let branch_secrets = given.branch_secrets.iter().map(|name| secret("--branch-secret", name));
+    check_list("--branch-secret", &requested.branch_secrets, BRANCH_SECRETS_MAX)?;
+    let branch_secrets =
+        requested.branch_secrets.iter().map(|name| secret("--branch-secret", name));
+
     Ok(RepositorySettings {
         forge,
         api,
         credential,
-        ssh_key: optional_secret("--ssh-key", &given.ssh_key)?,
-        webhook_secret: optional_secret("--webhook-secret", &given.webhook_secret)?,
-        poll: poll_interval(given.poll_ms)?,
-        files: files(given.files)?,
-        release: given.release,
+        ssh_key: optional_secret("--ssh-key", &requested.ssh_key)?,
+        webhook_secret: optional_secret("--webhook-secret", &requested.webhook_secret)?,
+        poll: poll_interval(requested.poll_ms)?,
+        files: files(requested.files)?,
+        release: requested.release,
         branch_secrets: branch_secrets.collect::<Result<_, _>>()?,
-        link: if given.link.is_empty() { given.link } else { base_url("--link", &given.link)? },
-        url: given.url,
+        link: if requested.link.is_empty() {
+            requested.link
+        } else {
+            base_url("--link", &requested.link)?
+        },
+        url: requested.url,
     })
 }
 
@@ -68,13 +76,15 @@ pub(super) fn check_secrets(
     (project, repository): &RepositoryRef,
     settings: &RepositorySettings,
 ) -> Result<(), Status> {
-    let single = [
+    let credentials = [
         ("--credential", &settings.credential),
         ("--ssh-key", &settings.ssh_key),
         ("--webhook-secret", &settings.webhook_secret),
     ];
-    let single = single.into_iter().filter_map(|(flag, name)| Some((flag, name.as_ref()?)));
-    for (flag, name) in single.chain(settings.branch_secrets.iter().map(|n| ("--branch-secret", n)))
+    let credentials =
+        credentials.into_iter().filter_map(|(flag, name)| Some((flag, name.as_ref()?)));
+    for (flag, name) in
+        credentials.chain(settings.branch_secrets.iter().map(|name| ("--branch-secret", name)))
     {
         if !state.secrets.contains_key(&(project.clone(), name.clone())) {
             // Access tokens have lower-case letters, and some are valid names.
@@ -86,31 +96,34 @@ pub(super) fn check_secrets(
             )));
         }
     }
+
     for name in &settings.branch_secrets {
         if settings.credentials().any(|credential| credential == name) {
-            let why =
+            let reason =
                 format!("secret {name} is a credential of this repository, so no stage can get it");
-            return Err(invalid("--branch-secret", why));
+            return Err(invalid("--branch-secret", reason));
         }
         // The new settings replace the repository's old credentials.
         if state.secret_reservation(project, name)
             != Some(SecretReservation::Repository(repository))
         {
             check_not_reserved(state, project, name)
-                .map_err(|why| invalid("--branch-secret", why))?;
+                .map_err(|reason| invalid("--branch-secret", reason))?;
         }
     }
     Ok(())
 }
 
-fn invalid(what: &str, why: impl std::fmt::Display) -> Status {
-    Status::invalid_argument(format!("invalid {what}: {why}"))
+fn invalid(setting: &str, reason: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(format!("invalid {setting}: {reason}"))
 }
 
-fn forge_and_api(given: &v1::RepositorySettings) -> Result<(Option<ForgeKind>, String), Status> {
+fn forge_and_api(
+    requested: &v1::RepositorySettings,
+) -> Result<(Option<ForgeKind>, String), Status> {
     use runyard_forge::ForgeKind::{GitHub, GitLab, Gitea};
-    let kind = match given.forge.as_str() {
-        "" => guess_forge(&given.url),
+    let kind = match requested.forge.as_str() {
+        "" => guess_forge(&requested.url),
         "github" => Some(GitHub),
         "gitlab" => Some(GitLab),
         "gitea" => Some(Gitea),
@@ -118,13 +131,14 @@ fn forge_and_api(given: &v1::RepositorySettings) -> Result<(Option<ForgeKind>, S
         _ => return Err(invalid("--forge", "use github, gitlab, gitea or none")),
     };
     let Some(kind) = kind else {
-        return match given.api.is_empty() {
-            true => Ok((None, String::new())),
-            false => Err(invalid("--api", "it needs `--forge github`, `gitlab` or `gitea`")),
-        };
+        if !requested.api.is_empty() {
+            return Err(invalid("--api", "it needs `--forge github`, `gitlab` or `gitea`"));
+        }
+        return Ok((None, String::new()));
     };
-    let api = match given.api.as_str() {
-        "" => default_api(kind, &given.url)
+
+    let api = match requested.api.as_str() {
+        "" => default_api(kind, &requested.url)
             .map_err(|error| Status::invalid_argument(format!("{error}; {}", error.remedy())))?,
         api => base_url("--api", api)?,
     };
@@ -144,6 +158,7 @@ fn base_url(flag: &str, text: &str) -> Result<String, Status> {
         matches!(uri.scheme_str(), Some("http" | "https"))
             && uri.host().is_some_and(|host| !host.is_empty())
     };
+
     if text.len() <= URL_BYTES_MAX && text.chars().all(is_plain) && text.parse().is_ok_and(is_http)
     {
         return Ok(text.trim_end_matches('/').to_owned());
@@ -175,14 +190,15 @@ fn poll_interval(ms: u64) -> Result<DurationMs, Status> {
 
 fn files(paths: Vec<String>) -> Result<Vec<String>, Status> {
     check_list("--file", &paths, FILES_MAX)?;
+
     let mut files = Vec::new();
-    for given in &paths {
-        let path = given.strip_prefix("./").unwrap_or(given).to_owned();
+    for requested_path in &paths {
+        let path = requested_path.strip_prefix("./").unwrap_or(requested_path).to_owned();
         let is_clean = path.split('/').all(|part| !matches!(part, "" | "." | ".." | ".git"))
             && !path.contains(|c: char| c.is_control() || c == '\\');
         if !is_clean {
             return Err(invalid(
-                &format!("--file {given:?}"),
+                &format!("--file {requested_path:?}"),
                 "use a path from the repository's root without `..`, such as ci/runyard.yaml",
             ));
         }
@@ -190,6 +206,7 @@ fn files(paths: Vec<String>) -> Result<Vec<String>, Status> {
             files.push(path);
         }
     }
+
     Ok(if files.is_empty() { vec![DEFAULT_FILE.to_owned()] } else { files })
 }
 

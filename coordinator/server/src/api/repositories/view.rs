@@ -16,6 +16,7 @@ pub(super) fn summary(
     let key = (repository.project.clone(), repository.name.clone());
     let undelivered = state.ci.outbox.keys().filter(|item| item.repository() == Some(&key)).count();
     let problems = status.problems.into_iter().chain(status.delivery_problem);
+
     v1::Repository {
         project: repository.project.to_string(),
         name: repository.name.to_string(),
@@ -63,6 +64,7 @@ fn settings(settings: &RepositorySettings) -> v1::RepositorySettings {
         Some(ForgeKind::Gitea) => "gitea",
         None => "none",
     };
+
     v1::RepositorySettings {
         url: settings.url.clone(),
         forge: forge.to_owned(),

@@ -12,13 +12,15 @@ use crate::auth::authentication::Principal;
 /// speaks for the pipeline.
 pub(super) fn requested_change(
     state: &State,
-    (project, pipeline): (&ProjectName, &Pipeline),
+    project: &ProjectName,
+    pipeline: &Pipeline,
     request: &SubmitRequest,
     file_name: &str,
 ) -> Option<DataTriggerChange> {
     if request.no_promote || !request.only_stages.is_empty() {
         return None;
     }
+
     let Some(declaration) = TriggerDeclaration::of(pipeline) else {
         // Without a trigger to withdraw, the submission must suit an older state version.
         let key = (project.clone(), TriggerOwner::Submitted(pipeline.name.clone()));
@@ -28,8 +30,12 @@ pub(super) fn requested_change(
             .contains_key(&key)
             .then_some(DataTriggerChange::Withdraw);
     };
-    let (text, params) = (request.pipeline.clone(), request.params.clone());
-    let file = SubmittedFile { name: file_name.to_owned(), text, params };
+
+    let file = SubmittedFile {
+        name: file_name.to_owned(),
+        text: request.pipeline.clone(),
+        params: request.params.clone(),
+    };
     Some(DataTriggerChange::Declare(declaration, file))
 }
 
@@ -38,22 +44,26 @@ pub(super) fn requested_change(
 pub(super) fn review(
     state: &State,
     principal: &Principal,
-    (project, pipeline): (&ProjectName, &PipelineName),
+    project: &ProjectName,
+    pipeline: &PipelineName,
     change: &mut Option<DataTriggerChange>,
 ) -> Option<String> {
     let requested = change.take()?;
     if state.repository_with_trigger(project, pipeline).is_some() {
         return None;
     }
+
     let key = (project.clone(), TriggerOwner::Submitted(pipeline.clone()));
     let current = state.data_triggers.triggers.get(&key);
     let is_operator = principal.grants.role_in(Some(project)) >= Some(Role::Operator);
-    if !is_operator && current.is_some_and(|it| state.is_privileged_trigger(project, it)) {
+    if !is_operator && current.is_some_and(|trigger| state.is_privileged_trigger(project, trigger))
+    {
         return Some(format!(
             "an operator set the data trigger of {pipeline}, so this run leaves it as it is; see \
              `runyard triggers ls`"
         ));
     }
+
     let warning = (requested == DataTriggerChange::Withdraw).then(|| {
         format!(
             "the file has no `dataset` or `model` trigger and no `on-alarm: run`, so new data no longer starts {pipeline}"

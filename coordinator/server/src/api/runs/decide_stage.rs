@@ -25,17 +25,21 @@ pub(super) async fn decide(
         .pipeline
         .stage(stage.as_str())
         .ok_or_else(|| Status::not_found(format!("stage `{key}` not found")))?;
+
     let role = run
         .approver_role(definition)
         .ok_or_else(|| Status::failed_precondition(format!("stage {key} has no `approval:`")))?;
     require_project_role(&ctx.replicated.local_view().state, &principal, &run.project, role.into())
         .map_err(|status| {
-            let demand = match definition.approval {
-                Some(own) if own == role => format!("has `approval: {}`", role.as_str()),
+            let requirement = match definition.approval {
+                Some(declared_role) if declared_role == role => {
+                    format!("has `approval: {}`", role.as_str())
+                }
                 _ => format!("waits for the {} role", role.as_str()),
             };
-            Status::new(status.code(), format!("stage {key} {demand}: {}", status.message()))
+            Status::new(status.code(), format!("stage {key} {requirement}: {}", status.message()))
         })?;
+
     let decision = DecideStage {
         project: run.project.clone(),
         run: run.name.clone(),
@@ -45,10 +49,11 @@ pub(super) async fn decide(
         reason: request.reason,
     };
     propose_idempotent(&ctx.replicated, principal.key, Command::DecideStage(decision)).await?;
+
     // The decision may have ended the run, which can then be archived at any moment.
     let view =
         ctx.with_archived(&request.project, &run.name.to_string()).await?.replicated.local_view();
-    let decided =
+    let approval =
         view.state.run(&run.project, &run.name).and_then(|run| approval_view(run, &stage));
-    decided.ok_or_else(|| Status::not_found(format!("run {} was deleted", run.name)))
+    approval.ok_or_else(|| Status::not_found(format!("run {} was deleted", run.name)))
 }

@@ -7,10 +7,13 @@ use runyard_types::{AttemptKey, WorkerKey};
 /// Returns the latest hang of any attempt of `tasks`, preferring one that still lasts.
 pub(super) fn latest_hang(tasks: &[&Task]) -> Option<v1::Hang> {
     let hangs = tasks.iter().flat_map(|task| {
-        task.attempts.iter().filter_map(move |it| Some((task, it, it.hang.as_ref()?)))
+        task.attempts
+            .iter()
+            .filter_map(move |attempt| Some((task, attempt, attempt.hang.as_ref()?)))
     });
     let (task, attempt, hang) = hangs
         .max_by_key(|(_, attempt, hang)| (attempt.ongoing_hang().is_some(), hang.detected_at))?;
+
     let state = match (hang.status, &attempt.outcome) {
         (HangStatus::Resumed, _) => "resumed",
         (HangStatus::Warned | HangStatus::Stopped, None) => "ongoing",
@@ -37,12 +40,18 @@ pub(super) fn hang_warning(task: &Task) -> Option<String> {
 /// Returns the rank whose failure ended a distributed task.
 pub(super) fn first_failure(task: &Task) -> Option<v1::FirstFailure> {
     let has_failed = matches!(task.state, TaskState::Failed | TaskState::Error);
-    let attempt = task.attempts.last().filter(|it| has_failed && it.stopping_hang().is_none())?;
+    let attempt =
+        task.attempts.last().filter(|attempt| has_failed && attempt.stopping_hang().is_none())?;
     let error = task.result.rank_error.as_deref();
-    let is_distributed = attempt.workers.len() > 1 || error.is_some_and(|it| it.rank.is_some());
+    let is_distributed =
+        attempt.workers.len() > 1 || error.is_some_and(|error| error.rank.is_some());
     // A task also fails if its workers succeed but their outputs conflict.
     let has_exited_cleanly = attempt.exit.as_ref().is_some_and(|exit| exit.code == Some(0));
-    let rank = attempt.decisive.filter(|_| is_distributed && !has_exited_cleanly)?;
+    if !is_distributed || has_exited_cleanly {
+        return None;
+    }
+
+    let rank = attempt.decisive?;
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     Some(v1::FirstFailure {
         worker: WorkerKey { attempt: key, rank }.to_string(),

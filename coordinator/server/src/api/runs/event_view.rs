@@ -21,11 +21,12 @@ pub(crate) fn event(event: &Event) -> v1::Event {
 
 /// Returns an event's machine-readable attributes, so that clients need not parse its message.
 fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
-    let mut all = BTreeMap::new();
-    let mut put = |name: &str, value: String| drop(all.insert(name.to_owned(), value));
+    let mut attributes = BTreeMap::new();
+    let mut put = |name: &str, value: String| drop(attributes.insert(name.to_owned(), value));
     if let Some(run) = kind.run() {
         put("run", run.to_string());
     }
+
     match kind {
         EventKind::RunFinished { state, .. } | EventKind::TaskFinished { state, .. } => {
             put("state", state.clone())
@@ -75,21 +76,29 @@ fn attributes(kind: &EventKind) -> BTreeMap<String, String> {
         EventKind::OrphanStopping { worker, .. } => put("worker", worker.clone()),
         EventKind::NodeLiveness { liveness, .. } => put("liveness", liveness.clone()),
         EventKind::NodeHealth { trouble, .. } => put("trouble", trouble.clone()),
-        EventKind::NodeApart { why, .. } => put("why", why.clone()),
+        EventKind::NodeApart { why: reason, .. } => put("why", reason.clone()),
         EventKind::DeviceHealth { device, trouble, offered, .. } => {
             put("device", device.clone());
             put("trouble", trouble.clone());
             put("offered", (*offered || trouble.is_empty()).to_string());
         }
         EventKind::NodeEligibility { eligibility, .. } => put("eligibility", eligibility.clone()),
-        EventKind::TokenAlarm { why, first, asked, address, times, .. } => {
-            put("why", why.clone());
+        EventKind::TokenAlarm {
+            why: reason,
+            first: joined_member,
+            asked: requested_node,
+            address,
+            times,
+            ..
+        } => {
+            put("why", reason.clone());
             put("address", address.clone());
-            put("asked", asked.as_ref().map(ToString::to_string).unwrap_or_default());
-            put("first", first.as_ref().map(ToString::to_string).unwrap_or_default());
+            put("asked", requested_node.as_ref().map(ToString::to_string).unwrap_or_default());
+            put("first", joined_member.as_ref().map(ToString::to_string).unwrap_or_default());
             put("times", times.to_string());
         }
         _ => {}
     }
-    all
+
+    attributes
 }

@@ -7,6 +7,9 @@ use runyard_history::event_filter::is_about;
 use runyard_history::lookup::{self, run_events};
 use runyard_proto::v1::{Event, EventsRequest};
 use runyard_state::EventNumber;
+use runyard_state::entity::Grants;
+use runyard_transport::task::blocking;
+use runyard_types::ProjectName;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -17,10 +20,10 @@ use crate::auth::{authentication, authorization};
 use crate::context::ServerContext;
 
 /// Maximum number of events read from one state view.
-const BATCH: usize = 1_000;
+const BATCH_EVENTS_MAX: usize = 1_000;
 /// Minimum interval between reads of the state when following. A burst of changes then costs one
 /// read, however many watchers there are.
-const INTERVAL: Duration = Duration::from_millis(20);
+const READ_INTERVAL: Duration = Duration::from_millis(20);
 /// Minimum interval between bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -30,131 +33,165 @@ pub(super) async fn events(
     ctx: ServerContext,
     token: String,
     request: EventsRequest,
-    send: mpsc::Sender<Result<Event, Status>>,
+    sender: mpsc::Sender<Result<Event, Status>>,
 ) {
     let project = match names::project(&request.project) {
         Ok(project) => project,
-        Err(error) => return drop(send.send(Err(error)).await),
+        Err(error) => return drop(sender.send(Err(error)).await),
     };
+
     let mut changes = ctx.replicated.watch();
     // The start position is inclusive.
-    let mut next = (request.from_index, request.from_n);
+    let mut next_number = (request.from_index, request.from_n);
     if request.from_index == 0 && request.limit > 0 {
-        next = last(&ctx, &token, &project, &request).await;
+        next_number = tail_start(&ctx, &token, &project, &request).await;
     }
+
     // A following client that falls behind gets an error and must list again, because the read
     // model lacks the events of archived runs.
-    let mut looks_back = !request.follow || request.from_index == 0;
-    let mut marked: Option<Instant> = None;
+    let mut may_read_history = !request.follow || request.from_index == 0;
+    let mut last_bookmark_at: Option<Instant> = None;
+
     loop {
-        let looked = Instant::now();
+        let read_at = Instant::now();
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
-        let (index, floor) = (view.index, view.state.events_floor);
+        let index = view.index;
+        let floor = view.state.events_floor;
         let grants = authentication::current_token_grants(&view.state, &token);
-        let here = view.state.events.range(next..).take(BATCH);
-        let here: Vec<_> = here.map(|(number, event)| (*number, Arc::clone(event))).collect();
+        let batch = view.state.events.range(next_number..).take(BATCH_EVENTS_MAX);
+        let batch: Vec<_> = batch.map(|(number, event)| (*number, Arc::clone(event))).collect();
         // Drop the view before sending. Otherwise each stalled client would keep a whole state in
         // memory.
         drop(view);
-        if looks_back && floor != (0, 0) && next <= floor {
-            let found =
-                lookup::events(&ctx.history_context(), &project, &request.subject, next, BATCH)
-                    .await;
-            if let Ok(found) = found.as_ref().map_err(drop)
-                && found.next > next
+
+        if may_read_history && floor != (0, 0) && next_number <= floor {
+            let history_page = lookup::events(
+                &ctx.history_context(),
+                &project,
+                &request.subject,
+                next_number,
+                BATCH_EVENTS_MAX,
+            )
+            .await;
+            if let Ok(history_page) = history_page.as_ref().map_err(drop)
+                && history_page.next > next_number
             {
-                for event in found.items.iter().filter(|event| authorization::sees(&grants, event))
+                for event in
+                    history_page.items.iter().filter(|event| authorization::sees(&grants, event))
                 {
-                    if send.send(Ok(event_view::event(event))).await.is_err() {
+                    if sender.send(Ok(event_view::event(event))).await.is_err() {
                         return;
                     }
                 }
-                next = found.next;
+                next_number = history_page.next;
                 continue;
             }
         }
-        if next != (0, 0) && next <= floor {
-            let (index, n) = floor;
-            let text = format!(
-                "events up to {index}.{n} are no longer retained on this coordinator; list again and resume \
-                 from {}",
-                index + 1
-            );
-            return drop(send.send(Err(Status::out_of_range(text))).await);
+
+        if next_number != (0, 0) && next_number <= floor {
+            return drop(sender.send(Err(not_retained(floor))).await);
         }
-        let full = here.len() == BATCH;
-        for (number, event) in here {
-            next = (number.0, number.1 + 1);
-            if event.project.as_ref().is_some_and(|own| *own != project)
-                || !is_about(&event, &request.subject)
-                || !authorization::sees(&grants, &event)
-            {
+
+        let is_batch_full = batch.len() == BATCH_EVENTS_MAX;
+        for (number, event) in batch {
+            next_number = (number.0, number.1 + 1);
+            if !is_selected(&event, &project, &request.subject, &grants) {
                 continue;
             }
-            if send.send(Ok(event_view::event(&event))).await.is_err() {
+            if sender.send(Ok(event_view::event(&event))).await.is_err() {
                 return;
             }
         }
-        if full {
+        if is_batch_full {
             continue;
         }
         if !request.follow {
             return;
         }
-        looks_back = false;
-        if marked.is_none_or(|at| looked.duration_since(at) >= BOOKMARK_INTERVAL) {
-            marked = Some(looked);
+
+        may_read_history = false;
+        if last_bookmark_at.is_none_or(|at| read_at.duration_since(at) >= BOOKMARK_INTERVAL) {
+            last_bookmark_at = Some(read_at);
             let bookmark = Event { index, bookmark: true, ..Event::default() };
-            if send.send(Ok(bookmark)).await.is_err() {
+            if sender.send(Ok(bookmark)).await.is_err() {
                 return;
             }
         }
-        let next_look = async {
+
+        let next_change = async {
             let changed = changes.changed().await;
-            sleep_until(looked + INTERVAL).await;
+            sleep_until(read_at + READ_INTERVAL).await;
             changed
         };
         tokio::select! {
             // Cancel-safe: a watch channel, a timer, and waiting for a channel to close.
-            changed = next_look => if changed.is_err() { return },
-            () = send.closed() => return,
+            changed = next_change => if changed.is_err() { return },
+            () = sender.closed() => return,
         }
     }
 }
 
+/// Returns whether a request for `subject` in `project` covers the event, and `grants` may see it.
+fn is_selected(
+    event: &runyard_state::Event,
+    project: &ProjectName,
+    subject: &str,
+    grants: &Grants,
+) -> bool {
+    event.project.as_ref().is_none_or(|event_project| event_project == project)
+        && is_about(event, subject)
+        && authorization::sees(grants, event)
+}
+
+/// Returns the error for a stream that needs events up to `floor`, which the state has dropped.
+fn not_retained(floor: EventNumber) -> Status {
+    let (index, n) = floor;
+    Status::out_of_range(format!(
+        "events up to {index}.{n} are no longer retained on this coordinator; list again and resume \
+         from {}",
+        index + 1
+    ))
+}
+
 /// Returns the number of the first of the last `limit` matching events, as far as it can be
 /// determined.
-async fn last(
+async fn tail_start(
     ctx: &ServerContext,
     token: &str,
-    project: &runyard_types::ProjectName,
+    project: &ProjectName,
     request: &EventsRequest,
 ) -> EventNumber {
-    let (view, limit) = (ctx.replicated.local_view(), request.limit as usize);
-    let (floor, grants) =
-        (view.state.events_floor, authentication::current_token_grants(&view.state, token));
-    let here = view.state.events.iter().rev().filter(|(_, event)| {
-        event.project.as_ref().is_none_or(|own| own == project)
-            && is_about(event, &request.subject)
-            && authorization::sees(&grants, event)
-    });
-    let here: Vec<EventNumber> = here.take(limit).map(|(number, _)| *number).collect();
-    let first = here.last().copied().unwrap_or((floor.0, floor.1 + 1));
-    if here.len() == limit || floor == (0, 0) {
-        return first;
+    let view = ctx.replicated.local_view();
+    let limit = request.limit as usize;
+    let floor = view.state.events_floor;
+    let grants = authentication::current_token_grants(&view.state, token);
+
+    let in_state = view
+        .state
+        .events
+        .iter()
+        .rev()
+        .filter(|(_, event)| is_selected(event, project, &request.subject, &grants));
+    let in_state: Vec<EventNumber> = in_state.take(limit).map(|(number, _)| *number).collect();
+    let first_in_state = in_state.last().copied().unwrap_or((floor.0, floor.1 + 1));
+    if in_state.len() == limit || floor == (0, 0) {
+        return first_in_state;
     }
     drop(view);
-    let (project, subject) = (project.clone(), request.subject.clone());
+
+    let project = project.clone();
+    let subject = request.subject.clone();
     let ctx = ctx.clone();
-    let found = tokio::task::spawn_blocking(move || {
-        match run_events(&ctx.history_context(), &project, &subject) {
-            Some(past) => past.map(|mut past| past.split_off(past.len().saturating_sub(limit))),
-            None => ctx.read_model.newest(&project, &subject, limit),
+    let history = blocking(move || match run_events(&ctx.history_context(), &project, &subject) {
+        Some(archived) => {
+            archived.map(|mut archived| archived.split_off(archived.len().saturating_sub(limit)))
         }
+        None => ctx.read_model.newest(&project, &subject, limit),
     });
-    let older = found.await.ok().and_then(Result::ok).and_then(|all| Some(all.first()?.number));
-    older.map_or(first, |older| older.min(first))
+    let first_in_history =
+        history.await.ok().and_then(Result::ok).and_then(|events| Some(events.first()?.number));
+    first_in_history.map_or(first_in_state, |first_in_history| first_in_history.min(first_in_state))
 }
 
 #[cfg(test)]

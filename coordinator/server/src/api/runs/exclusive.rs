@@ -10,12 +10,17 @@ use runyard_types::{AttemptKey, TimestampMs, WorkerKey};
 
 /// Describes where the attempt is and when another may start, if its node is unreachable and its
 /// lease has not expired.
-pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Option<String> {
+pub(crate) fn describe_unreachable_attempt(
+    state: &State,
+    timeouts: NodeTimeouts,
+    task: &Task,
+) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
     let attempt = task.attempts.last().filter(|attempt| !attempt.lease_over)?;
     let node = state.nodes.get(&attempt.workers.first()?.node)?;
     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
     let (since, until) = replaceable_at(state, timeouts, node, &WorkerKey { attempt, rank: 0 })?;
+
     Some(format!(
         "it is on {}, which has been {} since {}; the stage is exclusive, so it stops itself within its \
          lease of {lease}, and a new attempt may start at {} unless the node returns first",
@@ -27,13 +32,14 @@ pub(crate) fn unheard(state: &State, timeouts: NodeTimeouts, task: &Task) -> Opt
 }
 
 /// Describes the earlier attempt that blocks the next one even though it has ended.
-pub(crate) fn held_up(state: &State, task: &Task) -> Option<String> {
+pub(crate) fn describe_blocking_attempt(state: &State, task: &Task) -> Option<String> {
     let lease = state.lease_of(&task.key)?;
     let attempt = state.holding(task)?;
     let worker = attempt.workers.iter().find(|worker| worker.phase != WorkerPhase::Released)?;
-    let why = worker.wedged.as_ref().map(|wedged| format!(": {wedged}")).unwrap_or_default();
+    let wedged_detail =
+        worker.wedged.as_ref().map(|wedged| format!(": {wedged}")).unwrap_or_default();
     Some(format!(
-        "processes of attempt {} may still be running on {}{why}; the stage is exclusive, so a new attempt \
+        "processes of attempt {} may still be running on {}{wedged_detail}; the stage is exclusive, so a new attempt \
          starts when they have exited, or when the node is lost and the lease of {lease} has expired",
         attempt.number, worker.node
     ))

@@ -11,25 +11,28 @@ pub(super) fn mark_outputs(view: &mut v1::Run, state: &State, run: &Run) {
     if !state.is_past_retention(run, RetainedData::Outputs) {
         return;
     }
+
     let rules = RetentionRules::new(state, &run.project);
     let retention = rules.for_run(run);
     let reason = state.retention.describe_expiry(&run.project, RetainedData::Outputs);
-    for shown in view.stages.iter_mut().flat_map(|stage| &mut stage.tasks) {
+
+    for task_view in view.stages.iter_mut().flat_map(|stage| &mut stage.tasks) {
         let task =
-            TaskKey::parse(&run.project, &shown.key).ok().and_then(|key| state.tasks.get(&key));
+            TaskKey::parse(&run.project, &task_view.key).ok().and_then(|key| state.tasks.get(&key));
         if task.is_some_and(|task| matches!(retention.outputs(task), BlobLifetime::Expired(_))) {
-            shown.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
+            task_view.outputs.iter_mut().for_each(|output| output.expired = Some(reason.clone()));
         }
     }
 }
 
 /// Checks that an archived run still has the code and inputs with which it is submitted again.
 pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status> {
-    let is_kept = !state.is_past_retention(run, RetainedData::Outputs)
+    let is_retained = !state.is_past_retention(run, RetainedData::Outputs)
         || RetentionRules::new(state, &run.project).version_made_by(&run.name).is_some();
-    if is_kept {
+    if is_retained {
         return Ok(());
     }
+
     Err(Status::failed_precondition(format!(
         "run {} cannot be retried: its files have {}; start a new run with `runyard run`",
         run.name,
@@ -41,9 +44,10 @@ pub(super) fn check_code_retained(state: &State, run: &Run) -> Result<(), Status
 pub(super) fn retry_warnings(state: &State, run: &Run) -> Vec<String> {
     let tasks = state.tasks_with_expired_checkpoints(run);
     let Some(first) = tasks.first() else { return Vec::new() };
+
     let others = match tasks.len() {
         1 => String::new(),
-        all => format!(" and {} other tasks", all - 1),
+        count => format!(" and {} other tasks", count - 1),
     };
     let reason = state.retention.describe_expiry(&run.project, RetainedData::Checkpoints);
     vec![format!(
@@ -57,6 +61,7 @@ pub(super) fn cache_miss_note(state: &State, project: &ProjectName) -> String {
     if !has_expired(RetainedData::Outputs) {
         return String::new();
     }
+
     let period = |data| state.retention.period(project, data);
     format!(
         ". A result also leaves the cache when it is past the retention for outputs ({}) and for cache \

@@ -9,6 +9,7 @@ use runyard_leader::sweep::summarize_sweep;
 use runyard_proto::v1::{ListRunsRequest, ListRunsResponse, Run};
 use runyard_replication::StateView;
 use runyard_state::{State, entity};
+use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, Uid};
 use tonic::Status;
 
@@ -17,7 +18,7 @@ use crate::context::ServerContext;
 use crate::grpc_status;
 
 /// Maximum number of runs per page.
-const PAGE: usize = 1_000;
+const PAGE_RUNS_MAX: usize = 1_000;
 
 /// The sort key of a run: its creation time and UID.
 type RunSortKey = (u64, Uid);
@@ -29,66 +30,83 @@ pub(super) async fn page(
     project: ProjectName,
     request: &ListRunsRequest,
 ) -> Result<ListRunsResponse, Status> {
-    let behind = match request.page_token.as_str() {
+    let older_than = match request.page_token.as_str() {
         "" => None,
-        token => Some(order(token).ok_or_else(|| {
+        token => Some(parse_page_token(token).ok_or_else(|| {
             Status::invalid_argument(format!("invalid page token `{token}`; restart the listing"))
         })?),
     };
-    let limit = if request.limit == 0 { PAGE } else { (request.limit as usize).min(PAGE) };
-    let mut found: BTreeMap<Reverse<RunSortKey>, Run> = BTreeMap::new();
+    let limit = if request.limit == 0 {
+        PAGE_RUNS_MAX
+    } else {
+        (request.limit as usize).min(PAGE_RUNS_MAX)
+    };
+
+    let mut runs: BTreeMap<Reverse<RunSortKey>, Run> = BTreeMap::new();
     if request.all
         && let Some(archive) = view.state.archives.get(&project)
     {
-        let (model, own) = (Arc::clone(&ctx.read_model), project.clone());
+        let read_model = Arc::clone(&ctx.read_model);
+        let run_project = project.clone();
         // Fetch extra rows, because the read model may still have recently deleted runs.
         let count = limit + 1 + archive.deleted.map_or(0, |deleted| deleted.runs as usize);
-        let rows = tokio::task::spawn_blocking(move || model.archived_runs(&own, behind, count));
+        let rows = blocking(move || read_model.archived_runs(&run_project, older_than, count));
         let rows = rows.await.map_err(grpc_status::task_failed("list archived runs"))?;
         let rows = rows.map_err(|error| {
             Status::unavailable(format!(
                 "failed to list archived runs from the read model: {error}"
             ))
         })?;
-        let shown = rows.iter().filter_map(|row| {
+
+        let archived_runs = rows.iter().filter_map(|row| {
             let is_deleted = view.state.is_deleted(&project, &row.name.parse().ok()?);
-            let order = Reverse((row.created_ms, Uid::parse(&row.uid)?));
-            (!is_deleted).then_some((order, row.summary()?))
+            let sort_key = Reverse((row.created_ms, Uid::parse(&row.uid)?));
+            (!is_deleted).then_some((sort_key, row.summary()?))
         });
-        found.extend(shown);
+        runs.extend(archived_runs);
     }
-    let mut live: Vec<_> = view
+
+    let mut live_runs: Vec<_> = view
         .state
         .runs
         .iter()
-        .filter(|((own, _), run)| *own == project && (request.all || !run.state.is_final()))
+        .filter(|((run_project, _), run)| {
+            *run_project == project && (request.all || !run.state.is_final())
+        })
         .map(|(_, run)| ((run.created_at.0, run.uid), run))
-        .filter(|(order, _)| behind.is_none_or(|behind| *order < behind))
+        .filter(|(sort_key, _)| older_than.is_none_or(|older_than| *sort_key < older_than))
         .collect();
-    live.sort_by_key(|(order, _)| Reverse(*order));
+    live_runs.sort_by_key(|(sort_key, _)| Reverse(*sort_key));
     // The map deduplicates a run that was archived after the view was taken.
-    let shown = live.into_iter().take(limit + 1);
-    found.extend(shown.map(|(order, run)| (Reverse(order), listed_run(&view.state, run))));
-    let last = found.keys().nth(limit - 1).filter(|_| found.len() > limit);
-    let next_page_token = last.map_or_else(String::new, |Reverse((ms, uid))| format!("{ms}.{uid}"));
-    let items = found.into_values().take(limit).collect();
+    let newest = live_runs.into_iter().take(limit + 1);
+    runs.extend(newest.map(|(sort_key, run)| (Reverse(sort_key), listed_run(&view.state, run))));
+
+    let page_end = if runs.len() > limit { runs.keys().nth(limit - 1) } else { None };
+    let next_page_token = page_end
+        .map_or_else(String::new, |Reverse((created_ms, uid))| format!("{created_ms}.{uid}"));
+    let items = runs.into_values().take(limit).collect();
     Ok(ListRunsResponse { index: view.index, items, next_page_token })
 }
 
 /// Returns a run's summary, with the progress of its sweeps until it has finished.
 pub(in crate::api) fn listed_run(state: &State, run: &entity::Run) -> Run {
     let mut view = run_summary::run_summary(state, run);
-    for stage in run.pipeline.stages.iter().filter(|_| !run.state.is_final()) {
+    if run.state.is_final() {
+        return view;
+    }
+
+    for stage in &run.pipeline.stages {
         if let Some(summary) = summarize_sweep(state, run, &stage.name, state.clock.wall)
-            && let Some(shown) = view.stages.iter_mut().find(|it| it.name == stage.name.as_str())
+            && let Some(stage_view) =
+                view.stages.iter_mut().find(|stage_view| stage_view.name == stage.name.as_str())
         {
-            shown.sweep = Some(sweeps::view::progress(&summary));
+            stage_view.sweep = Some(sweeps::view::progress(&summary));
         }
     }
     view
 }
 
-fn order(token: &str) -> Option<RunSortKey> {
-    let (ms, uid) = token.split_once('.')?;
-    Some((ms.parse().ok()?, Uid::parse(uid)?))
+fn parse_page_token(token: &str) -> Option<RunSortKey> {
+    let (created_ms, uid) = token.split_once('.')?;
+    Some((created_ms.parse().ok()?, Uid::parse(uid)?))
 }

@@ -20,7 +20,7 @@ use crate::context::ServerContext;
 use crate::grpc_status;
 
 /// Maximum number of logs that one request reads concurrently.
-const TOGETHER_MAX: usize = 64;
+const CONCURRENT_LOGS_MAX: usize = 64;
 /// How often to check for newly started workers while other logs are being read.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -28,9 +28,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), Status> {
     let project = names::project(&request.project)?;
     let view = ctx.replicated.local_view();
-    match request.system {
-        true => nodes(&view.state, &project, request).map(drop),
-        false => names::target(&view.state, &project, &request.target).map(drop),
+    if request.system {
+        selected_nodes(&view.state, &project, request).map(drop)
+    } else {
+        names::target(&view.state, &project, &request.target).map(drop)
     }
 }
 
@@ -40,99 +41,115 @@ pub(super) fn check(ctx: &ServerContext, request: &LogsRequest) -> Result<(), St
 pub(crate) async fn serve(
     ctx: ServerContext,
     request: LogsRequest,
-    send: mpsc::Sender<Result<LogRecord, Status>>,
+    sender: mpsc::Sender<Result<LogRecord, Status>>,
 ) {
-    let served = match request.system {
-        true => agents(&ctx, &request, &send).await,
-        false => run(&ctx, &request, &send).await,
+    let result = if request.system {
+        send_agent_logs(&ctx, &request, &sender).await
+    } else {
+        send_worker_logs(&ctx, &request, &sender).await
     };
-    if let Err(error) = served {
-        let _ = send.send(Err(error)).await;
+    if let Err(error) = result {
+        let _ = sender.send(Err(error)).await;
     }
 }
 
-async fn run(
+async fn send_worker_logs(
     ctx: &ServerContext,
     request: &LogsRequest,
-    send: &mpsc::Sender<Result<LogRecord, Status>>,
+    sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
     let project = names::project(&request.project)?;
     let mut changes = ctx.replicated.watch();
-    let mut begun: BTreeSet<WorkerKey> = BTreeSet::new();
-    let mut reading = FuturesUnordered::new();
+    let mut started_workers: BTreeSet<WorkerKey> = BTreeSet::new();
+    let mut active_reads = FuturesUnordered::new();
     // Whether the log of an already finished worker is being read. Such logs are read one at a
     // time.
-    let mut past = false;
+    let mut is_reading_ended_log = false;
+
     loop {
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
         let target = names::target(&view.state, &project, &request.target)?;
-        let of_run = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
-        let mut selected = workers(&view.state, &target, request);
+        let is_run_target = target.tasks(&view.state).iter().any(|task| task.key.run().is_some());
+        let mut selected = selected_workers(&view.state, &target, request);
         // After a retry, expired logs must not hide those that are kept.
-        let is_kept = |worker: &WorkerKey| check_retained(&view.state, worker).is_ok();
-        if request.follow && is_open(&view.state, &target) || selected.iter().any(is_kept) {
-            selected.retain(is_kept);
+        let is_retained = |worker: &WorkerKey| check_retained(&view.state, worker).is_ok();
+        if request.follow && has_unfinished_tasks(&view.state, &target)
+            || selected.iter().any(is_retained)
+        {
+            selected.retain(is_retained);
         }
+
         for worker in selected {
             let attempt = view.state.worker(&worker).map(|(attempt, _)| attempt);
-            let ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
+            let has_ended = attempt.is_none_or(|attempt| attempt.outcome.is_some());
             // A replica that a stage started logs for as long as it serves, so send only what it
             // has logged so far.
-            let serves = attempt.is_some_and(|a| a.outcome.is_none() && a.stop.is_none());
-            let follow =
-                request.follow && !(of_run && serves && worker.attempt.task.run().is_none());
-            let turn = match request.together {
-                true => !(ended && past) && reading.len() < TOGETHER_MAX,
-                false => reading.is_empty(),
+            let is_serving =
+                attempt.is_some_and(|attempt| attempt.outcome.is_none() && attempt.stop.is_none());
+            let follow = request.follow
+                && !(is_run_target && is_serving && worker.attempt.task.run().is_none());
+
+            let has_slot = if request.together {
+                !(has_ended && is_reading_ended_log) && active_reads.len() < CONCURRENT_LOGS_MAX
+            } else {
+                active_reads.is_empty()
             };
-            if turn && begun.insert(worker.clone()) {
-                past |= ended;
-                reading.push(read(ctx, request, (worker, ended, follow), send));
+            if has_slot && started_workers.insert(worker.clone()) {
+                is_reading_ended_log |= has_ended;
+                active_reads.push(send_worker_log(ctx, request, worker, has_ended, follow, sender));
             }
         }
-        let open = is_open(&view.state, &target);
+
+        let may_start_more = has_unfinished_tasks(&view.state, &target);
         drop(view);
-        if reading.is_empty() && !(request.follow && open) {
+        if active_reads.is_empty() && !(request.follow && may_start_more) {
             return Ok(());
         }
-        let more = request.together || reading.is_empty();
-        let pause = if reading.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
+
+        let may_add_reads = request.together || active_reads.is_empty();
+        let pause = if active_reads.is_empty() { Duration::ZERO } else { POLL_INTERVAL };
         tokio::select! {
             // Cancel-safe: unfinished reads stay in the set, and the other branches wait on a watch
             // channel and for a channel to close.
-            Some(read) = reading.next() => {
-                let (stays, ended) = read?;
-                if !stays {
+            Some(read) = active_reads.next() => {
+                let (is_connected, has_ended) = read?;
+                if !is_connected {
                     return Ok(());
                 }
-                past &= !ended;
+                is_reading_ended_log &= !has_ended;
             }
-            known = next_look(&mut changes, pause), if more => if !known { return Ok(()) },
-            () = send.closed() => return Ok(()),
+            has_changed = wait_for_change(&mut changes, pause), if may_add_reads => {
+                if !has_changed {
+                    return Ok(());
+                }
+            }
+            () = sender.closed() => return Ok(()),
         }
     }
 }
 
-fn is_open(state: &State, target: &ResolvedTarget<'_>) -> bool {
+fn has_unfinished_tasks(state: &State, target: &ResolvedTarget<'_>) -> bool {
     target.tasks(state).iter().any(|task| !task.state.is_final())
 }
 
 /// Waits for a state change, after which new workers may have started, and then for `pause`, to
 /// coalesce further changes. Returns `false` if the state has shut down.
-async fn next_look(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
-    let known = changes.changed().await.is_ok();
+async fn wait_for_change(changes: &mut watch::Receiver<u64>, pause: Duration) -> bool {
+    let has_changed = changes.changed().await.is_ok();
     tokio::time::sleep(pause).await;
-    known
+    has_changed
 }
 
-/// Sends one worker's records. Returns whether the client is still connected, and passes `ended`
+/// Sends one worker's records. Returns whether the client is still connected, and passes `has_ended`
 /// through.
-async fn read(
+async fn send_worker_log(
     ctx: &ServerContext,
     request: &LogsRequest,
-    (worker, ended, follows): (WorkerKey, bool, bool),
-    send: &mpsc::Sender<Result<LogRecord, Status>>,
+    worker: WorkerKey,
+    has_ended: bool,
+    follows: bool,
+    sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(bool, bool), Status> {
     check_retained(&ctx.replicated.local_view().state, &worker)?;
     let from = match request.tail_lines {
@@ -140,7 +157,7 @@ async fn read(
         lines => tail_offset(ctx, &worker, lines)?,
     };
     let plan = LogPlan { worker, from, since_ms: request.since_ms, follow: follows };
-    Ok((follow(&ctx.log_reader_context(), &plan, send).await?, ended))
+    Ok((follow(&ctx.log_reader_context(), &plan, sender).await?, has_ended))
 }
 
 fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {
@@ -154,32 +171,33 @@ fn check_retained(state: &State, worker: &WorkerKey) -> Result<(), Status> {
 }
 
 /// Sends the agents' own logs: one after another, or concurrently when following.
-async fn agents(
+async fn send_agent_logs(
     ctx: &ServerContext,
     request: &LogsRequest,
-    send: &mpsc::Sender<Result<LogRecord, Status>>,
+    sender: &mpsc::Sender<Result<LogRecord, Status>>,
 ) -> Result<(), Status> {
     let project = names::project(&request.project)?;
-    let nodes = nodes(&ctx.replicated.local_view().state, &project, request)?;
+    let nodes = selected_nodes(&ctx.replicated.local_view().state, &project, request)?;
     let reader = ctx.log_reader_context();
-    let read = |node| follow_agent_log(&reader, node, request.since_ms, request.follow, send);
+    let read = |node| follow_agent_log(&reader, node, request.since_ms, request.follow, sender);
     if request.follow {
         return futures::future::try_join_all(nodes.iter().map(read)).await.map(drop);
     }
+
     // An error from one node must not hide the logs of the others.
-    let mut failed = Ok(());
+    let mut result = Ok(());
     for node in &nodes {
         match read(node).await {
             Ok(true) => {}
             Ok(false) => return Ok(()),
-            Err(error) => failed = failed.and(Err(error)),
+            Err(error) => result = result.and(Err(error)),
         }
     }
-    failed
+    result
 }
 
 /// Returns the node that the request names, or the nodes that run or ran the selected workers.
-fn nodes(
+fn selected_nodes(
     state: &State,
     project: &ProjectName,
     request: &LogsRequest,
@@ -189,6 +207,7 @@ fn nodes(
     {
         return Ok(vec![name]);
     }
+
     let target =
         names::target(state, project, &request.target).map_err(|error| match error.code() {
             Code::NotFound => Status::not_found(format!(
@@ -197,8 +216,9 @@ fn nodes(
             )),
             _ => error,
         })?;
+
     let mut nodes: Vec<NodeName> = Vec::new();
-    for key in workers(state, &target, request) {
+    for key in selected_workers(state, &target, request) {
         if let Some((_, worker)) = state.worker(&key)
             && !nodes.contains(&worker.node)
         {
@@ -223,60 +243,71 @@ fn tasks_including_replicas<'a>(
     target: &ResolvedTarget<'a>,
     request: &LogsRequest,
 ) -> Vec<&'a Task> {
-    let (mut all, tasks) = (Vec::new(), target.tasks(state));
+    let tasks = target.tasks(state);
     // Trials fail no run, so they must not bury the log of a task that did.
-    let causes: Vec<&Task> = tasks
+    let failed_tasks: Vec<&Task> = tasks
         .iter()
         .copied()
         .filter(|task| request.failed && task.trial().is_none() && has_failed(state, task))
         .collect();
-    let is_beside_the_cause = |trial: &Task| {
-        !causes.is_empty() && causes.iter().all(|cause| cause.key.parent != trial.key.parent)
+    let is_unrelated_to_failure = |trial: &Task| {
+        !failed_tasks.is_empty()
+            && failed_tasks.iter().all(|failed_task| failed_task.key.parent != trial.key.parent)
     };
+
+    let mut selected = Vec::new();
     for task in tasks {
-        if task.trial().is_some() && (request.without_trials || is_beside_the_cause(task)) {
+        if task.trial().is_some() && (request.without_trials || is_unrelated_to_failure(task)) {
             continue;
         }
-        let failed = has_failed(state, task);
-        if request.failed && !failed {
+        let is_failed = has_failed(state, task);
+        if request.failed && !is_failed {
             continue;
         }
-        all.push(task);
-        let is_over = task.state.is_final() && !matches!(target, ResolvedTarget::Run(_));
-        if failed || is_over {
-            all.extend(state.replicas_of(task));
+
+        selected.push(task);
+        let is_named_and_finished =
+            task.state.is_final() && !matches!(target, ResolvedTarget::Run(_));
+        if is_failed || is_named_and_finished {
+            selected.extend(state.replicas_of(task));
         }
     }
-    all
+    selected
 }
 
 /// Returns whether a task failed or ended in an error. A trial also fails if it has no finite score.
 fn has_failed(state: &State, task: &Task) -> bool {
     let trial = || TrialSummary::of(task, state.tune_of(task)?.1, state.clock.wall);
     matches!(task.state, TaskState::Failed | TaskState::Error)
-        || task.trial().is_some() && trial().is_some_and(|it| it.status == TrialStatus::Failed)
+        || task.trial().is_some()
+            && trial().is_some_and(|summary| summary.status == TrialStatus::Failed)
 }
 
 /// Returns the selected workers that have started, in start order.
-fn workers(state: &State, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Vec<WorkerKey> {
-    let mut found = Vec::new();
+fn selected_workers(
+    state: &State,
+    target: &ResolvedTarget<'_>,
+    request: &LogsRequest,
+) -> Vec<WorkerKey> {
+    let mut placed_workers = Vec::new();
     for task in tasks_including_replicas(state, target, request) {
         let Some(number) = attempt_number(task, target, request) else { continue };
         let Some(attempt) = task.attempt(number) else { continue };
         for rank in 0..attempt.workers.len() as u32 {
-            let meant = match (target, request.worker) {
-                (ResolvedTarget::Worker(_, _, only), _) => *only == rank,
-                (_, Some(only)) => only == rank,
+            let is_selected = match (target, request.worker) {
+                (ResolvedTarget::Worker(_, _, requested_rank), _) => *requested_rank == rank,
+                (_, Some(requested_rank)) => requested_rank == rank,
                 _ => true,
             };
-            if meant {
+            if is_selected {
                 let key = AttemptKey { task: task.key.clone(), number };
-                found.push((attempt.placed_at, WorkerKey { attempt: key, rank }));
+                placed_workers.push((attempt.placed_at, WorkerKey { attempt: key, rank }));
             }
         }
     }
-    found.sort_by_key(|(at, _)| *at);
-    found.into_iter().map(|(_, key)| key).collect()
+
+    placed_workers.sort_by_key(|(placed_at, _)| *placed_at);
+    placed_workers.into_iter().map(|(_, key)| key).collect()
 }
 
 fn attempt_number(task: &Task, target: &ResolvedTarget<'_>, request: &LogsRequest) -> Option<u32> {
@@ -291,12 +322,14 @@ fn attempt_number(task: &Task, target: &ResolvedTarget<'_>, request: &LogsReques
 /// excess.
 fn tail_offset(ctx: &ServerContext, worker: &WorkerKey, lines: u64) -> Result<u64, Status> {
     let view = ctx.replicated.local_view();
-    let Some((_, known)) = view.state.worker(worker) else { return Ok(0) };
-    let mut counted = 0;
-    for segment in newest_first(&ctx.store, &worker.attempt.task.project, known.log.manifest) {
+    let Some((_, worker_state)) = view.state.worker(worker) else { return Ok(0) };
+
+    let mut line_count = 0;
+    for segment in newest_first(&ctx.store, &worker.attempt.task.project, worker_state.log.manifest)
+    {
         let segment = segment.map_err(grpc_status::list)?;
-        counted += segment.lines;
-        if counted >= lines {
+        line_count += segment.lines;
+        if line_count >= lines {
             return Ok(segment.from);
         }
     }
@@ -326,7 +359,7 @@ mod tests {
         let logs = |env: &StateFixture, name: &str| {
             let project = ProjectName::default_project();
             let target = names::target(&env.state, &project, name).expect("it is there");
-            let found = workers(&env.state, &target, &LogsRequest::default());
+            let found = selected_workers(&env.state, &target, &LogsRequest::default());
             found.iter().map(ToString::to_string).collect::<Vec<_>>()
         };
         let server = ["digits@1/replica[0].1:0"];

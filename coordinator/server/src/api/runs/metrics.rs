@@ -6,6 +6,7 @@ use std::ops::RangeInclusive;
 use runyard_history::curves::{AttemptSelection, TaskCurves};
 use runyard_proto::v1::{DeviceSeries, DeviceUse, MetricsRequest, MetricsResponse, Point, Series};
 use runyard_state::entity::{Attempt, Task};
+use runyard_transport::task::blocking;
 use runyard_types::{AttemptKey, WorkerKey};
 use tonic::Status;
 
@@ -20,7 +21,7 @@ const SERIES_POINTS_MAX: usize = 20_000;
 /// Limit on the total points in a response. The more series there are, the fewer points each gets.
 const POINTS_MAX: usize = 1_000_000;
 /// Maximum number of series in one response.
-const SERIES_ANSWERED_MAX: usize = 50_000;
+const RESPONSE_SERIES_MAX: usize = 50_000;
 const ALL_STEPS: RangeInclusive<i64> = i64::MIN..=i64::MAX;
 
 pub(super) async fn metrics(
@@ -30,47 +31,55 @@ pub(super) async fn metrics(
     let project = names::project(&request.project)?;
     ctx.replicated.linearizable_view().await.map_err(status)?;
     let target = CurveTarget::load(ctx, &project, &request.target).await?;
-    tokio::task::spawn_blocking(move || read(&target, &request))
+    blocking(move || read_metrics(&target, &request))
         .await
         .map_err(grpc_status::task_failed("read metrics"))?
 }
 
-fn read(target: &CurveTarget, request: &MetricsRequest) -> Result<MetricsResponse, Status> {
-    let (state, resolved) = (target.state(), target.resolve()?);
-    let (tasks, selection) = (resolved.tasks(state), attempts_of(&resolved));
+fn read_metrics(target: &CurveTarget, request: &MetricsRequest) -> Result<MetricsResponse, Status> {
+    let state = target.state();
+    let resolved = target.resolve()?;
+    let tasks = resolved.tasks(state);
+    let selection = attempts_of(&resolved);
     let expiry = |task: &Task| state.log_expiry(&task.key, task.attempts.last()?);
-    let has_kept_series =
+    let has_retained_series =
         tasks.iter().any(|task| !task.attempts.is_empty() && expiry(task).is_none());
-    let mut answer = MetricsResponse::default();
+
+    let mut response = MetricsResponse::default();
     for task in &tasks {
-        answer.devices.extend(devices(&target.ctx, task));
-        answer.used.extend(used(task));
+        response.devices.extend(device_series(&target.ctx, task));
+        response.used.extend(device_usage(task));
+
         let (curves, note) = target.curves(task, selection)?;
         // After a retry, expired series must not hide those that are kept. They have their last value.
-        let is_lost = curves.expiry.is_some() && !task.result.metrics.is_empty();
-        if let Some(reason) = expiry(task).filter(|_| is_lost && !has_kept_series) {
+        let has_expired_series = curves.expiry.is_some() && !task.result.metrics.is_empty();
+        if has_expired_series
+            && !has_retained_series
+            && let Some(reason) = expiry(task)
+        {
             return Err(Status::not_found(format!(
                 "the metric series of {0} have {reason}; `runyard describe {0}` shows their last values",
                 task.key
             )));
         }
-        answer.notes.extend(note);
+        response.notes.extend(note);
+
         let mut series = select_points(target, &curves, request, POINTS_MAX / tasks.len())?;
         add_last_values(&mut series, task, selection);
         series.retain(|name, _| is_requested(request, name));
-        if answer.series.len() + series.len() > SERIES_ANSWERED_MAX {
+        if response.series.len() + series.len() > RESPONSE_SERIES_MAX {
             return Err(Status::failed_precondition(format!(
-                "{} has more than {SERIES_ANSWERED_MAX} series; request one of its tasks, or select metrics \
+                "{} has more than {RESPONSE_SERIES_MAX} series; request one of its tasks, or select metrics \
                  by name",
                 request.target
             )));
         }
         for (name, points) in series {
             let label = task.label.clone();
-            answer.series.push(Series { task: task.key.to_string(), name, points, label });
+            response.series.push(Series { task: task.key.to_string(), name, points, label });
         }
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn is_requested(request: &MetricsRequest, name: &String) -> bool {
@@ -91,14 +100,22 @@ fn select_points(
         limit => limit.min(SERIES_POINTS_MAX),
     };
     let limit = limit.min(points_max / requested().count().max(1));
-    let coarse = requested().filter(|(_, curve)| curve.sample.is_too_coarse(&ALL_STEPS, limit));
-    let coarse: Vec<&str> = coarse.map(|(name, _)| name.as_str()).collect();
-    let detail =
-        target.reader().read_detail(curves, &coarse, &ALL_STEPS, limit).map_err(curve_status)?;
+
+    let coarse_names =
+        requested().filter(|(_, curve)| curve.sample.is_too_coarse(&ALL_STEPS, limit));
+    let coarse_names: Vec<&str> = coarse_names.map(|(name, _)| name.as_str()).collect();
+    let detail = target
+        .reader()
+        .read_detail(curves, &coarse_names, &ALL_STEPS, limit)
+        .map_err(curve_status)?;
+
     let selected = requested().map(|(name, curve)| {
         let points = detail.get(name).unwrap_or(&curve.sample).select(&ALL_STEPS, limit);
-        let points =
-            points.iter().map(|it| Point { step: it.step, at_ms: it.at_ms, value: it.value });
+        let points = points.iter().map(|point| Point {
+            step: point.step,
+            at_ms: point.at_ms,
+            value: point.value,
+        });
         (name.clone(), points.collect())
     });
     Ok(selected.collect())
@@ -122,52 +139,60 @@ fn add_last_values(
 
 /// Returns the last minute of samples for each device that a task currently holds. Only the last
 /// sample has all fields.
-fn devices(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
+fn device_series(ctx: &ServerContext, task: &Task) -> Vec<DeviceSeries> {
     let attempt = task.attempts.last().filter(|attempt| attempt.outcome.is_none());
     let workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
-    let mut held = Vec::new();
+
+    let mut series = Vec::new();
     for worker in workers.filter(|worker| !worker.devices.is_empty()) {
-        let read = ctx.live.devices(&worker.node).into_iter();
-        let own = read.filter(|device| worker.devices.contains(&device.uuid));
-        held.extend(own.filter_map(|device| {
+        let node_devices = ctx.live.devices(&worker.node).into_iter();
+        let held_devices = node_devices.filter(|device| worker.devices.contains(&device.uuid));
+        series.extend(held_devices.filter_map(|device| {
             let last = device.last?;
             let mut samples = ctx.live.trend(&worker.node, &device.uuid);
-            samples.retain(|before| before.at_ms < last.at_ms);
+            samples.retain(|sample| sample.at_ms < last.at_ms);
             samples.push(last);
             Some(DeviceSeries { node: worker.node.to_string(), device: device.uuid, samples })
         }));
     }
-    held
+    series
 }
 
-/// Returns the device usage of a task's attempts.
-fn used(task: &Task) -> Vec<DeviceUse> {
-    let of = |attempt: &Attempt| {
+/// Returns the device usage of a task's attempts. In the message, `unread_ms` is the time without
+/// samples, and `slowed_ms` the time for which the device was throttled.
+fn device_usage(task: &Task) -> Vec<DeviceUse> {
+    let attempt_usage = |attempt: &Attempt| {
         let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-        let uses = attempt.used.iter().map(|one| {
-            let worker = WorkerKey { attempt: key.clone(), rank: one.rank };
-            let node = attempt.workers.get(one.rank as usize).map(|worker| worker.node.to_string());
+        let uses = attempt.used.iter().map(|usage| {
+            let worker = WorkerKey { attempt: key.clone(), rank: usage.rank };
+            let node =
+                attempt.workers.get(usage.rank as usize).map(|worker| worker.node.to_string());
             DeviceUse {
                 worker: worker.to_string(),
                 node: node.unwrap_or_default(),
-                device: one.uuid.clone(),
-                time_ms: one.time.0,
-                unread_ms: one.unread.0,
-                utilization_ratio: one.busy_permille.map(|part| f64::from(part) / 1_000.0),
-                utilization_parts: one
+                device: usage.uuid.clone(),
+                time_ms: usage.time.0,
+                unread_ms: usage.unread.0,
+                utilization_ratio: usage
+                    .busy_permille
+                    .map(|permille| f64::from(permille) / 1_000.0),
+                utilization_parts: usage
                     .parts_percent
                     .iter()
-                    .map(|part| part.map_or(f64::NAN, |part| f64::from(part) / 100.0))
+                    .map(|percent| percent.map_or(f64::NAN, |percent| f64::from(percent) / 100.0))
                     .collect(),
-                memory_peak_bytes: one.memory_peak.map(|bytes| bytes.0),
-                energy_joules: one.energy_joules.map(|joules| joules as f64),
-                slowed_ms: one.slowed.map(|slowed| slowed.0),
-                share_thousandths: attempt.workers.get(one.rank as usize).and_then(|own| own.share),
+                memory_peak_bytes: usage.memory_peak.map(|bytes| bytes.0),
+                energy_joules: usage.energy_joules.map(|joules| joules as f64),
+                slowed_ms: usage.slowed.map(|throttled| throttled.0),
+                share_thousandths: attempt
+                    .workers
+                    .get(usage.rank as usize)
+                    .and_then(|worker| worker.share),
             }
         });
         uses.collect::<Vec<_>>()
     };
-    task.attempts.iter().flat_map(of).collect()
+    task.attempts.iter().flat_map(attempt_usage).collect()
 }
 
 #[cfg(test)]

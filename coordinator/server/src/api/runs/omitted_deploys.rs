@@ -3,20 +3,21 @@
 use runyard_pipeline::{Pipeline, Stage, StageKind};
 use runyard_state::entity::promoted_alias;
 
-/// Returns a warning for each gate in `part` whose release stops short of a deploy stage of `whole`.
-pub(super) fn omitted_deploy_warnings(part: &Pipeline, whole: &Pipeline) -> Vec<String> {
-    part.stages.iter().filter_map(|gate| warning(part, whole, gate)).collect()
+/// Returns a warning for each gate in `partial` whose release stops short of a deploy stage of `full`.
+pub(super) fn omitted_deploy_warnings(partial: &Pipeline, full: &Pipeline) -> Vec<String> {
+    partial.stages.iter().filter_map(|gate| warning(partial, full, gate)).collect()
 }
 
-fn warning(part: &Pipeline, whole: &Pipeline, gate: &Stage) -> Option<String> {
+fn warning(partial: &Pipeline, full: &Pipeline, gate: &Stage) -> Option<String> {
     let alias = promoted_alias(gate)?;
-    let is_omitted = |stage: &&Stage| part.stage(stage.name.as_str()).is_none();
+    let is_omitted = |stage: &&Stage| partial.stage(stage.name.as_str()).is_none();
     let names_alias =
         |stage: &&Stage| matches!(&stage.kind, StageKind::Deploy(deploy) if deploy.model == alias);
 
-    let deploy = whole.stages.iter().filter(names_alias).rfind(is_omitted)?;
-    let path = whole.stages_between(gate.name.as_str(), deploy.name.as_str()).unwrap_or_default();
-    let first_omitted = whole.stages.iter().filter(is_omitted).find(|it| path.contains(&it.name));
+    let deploy = full.stages.iter().filter(names_alias).rfind(is_omitted)?;
+    let path = full.stages_between(gate.name.as_str(), deploy.name.as_str()).unwrap_or_default();
+    let first_omitted =
+        full.stages.iter().filter(is_omitted).find(|stage| path.contains(&stage.name));
 
     Some(format!(
         "this run leaves out stage `{}`: if `{}` passes, {alias} moves for good and later runs are \

@@ -17,7 +17,7 @@ use runyard_types::{Digest, Name, ProjectName, StageName};
 pub(crate) type ParamUsage = BTreeMap<Name, BTreeSet<StageName>>;
 
 /// The prefix of parameter environment variables.
-const PREFIX: &str = "RUNYARD_PARAM_";
+const VARIABLE_PREFIX: &str = "RUNYARD_PARAM_";
 /// A file with more chunks is assumed not to be a script.
 const CHUNKS_MAX: usize = 4;
 
@@ -29,50 +29,64 @@ pub(crate) fn param_usage(
     files: &[CodeFile],
     pipeline: &Pipeline,
 ) -> ParamUsage {
-    let mut doubtful = Vec::new();
+    let mut params_to_scan = Vec::new();
     for name in pipeline.params.keys() {
-        let (by_name, others): (Vec<_>, Vec<_>) =
+        let (referencing_stages, other_stages): (Vec<_>, Vec<_>) =
             pipeline.stages.iter().partition(|stage| stage_spec::mentions(stage, name));
-        if !by_name.is_empty() && !others.is_empty() {
-            doubtful.push((name, param_variable(name), others));
+        if !referencing_stages.is_empty() && !other_stages.is_empty() {
+            params_to_scan.push((name, param_variable(name), other_stages));
         }
     }
-    let mut found = ParamUsage::new();
-    if doubtful.is_empty() {
-        return found;
+
+    let mut usage = ParamUsage::new();
+    if params_to_scan.is_empty() {
+        return usage;
     }
-    let counts: BTreeMap<&StageName, _> = pipeline
+
+    let files_by_stage: BTreeMap<&StageName, _> = pipeline
         .stages
         .iter()
         .map(|stage| {
             (&stage.name, content_key::code_files_in_listing(files, stage, pipeline.version))
         })
         .collect();
+
     for file in files {
-        let Some(text) = text(store, project, file) else { continue };
-        for (name, variable, others) in &doubtful {
+        let Some(text) = text_if_uses_params(store, project, file) else { continue };
+        for (name, variable, other_stages) in &params_to_scan {
             // A script that builds the variable name from the bare prefix may read any parameter.
-            if stage_spec::names(&text, variable) || stage_spec::names(&text, PREFIX) {
-                let readers = others.iter().filter(|s| counts[&s.name].contains_key(&file.path));
-                found.entry((*name).clone()).or_default().extend(readers.map(|s| s.name.clone()));
+            if stage_spec::names(&text, variable) || stage_spec::names(&text, VARIABLE_PREFIX) {
+                let readers = other_stages
+                    .iter()
+                    .filter(|stage| files_by_stage[&stage.name].contains_key(&file.path));
+                usage
+                    .entry((*name).clone())
+                    .or_default()
+                    .extend(readers.map(|stage| stage.name.clone()));
             }
         }
     }
-    found
+    usage
 }
 
 /// Returns the file's text if it mentions any parameter variable.
-fn text(store: &BlobStore, project: &ProjectName, file: &CodeFile) -> Option<String> {
+fn text_if_uses_params(
+    store: &BlobStore,
+    project: &ProjectName,
+    file: &CodeFile,
+) -> Option<String> {
     if file.chunks.len() > CHUNKS_MAX {
         return None;
     }
+
     let source = store.source(project);
     let mut bytes = Vec::new();
     for chunk in &file.chunks {
         bytes.extend_from_slice(&source.chunk(&Digest::parse(chunk).ok()?).ok()?);
     }
+
     let text = String::from_utf8(bytes).ok()?;
-    text.contains(PREFIX).then_some(text)
+    text.contains(VARIABLE_PREFIX).then_some(text)
 }
 
 #[cfg(test)]

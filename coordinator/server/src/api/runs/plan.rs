@@ -10,6 +10,7 @@ use runyard_pipeline::{Input, Source};
 use runyard_proto::v1::{PlanResponse, PlannedStage, SubmitRequest};
 use runyard_scheduler::{Demand, PassOptions, schedule};
 use runyard_state::stage_uses_new_features;
+use runyard_transport::task::blocking;
 use tonic::Status;
 
 use self::predict::predict;
@@ -23,31 +24,35 @@ pub(super) async fn plan(
 ) -> Result<PlanResponse, Status> {
     ctx.replicated.linearizable_view().await.map_err(status)?;
     let ctx = ctx.clone();
-    tokio::task::spawn_blocking(move || answer(&ctx, &request))
+    blocking(move || build_plan(&ctx, &request))
         .await
         .map_err(grpc_status::task_failed("plan the run"))?
 }
 
-fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
-    let mut checked = submit::check(ctx, request, BlobRequirement::Known)?;
+fn build_plan(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, Status> {
+    let mut submission = submit::check(ctx, request, BlobRequirement::DigestOnly)?;
     let view = ctx.replicated.local_view();
-    let foreseen = || predict(ctx, &view.state, view.index, &checked, request);
-    let foreseen = grpc_status::with_available_store(foreseen)??;
-    checked.warnings.extend(foreseen.warnings);
-    checked.warnings.extend(submit::missing(ctx, &checked, request)?);
+    let prediction = grpc_status::with_available_store(|| {
+        predict(ctx, &view.state, view.index, &submission, request)
+    })??;
+    submission.warnings.extend(prediction.warnings);
+    submission.warnings.extend(submit::describe_uncached_upstream(ctx, &submission, request)?);
+
     // Compute placements on the current nodes as if they were empty.
     let mut nodes = emptied(cluster(&view.state));
     mark_old_agents(&ctx.live, &mut nodes);
-    let number = u64::MAX;
-    let name = runyard_types::RunName { pipeline: checked.pipeline.name.clone(), number };
-    let stages = checked
+    let run_name =
+        runyard_types::RunName { pipeline: submission.pipeline.name.clone(), number: u64::MAX };
+
+    let stages = submission
         .pipeline
         .stages
         .iter()
         .map(|stage| {
             let tasks = match &stage.tune {
                 Some(tune) => tune.trials + tune.confirm,
-                None => runyard_pipeline::expand_matrix(stage).map_or(0, |it| it.len() as u32),
+                None => runyard_pipeline::expand_matrix(stage)
+                    .map_or(0, |combinations| combinations.len() as u32),
             };
             let mut planned = PlannedStage {
                 stage: stage.name.to_string(),
@@ -58,18 +63,20 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
             if stage_spec::runs_on_coordinator(stage) {
                 planned.placement = "runs on the coordinator".to_owned();
             }
-            if let Some(stage) = foreseen.stages.get(&stage.name) {
-                planned.cached = stage.cached;
-                planned.reason.clone_from(&stage.reason);
+            if let Some(predicted) = prediction.stages.get(&stage.name) {
+                planned.cached = predicted.cached;
+                planned.reason.clone_from(&predicted.reason);
             }
+
             // A stage that does not run on a node needs no placement.
             if stage_spec::runs_on_coordinator(stage) || planned.cached {
                 return planned;
             }
+
             let key = runyard_types::TaskKey {
-                project: checked.project.clone(),
+                project: submission.project.clone(),
                 parent: runyard_types::Parent::Stage {
-                    run: name.clone(),
+                    run: run_name.clone(),
                     stage: stage.name.clone(),
                 },
                 index: None,
@@ -77,12 +84,13 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
             let demand = Demand {
                 nodes: stage.nodes,
                 network: stage.network.clone(),
-                mounts: stage.inputs.values().filter_map(mount).collect(),
+                mounts: stage.inputs.values().filter_map(mount_path).collect(),
                 container: stage.image.is_some(),
-                needs_new_agent: stage_uses_new_features(&checked.pipeline, stage),
+                needs_new_agent: stage_uses_new_features(&submission.pipeline, stage),
                 lasts_ms: lasts_ms(stage),
                 ..Demand::new(key, stage.resources.clone())
             };
+
             let result = schedule(&nodes, &[demand], &PassOptions::default());
             match (result.placements.first(), result.waiting.first()) {
                 (Some(placement), _) => {
@@ -107,11 +115,12 @@ fn answer(ctx: &ServerContext, request: &SubmitRequest) -> Result<PlanResponse, 
             planned
         })
         .collect();
-    Ok(PlanResponse { stages, warnings: checked.warnings, pinned: foreseen.pinned })
+
+    Ok(PlanResponse { stages, warnings: submission.warnings, pinned: prediction.pinned })
 }
 
 /// Returns the host path of a mount input.
-fn mount(input: &Input) -> Option<String> {
+fn mount_path(input: &Input) -> Option<String> {
     match &input.source {
         Source::Mount { path, .. } => Some(path.clone()),
         Source::Output { .. }

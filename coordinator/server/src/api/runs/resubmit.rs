@@ -7,6 +7,7 @@ use runyard_pipeline::Selection;
 use runyard_proto::v1::SubmitRequest;
 use runyard_state::entity::{Run, RunState};
 use runyard_state::{Command, CommandReply, IdempotencyKey, SubmitRun};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, RunName, StageName, Uid};
 use tonic::Status;
 
@@ -42,32 +43,38 @@ pub(super) async fn resubmit(
             run.name
         )));
     }
+
     storage_quota::check_stored(&ctx.replicated, &ctx.store, &run.project)?;
-    let (worker, old) = (ctx.clone(), Arc::clone(&run));
     let _guard = ctx.store.guard();
-    let checked = tokio::task::spawn_blocking(move || {
-        check_still_stored(&worker, &old)?;
-        match stage {
-            None => Ok(whole(&old)),
-            Some(stage) => from(&worker, &old, &stage),
+    let submission = blocking({
+        let ctx = ctx.clone();
+        let run = Arc::clone(&run);
+        move || {
+            check_still_stored(&ctx, &run)?;
+            match stage {
+                None => Ok(full_submission(&run)),
+                Some(stage) => submission_from_stage(&ctx, &run, &stage),
+            }
         }
     });
-    let checked = checked.await.map_err(grpc_status::task_failed("read the run"))??;
+    let submission = submission.await.map_err(grpc_status::task_failed("read the run"))??;
+
     let idempotency = IdempotencyKey {
         principal: principal.name,
         key: Uid(ulid::Ulid::generate()),
         request: Digest::of(run.uid.to_string().as_bytes()),
     };
     // Use the cache even if the original run disabled it, so that successful work is not repeated.
-    let command = checked.into_command(idempotency, Default::default(), false, run.priority);
-    let again = ctx
+    let command = submission.into_command(idempotency, Default::default(), false, run.priority);
+    let retry_of = ctx
         .replicated
         .local_view()
         .state
         .supports_replica_archive_and_run_delete()
         .then(|| run.name.clone());
-    let command = SubmitRun { git: run.git.clone(), again, ..command };
+    let command = SubmitRun { git: run.git.clone(), again: retry_of, ..command };
     let command = Command::SubmitRun(Box::new(command));
+
     match propose_idempotent(&ctx.replicated, principal.key, command).await? {
         CommandReply::Run { name, .. } => Ok(name),
         reply => Err(grpc_status::unexpected_reply("resubmit the run", &reply)),
@@ -80,12 +87,13 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     let code = run.code_root.map(|root| ("code".to_owned(), root));
     let files = run.files.iter().map(|(path, root)| (format!("input `file:{path}`"), *root));
     let pinned = run.pinned.iter().map(|(source, pin)| (format!("input `{source}`"), pin.root));
-    for (what, root) in code.into_iter().chain(files).chain(pinned) {
+
+    for (description, root) in code.into_iter().chain(files).chain(pinned) {
         if !ctx.store.has_tree(&run.project, root).map_err(grpc_status::store)? {
             return Err(Status::failed_precondition(format!(
                 "the {} of run {} is no longer in the store; submit the pipeline again with \
                  `runyard run`",
-                what.escape_debug(),
+                description.escape_debug(),
                 run.name
             )));
         }
@@ -93,14 +101,14 @@ pub(crate) fn check_still_stored(ctx: &ServerContext, run: &Run) -> Result<(), S
     Ok(())
 }
 
-pub(super) fn whole(run: &Run) -> ValidatedSubmission {
+pub(super) fn full_submission(run: &Run) -> ValidatedSubmission {
     ValidatedSubmission {
         project: run.project.clone(),
         pipeline: (*run.pipeline).clone(),
         params: run.params.clone(),
         code_root: run.code_root,
         files: run.files.clone(),
-        readers: run.readers.clone(),
+        param_usage: run.readers.clone(),
         cached_upstream: Default::default(),
         code_files: Vec::new(),
         warnings: Vec::new(),
@@ -113,24 +121,31 @@ pub(super) fn whole(run: &Run) -> ValidatedSubmission {
 
 /// Builds a submission of `run` from `stage` onwards. Fails unless the upstream results that it
 /// needs are in the cache.
-fn from(ctx: &ServerContext, run: &Run, stage: &StageName) -> Result<ValidatedSubmission, Status> {
+fn submission_from_stage(
+    ctx: &ServerContext,
+    run: &Run,
+    stage: &StageName,
+) -> Result<ValidatedSubmission, Status> {
     let selection = Selection { from: vec![stage.to_string()], ..Selection::default() };
-    let chosen = run.pipeline.select(&selection);
-    let chosen = chosen.map_err(|error| Status::not_found(error.to_string()))?;
-    let chosen: Vec<String> = chosen.iter().map(ToString::to_string).collect();
-    let mut checked = whole(run);
-    (checked.pipeline, checked.cached_upstream) = submit::only(checked.pipeline, &chosen)?;
+    let selected = run.pipeline.select(&selection);
+    let selected = selected.map_err(|error| Status::not_found(error.to_string()))?;
+    let selected: Vec<String> = selected.iter().map(ToString::to_string).collect();
+
+    let mut submission = full_submission(run);
+    (submission.pipeline, submission.cached_upstream) =
+        submit::select_stages(submission.pipeline, &selected)?;
     if ctx.replicated.local_view().state.has_release_policy() {
-        checked.policy.note_omitted_stages(&checked.pipeline, &run.pipeline);
+        submission.policy.note_omitted_stages(&submission.pipeline, &run.pipeline);
     }
     if let Some(root) = run.code_root {
-        let listed = content_key::listing(&ctx.store, &run.project, root);
-        checked.code_files = listed.map_err(|error| {
+        let listing = content_key::listing(&ctx.store, &run.project, root);
+        submission.code_files = listing.map_err(|error| {
             Status::internal(format!("failed to read the code snapshot: {error}"))
         })?;
     }
-    match submit::missing(ctx, &checked, &SubmitRequest::default())? {
-        Some(missing) => Err(Status::failed_precondition(missing)),
-        None => Ok(checked),
+
+    match submit::describe_uncached_upstream(ctx, &submission, &SubmitRequest::default())? {
+        Some(message) => Err(Status::failed_precondition(message)),
+        None => Ok(submission),
     }
 }

@@ -11,7 +11,8 @@ use runyard_pipeline::{Diagnostic, Parsed, Pipeline, Selection, Source, Stage, S
 use runyard_proto::v1::{CodeFile, SubmitRequest, SubmitResponse};
 use runyard_scheduler::{ClusterSnapshot, check_ever_schedulable};
 use runyard_state::entity::{CommitAncestry, GitInfo, PinnedVersion, RunPolicy};
-use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, SubmitRun};
+use runyard_state::{Command, CommandReply, DataTriggerChange, IdempotencyKey, State, SubmitRun};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, StageName, Uid, encode};
 use tonic::Status;
 
@@ -43,7 +44,7 @@ pub(crate) struct ValidatedSubmission {
     pub(crate) params: BTreeMap<String, String>,
     pub(crate) code_root: Option<Digest>,
     pub(crate) files: BTreeMap<String, Digest>,
-    pub(super) readers: ParamUsage,
+    pub(super) param_usage: ParamUsage,
     /// Stages that were not selected but whose results the selected stages need. They must be in
     /// the cache.
     pub(super) cached_upstream: BTreeSet<StageName>,
@@ -66,46 +67,53 @@ pub(super) async fn submit(
         Status::invalid_argument("idempotency_key is not a ULID; use a new one for each submission")
     })?;
     let digest = Digest::of(&prost::Message::encode_to_vec(&request));
-    let (git, no_cache, priority) =
-        (request.git.clone().unwrap_or_default(), request.no_cache, request.priority);
+    let git = request.git.clone().unwrap_or_default();
+    let SubmitRequest { no_cache, priority, .. } = request;
+
     // Keeps collection away from the code and files between their check and the commit.
     let _guard = ctx.store.guard();
-    let worker = ctx.clone();
+    let blocking_ctx = ctx.clone();
     // Parse on a blocking thread: a hostile file takes a bounded but significant time.
-    let look = move || {
-        let checked = check(&worker, &request, BlobRequirement::Stored)?;
-        match missing(&worker, &checked, &request)? {
-            Some(missing) => Err(Status::failed_precondition(missing)),
-            None => Ok(checked),
+    let check_request = move || {
+        let submission = check(&blocking_ctx, &request, BlobRequirement::Stored)?;
+        match describe_uncached_upstream(&blocking_ctx, &submission, &request)? {
+            Some(message) => Err(Status::failed_precondition(message)),
+            None => Ok(submission),
         }
     };
-    let mut checked = tokio::task::spawn_blocking(look)
+    let mut submission = blocking(check_request)
         .await
         .map_err(grpc_status::task_failed("validate the pipeline"))??;
-    if checked.policy.no_promote.is_none() {
+
+    if submission.policy.no_promote.is_none() {
         authorization::authorize_pipeline_run(
             &ctx.replicated.local_view().state,
             &principal,
-            &checked.project,
-            &checked.pipeline,
+            &submission.project,
+            &submission.pipeline,
         )?;
     }
     if !ctx.replicated.local_view().state.has_accepted(&principal.name, key) {
-        check_earlier_sweeps(&ctx.history_context(), &checked.project, &checked.pipeline).await?;
-        storage_quota::check_stored(&ctx.replicated, &ctx.store, &checked.project)?;
+        check_earlier_sweeps(&ctx.history_context(), &submission.project, &submission.pipeline)
+            .await?;
+        storage_quota::check_stored(&ctx.replicated, &ctx.store, &submission.project)?;
     }
-    checked.warnings.extend(data_trigger::review(
+
+    submission.warnings.extend(data_trigger::review(
         &ctx.replicated.local_view().state,
         &principal,
-        (&checked.project, &checked.pipeline.name),
-        &mut checked.data_trigger,
+        &submission.project,
+        &submission.pipeline.name,
+        &mut submission.data_trigger,
     ));
-    let warnings = checked.warnings.clone();
+    let warnings = submission.warnings.clone();
+
     let idempotency = IdempotencyKey { principal: principal.name.clone(), key, request: digest };
-    let mut command = checked.into_command(idempotency, git, no_cache, priority);
+    let mut command = submission.into_command(idempotency, git, no_cache, priority);
     command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
     let command = Command::SubmitRun(Box::new(command));
     ctx.replicated.local_view().state.admits(&command).map_err(|refusal| refused(&refusal))?;
+
     match ctx.replicated.propose(command).await.map_err(status)? {
         CommandReply::Run { name, uid, existed } => {
             principal.told.about(name.to_string());
@@ -126,7 +134,7 @@ pub(super) async fn submit(
 pub(crate) enum BlobRequirement {
     Stored,
     /// For a plan: the digests are known, but the blobs would be uploaded later.
-    Known,
+    DigestOnly,
 }
 
 impl ValidatedSubmission {
@@ -145,7 +153,7 @@ impl ValidatedSubmission {
             params: self.params,
             code_root: self.code_root,
             files: self.files,
-            readers: self.readers,
+            readers: self.param_usage,
             git: GitInfo {
                 commit: git.commit,
                 branch: git.branch,
@@ -170,22 +178,28 @@ impl ValidatedSubmission {
 pub(super) fn check(
     ctx: &ServerContext,
     request: &SubmitRequest,
-    bytes: BlobRequirement,
+    blobs: BlobRequirement,
 ) -> Result<ValidatedSubmission, Status> {
-    check_pinned(ctx, request, bytes, &BTreeMap::new())
+    check_pinned(ctx, request, blobs, &BTreeMap::new())
 }
 
 /// Like [`check`], with the versions of some inputs given, as for a run that new data starts.
 pub(crate) fn check_pinned(
     ctx: &ServerContext,
     request: &SubmitRequest,
-    bytes: BlobRequirement,
+    blobs: BlobRequirement,
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
-    let valid = validate(ctx, request, bytes, pins)?;
-    let (view, source) = (ctx.replicated.local_view(), (file_name(request), &*request.pipeline));
-    secrets::check_known(&view.state, &valid.project, &valid.pipeline, source)?;
-    Ok(valid)
+    let submission = validate(ctx, request, blobs, pins)?;
+    let view = ctx.replicated.local_view();
+    secrets::check_available(
+        &view.state,
+        &submission.project,
+        &submission.pipeline,
+        file_name(request),
+        &request.pipeline,
+    )?;
+    Ok(submission)
 }
 
 fn file_name(request: &SubmitRequest) -> &str {
@@ -196,51 +210,124 @@ fn file_name(request: &SubmitRequest) -> &str {
 pub(crate) fn validate(
     ctx: &ServerContext,
     request: &SubmitRequest,
-    bytes: BlobRequirement,
+    blobs: BlobRequirement,
     pins: &BTreeMap<String, PinnedVersion>,
 ) -> Result<ValidatedSubmission, Status> {
     let project = names::project(&request.project)?;
     let Parsed { mut pipeline, warnings, .. } = parse(file_name(request), &request.pipeline)
-        .map_err(|found| Status::invalid_argument(render(&found, &request.pipeline)))?;
+        .map_err(|diagnostics| {
+            Status::invalid_argument(render_diagnostics(&diagnostics, &request.pipeline))
+        })?;
     let data_trigger = data_trigger::requested_change(
         &ctx.replicated.local_view().state,
-        (&project, &pipeline),
+        &project,
+        &pipeline,
         request,
         file_name(request),
     );
     // The run does not need them, and without them it also suits an older state version.
     pipeline.triggers = Default::default();
+
     let mut warnings: Vec<String> =
         warnings.iter().map(|warning| warning.message.clone()).collect();
-    let given = request.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let mut params: BTreeMap<String, String> = pipeline
-        .resolve_params(given)
-        .map_err(|errors| {
-            let texts: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            Status::invalid_argument(texts.join("\n"))
-        })?
-        .into_iter()
-        .map(|(name, value)| (name.to_string(), value.to_string()))
-        .collect();
-    let whole = pipeline.clone();
+    let mut params = resolve_params(&pipeline, request)?;
+
+    let full_pipeline = pipeline.clone();
     let (mut pipeline, cached_upstream) = match request.only_stages.as_slice() {
         [] => (pipeline, BTreeSet::new()),
-        chosen => only(pipeline, chosen)?,
+        selected => select_stages(pipeline, selected)?,
     };
     let pinned = ctx.replicated.local_view().state.resolve_pins(&project, &pipeline, pins);
     let pinned = pinned.map_err(|refusal| refused(&refusal))?;
     pipeline.add_preparation_stages(|source| pinned.get(&source.to_string())?.in_place.as_deref());
     pipeline.reuse_preparations_of(&cached_upstream);
+
     check_priority(request.priority)?;
     check_size(&pipeline, &params)?;
     let code_root = match request.code_root.as_str() {
         "" => None,
-        text => Some(root(ctx, &project, "the code snapshot", text, bytes)?),
+        text => Some(check_tree(ctx, &project, "the code snapshot", text, blobs)?),
     };
+    let files = check_file_inputs(ctx, &project, &pipeline, request, blobs)?;
+
+    let view = ctx.replicated.local_view();
+    warnings.extend(check_placement(&view.state, &project, &pipeline, request.strict)?);
+
+    let code_files = match (code_root, blobs) {
+        (Some(root), BlobRequirement::Stored) => content_key::listing(&ctx.store, &project, root)
+            .map_err(|error| {
+            Status::internal(format!("failed to read the code snapshot: {error}"))
+        })?,
+        _ => request.code_files.clone(),
+    };
+    warnings.extend(git_requirements::version_1_warning(
+        &ctx.store,
+        &project,
+        &code_files,
+        &pipeline,
+    ));
+    if !request.no_promote {
+        warnings.extend(omitted_deploy_warnings(&pipeline, &full_pipeline));
+    }
+
+    let param_usage = param_usage(&ctx.store, &project, &code_files, &full_pipeline);
+    stage_spec::retain_params_of(&pipeline, &full_pipeline, &param_usage, &mut params);
+
+    let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
+    let mut policy = RunPolicy { no_promote, ..RunPolicy::default() };
+    let mut ancestry = CommitAncestry::default();
+    if view.state.has_release_policy() {
+        policy.note_omitted_stages(&pipeline, &full_pipeline);
+        if let Some(log) = &request.commit_log {
+            let commits =
+                log.commits.iter().map(|commit| (commit.id.as_str(), commit.committed_ms / 1000));
+            ancestry = CommitAncestry::from_log(commits, log.shallow);
+        }
+    }
+
+    Ok(ValidatedSubmission {
+        project,
+        pipeline,
+        params,
+        code_root,
+        files,
+        param_usage,
+        cached_upstream,
+        code_files,
+        warnings,
+        policy,
+        ancestry,
+        pinned,
+        data_trigger,
+    })
+}
+
+/// Returns the value of every parameter: the request's, or else the default.
+fn resolve_params(
+    pipeline: &Pipeline,
+    request: &SubmitRequest,
+) -> Result<BTreeMap<String, String>, Status> {
+    let overrides = request.params.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let params = pipeline.resolve_params(overrides).map_err(|errors| {
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        Status::invalid_argument(messages.join("\n"))
+    })?;
+    Ok(params.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect())
+}
+
+/// Checks that the request has a tree for every `file:` input, and returns the trees by path.
+fn check_file_inputs(
+    ctx: &ServerContext,
+    project: &ProjectName,
+    pipeline: &Pipeline,
+    request: &SubmitRequest,
+    blobs: BlobRequirement,
+) -> Result<BTreeMap<String, Digest>, Status> {
     let mut files = BTreeMap::new();
     for (path, text) in &request.files {
-        files.insert(path.clone(), root(ctx, &project, &format!("file:{path}"), text, bytes)?);
+        files.insert(path.clone(), check_tree(ctx, project, &format!("file:{path}"), text, blobs)?);
     }
+
     for stage in &pipeline.stages {
         for (name, input) in &stage.inputs {
             if let Source::File(path) = &input.source
@@ -254,8 +341,19 @@ pub(crate) fn validate(
             }
         }
     }
-    let view = ctx.replicated.local_view();
-    let cluster = cluster(&view.state);
+    Ok(files)
+}
+
+/// Returns warnings about stages and rollouts for which the cluster lacks capacity. If `is_strict`,
+/// a stage that no node can ever run is an error.
+fn check_placement(
+    state: &State,
+    project: &ProjectName,
+    pipeline: &Pipeline,
+    is_strict: bool,
+) -> Result<Vec<String>, Status> {
+    let cluster = cluster(state);
+    let mut warnings = Vec::new();
     for stage in &pipeline.stages {
         // A built-in stage fits wherever the stages that need it do.
         if stage.preparation.is_some()
@@ -263,65 +361,29 @@ pub(crate) fn validate(
         {
             continue;
         }
-        let fits = check_ever_schedulable(&cluster, &stage.resources, stage.nodes);
-        let never = fits.err().map(|never| never.to_string());
-        if let Some(never) = never.or_else(|| missing_container_support(&cluster, stage)) {
-            let text = format!("stage {}: {never}", stage.name);
-            if request.strict {
-                return Err(Status::failed_precondition(text));
-            }
-            warnings.push(text);
-        }
-        if let StageKind::Deploy(deploy) = &stage.kind {
-            warnings.extend(rollout_capacity_warning(&view.state, &project, stage, deploy));
-        }
-    }
-    let listed = match code_root.filter(|_| bytes == BlobRequirement::Stored) {
-        Some(root) => content_key::listing(&ctx.store, &project, root).map_err(|error| {
-            Status::internal(format!("failed to read the code snapshot: {error}"))
-        })?,
-        None => request.code_files.clone(),
-    };
-    warnings.extend(git_requirements::version_1_warning(&ctx.store, &project, &listed, &pipeline));
-    if !request.no_promote {
-        warnings.extend(omitted_deploy_warnings(&pipeline, &whole));
-    }
-    let readers = param_usage(&ctx.store, &project, &listed, &whole);
-    stage_spec::retain_params_of(&pipeline, &whole, &readers, &mut params);
-    let code_files = listed;
-    let no_promote = request.no_promote.then(|| "the run has `--no-promote`".to_owned());
-    let mut policy = RunPolicy { no_promote, ..RunPolicy::default() };
-    let mut ancestry = CommitAncestry::default();
-    if view.state.has_release_policy() {
-        policy.note_omitted_stages(&pipeline, &whole);
-        if let Some(log) = &request.commit_log {
-            let commits = log.commits.iter().map(|it| (it.id.as_str(), it.committed_ms / 1000));
-            ancestry = CommitAncestry::from_log(commits, log.shallow);
-        }
-    }
 
-    Ok(ValidatedSubmission {
-        project,
-        pipeline,
-        params,
-        code_root,
-        files,
-        readers,
-        cached_upstream,
-        code_files,
-        warnings,
-        policy,
-        ancestry,
-        pinned,
-        data_trigger,
-    })
+        let schedulable = check_ever_schedulable(&cluster, &stage.resources, stage.nodes);
+        let obstacle = schedulable.err().map(|error| error.to_string());
+        if let Some(obstacle) = obstacle.or_else(|| missing_container_support(&cluster, stage)) {
+            let message = format!("stage {}: {obstacle}", stage.name);
+            if is_strict {
+                return Err(Status::failed_precondition(message));
+            }
+            warnings.push(message);
+        }
+
+        if let StageKind::Deploy(deploy) = &stage.kind {
+            warnings.extend(rollout_capacity_warning(state, project, stage, deploy));
+        }
+    }
+    Ok(warnings)
 }
 
 /// Returns a message if the stage has an image but no node can run containers.
 fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option<String> {
     let image = stage.image.as_ref()?;
-    let lack = cluster.nodes.values().all(|node| !node.containers);
-    lack.then(|| {
+    let lacks_runtime = cluster.nodes.values().all(|node| !node.containers);
+    lacks_runtime.then(|| {
         format!(
             "no node has podman or docker to run image {image}; `runyard doctor --node NAME` shows why"
         )
@@ -330,27 +392,32 @@ fn missing_container_support(cluster: &ClusterSnapshot, stage: &Stage) -> Option
 
 /// Returns a message that names the first upstream stage whose results the selected stages need but
 /// that is not in the cache, with the reason.
-pub(super) fn missing(
+pub(super) fn describe_uncached_upstream(
     ctx: &ServerContext,
-    checked: &ValidatedSubmission,
+    submission: &ValidatedSubmission,
     request: &SubmitRequest,
 ) -> Result<Option<String>, Status> {
-    if checked.cached_upstream.is_empty() {
+    if submission.cached_upstream.is_empty() {
         return Ok(None);
     }
+
     let view = ctx.replicated.local_view();
-    let foreseen = predict(ctx, &view.state, view.index, checked, request)?;
-    let cached_upstream =
-        checked.pipeline.stages.iter().filter(|s| checked.cached_upstream.contains(&s.name));
-    let told =
-        cached_upstream.filter_map(|stage| Some((&stage.name, foreseen.stages.get(&stage.name)?)));
-    let mut open = told.filter(|(_, told)| !told.cached);
-    Ok(open.next().map(|(name, told)| {
+    let prediction = predict(ctx, &view.state, view.index, submission, request)?;
+    let cached_upstream = submission
+        .pipeline
+        .stages
+        .iter()
+        .filter(|stage| submission.cached_upstream.contains(&stage.name));
+    let uncached = cached_upstream
+        .filter_map(|stage| Some((&stage.name, prediction.stages.get(&stage.name)?)))
+        .find(|(_, predicted)| !predicted.cached);
+
+    Ok(uncached.map(|(name, predicted)| {
         format!(
             "the selected stages need results of stage {name}, which are not cached ({}); start from that \
              stage with `--from {name}`{}",
-            told.reason,
-            super::expiry::cache_miss_note(&view.state, &checked.project)
+            predicted.reason,
+            super::expiry::cache_miss_note(&view.state, &submission.project)
         )
     }))
 }
@@ -373,13 +440,15 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
     let sizes = pipeline.stages.iter().map(|stage| (stage, encode(stage).len()));
     let Some((largest, bytes)) = sizes.max_by_key(|(_, bytes)| *bytes) else { return Ok(()) };
     let remedy = "move large values to a file next to the code and read them from there";
+
     if params_bytes > SPEC_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
             "the parameters total {params_bytes} bytes, over the limit of {SPEC_BYTES_MAX}; {remedy}"
         )));
     }
+
     if bytes > SPEC_BYTES_MAX {
-        let what = [
+        let part_sizes = [
             ("command", largest.command().map_or(0, str::len)),
             ("env", encode(&largest.env).len()),
             ("inputs", encode(&largest.inputs).len()),
@@ -387,17 +456,19 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
             ("matrix", encode(&largest.matrix).len()),
             ("`tune:`", encode(&largest.tune).len()),
         ];
-        let what = what.into_iter().max_by_key(|(_, bytes)| *bytes).map_or("", |(what, _)| what);
+        let largest_part =
+            part_sizes.into_iter().max_by_key(|(_, bytes)| *bytes).map_or("", |(part, _)| part);
         return Err(Status::invalid_argument(format!(
-            "stage {}: its specification is {bytes} bytes, mostly its {what}, over the per-worker limit of \
+            "stage {}: its specification is {bytes} bytes, mostly its {largest_part}, over the per-worker limit of \
              {SPEC_BYTES_MAX}; {remedy}",
             largest.name
         )));
     }
-    let all = encode(pipeline).len() + params_bytes;
-    if all > RUN_BYTES_MAX {
+
+    let total_bytes = encode(pipeline).len() + params_bytes;
+    if total_bytes > RUN_BYTES_MAX {
         return Err(Status::invalid_argument(format!(
-            "the pipeline is {all} bytes, over the limit of {RUN_BYTES_MAX}; its largest stage is {} \
+            "the pipeline is {total_bytes} bytes, over the limit of {RUN_BYTES_MAX}; its largest stage is {} \
              ({bytes} bytes); {remedy}",
             largest.name
         )));
@@ -407,52 +478,55 @@ fn check_size(pipeline: &Pipeline, params: &BTreeMap<String, String>) -> Result<
 
 /// Reduces the pipeline to `stages` and the upstream stages whose results they use, which are also
 /// returned. Dependencies that only impose an order are treated as finished.
-pub(super) fn only(
+pub(super) fn select_stages(
     mut pipeline: Pipeline,
     stages: &[String],
 ) -> Result<(Pipeline, BTreeSet<StageName>), Status> {
     let selection = Selection { only: stages.to_vec(), ..Selection::default() };
-    let chosen =
+    let selected =
         pipeline.select(&selection).map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let cached_upstream = pipeline.lenders(&chosen);
-    let mut kept = &chosen | &cached_upstream;
-    kept.extend(pipeline.preparations_of(&kept));
-    pipeline.retain_stages(&kept);
+    let cached_upstream = pipeline.lenders(&selected);
+
+    let mut retained = &selected | &cached_upstream;
+    retained.extend(pipeline.preparations_of(&retained));
+    pipeline.retain_stages(&retained);
     pipeline.reuse_preparations_of(&cached_upstream);
     Ok((pipeline, cached_upstream))
 }
 
-fn root(
+fn check_tree(
     ctx: &ServerContext,
     project: &ProjectName,
-    what: &str,
+    description: &str,
     text: &str,
-    bytes: BlobRequirement,
+    blobs: BlobRequirement,
 ) -> Result<Digest, Status> {
     let root = Digest::parse(text)
-        .map_err(|error| Status::invalid_argument(format!("{what}: {error}")))?;
-    if bytes == BlobRequirement::Known {
+        .map_err(|error| Status::invalid_argument(format!("{description}: {error}")))?;
+    if blobs == BlobRequirement::DigestOnly {
         return Ok(root);
     }
+
     match ctx.store.has_tree(project, root) {
         Ok(true) => Ok(root),
         Ok(false) => Err(Status::failed_precondition(format!(
-            "{what} ({}) is incomplete in the store; upload it again",
+            "{description} ({}) is incomplete in the store; upload it again",
             root.short()
         ))),
         Err(error) if error.is_transient() => {
             tracing::error!(
-                what,
+                what = description,
                 error = &error as &dyn std::error::Error,
                 "blob store lookup failed"
             );
-            let text = format!("failed to look up {what}: {error}; submit again in a moment");
+            let text =
+                format!("failed to look up {description}: {error}; submit again in a moment");
             Err(Status::unavailable(text))
         }
-        Err(error) => Err(Status::invalid_argument(format!("{what}: {error}"))),
+        Err(error) => Err(Status::invalid_argument(format!("{description}: {error}"))),
     }
 }
 
-fn render(found: &[Diagnostic], source: &str) -> String {
-    found.iter().map(|diagnostic| diagnostic.render(source)).collect::<Vec<_>>().join("\n")
+fn render_diagnostics(diagnostics: &[Diagnostic], source: &str) -> String {
+    diagnostics.iter().map(|diagnostic| diagnostic.render(source)).collect::<Vec<_>>().join("\n")
 }

@@ -19,28 +19,31 @@ use super::{diagnosis, exclusive, expiry};
 use crate::api::sweeps;
 
 /// Returns a run with all of its details.
-pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
+pub(crate) fn run(state: &State, soft_state: &LeaderSoftState, run: &Run) -> v1::Run {
     let mut view = base(state, run);
     view.waiting_for = waiting_for(state, run);
     if let Some(trigger) = &mut view.trigger {
         trigger.awaits_gate_approval = state.awaits_gate_approval(run);
     }
-    let defined = run
+
+    let declared_stages = run
         .pipeline
         .stages
         .iter()
         .map(|stage| (stage.name.clone(), stage.kind.noun(), stage.needs.clone()));
-    let added = run
+    let added_stages = run
         .stages
         .keys()
         .filter(|name| run.pipeline.stage(name.as_str()).is_none())
         .map(|name| (name.clone(), "evaluation", Vec::new()));
-    for (name, kind, needs) in defined.chain(added) {
+    for (name, kind, needs) in declared_stages.chain(added_stages) {
         let Some(mut stage) = stage_base(run, &name, kind, &needs) else { continue };
         if let Some(summary) = summarize_sweep(state, run, &name, state.clock.wall) {
             let tasks = state.stage_tasks(&run.project, &run.name, &name);
             view.stages.push(v1::Stage {
-                tasks: tasks.filter_map(|own| trial(state, live, summary.tune, own)).collect(),
+                tasks: tasks
+                    .filter_map(|trial_task| trial(state, soft_state, summary.tune, trial_task))
+                    .collect(),
                 state: sweeps::view::state(&summary).as_str().to_owned(),
                 reason: sweeps::view::reason(&summary),
                 sweep: Some(sweeps::view::progress(&summary)),
@@ -48,32 +51,40 @@ pub(crate) fn run(state: &State, live: &LeaderSoftState, run: &Run) -> v1::Run {
             });
             continue;
         }
+
         stage.tasks = state
             .stage_tasks(&run.project, &run.name, &name)
-            .map(|t| task(state, live, t))
+            .map(|stage_task| task(state, soft_state, stage_task))
             .collect();
-        if let [only] = stage.tasks.as_slice() {
-            stage.reason.clone_from(&only.reason);
+        if let [only_task] = stage.tasks.as_slice() {
+            stage.reason.clone_from(&only_task.reason);
             if stage.state == "running" {
-                stage.state.clone_from(&only.state);
+                stage.state.clone_from(&only_task.state);
             }
         }
         view.stages.push(stage);
     }
+
     for name in run.stages_awaiting_approval() {
         if let Some(stage) = view.stages.iter_mut().find(|stage| stage.name == name.as_str()) {
             stage.reason = describe_awaited_approval(run, name).unwrap_or_default();
         }
     }
+
     add_usage_and_cost(&mut view, state, run);
     expiry::mark_outputs(&mut view, state, run);
     view
 }
 
 /// Returns a trial or a confirmation run, or `None` for the sweep task, which the stage stands for.
-fn trial(state: &State, live: &LeaderSoftState, tune: &Tune, own: &Task) -> Option<v1::Task> {
-    let summary = TrialSummary::of(own, tune, state.clock.wall)?;
-    let mut view = task(state, live, own);
+fn trial(
+    state: &State,
+    soft_state: &LeaderSoftState,
+    tune: &Tune,
+    trial_task: &Task,
+) -> Option<v1::Task> {
+    let summary = TrialSummary::of(trial_task, tune, state.clock.wall)?;
+    let mut view = task(state, soft_state, trial_task);
     summary.status.as_str().clone_into(&mut view.trial);
     if summary.status == TrialStatus::Failed {
         view.reason = summary.reason(tune);
@@ -81,14 +92,18 @@ fn trial(state: &State, live: &LeaderSoftState, tune: &Tune, own: &Task) -> Opti
     Some(view)
 }
 
-fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
-    let attempts: Vec<v1::Attempt> =
-        task.attempts.iter().map(|a| attempt(state, live, task, a)).collect();
-    let last = task.attempts.last();
+fn task(state: &State, soft_state: &LeaderSoftState, task: &Task) -> v1::Task {
+    let attempts: Vec<v1::Attempt> = task
+        .attempts
+        .iter()
+        .map(|task_attempt| attempt(state, soft_state, task, task_attempt))
+        .collect();
+    let last_attempt = task.attempts.last();
+
     v1::Task {
         key: task.key.to_string(),
         label: task.label.clone(),
-        state: word(state, task, last),
+        state: task_state_label(state, task, last_attempt),
         cached: task.cached,
         cache_reason: task.cache_reason.to_string(),
         outputs: task
@@ -107,25 +122,32 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
         metrics: task.result.metrics.clone(),
         values: task.result.values.clone(),
         content_key: task.content_key.map(|key| key.to_string()).unwrap_or_default(),
-        reason: match (state.replaceable.get(&task.key), last) {
+        reason: match (state.replaceable.get(&task.key), last_attempt) {
             (Some(lost), _) => format!(
                 "{lost}; a new attempt will replace it when capacity is available, unless the node returns \
                  first"
             ),
-            (None, Some(attempt)) if attempt.is_behind() => behind(attempt),
-            (None, _) => exclusive::unheard(state, live.timeouts(), task)
-                .unwrap_or_else(|| task.reason.clone()),
+            (None, Some(attempt)) if attempt.is_behind() => describe_prefetch_wait(attempt),
+            (None, _) => {
+                exclusive::describe_unreachable_attempt(state, soft_state.timeouts(), task)
+                    .unwrap_or_else(|| task.reason.clone())
+            }
         },
-        started_ms: last.map_or(0, |attempt| began(attempt, task.ended_at)),
+        started_ms: last_attempt.map_or(0, |attempt| started_at_ms(attempt, task.ended_at)),
         ended_ms: task.ended_at.map_or(0, |at| at.0),
         summary: task.result.summary.clone(),
         warning: diagnosis::hang_warning(task)
-            .or_else(|| complaint(state, live, task, last?).or_else(|| idle(last?)))
+            .or_else(|| {
+                checkpoint_warning(state, soft_state, task, last_attempt?)
+                    .or_else(|| idle(last_attempt?))
+            })
             .unwrap_or_else(|| task.result.warning.clone()),
-        logs: match last {
+        logs: match last_attempt {
             None => "none",
-            Some(last) if last.workers.iter().all(|worker| worker.log.complete) => "sealed",
-            Some(last) if last.outcome.is_some() => "sealing",
+            Some(last_attempt) if last_attempt.workers.iter().all(|worker| worker.log.complete) => {
+                "sealed"
+            }
+            Some(last_attempt) if last_attempt.outcome.is_some() => "sealing",
             Some(_) => "live",
         }
         .to_owned(),
@@ -137,17 +159,18 @@ fn task(state: &State, live: &LeaderSoftState, task: &Task) -> v1::Task {
 
 /// Returns a warning about a running attempt's checkpoints, so that the user learns of the problem
 /// before work is lost.
-fn complaint(
+fn checkpoint_warning(
     state: &State,
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     task: &Task,
     attempt: &Attempt,
 ) -> Option<String> {
     if attempt.outcome.is_some() || state.checkpoint_parts(&task.key, attempt) == 0 {
         return None;
     }
+
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let report = |rank| live.worker(&WorkerKey { attempt: key.clone(), rank });
+    let report = |rank| soft_state.worker(&WorkerKey { attempt: key.clone(), rank });
     let reports: Option<Vec<WorkerReport>> =
         (0..attempt.workers.len() as u32).map(report).collect();
     checkpoints::complaint(state, &key, attempt, &reports?)
@@ -155,25 +178,26 @@ fn complaint(
 
 /// Returns when the attempt started. A short attempt's start and end are reported together, so its
 /// process's own duration is used.
-fn began(attempt: &Attempt, ended: Option<TimestampMs>) -> u64 {
-    let heard = attempt.started_at.map_or(0, |at| at.0);
-    match (&attempt.exit, ended) {
-        (Some(exit), Some(ended)) if heard > 0 => {
-            heard.min(ended.0.saturating_sub(exit.ended_at.since(exit.started_at).0))
+fn started_at_ms(attempt: &Attempt, ended_at: Option<TimestampMs>) -> u64 {
+    let reported_ms = attempt.started_at.map_or(0, |at| at.0);
+    match (&attempt.exit, ended_at) {
+        (Some(exit), Some(ended_at)) if reported_ms > 0 => {
+            reported_ms.min(ended_at.0.saturating_sub(exit.ended_at.since(exit.started_at).0))
         }
-        _ => heard,
+        _ => reported_ms,
     }
 }
 
 /// Returns a one-word state for a task, refined by the status of its attempt.
-fn word(state: &State, task: &Task, last: Option<&Attempt>) -> String {
-    let Some(attempt) = last.filter(|_| task.state == TaskState::Active) else {
+fn task_state_label(state: &State, task: &Task, last_attempt: Option<&Attempt>) -> String {
+    let (TaskState::Active, Some(attempt)) = (task.state, last_attempt) else {
         return task.state.as_str().to_owned();
     };
-    let unheard = attempt.workers.iter().any(|worker| {
+
+    let has_unreachable_node = attempt.workers.iter().any(|worker| {
         state.nodes.get(&worker.node).is_none_or(|node| node.liveness != Liveness::Ready)
     });
-    if unheard {
+    if has_unreachable_node {
         "unknown".to_owned()
     } else if attempt.is_behind() {
         TaskState::Queued.as_str().to_owned()
@@ -185,13 +209,19 @@ fn word(state: &State, task: &Task, last: Option<&Attempt>) -> String {
 }
 
 /// Describes where a prefetched task is waiting.
-fn behind(attempt: &Attempt) -> String {
+fn describe_prefetch_wait(attempt: &Attempt) -> String {
     let node = attempt.workers.first().map(|worker| worker.node.to_string()).unwrap_or_default();
-    let before = attempt.after.as_ref().map(|before| before.task.to_string()).unwrap_or_default();
-    format!("queued on node {node} behind {before}")
+    let predecessor =
+        attempt.after.as_ref().map(|predecessor| predecessor.task.to_string()).unwrap_or_default();
+    format!("queued on node {node} behind {predecessor}")
 }
 
-fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt) -> v1::Attempt {
+fn attempt(
+    state: &State,
+    soft_state: &LeaderSoftState,
+    task: &Task,
+    attempt: &Attempt,
+) -> v1::Attempt {
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
     let (outcome, reason) = match &attempt.outcome {
         None => ("", attempt.stop.as_ref().map(|stop| stop.reason.clone()).unwrap_or_default()),
@@ -203,12 +233,13 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
         Some(Outcome::Ended { cause: Cause::Error, reason }) => ("error", reason.clone()),
         Some(Outcome::Ended { cause: Cause::Cancelled, reason }) => ("cancelled", reason.clone()),
     };
-    let unheard = |worker: &Worker| {
-        state.nodes.get(&worker.node).is_none_or(|n| n.liveness != Liveness::Ready)
+
+    let is_unreachable = |worker: &Worker| {
+        state.nodes.get(&worker.node).is_none_or(|node| node.liveness != Liveness::Ready)
     };
     let phase = match (&attempt.outcome, attempt.started_at) {
         (Some(_), _) => "finished",
-        (None, _) if attempt.workers.iter().any(unheard) => "unknown",
+        (None, _) if attempt.workers.iter().any(is_unreachable) => "unknown",
         (None, Some(_)) => "running",
         (None, None)
             if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) =>
@@ -217,6 +248,7 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
         }
         (None, None) => "preparing",
     };
+
     let progress = attempt.progress.as_deref();
     v1::Attempt {
         state: phase.to_owned(),
@@ -226,18 +258,18 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
             .workers
             .iter()
             .enumerate()
-            .map(|(rank, own)| {
+            .map(|(rank, attempt_worker)| {
                 let key = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-                worker(&key, own, live.worker(&key), attempt)
+                worker(&key, attempt_worker, soft_state.worker(&key), attempt)
             })
             .collect(),
         placed_ms: attempt.placed_at.0,
-        started_ms: began(attempt, attempt.ended_at),
+        started_ms: started_at_ms(attempt, attempt.ended_at),
         ended_ms: attempt.ended_at.map_or(0, |at| at.0),
         released: attempt.is_released(),
         key: key.to_string(),
-        from: progress.and_then(|progress| point(task, progress.from.as_ref()?)),
-        saved: progress.and_then(|progress| point(task, progress.last.as_ref()?)),
+        from: progress.and_then(|progress| checkpoint(task, progress.from.as_ref()?)),
+        saved: progress.and_then(|progress| checkpoint(task, progress.last.as_ref()?)),
         lost_ms: progress.and_then(|progress| Some(progress.lost?.0)),
     }
 }
@@ -245,15 +277,18 @@ fn attempt(state: &State, live: &LeaderSoftState, task: &Task, attempt: &Attempt
 /// Returns whether the attempt ended because it was replaced while its node was lost. In that case,
 /// the command that placed the replacement also requested the stop.
 fn is_replaced(task: &Task, attempt: &Attempt) -> bool {
-    let asked = attempt.stop.as_ref().map(|stop| stop.index);
-    let mut later = task.attempts.iter().filter(|other| other.number > attempt.number);
-    later.any(|other| Some(other.fencing_token) == asked)
+    let stop_index = attempt.stop.as_ref().map(|stop| stop.index);
+    let mut later_attempts = task.attempts.iter().filter(|later| later.number > attempt.number);
+    later_attempts.any(|later| Some(later.fencing_token) == stop_index)
 }
 
-fn point(task: &Task, point: &CheckpointRef) -> Option<v1::Checkpoint> {
-    let attempt = AttemptKey { task: task.key.clone(), number: point.attempt };
-    let (step, saved_ms) = (point.step.clone(), point.saved_at.0);
-    Some(v1::Checkpoint { attempt: attempt.to_string(), step, saved_ms })
+fn checkpoint(task: &Task, checkpoint: &CheckpointRef) -> Option<v1::Checkpoint> {
+    let attempt = AttemptKey { task: task.key.clone(), number: checkpoint.attempt };
+    Some(v1::Checkpoint {
+        attempt: attempt.to_string(),
+        step: checkpoint.step.clone(),
+        saved_ms: checkpoint.saved_at.0,
+    })
 }
 
 fn worker(
@@ -264,8 +299,9 @@ fn worker(
 ) -> v1::Worker {
     // A gang's attempt stores only the decisive worker's exit status, so take each worker's own
     // from its agent's last report.
-    let own = report.as_ref().and_then(|report| report.exit.as_ref());
-    let kept = attempt.exit.as_ref().filter(|_| attempt.workers.len() == 1);
+    let reported_exit = report.as_ref().and_then(|report| report.exit.as_ref());
+    let stored_exit = if attempt.workers.len() == 1 { attempt.exit.as_ref() } else { None };
+
     let phase = match report.as_ref().and_then(|report| Phase::try_from(report.phase).ok()) {
         Some(Phase::Preparing) => "preparing",
         Some(Phase::Publishing) => "publishing",
@@ -277,18 +313,25 @@ fn worker(
             WorkerPhase::Released => "released",
         },
     };
+
     v1::Worker {
         key: key.to_string(),
         node: worker.node.to_string(),
         devices: worker.devices.clone(),
         share_thousandths: worker.share,
         phase: if worker.wedged.is_some() { "wedged" } else { phase }.to_owned(),
-        exit_code: own.map_or_else(|| kept.and_then(|exit| exit.code), |exit| exit.code),
-        signal: own.map_or_else(|| kept.and_then(|exit| exit.signal), |exit| exit.signal),
-        oom: own.map_or_else(|| kept.is_some_and(|exit| exit.oom), |exit| exit.oom),
-        memory_peak_bytes: own
-            .map_or_else(|| kept.map_or(0, |e| e.memory_peak.0), |exit| exit.memory_peak_bytes),
-        cpu_ms: own.map_or_else(|| kept.map_or(0, |exit| exit.cpu.0), |exit| exit.cpu_ms),
+        exit_code: reported_exit
+            .map_or_else(|| stored_exit.and_then(|exit| exit.code), |exit| exit.code),
+        signal: reported_exit
+            .map_or_else(|| stored_exit.and_then(|exit| exit.signal), |exit| exit.signal),
+        oom: reported_exit
+            .map_or_else(|| stored_exit.is_some_and(|exit| exit.oom), |exit| exit.oom),
+        memory_peak_bytes: reported_exit.map_or_else(
+            || stored_exit.map_or(0, |exit| exit.memory_peak.0),
+            |exit| exit.memory_peak_bytes,
+        ),
+        cpu_ms: reported_exit
+            .map_or_else(|| stored_exit.map_or(0, |exit| exit.cpu.0), |exit| exit.cpu_ms),
         log_bytes: report
             .as_ref()
             .map_or(worker.log.to, |report| report.log_end.max(worker.log.to)),
@@ -322,9 +365,13 @@ mod tests {
         attempt.started_at = Some(heard);
         let (started_at, ended_at) = (TimestampMs(500), TimestampMs(550));
         attempt.exit = Some(ExitReport { started_at, ended_at, ..ExitReport::default() });
-        assert_eq!(began(&attempt, Some(heard)), 9_950, "start and end were heard together");
-        assert_eq!(began(&attempt, Some(TimestampMs(20_000))), 10_000);
-        assert_eq!(began(&attempt, None), 10_000, "it runs");
+        assert_eq!(
+            started_at_ms(&attempt, Some(heard)),
+            9_950,
+            "start and end were heard together"
+        );
+        assert_eq!(started_at_ms(&attempt, Some(TimestampMs(20_000))), 10_000);
+        assert_eq!(started_at_ms(&attempt, None), 10_000, "it runs");
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub(super) fn check(
     job.begin("probing the store".to_owned(), 0)?;
     let mut report =
         StorageCheckReport { location: store.location().to_string(), ..Default::default() };
+
     // The packs of a store that cannot be reached would all seem to be lost.
     if let Err(error) = store.reach().and_then(|()| store.side_files().probe()) {
         report.probe = "failed".to_owned();
@@ -33,9 +34,11 @@ pub(super) fn check(
         return Ok(report);
     }
     report.probe = "ok".to_owned();
+
     for project in projects {
         check_project(job, ctx, project, &mut report)?;
     }
+
     report.items_omitted = report.items.len().saturating_sub(PROBLEMS_MAX) as u64;
     report.items.truncate(PROBLEMS_MAX);
     Ok(report)
@@ -55,23 +58,25 @@ fn check_project(
             return Ok(());
         }
     };
+
     // Otherwise, uploading the same content again would skip the lost chunks.
     if let Err(error) = ctx.store.forget_lost(project, &audit) {
         report.items.push(problem(Some(project), "store", error_chain(&error)));
     }
     report.packs += audit.packs;
     report.bytes += audit.bytes;
-    let mut lost: HashMap<Digest, usize> = HashMap::new();
+
+    let mut problem_by_chunk: HashMap<Digest, usize> = HashMap::new();
     let mut problems = Vec::new();
-    for (number, pack) in audit.problems.into_iter().enumerate() {
-        lost.extend(pack.chunks.iter().map(|chunk| (*chunk, number)));
+    for (index, pack) in audit.problems.into_iter().enumerate() {
+        problem_by_chunk.extend(pack.chunks.iter().map(|chunk| (*chunk, index)));
         problems.push(StorageProblem {
             subject: pack.pack,
             ..problem(Some(project), "pack", pack.why)
         });
     }
     // A pack that was already gone when the store was opened has left no name.
-    let missing = problems.len();
+    let missing_data_index = problems.len();
     problems.push(problem(
         Some(project),
         "missing data",
@@ -80,32 +85,37 @@ fn check_project(
 
     job.begin(format!("looking up the data of project {project}"), 0)?;
     let mut roots = BTreeSet::new();
-    let mut listed = current_roots(ctx, project, &mut |root| {
+    let mut listing = current_roots(ctx, project, &mut |root| {
         roots.insert((root.digest, root.shape));
     });
-    let damaged = roots_containing(job, (&ctx.store, project), &roots, |chunk, stored| {
-        lost.get(&chunk).copied().or_else(|| stored.is_none().then_some(missing))
+    let damaged_roots = roots_containing(job, &ctx.store, project, &roots, |chunk, stored_size| {
+        problem_by_chunk
+            .get(&chunk)
+            .copied()
+            .or_else(|| stored_size.is_none().then_some(missing_data_index))
     });
     job.advance(0)?;
-    let damaged = damaged.unwrap_or_else(|status| {
+    let damaged_roots = damaged_roots.unwrap_or_else(|status| {
         report.items.push(problem(Some(project), "references", status.message().to_owned()));
         HashMap::new()
     });
-    let mut affected = vec![BTreeSet::new(); problems.len()];
-    if !damaged.is_empty() {
+
+    let mut names_by_problem = vec![BTreeSet::new(); problems.len()];
+    if !damaged_roots.is_empty() {
         // The roots are listed again, because data may have expired and been collected since.
-        let again = current_roots(ctx, project, &mut |root| {
-            for number in damaged.get(&(root.digest, root.shape)).into_iter().flatten() {
-                affected[*number].extend(affected_names(&root));
+        let second_listing = current_roots(ctx, project, &mut |root| {
+            for index in damaged_roots.get(&(root.digest, root.shape)).into_iter().flatten() {
+                names_by_problem[*index].extend(affected_names(&root));
             }
         });
-        listed = listed.and(again);
+        listing = listing.and(second_listing);
     }
-    if let Err(error) = &listed {
+    if let Err(error) = &listing {
         report.items.push(problem(Some(project), "references", error_chain(error)));
     }
-    for (number, (problem, names)) in problems.into_iter().zip(affected).enumerate() {
-        if number != missing || !names.is_empty() {
+
+    for (index, (problem, names)) in problems.into_iter().zip(names_by_problem).enumerate() {
+        if index != missing_data_index || !names.is_empty() {
             let affects_omitted = names.len().saturating_sub(AFFECTED_MAX) as u64;
             let affects = names.into_iter().take(AFFECTED_MAX).map(|(_, name)| name).collect();
             report.items.push(StorageProblem { affects, affects_omitted, ..problem });
@@ -129,19 +139,22 @@ fn current_roots(
 
 /// Names what the loss of a root affects, each with a rank that puts versions and deployments first.
 fn affected_names(root: &StorageRoot<'_>) -> Vec<(u8, String)> {
-    let RootKeeper::Reference(held) = root.keeper else {
+    let RootKeeper::Reference(reference) = root.keeper else {
         return vec![(3, root.keeper.to_string())];
     };
-    let owner = match held.owner {
+
+    let owner = match reference.owner {
         BlobOwner::Task(task) => match task.run() {
             Some(run) => (2, BlobOwner::Run(run).to_string()),
             None => (2, format!("the logs of {task}")),
         },
-        BlobOwner::Run(_) => (2, held.owner.to_string()),
-        _ if held.kind == StorageKind::Provenance => (1, format!("reproducing {}", held.owner)),
-        _ => (0, held.owner.to_string()),
+        BlobOwner::Run(_) => (2, reference.owner.to_string()),
+        _ if reference.kind == StorageKind::Provenance => {
+            (1, format!("reproducing {}", reference.owner))
+        }
+        _ => (0, reference.owner.to_string()),
     };
-    match held.lifetime {
+    match reference.lifetime {
         BlobLifetime::WithVersion(version) => vec![owner, (1, format!("reproducing {version}"))],
         _ => vec![owner],
     }

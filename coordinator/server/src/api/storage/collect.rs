@@ -17,7 +17,9 @@ pub(super) async fn collect(
     projects: Vec<ProjectName>,
     request: CollectStorageRequest,
 ) -> Result<CollectionReport, Status> {
-    let (dry_run, grace) = (request.dry_run, request.grace_ms.map(Duration::from_millis));
+    let dry_run = request.dry_run;
+    let grace = request.grace_ms.map(Duration::from_millis);
+
     let mut items = Vec::new();
     for project in projects {
         job.begin(format!("collecting project {project}"), 0)?;

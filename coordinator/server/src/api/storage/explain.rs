@@ -38,6 +38,7 @@ pub(super) async fn resolve(
     if let Ok(digest) = Digest::parse(target) {
         return Ok(ExplainedItems::Digest(digest));
     }
+
     let items = version_items(state, project, target);
     if !items.is_empty() {
         return Ok(ExplainedItems::Roots(items));
@@ -50,24 +51,23 @@ pub(super) async fn resolve(
              `runyard models ls` and `runyard datasets ls`"
         )));
     }
+
     // A task's label may contain a colon.
     let output = target
         .rsplit_once(':')
         .filter(|(head, output)| head.contains('/') && !output.contains(']'));
     let (name, output) = output.map_or((target, None), |(head, output)| (head, Some(output)));
     let view = ctx.with_archived(project.as_str(), name).await?.replicated.local_view();
-    let work =
-        names::target(&view.state, project, name).map_err(|status| match name.contains('/') {
-            true => status,
-            false => Status::new(
-                status.code(),
-                format!(
-                    "{}; for other data, write NAME@VERSION or a full digest",
-                    status.message()
-                ),
-            ),
-        })?;
-    let items = work_items(&view.state, project, &work, output);
+    let resolved = names::target(&view.state, project, name).map_err(|status| {
+        if name.contains('/') {
+            return status;
+        }
+        let message =
+            format!("{}; for other data, write NAME@VERSION or a full digest", status.message());
+        Status::new(status.code(), message)
+    })?;
+
+    let items = task_items(&view.state, project, &resolved, output);
     match output {
         Some(output) if items.is_empty() => Err(Status::not_found(format!(
             "{name} has no output `{output}`; `runyard artifacts ls {name}` lists its outputs"
@@ -83,11 +83,12 @@ fn item(name: String, digest: Digest, expired: String) -> (Digest, StoredItem) {
 /// Returns the model version and the dataset version that `[model://|dataset://]NAME@AT` names.
 fn version_items(state: &State, project: &ProjectName, target: &str) -> Vec<(Digest, StoredItem)> {
     let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
-    let Some((name, at)) = rest.split_once('@') else { return Vec::new() };
+    let Some((name, selector)) = rest.split_once('@') else { return Vec::new() };
+
     let model = || {
         let model = state.model(project, &name.parse().ok()?)?;
-        let alias = || Some(model.aliases.get(&AliasName::new(at).ok()?)?.version);
-        let version = model.version(at.parse().ok().or_else(alias)?)?;
+        let alias = || Some(model.aliases.get(&AliasName::new(selector).ok()?)?.version);
+        let version = model.version(selector.parse().ok().or_else(alias)?)?;
         Some(item(format!("model {name}@{}", version.number), version.root, String::new()))
     };
     let dataset = || {
@@ -97,40 +98,45 @@ fn version_items(state: &State, project: &ProjectName, target: &str) -> Vec<(Dig
             DatasetAt::Version(number) => dataset.version(number),
             DatasetAt::Alias(alias) => dataset.version(dataset.aliases.get(&alias)?.version),
         }?;
-        let removed = version.removed.as_ref().map(|it| format!("removed by {}", it.principal));
+        let removed =
+            version.removed.as_ref().map(|removal| format!("removed by {}", removal.principal));
         Some(item(
             format!("dataset {name}@{}", version.number),
             version.root,
             removed.unwrap_or_default(),
         ))
     };
+
     let model = matches!(scheme, "" | "model").then(model).flatten();
     model.into_iter().chain(matches!(scheme, "" | "dataset").then(dataset).flatten()).collect()
 }
 
 /// Returns the references of a run, or of some tasks, or only their output `output`.
-fn work_items(
+fn task_items(
     state: &State,
     project: &ProjectName,
     target: &ResolvedTarget<'_>,
     output: Option<&str>,
 ) -> Vec<(Digest, StoredItem)> {
-    let (rules, tasks) = (RetentionRules::new(state, project), target.tasks(state));
+    let rules = RetentionRules::new(state, project);
+    let tasks = target.tasks(state);
+
     let mut items = Vec::new();
-    let mut add = |held: BlobRef<'_>| {
-        let is_meant = match (output, held.owner) {
-            (Some(output), _) => held.part == BlobPart::Output(output),
+    let mut add = |reference: BlobRef<'_>| {
+        let is_selected = match (output, reference.owner) {
+            (Some(output), _) => reference.part == BlobPart::Output(output),
             (None, BlobOwner::Run(_)) => matches!(target, ResolvedTarget::Run(_)),
             (None, _) => true,
         };
-        if is_meant {
-            let expired = match held.lifetime {
+        if is_selected {
+            let expired = match reference.lifetime {
                 BlobLifetime::Expired(data) => state.retention.describe_expiry(project, data),
                 _ => String::new(),
             };
-            items.push(item(held.to_string(), held.digest, expired));
+            items.push(item(reference.to_string(), reference.digest, expired));
         }
     };
+
     match tasks.first().and_then(|task| state.run(project, task.key.run()?)) {
         Some(run) => rules.visit_run(run, tasks, &mut add),
         None => tasks.iter().for_each(|task| rules.visit_replica(task, &mut add)),
@@ -142,33 +148,35 @@ fn work_items(
 #[derive(Debug, Clone, Default)]
 struct KeeperList {
     /// Each with a rank that is higher the longer it lasts.
-    first: Vec<(u64, StorageKeeper)>,
+    longest_lasting: Vec<(u64, StorageKeeper)>,
     omitted: u64,
 }
 
 impl KeeperList {
     fn add(&mut self, root: &StorageRoot<'_>) {
-        let ranked = keeper(root);
+        let ranked = ranked_keeper(root);
         // A task may reference one tree twice, as when two of its outputs are equal.
-        if self.first.contains(&ranked) {
+        if self.longest_lasting.contains(&ranked) {
             return;
         }
-        self.first.push(ranked);
-        self.first.sort_by_key(|(rank, _)| Reverse(*rank));
-        if self.first.len() > KEEPERS_MAX {
-            self.first.pop();
+
+        self.longest_lasting.push(ranked);
+        self.longest_lasting.sort_by_key(|(rank, _)| Reverse(*rank));
+        if self.longest_lasting.len() > KEEPERS_MAX {
+            self.longest_lasting.pop();
             self.omitted += 1;
         }
     }
 
     fn describe(self, item: StoredItem) -> StoredItem {
-        let keepers = self.first.into_iter().map(|(_, keeper)| keeper).collect();
+        let keepers = self.longest_lasting.into_iter().map(|(_, keeper)| keeper).collect();
         StoredItem { keepers, keepers_omitted: self.omitted, ..item }
     }
 }
 
-fn keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
-    let lasting = |lifetime: BlobLifetime<'_>, owner: Option<BlobOwner<'_>>| match lifetime {
+/// Describes what keeps `root`, with a rank that is higher the longer it lasts.
+fn ranked_keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
+    let rank_and_end = |lifetime: BlobLifetime<'_>, owner: Option<BlobOwner<'_>>| match lifetime {
         BlobLifetime::WithOwner => match owner {
             Some(BlobOwner::Dataset(..)) => (u64::MAX, "`runyard datasets rm`".to_owned(), None),
             Some(BlobOwner::Run(_) | BlobOwner::Task(_)) => {
@@ -197,13 +205,15 @@ fn keeper(root: &StorageRoot<'_>) -> (u64, StorageKeeper) {
             None,
         ),
     };
+
     let (rank, until, until_ms) = match root.keeper {
-        RootKeeper::Reference(held) => lasting(held.lifetime, Some(held.owner)),
-        RootKeeper::CacheEntry { lifetime, .. } => lasting(lifetime, None),
+        RootKeeper::Reference(reference) => rank_and_end(reference.lifetime, Some(reference.owner)),
+        RootKeeper::CacheEntry { lifetime, .. } => rank_and_end(lifetime, None),
         RootKeeper::AgentUpgrade(_) => (1, "the next upgrade".to_owned(), None),
         RootKeeper::Backup(_) => (0, "the backup is pruned".to_owned(), None),
     };
-    let (name, kind) = (root.keeper.to_string(), root.kind.as_str().to_owned());
+    let name = root.keeper.to_string();
+    let kind = root.kind.as_str().to_owned();
     (rank, StorageKeeper { name, kind, until, until_ms })
 }
 
@@ -217,35 +227,38 @@ pub(super) fn explain(
 ) -> Result<StorageExplanation, Status> {
     let sources = RootSources::load(state, store).map_err(|error| roots_failed(&error))?;
     job.begin(format!("listing the references of project {project}"), 0)?;
-    let roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
+    let visit_roots = |visit: &mut dyn FnMut(StorageRoot<'_>)| {
         sources.roots(project, visit).map_err(|error| roots_failed(&error))
     };
+
     let items = match items {
         ExplainedItems::Roots(items) => {
             let mut lists: HashMap<Digest, KeeperList> =
                 items.iter().map(|(digest, _)| (*digest, KeeperList::default())).collect();
-            roots(&mut |root| {
+            visit_roots(&mut |root| {
                 lists.get_mut(&root.digest).into_iter().for_each(|list| list.add(&root))
             })?;
             let list = |digest: &Digest| lists.get(digest).cloned().unwrap_or_default();
             items.into_iter().map(|(digest, item)| list(&digest).describe(item)).collect()
         }
         ExplainedItems::Digest(digest) => {
-            let mut all = BTreeSet::new();
-            roots(&mut |root| {
-                all.insert((root.digest, root.shape));
+            let mut root_keys = BTreeSet::new();
+            visit_roots(&mut |root| {
+                root_keys.insert((root.digest, root.shape));
             })?;
-            let above = roots_containing(job, (store, project), &all, |chunk, _| {
-                (chunk == digest).then_some(())
-            })?;
-            if above.is_empty() && !store.find_missing(project, &[digest]).is_empty() {
+            let containing_roots =
+                roots_containing(job, store, project, &root_keys, |chunk, _| {
+                    (chunk == digest).then_some(())
+                })?;
+            if containing_roots.is_empty() && !store.find_missing(project, &[digest]).is_empty() {
                 return Err(Status::not_found(format!(
                     "the store of project {project} does not have {digest}; it may have been collected"
                 )));
             }
+
             let mut list = KeeperList::default();
-            roots(&mut |root| {
-                if above.contains_key(&(root.digest, root.shape)) {
+            visit_roots(&mut |root| {
+                if containing_roots.contains_key(&(root.digest, root.shape)) {
                     list.add(&root);
                 }
             })?;

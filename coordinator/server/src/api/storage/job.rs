@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use runyard_proto::v1::StorageProgress;
-use runyard_transport::{FairPermit, task};
+use runyard_transport::FairPermit;
+use runyard_transport::task::{self, blocking};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
@@ -35,26 +36,27 @@ impl StorageJob {
     /// Records progress. Fails if the client has gone, so that the work stops.
     pub(super) fn advance(&self, bytes: u64) -> Result<(), Status> {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner).done_bytes += bytes;
-        match self.is_abandoned.load(Ordering::Relaxed) {
-            true => Err(Status::cancelled("the client has disconnected")),
-            false => Ok(()),
+        if self.is_abandoned.load(Ordering::Relaxed) {
+            return Err(Status::cancelled("the client has disconnected"));
         }
+        Ok(())
     }
 
-    /// Runs blocking `work` once `scans` has a permit.
+    /// Runs blocking `work` once `scan_permits` has a permit.
     pub(super) async fn scan<T: Send + 'static>(
         self,
-        scans: Arc<Semaphore>,
+        scan_permits: Arc<Semaphore>,
         work: impl FnOnce(&Self) -> Result<T, Status> + Send + 'static,
     ) -> Result<T, Status> {
         self.begin("waiting for other storage requests".to_owned(), 0)?;
-        let permit = scans.acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || {
-            let _held = permit;
+        let permit = scan_permits.acquire_owned().await;
+
+        let scan = blocking(move || {
+            let _permit = permit;
             self.begin("reading the kept backups".to_owned(), 0)?;
             work(&self)
         });
-        done.await.map_err(grpc_status::task_failed("scan the blob store"))?
+        scan.await.map_err(grpc_status::task_failed("scan the blob store"))?
     }
 
     /// Streams the job's progress, and then the result of `work`. If the client disconnects, `work`
@@ -65,21 +67,22 @@ impl StorageJob {
         work: impl Future<Output = Result<T, Status>> + Send + 'static,
         message: fn(Option<StorageProgress>, Option<T>) -> R,
     ) -> Response<JobStream<R>> {
-        let (send, receive) = mpsc::channel(1);
+        let (sender, receiver) = mpsc::channel(1);
         let mut work = Box::pin(work);
+
         drop(task::spawn("storage request", async move {
-            let _held = permit;
+            let _permit = permit;
             let result = loop {
                 if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
                     break result;
                 }
                 let progress = self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 // A client that has not read the last report needs no other.
-                let _ = send.try_send(Ok(message(Some(progress), None)));
-                self.is_abandoned.store(send.is_closed(), Ordering::Relaxed);
+                let _ = sender.try_send(Ok(message(Some(progress), None)));
+                self.is_abandoned.store(sender.is_closed(), Ordering::Relaxed);
             };
-            let _ = send.send(result.map(|result| message(None, Some(result)))).await;
+            let _ = sender.send(result.map(|result| message(None, Some(result)))).await;
         }));
-        Response::new(ReceiverStream::new(receive))
+        Response::new(ReceiverStream::new(receiver))
     }
 }

@@ -28,8 +28,9 @@ pub(super) async fn set(
     let SetRetentionRequest { project, outputs, checkpoints, logs, cache } = request;
     let project = project_or_all(&project)?;
     if let Some(project) = &project {
-        check_known(ctx, project).await?;
+        check_project_exists(ctx, project).await?;
     }
+
     let mut periods = BTreeMap::new();
     for (data, text) in RetainedData::ALL.into_iter().zip([outputs, checkpoints, logs, cache]) {
         let period = match text.as_str() {
@@ -39,13 +40,14 @@ pub(super) async fn set(
         };
         periods.insert(data, period);
     }
+
     let command = SetRetention { project: project.clone(), periods, principal: principal.name };
     propose_idempotent(&ctx.replicated, principal.key, Command::SetRetention(command)).await?;
     Ok(policy(&ctx.replicated.local_view().state, project.as_ref()))
 }
 
 /// Refuses what may be a typo, which would leave the intended project's data to expire.
-async fn check_known(ctx: &ServerContext, project: &ProjectName) -> Result<(), Status> {
+async fn check_project_exists(ctx: &ServerContext, project: &ProjectName) -> Result<(), Status> {
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
     if view.state.knows_project(project) || ctx.store.project_names().contains(project) {
         return Ok(());
@@ -63,18 +65,19 @@ fn project_or_all(text: &str) -> Result<Option<ProjectName>, Status> {
 fn policy(state: &State, project: Option<&ProjectName>) -> RetentionPolicy {
     let retention = &state.retention;
     let rule = |data: RetainedData| {
-        let own = project.and_then(|project| retention.own_period(project, data));
+        let project_period = project.and_then(|project| retention.own_period(project, data));
         let mark = project.and_then(|project| retention.mark(project, data));
         RetentionRule {
             kind: data.as_str().to_owned(),
-            keep_ms: own
+            keep_ms: project_period
                 .unwrap_or_else(|| retention.default_period(data))
                 .duration()
-                .map(|it| it.0),
-            is_default: own.is_none(),
+                .map(|duration| duration.0),
+            is_default: project_period.is_none(),
             expired_before_ms: mark.map_or(0, |mark| mark.before.0),
         }
     };
+
     RetentionPolicy {
         project: project.map(ToString::to_string).unwrap_or_default(),
         rules: RetainedData::ALL.map(rule).into(),

@@ -25,25 +25,33 @@ pub(super) fn measure(
     for project in projects {
         let mut unreferenced = store.stored_bytes(project);
         job.begin(format!("measuring project {project}"), unreferenced)?;
+
         let mut by_kind: BTreeMap<StorageKind, BTreeSet<RootKey>> = BTreeMap::new();
-        let listed = sources.roots(project, &mut |root| {
+        let listing = sources.roots(project, &mut |root| {
             by_kind.entry(root.kind).or_default().insert((root.digest, root.shape));
         });
-        listed.map_err(|error| roots_failed(&error))?;
-        let (mut walk, mut counted) = (ChunkWalk::new(store, project), ChunkSet::default());
+        listing.map_err(|error| roots_failed(&error))?;
+
+        let mut walk = ChunkWalk::new(store, project);
+        let mut counted_chunks = ChunkSet::default();
         let usage = |kind: &str, bytes| StorageUsage {
             project: project.to_string(),
             kind: kind.to_owned(),
             bytes,
         };
+
         for (kind, roots) in by_kind {
             let mut bytes = 0;
             for root in roots {
-                let before = bytes;
-                visit_chunks(&mut walk, root, |chunk, stored| {
-                    bytes += stored.filter(|_| counted.insert(&chunk)).map_or(0, u64::from);
+                let bytes_before = bytes;
+                visit_chunks(&mut walk, root, |chunk, stored_size| {
+                    if let Some(size) = stored_size
+                        && counted_chunks.insert(&chunk)
+                    {
+                        bytes += u64::from(size);
+                    }
                 })?;
-                job.advance(bytes - before)?;
+                job.advance(bytes - bytes_before)?;
             }
             unreferenced = unreferenced.saturating_sub(bytes);
             items.extend((bytes > 0).then(|| usage(kind.as_str(), bytes)));

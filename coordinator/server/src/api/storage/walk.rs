@@ -33,6 +33,7 @@ pub(super) fn visit_chunks(
         BlobKind::Blob => RootShape::Blob,
         BlobKind::Manifest => RootShape::Manifest,
     };
+
     walk.visit(digest, shape, visit).map_err(|error| {
         Status::failed_precondition(format!(
             "failed to read {}: {}",
@@ -48,29 +49,37 @@ pub(super) fn visit_chunks(
 /// its own, because a shared walk skips what an earlier root has too.
 pub(super) fn roots_containing<C: Ord>(
     job: &StorageJob,
-    (store, project): (&BlobStore, &ProjectName),
+    store: &BlobStore,
+    project: &ProjectName,
     roots: &BTreeSet<RootKey>,
     classify: impl Fn(Digest, Option<u32>) -> Option<C>,
 ) -> Result<HashMap<RootKey, BTreeSet<C>>, Status> {
-    let (mut shared, mut has_any) = (ChunkWalk::new(store, project), false);
+    let mut shared_walk = ChunkWalk::new(store, project);
+    let mut has_match = false;
     for root in roots {
         job.advance(0)?;
-        visit_chunks(&mut shared, *root, |chunk, stored| {
-            has_any |= classify(chunk, stored).is_some()
+        visit_chunks(&mut shared_walk, *root, |chunk, stored_size| {
+            has_match |= classify(chunk, stored_size).is_some()
         })?;
-        if has_any {
+        if has_match {
             break;
         }
     }
-    let mut found = HashMap::new();
-    for root in roots.iter().filter(|_| has_any) {
+    if !has_match {
+        return Ok(HashMap::new());
+    }
+
+    let mut classes_by_root = HashMap::new();
+    for root in roots {
         job.advance(0)?;
         let mut classes = BTreeSet::new();
-        let mut own = ChunkWalk::new(store, project);
-        visit_chunks(&mut own, *root, |chunk, stored| classes.extend(classify(chunk, stored)))?;
+        let mut root_walk = ChunkWalk::new(store, project);
+        visit_chunks(&mut root_walk, *root, |chunk, stored_size| {
+            classes.extend(classify(chunk, stored_size))
+        })?;
         if !classes.is_empty() {
-            found.insert(*root, classes);
+            classes_by_root.insert(*root, classes);
         }
     }
-    Ok(found)
+    Ok(classes_by_root)
 }

@@ -9,8 +9,10 @@ use runyard_state::entity::TaskState;
 
 /// Returns a sweep with all of its trials.
 pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
-    let (tune, best) = (summary.tune, summary.best.as_ref());
+    let tune = summary.tune;
+    let best = summary.best.as_ref();
     let importance = summary.importance().into_iter();
+
     v1::Sweep {
         name: summary.task.key.to_string(),
         state: state(summary).as_str().to_owned(),
@@ -22,20 +24,24 @@ pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
             TuneMethod::Grid => "grid",
         }
         .to_owned(),
-        parameters: tune.parameters.iter().map(|it| it.name.to_string()).collect(),
+        parameters: tune.parameters.iter().map(|parameter| parameter.name.to_string()).collect(),
         progress: Some(progress(summary)),
         best: best.map(|best| {
-            let (confirmed, own) = (confirmed(summary), best.trial.value.unwrap_or(f64::NAN));
+            let confirmed = confirmed_score(summary);
+            let trial_value = best.trial.value.unwrap_or(f64::NAN);
             v1::BestTrial {
                 task: best.trial.task.key.to_string(),
-                value: confirmed.as_ref().map_or(own, |score| score.value),
+                value: confirmed.as_ref().map_or(trial_value, |score| score.value),
                 params: params(&best.trial),
-                trial_value: own,
+                trial_value,
                 confirmed,
             }
         }),
-        trials: summary.ranked().into_iter().map(|it| trial(summary, it)).collect(),
-        confirmations: confirmations(summary).iter().map(|it| trial(summary, it)).collect(),
+        trials: summary.ranked().into_iter().map(|trial| trial_message(summary, trial)).collect(),
+        confirmations: confirmations(summary)
+            .iter()
+            .map(|run| trial_message(summary, run))
+            .collect(),
         history: history(summary),
         importance: importance
             .map(|(name, share)| v1::ParameterImportance { name: name.to_string(), share })
@@ -50,15 +56,17 @@ pub(super) fn sweep(summary: &SweepSummary<'_>) -> v1::Sweep {
 /// Returns a sweep's counts and its best result.
 pub(crate) fn progress(summary: &SweepSummary<'_>) -> v1::SweepProgress {
     let count = |status| summary.count(status) as u32;
-    let ended =
-        |all: &[TrialSummary<'_>]| all.iter().filter(|it| !it.status.is_open()).count() as u32;
+    let count_ended = |trials: &[TrialSummary<'_>]| {
+        trials.iter().filter(|trial| !trial.status.is_open()).count() as u32
+    };
     let best = summary.best.as_ref().map(|best| &best.trial);
     let metric = &summary.tune.metric;
+
     v1::SweepProgress {
         metric: metric.name.clone(),
         goal: if metric.goal == Goal::Max { "max" } else { "min" }.to_owned(),
         planned: summary.sweep.trials,
-        finished: ended(&summary.trials),
+        finished: count_ended(&summary.trials),
         running: count(TrialStatus::Running),
         complete: count(TrialStatus::Complete),
         stopped: count(TrialStatus::Stopped),
@@ -67,18 +75,18 @@ pub(crate) fn progress(summary: &SweepSummary<'_>) -> v1::SweepProgress {
         best_value: best.and_then(|best| best.value),
         best_params: best.map(params).unwrap_or_default(),
         confirmations_planned: summary.tune.confirm,
-        confirmations_finished: ended(confirmations(summary)),
+        confirmations_finished: count_ended(confirmations(summary)),
         confirming: is_confirming(summary),
-        confirmed: confirmed(summary),
+        confirmed: confirmed_score(summary),
         gpu_ms_budget: summary.sweep.gpu_time_budget.map(|budget| budget.0),
     }
 }
 
 /// Returns the state to show for a sweep. It is queued until its first trial is placed.
 pub(crate) fn state(summary: &SweepSummary<'_>) -> TaskState {
-    let is_unplaced = |it: &TrialSummary<'_>| {
-        matches!(it.task.state, TaskState::Waiting | TaskState::Queued)
-            && it.task.attempts.is_empty()
+    let is_unplaced = |trial: &TrialSummary<'_>| {
+        matches!(trial.task.state, TaskState::Waiting | TaskState::Queued)
+            && trial.task.attempts.is_empty()
     };
     match summary.task.state {
         TaskState::Active if summary.trials.iter().all(is_unplaced) => TaskState::Queued,
@@ -89,7 +97,8 @@ pub(crate) fn state(summary: &SweepSummary<'_>) -> TaskState {
 /// Describes why a sweep has no result, or why its search ends early. Otherwise empty, because the
 /// progress says the rest.
 pub(crate) fn reason(summary: &SweepSummary<'_>) -> String {
-    let (sweep, state) = (summary.sweep, summary.task.state);
+    let sweep = summary.sweep;
+    let state = summary.task.state;
     match &sweep.stop {
         _ if !matches!(state, TaskState::Active | TaskState::Succeeded) => {
             summary.task.reason.clone()
@@ -110,12 +119,16 @@ fn confirmations<'a, 'b>(summary: &'a SweepSummary<'b>) -> &'a [TrialSummary<'b>
 fn is_confirming(summary: &SweepSummary<'_>) -> bool {
     let runs = confirmations(summary);
     let is_partial =
-        runs.len() < summary.tune.confirm as usize || runs.iter().any(|it| it.status.is_open());
+        runs.len() < summary.tune.confirm as usize || runs.iter().any(|run| run.status.is_open());
     !summary.task.state.is_final() && !runs.is_empty() && is_partial
 }
 
-fn confirmed(summary: &SweepSummary<'_>) -> Option<v1::ConfirmedScore> {
-    let score = summary.best.as_ref()?.confirmed.filter(|_| !is_confirming(summary))?;
+fn confirmed_score(summary: &SweepSummary<'_>) -> Option<v1::ConfirmedScore> {
+    let score = summary.best.as_ref()?.confirmed?;
+    if is_confirming(summary) {
+        return None;
+    }
+
     let runs = confirmations(summary).iter().filter_map(TrialSummary::score).count() as u32;
     let (low, high) = score.interval.unzip();
     Some(v1::ConfirmedScore { value: score.mean, low, high, runs })
@@ -125,13 +138,21 @@ fn params(trial: &TrialSummary<'_>) -> BTreeMap<String, String> {
     trial.task.values_in.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn trial(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Trial {
+fn trial_message(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Trial {
     let task = trial.task;
     let ended_ms = task.ended_at.map_or(0, |at| at.0);
     // A short attempt's start and end are reported together, so its process's own duration is used.
     let exit = task.attempts.first().and_then(|attempt| attempt.exit.as_ref());
-    let took = exit.filter(|_| ended_ms > 0).map(|exit| exit.ended_at.since(exit.started_at).0);
-    let started = task.attempts.iter().find_map(|attempt| attempt.started_at);
+    let started_at = task.attempts.iter().find_map(|attempt| attempt.started_at);
+    let started_ms = match (started_at, exit) {
+        (None, _) => 0,
+        (Some(at), Some(exit)) if ended_ms > 0 => {
+            let duration_ms = exit.ended_at.since(exit.started_at).0;
+            at.0.min(ended_ms.saturating_sub(duration_ms))
+        }
+        (Some(at), _) => at.0,
+    };
+
     v1::Trial {
         task: task.key.to_string(),
         number: trial.number,
@@ -141,8 +162,7 @@ fn trial(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Trial {
         stopped_step: trial.stopped_at(),
         reason: trial.reason(summary.tune),
         cached: task.cached,
-        started_ms: started
-            .map_or(0, |at| took.map_or(at.0, |took| at.0.min(ended_ms.saturating_sub(took)))),
+        started_ms,
         ended_ms,
         gpu_ms: trial.gpu_ms,
     }
@@ -151,15 +171,19 @@ fn trial(summary: &SweepSummary<'_>, trial: &TrialSummary<'_>) -> v1::Trial {
 /// Returns the trials that were the best when they finished. As for the sweep's best trial, the
 /// lower number wins a tie.
 fn history(summary: &SweepSummary<'_>) -> Vec<v1::BestSoFar> {
-    let ended = summary.trials.iter().filter_map(|trial| Some((trial.task.ended_at?.0, trial)));
-    let mut ended: Vec<_> = ended.filter(|(_, trial)| !trial.status.is_open()).collect();
-    ended.sort_by_key(|(at_ms, _)| *at_ms);
-    let (mut history, mut best) = (Vec::new(), (f64::INFINITY, 0));
-    for (trials, (at_ms, trial)) in (1..).zip(ended) {
+    let ended_trials =
+        summary.trials.iter().filter_map(|trial| Some((trial.task.ended_at?.0, trial)));
+    let mut ended_trials: Vec<_> =
+        ended_trials.filter(|(_, trial)| !trial.status.is_open()).collect();
+    ended_trials.sort_by_key(|(at_ms, _)| *at_ms);
+
+    let mut history = Vec::new();
+    let mut best_rank = (f64::INFINITY, 0);
+    for (trials, (at_ms, trial)) in (1..).zip(ended_trials) {
         let Some(value) = trial.score() else { continue };
         let rank = (summary.tune.metric.loss(value), trial.number);
-        if rank < best {
-            best = rank;
+        if rank < best_rank {
+            best_rank = rank;
             history.push(v1::BestSoFar { task: trial.task.key.to_string(), value, at_ms, trials });
         }
     }

@@ -18,7 +18,7 @@ use crate::auth::authentication::Principal;
 use crate::auth::revocation::POLL_INTERVAL;
 use crate::context::ServerContext;
 
-const LEFT: &str = "the client disconnected";
+const CLIENT_DISCONNECTED: &str = "the client disconnected";
 
 /// A user's interactive session in a worker.
 #[derive(Debug)]
@@ -27,8 +27,8 @@ pub(super) struct ExecSession {
     address: Option<IpAddr>,
     /// The target as the user named it.
     target: String,
-    place: WorkerLocation,
-    begun: Instant,
+    location: WorkerLocation,
+    started_at: Instant,
 }
 
 pub(super) type WorkerOutputSender = mpsc::Sender<Result<WorkerOutput, Status>>;
@@ -38,19 +38,19 @@ impl ExecSession {
         principal: Principal,
         address: Option<IpAddr>,
         target: String,
-        place: WorkerLocation,
+        location: WorkerLocation,
     ) -> Self {
-        Self { principal, address, target, place, begun: Instant::now() }
+        Self { principal, address, target, location, started_at: Instant::now() }
     }
 
     /// Waits until the user loses access to the worker, and returns the error. The auth middleware
     /// keeps checking the token, but not who owns the worker.
-    async fn refused(&self, ctx: &ServerContext) -> Status {
+    async fn wait_for_lost_access(&self, ctx: &ServerContext) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let view = ctx.replicated.local_view();
             let Principal { name, token, .. } = &self.principal;
-            if let Err(status) = target::check(&view.state, name, token, &self.place) {
+            if let Err(status) = target::authorize(&view.state, name, token, &self.location) {
                 return status;
             }
         }
@@ -58,80 +58,87 @@ impl ExecSession {
 
     /// Returns the audit record with the session's duration. The record from the start of the
     /// session gives its purpose.
-    fn over(self, how: &str) -> AuditRecord {
-        let lasted = Duration::from_millis(self.begun.elapsed().as_millis() as u64);
-        let lasted = humantime::format_duration(lasted);
+    fn into_audit_record(self, end_reason: &str) -> AuditRecord {
+        let duration = Duration::from_millis(self.started_at.elapsed().as_millis() as u64);
+        let duration = humantime::format_duration(duration);
+
         AuditRecord {
             at_ms: wall_ms(),
             user: self.principal.name,
             token: self.principal.token,
             address: self.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
             call: "Workers/Open".to_owned(),
-            project: self.place.worker.attempt.task.project.to_string(),
+            project: self.location.worker.attempt.task.project.to_string(),
             subject: self.target,
             result: "ok".to_owned(),
-            message: format!("session in {} ended after {lasted}: {how}", self.place.worker),
+            message: format!(
+                "session in {} ended after {duration}: {end_reason}",
+                self.location.worker
+            ),
             request: ulid::Ulid::generate().to_string(),
             times: 1,
         }
     }
 }
 
-/// Relays data in both directions until the session ends. `incoming` is the input in the user's
-/// first message, and the stream of further messages.
+/// Relays data in both directions until the session ends. `first_input` is from the user's first
+/// message, and `incoming` has the further messages.
 pub(super) async fn relay(
     ctx: ServerContext,
-    visit: ExecSession,
-    arrival: AgentStream,
-    incoming: (Option<WorkerInput>, Streaming<OpenRequest>),
-    send: WorkerOutputSender,
+    session: ExecSession,
+    agent_stream: AgentStream,
+    first_input: Option<WorkerInput>,
+    incoming: Streaming<OpenRequest>,
+    sender: WorkerOutputSender,
 ) {
-    let AgentStream { first, output, input } = arrival;
-    let how = tokio::select! {
-        how = relay_worker_output(&visit.place, first, output, &send) => how,
-        () = relay_user_input(incoming, input) => LEFT.to_owned(),
-        () = send.closed() => LEFT.to_owned(),
-        status = visit.refused(&ctx) => {
-            let how = status.message().to_owned();
+    let AgentStream { first: first_output, output, input } = agent_stream;
+    let end_reason = tokio::select! {
+        reason = relay_worker_output(&session.location, first_output, output, &sender) => reason,
+        () = relay_user_input(first_input, incoming, input) => CLIENT_DISCONNECTED.to_owned(),
+        () = sender.closed() => CLIENT_DISCONNECTED.to_owned(),
+        status = session.wait_for_lost_access(&ctx) => {
+            let end_reason = status.message().to_owned();
             // Best effort: a client that has stopped reading does not need the error.
-            let _ = send.try_send(Err(status));
-            how
+            let _ = sender.try_send(Err(status));
+            end_reason
         }
     };
-    ctx.audit.note(visit.over(&how));
+
+    ctx.audit.note(session.into_audit_record(&end_reason));
 }
 
 /// Forwards the agent's output to the user until it ends. Returns a description of how it ended.
 async fn relay_worker_output(
-    place: &WorkerLocation,
-    first: EnterOutput,
+    location: &WorkerLocation,
+    first_output: EnterOutput,
     mut output: Streaming<EnterOutput>,
-    send: &WorkerOutputSender,
+    sender: &WorkerOutputSender,
 ) -> String {
-    let mut next = first.output;
+    let mut next = first_output.output;
     loop {
-        if let Some(said) = next {
-            let exited = match &said.part {
-                Some(worker_output::Part::Exited(exited)) => Some(exited.code),
+        if let Some(chunk) = next {
+            let exit_code = match &chunk.part {
+                Some(worker_output::Part::Exited(exit)) => Some(exit.code),
                 _ => None,
             };
-            if send.send(Ok(said)).await.is_err() {
-                return LEFT.to_owned();
+            if sender.send(Ok(chunk)).await.is_err() {
+                return CLIENT_DISCONNECTED.to_owned();
             }
-            if let Some(code) = exited {
+            if let Some(code) = exit_code {
                 return format!("exit code {code}");
             }
         }
+
         next = match output.message().await {
             Ok(Some(message)) => message.output,
             Ok(None) | Err(_) => {
-                let WorkerLocation { worker, node } = place;
-                let why = format!(
+                let WorkerLocation { worker, node } = location;
+                let reason = format!(
                     "lost the connection to {worker}: the agent on node {node} disconnected"
                 );
                 // The user may have disconnected too.
-                let _ = send.send(Err(Status::unavailable(why.clone()))).await;
-                return why;
+                let _ = sender.send(Err(Status::unavailable(reason.clone()))).await;
+                return reason;
             }
         };
     }
@@ -140,17 +147,19 @@ async fn relay_worker_output(
 /// Forwards the user's input to the agent until the user disconnects. A user who only closes the
 /// input stream still waits for output.
 async fn relay_user_input(
-    (first, mut incoming): (Option<WorkerInput>, Streaming<OpenRequest>),
+    first_input: Option<WorkerInput>,
+    mut incoming: Streaming<OpenRequest>,
     input: mpsc::Sender<Result<WorkerInput, Status>>,
 ) {
-    let mut next = first;
+    let mut next = first_input;
     loop {
-        if let Some(said) = next
-            && input.send(Ok(said)).await.is_err()
+        if let Some(chunk) = next
+            && input.send(Ok(chunk)).await.is_err()
         {
             // The agent accepts no more input, but its final output may still be in transit.
             return pending().await;
         }
+
         next = match incoming.message().await {
             Ok(Some(message)) => message.input,
             Ok(None) => {

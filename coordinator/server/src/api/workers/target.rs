@@ -27,44 +27,53 @@ pub(super) fn find(
     rank: Option<u32>,
 ) -> Result<Option<WorkerLocation>, Status> {
     let target = names::target(state, project, text)?;
-    let (mut running, mut is_coming) = (Vec::new(), false);
+
+    let mut running = Vec::new();
+    let mut is_starting = false;
     for task in target.tasks(state) {
         for attempt in &task.attempts {
-            for (number, worker) in (0..).zip(&attempt.workers) {
-                let is_meant = match target {
-                    ResolvedTarget::Attempt(_, only) => attempt.number == only,
-                    ResolvedTarget::Worker(_, only, own) => (attempt.number, number) == (only, own),
+            for (worker_rank, worker) in (0..).zip(&attempt.workers) {
+                let is_selected = match target {
+                    ResolvedTarget::Attempt(_, target_attempt) => attempt.number == target_attempt,
+                    ResolvedTarget::Worker(_, target_attempt, target_rank) => {
+                        (attempt.number, worker_rank) == (target_attempt, target_rank)
+                    }
                     _ => true,
                 };
-                if !is_meant || rank.is_some_and(|rank| rank != number) {
+                if !is_selected || rank.is_some_and(|rank| rank != worker_rank) {
                     continue;
                 }
-                is_coming |= attempt.outcome.is_none() && worker.phase < WorkerPhase::Running;
+
+                is_starting |= attempt.outcome.is_none() && worker.phase < WorkerPhase::Running;
                 if worker.phase == WorkerPhase::Running {
                     let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
-                    let worker_key = WorkerKey { attempt, rank: number };
+                    let worker_key = WorkerKey { attempt, rank: worker_rank };
                     running.push(WorkerLocation { worker: worker_key, node: worker.node.clone() });
                 }
             }
         }
     }
+
     match running.len() {
-        0 if is_coming => Ok(None),
+        0 if is_starting => Ok(None),
         0 => {
-            let of = rank.map_or_else(String::new, |rank| format!(" with rank {rank}"));
+            let rank_clause = rank.map_or_else(String::new, |rank| format!(" with rank {rank}"));
             Err(Status::failed_precondition(format!(
-                "{text} has no running worker{of}; check its status with `runyard describe {text}`"
+                "{text} has no running worker{rank_clause}; check its status with `runyard describe {text}`"
             )))
         }
         1 => Ok(running.pop()),
-        all => {
-            let mut names: Vec<String> =
-                running.iter().take(NAMED_MAX).map(|place| place.worker.to_string()).collect();
-            if all > NAMED_MAX {
+        count => {
+            let mut names: Vec<String> = running
+                .iter()
+                .take(NAMED_MAX)
+                .map(|location| location.worker.to_string())
+                .collect();
+            if count > NAMED_MAX {
                 names.push("…".to_owned());
             }
             Err(Status::invalid_argument(format!(
-                "{all} workers of {text} are running; specify one (use `--rank` for a gang): {}",
+                "{count} workers of {text} are running; specify one (use `--rank` for a gang): {}",
                 names.join(", ")
             )))
         }
@@ -74,30 +83,31 @@ pub(super) fn find(
 /// Checks that a user may enter a worker. That is allowed for operators, and for the run's owner,
 /// who could have run the same command there anyway. Replicas belong to no run and so have no
 /// owner.
-pub(super) fn check(
+pub(super) fn authorize(
     state: &State,
     user: &str,
     token: &str,
-    place: &WorkerLocation,
+    location: &WorkerLocation,
 ) -> Result<(), Status> {
-    let task = &place.worker.attempt.task;
+    let task = &location.worker.attempt.task;
     let owner = match &task.parent {
         Parent::Stage { run, .. } => state.run(&task.project, run).map(|run| run.owner()),
         Parent::Revision { .. } => None,
     };
-    let is_own = owner == Some(user);
-    let role = if is_own { Role::Submitter } else { Role::Operator };
-    let project = authorization::AuthzScope::Project(task.project.clone());
-    let pass = AuthzContext { token: token.to_owned(), role: Some(role), place: project };
-    pass.permit(state).map_err(|status| {
-        if is_own {
+    let is_owner = owner == Some(user);
+
+    let role = if is_owner { Role::Submitter } else { Role::Operator };
+    let scope = authorization::AuthzScope::Project(task.project.clone());
+    let requirement = AuthzContext { token: token.to_owned(), role: Some(role), place: scope };
+    requirement.permit(state).map_err(|status| {
+        if is_owner {
             return status;
         }
-        let whose = owner.map_or_else(
+        let ownership = owner.map_or_else(
             || "is a deployment replica".to_owned(),
             |owner| format!("belongs to a run owned by {owner}"),
         );
-        Status::new(status.code(), format!("{} {whose}: {}", place.worker, status.message()))
+        Status::new(status.code(), format!("{} {ownership}: {}", location.worker, status.message()))
     })
 }
 

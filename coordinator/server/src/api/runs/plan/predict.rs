@@ -51,34 +51,44 @@ impl StagePrediction {
     }
 }
 
-/// The number of a stage's tasks with each resolution, and the reason of the first of them.
+/// The number of a stage's tasks with each resolution.
 #[derive(Debug, Default)]
 struct StageOutcomeCounts {
-    restored: (u32, String),
-    queued: (u32, String),
-    skipped: (u32, String),
-    failed: (u32, String),
-    begun: u32,
+    restored: OutcomeCount,
+    queued: OutcomeCount,
+    skipped: OutcomeCount,
+    failed: OutcomeCount,
+    /// Tasks that the coordinator runs itself, such as gates.
+    on_coordinator: u32,
+}
+
+#[derive(Debug, Default)]
+struct OutcomeCount {
+    tasks: u32,
+    /// The reason of the first of these tasks.
+    reason: String,
 }
 
 pub(crate) fn predict(
     ctx: &ServerContext,
     state: &State,
     index: u64,
-    checked: &ValidatedSubmission,
+    submission: &ValidatedSubmission,
     request: &SubmitRequest,
 ) -> Result<CachePrediction, Status> {
     // Cloning is O(1): entities are shared.
     let mut state = state.clone();
-    let mut dry = DryRun { index };
+    let mut applier = DryRun { index };
+
     let key = Uid::parse(&ulid::Ulid::generate().to_string())
         .ok_or_else(|| Status::internal("failed to parse a generated ULID"))?;
     let idempotency =
         IdempotencyKey { principal: "plan".to_owned(), key, request: Digest::of(b"plan") };
     let git = request.git.clone().unwrap_or_default();
     let command =
-        checked.clone().into_command(idempotency, git, request.no_cache, request.priority);
-    let name = match dry.apply(&mut state, Command::SubmitRun(Box::new(command))) {
+        submission.clone().into_command(idempotency, git, request.no_cache, request.priority);
+
+    let name = match applier.apply(&mut state, Command::SubmitRun(Box::new(command))) {
         Ok(CommandReply::Run { name, .. }) => name,
         Ok(reply) => return Err(grpc_status::unexpected_reply("plan the run", &reply)),
         Err(refusal) => {
@@ -89,53 +99,63 @@ pub(crate) fn predict(
             return Ok(CachePrediction { warnings: vec![warning], ..CachePrediction::default() });
         }
     };
-    let mut tallies: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
-    let sweeps = ProjectSweepStore::for_plan(&ctx.store, &checked.project, &checked.code_files);
+
+    let mut counts_by_stage: BTreeMap<StageName, StageOutcomeCounts> = BTreeMap::new();
+    let sweep_store =
+        ProjectSweepStore::for_plan(&ctx.store, &submission.project, &submission.code_files);
     // Each round resolves at least one task or advances a sweep, or is the last.
-    while let Some(run) = state.run(&checked.project, &name).cloned() {
-        let items = dry_run(&ctx.controller_context(), &state, &run, &checked.code_files);
+    while let Some(run) = state.run(&submission.project, &name).cloned() {
+        let items = dry_run(&ctx.controller_context(), &state, &run, &submission.code_files);
         if items.is_empty() {
-            let step = sweep_step(ctx, &state, &run, &sweeps);
-            if step.is_some_and(|step| dry.apply(&mut state, step).is_ok()) {
+            let step = sweep_step(ctx, &state, &run, &sweep_store);
+            if step.is_some_and(|step| applier.apply(&mut state, step).is_ok()) {
                 continue;
             }
             break;
         }
+
         for (task, resolution) in &items {
             // A sweep that begins is as cached as its trials are.
             let is_sweep = state.tasks.get(task).is_some_and(|task| task.sweep().is_some());
             let is_counted = !(is_sweep && matches!(resolution, Resolution::Begin { .. }));
-            if let Some(stage) = stage_of(task).filter(|_| is_counted) {
-                tallies.entry(stage.clone()).or_default().count(resolution);
+            if is_counted && let Some(stage) = stage_of(task) {
+                counts_by_stage.entry(stage.clone()).or_default().count(resolution);
             }
         }
-        match dry.apply(&mut state, Command::ResolveTasks(ResolveTasks { items })) {
+
+        match applier.apply(&mut state, Command::ResolveTasks(ResolveTasks { items })) {
             Ok(CommandReply::Items(results)) if results.iter().any(Result::is_ok) => {}
             _ => break,
         }
-        dry.approve_waiting_stages(&mut state, &run).map_err(|refusal| refused(&refusal))?;
+        applier.approve_waiting_stages(&mut state, &run).map_err(|refusal| refused(&refusal))?;
     }
-    let run = state.run(&checked.project, &name);
-    let stages = checked
+
+    let run = state.run(&submission.project, &name);
+    let stages = submission
         .pipeline
         .stages
         .iter()
         .map(|stage| {
-            let told = match tallies.get(&stage.name) {
-                Some(counters) => counters.told(),
+            let prediction = match counts_by_stage.get(&stage.name) {
+                Some(counts) => counts.prediction(),
                 None => StagePrediction {
                     cached: false,
-                    reason: run.map_or_else(String::new, |run| open(run, &stage.name)),
+                    reason: run
+                        .map_or_else(String::new, |run| describe_pending_needs(run, &stage.name)),
                 },
             };
-            let told =
-                run.and_then(|run| sweep_prediction(&state, run, &stage.name)).unwrap_or(told);
-            let is_skipped = tallies.get(&stage.name).is_some_and(|counts| counts.skipped.0 > 0);
-            let told = told.after_approval(stage.approval.filter(|_| !is_skipped));
-            (stage.name.clone(), told)
+            let prediction = run
+                .and_then(|run| sweep_prediction(&state, run, &stage.name))
+                .unwrap_or(prediction);
+            let is_skipped =
+                counts_by_stage.get(&stage.name).is_some_and(|counts| counts.skipped.tasks > 0);
+            let prediction =
+                if is_skipped { prediction } else { prediction.after_approval(stage.approval) };
+            (stage.name.clone(), prediction)
         })
         .collect();
-    let pins = state.run(&checked.project, &name).into_iter().flat_map(|run| &run.pinned);
+
+    let pins = state.run(&submission.project, &name).into_iter().flat_map(|run| &run.pinned);
     let pinned = pins.map(|(source, pin)| (source.clone(), pin.number)).collect();
     Ok(CachePrediction { stages, warnings: Vec::new(), pinned })
 }
@@ -147,10 +167,10 @@ fn sweep_step(
     run: &Run,
     store: &ProjectSweepStore,
 ) -> Option<Command> {
-    let cached =
+    let cached_stages =
         run.stages.iter().filter(|(_, progress)| progress.active > 0 && progress.queued == 0);
-    let mut tasks =
-        cached.filter_map(|(it, _)| state.stage_tasks(&run.project, &run.name, it).next());
+    let mut tasks = cached_stages
+        .filter_map(|(stage, _)| state.stage_tasks(&run.project, &run.name, stage).next());
     tasks.find_map(|task| advance_sweep(&ctx.live, state, task, state.clock.wall, store))
 }
 
@@ -158,6 +178,7 @@ fn sweep_step(
 fn sweep_prediction(state: &State, run: &Run, stage: &StageName) -> Option<StagePrediction> {
     let summary = summarize_sweep(state, run, stage, state.clock.wall)?;
     let restored = summary.trials.iter().filter(|trial| trial.task.cached).count();
+
     let (cached, reason) = match summary.task.state {
         TaskState::Succeeded => (true, format!("all {restored} trials are cached")),
         TaskState::Failed | TaskState::Error => {
@@ -183,7 +204,7 @@ fn stage_of(task: &TaskKey) -> Option<&StageName> {
 }
 
 /// Explains why a stage's result cannot be predicted yet.
-fn open(run: &Run, stage: &StageName) -> String {
+fn describe_pending_needs(run: &Run, stage: &StageName) -> String {
     let Some(stage) = run.pipeline.stage(stage.as_str()) else { return String::new() };
     let needs: Vec<String> = stage
         .needs
@@ -191,9 +212,10 @@ fn open(run: &Run, stage: &StageName) -> String {
         .filter(|need| run.stages.get(*need).is_some_and(|progress| !progress.is_final()))
         .map(ToString::to_string)
         .collect();
-    match needs.is_empty() {
-        true => String::new(),
-        false => format!("depends on the results of {}", needs.join(", ")),
+    if needs.is_empty() {
+        String::new()
+    } else {
+        format!("depends on the results of {}", needs.join(", "))
     }
 }
 
@@ -238,41 +260,43 @@ impl DryRun {
 
 impl StageOutcomeCounts {
     fn count(&mut self, resolution: &Resolution) {
-        let (slot, reason) = match resolution {
+        let (outcome, reason) = match resolution {
             Resolution::Restore { reason, .. } => (&mut self.restored, reason),
             Resolution::Queue { reason, .. } => (&mut self.queued, reason),
             Resolution::Skip { reason } => (&mut self.skipped, reason),
             Resolution::Fail { reason, .. } => (&mut self.failed, reason),
             Resolution::RequestApproval => return,
             Resolution::Begin { .. } => {
-                self.begun += 1;
+                self.on_coordinator += 1;
                 return;
             }
         };
-        if slot.0 == 0 {
-            slot.1.clone_from(reason);
+
+        if outcome.tasks == 0 {
+            outcome.reason.clone_from(reason);
         }
-        slot.0 += 1;
+        outcome.tasks += 1;
     }
 
-    fn told(&self) -> StagePrediction {
-        let Self { restored, queued, skipped, failed, begun } = self;
-        let all = restored.0 + queued.0 + skipped.0 + failed.0 + begun;
-        if restored.0 == all {
-            return StagePrediction { cached: true, reason: restored.1.clone() };
+    fn prediction(&self) -> StagePrediction {
+        let Self { restored, queued, skipped, failed, on_coordinator } = self;
+        let total = restored.tasks + queued.tasks + skipped.tasks + failed.tasks + on_coordinator;
+        if restored.tasks == total {
+            return StagePrediction { cached: true, reason: restored.reason.clone() };
         }
+
         let mut parts = Vec::new();
-        if restored.0 > 0 {
-            parts.push(format!("{} of {all} from the cache", restored.0));
+        if restored.tasks > 0 {
+            parts.push(format!("{} of {total} from the cache", restored.tasks));
         }
-        if queued.0 > 0 {
-            parts.push(queued.1.clone());
+        if queued.tasks > 0 {
+            parts.push(queued.reason.clone());
         }
-        if skipped.0 > 0 {
-            parts.push(format!("would be skipped: {}", skipped.1));
+        if skipped.tasks > 0 {
+            parts.push(format!("would be skipped: {}", skipped.reason));
         }
-        if failed.0 > 0 {
-            parts.push(format!("would fail: {}", failed.1));
+        if failed.tasks > 0 {
+            parts.push(format!("would fail: {}", failed.reason));
         }
         StagePrediction { cached: false, reason: parts.join("; ") }
     }
@@ -304,18 +328,21 @@ mod tests {
 
     #[test]
     fn stage_prediction_summarizes_task_resolutions() {
-        let told = |resolutions: &[Resolution]| {
+        let prediction = |resolutions: &[Resolution]| {
             let mut counters = StageOutcomeCounts::default();
             resolutions.iter().for_each(|resolution| counters.count(resolution));
-            let stage = counters.told();
+            let stage = counters.prediction();
             (stage.cached, stage.reason)
         };
-        assert_eq!(told(&[restore()]), (true, "nothing has changed since d-1/a.1".to_owned()));
         assert_eq!(
-            told(&[restore(), queue("changed: file a.py"), queue("x")]),
+            prediction(&[restore()]),
+            (true, "nothing has changed since d-1/a.1".to_owned())
+        );
+        assert_eq!(
+            prediction(&[restore(), queue("changed: file a.py"), queue("x")]),
             (false, "1 of 3 from the cache; changed: file a.py".to_owned())
         );
         let fail = Resolution::Fail { cause: Cause::Failure, reason: "there is no model".into() };
-        assert_eq!(told(&[fail]), (false, "would fail: there is no model".to_owned()));
+        assert_eq!(prediction(&[fail]), (false, "would fail: there is no model".to_owned()));
     }
 }

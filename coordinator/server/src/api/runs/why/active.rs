@@ -8,110 +8,124 @@ use runyard_state::entity::{Attempt, Liveness, Node, Task, TaskState, WorkerPhas
 use runyard_support::instant;
 use runyard_types::{AttemptKey, DeploymentName, Parent, TimestampMs, WorkerKey};
 
-use super::{WhyContext, approval, queued, wedged};
+use super::{WhyContext, approval, describe_wedged_worker, explain_queued};
 use crate::api::runs::exclusive;
 
-pub(super) fn tell(state: &State, ctx: WhyContext<'_>, task: &Task, answer: &mut WhyResponse) {
+pub(super) fn explain(state: &State, ctx: WhyContext<'_>, task: &Task, response: &mut WhyResponse) {
     let Some(attempt) = task.attempts.last() else {
         if let Some((name, number)) = state.revision_of(task) {
-            return rollout(state, ctx, task, name, number, answer);
+            return explain_rollout(state, ctx, task, name, number, response);
         }
-        if let Some(blocked) = approval::behind_rollout(state, task) {
-            (answer.sentence, answer.next) = blocked;
+        if let Some(sentence_and_next) = approval::explain_awaited_rollout(state, task) {
+            (response.sentence, response.next) = sentence_and_next;
             return;
         }
+
         if task.gate.is_some() {
-            answer.next = format!("runyard gate approve {} --reason TEXT", task.key);
+            response.next = format!("runyard gate approve {} --reason TEXT", task.key);
         }
-        answer.sentence = match task.reason.as_str() {
+        response.sentence = match task.reason.as_str() {
             "" if task.sweep().is_some() => "the sweep is running its trials".to_owned(),
             "" => "it is running on the coordinator".to_owned(),
             reason => reason.to_owned(),
         };
         return;
     };
+
     let key = AttemptKey { task: task.key.clone(), number: attempt.number };
-    let unheard: Vec<String> = attempt
+    let unreachable_workers: Vec<String> = attempt
         .workers
         .iter()
         .enumerate()
         .filter_map(|(rank, worker)| {
             let node = state.nodes.get(&worker.node)?;
             let worker = WorkerKey { attempt: key.clone(), rank: rank as u32 };
-            unheard(state, ctx.live.timeouts(), task, node, &worker)
+            describe_unreachable_worker(state, ctx.soft_state.timeouts(), task, node, &worker)
         })
         .collect();
-    if let Some(first) = unheard.first() {
-        answer.state = "unknown".to_owned();
-        let others = match unheard.len() - 1 {
+    if let Some(first) = unreachable_workers.first() {
+        response.state = "unknown".to_owned();
+        let others = match unreachable_workers.len() - 1 {
             0 => String::new(),
             1 => "; 1 more of its nodes is not responding".to_owned(),
             more => format!("; {more} more of its nodes are not responding"),
         };
-        answer.sentence = format!("{first}{others}");
+        response.sentence = format!("{first}{others}");
         if state.replaceable.contains_key(&task.key) && state.has_no_blocking_attempt(task) {
-            let where_it_is = std::mem::take(&mut answer.sentence);
-            queued(state, ctx, task, answer);
-            answer.sentence = format!("{where_it_is}. New attempt: {}", answer.sentence);
+            let current_attempt = std::mem::take(&mut response.sentence);
+            explain_queued(state, ctx, task, response);
+            response.sentence = format!("{current_attempt}. New attempt: {}", response.sentence);
         }
-        let missing = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
+
+        let unreachable_node = attempt.workers.iter().map(|worker| &worker.node).find(|node| {
             state.nodes.get(*node).is_some_and(|node| node.liveness != Liveness::Ready)
         });
-        answer.next = missing.map(|node| format!("runyard nodes get {node}")).unwrap_or_default();
+        response.next =
+            unreachable_node.map(|node| format!("runyard nodes get {node}")).unwrap_or_default();
         return;
     }
-    answer.sentence = wedged(state, task, attempt).unwrap_or_else(|| heard(attempt));
-    if let Some(why) = apart(state, task, attempt) {
-        answer.sentence += &format!("; its workers may hang waiting for each other, because {why}");
+
+    response.sentence =
+        describe_wedged_worker(state, task, attempt).unwrap_or_else(|| describe_progress(attempt));
+    if let Some(problem) = describe_connectivity_problem(state, task, attempt) {
+        response.sentence +=
+            &format!("; its workers may hang waiting for each other, because {problem}");
     }
-    answer.next = format!("runyard logs {}", task.key);
+    response.next = format!("runyard logs {}", task.key);
 }
 
 /// Explains the progress of the revision that a deploy stage is waiting for. The replica that holds
 /// it up is explained like any other task.
-fn rollout(
+fn explain_rollout(
     state: &State,
     ctx: WhyContext<'_>,
     task: &Task,
     name: &DeploymentName,
     number: u32,
-    answer: &mut WhyResponse,
+    response: &mut WhyResponse,
 ) {
     let replicas: Vec<&Task> =
         state.replicas(&task.key.project, name, number).map(|task| &**task).collect();
-    let find = |wanted| replicas.iter().find(|replica| replica.state == wanted);
+    let replica_in = |task_state| replicas.iter().find(|replica| replica.state == task_state);
     let deployment = state.deployment(&task.key.project, name);
     let revision = deployment.and_then(|deployment| deployment.revision(number));
-    let word = revision.map_or("gone", |revision| revision.state.as_str());
-    if revision.is_some_and(|it| it.step().is_some() || it.progress.paused_by.is_some())
+    let revision_state = revision.map_or("gone", |revision| revision.state.as_str());
+
+    if revision
+        .is_some_and(|revision| revision.step().is_some() || revision.progress.paused_by.is_some())
         && let Some(status) = deployment.and_then(|deployment| deployment.describe_rollout())
     {
-        answer.sentence = format!("{name} {status}");
+        response.sentence = format!("{name} {status}");
         return;
     }
-    let Some(replica) = find(TaskState::Queued).or_else(|| find(TaskState::Active)) else {
-        answer.sentence = format!("{name} revision {number} is {word}");
+
+    let Some(replica) = replica_in(TaskState::Queued).or_else(|| replica_in(TaskState::Active))
+    else {
+        response.sentence = format!("{name} revision {number} is {revision_state}");
         return;
     };
     match replica.state {
-        TaskState::Queued => queued(state, ctx, replica, answer),
-        _ => tell(state, ctx, replica, answer),
+        TaskState::Queued => explain_queued(state, ctx, replica, response),
+        _ => explain(state, ctx, replica, response),
     }
-    answer.sentence =
-        format!("{name} revision {number} is {word}; replica {}: {}", replica.key, answer.sentence);
+    response.sentence = format!(
+        "{name} revision {number} is {revision_state}; replica {}: {}",
+        replica.key, response.sentence
+    );
 }
 
 /// Describes a worker on an unreachable node, and what will happen to it.
-fn unheard(
+fn describe_unreachable_worker(
     state: &State,
     timeouts: NodeTimeouts,
     task: &Task,
     node: &Node,
     worker: &WorkerKey,
 ) -> Option<String> {
-    if let Some(waited_for) = exclusive::unheard(state, timeouts, task) {
-        return Some(waited_for);
+    if let Some(description) = exclusive::describe_unreachable_attempt(state, timeouts, task) {
+        return Some(description);
     }
+
     let (since, until) = match node.liveness {
         Liveness::Ready => return None,
         Liveness::Joined => {
@@ -119,13 +133,13 @@ fn unheard(
         }
         Liveness::Unreachable | Liveness::Lost => replaceable_at(state, timeouts, node, worker)?,
     };
+
     if state.replaceable.contains_key(&task.key) {
-        let when = match state.has_no_blocking_attempt(task) {
-            true => "as soon as capacity is available",
-            false => {
-                "as soon as there is capacity for the whole gang, whose other workers may keep running \
-                 until then"
-            }
+        let when = if state.has_no_blocking_attempt(task) {
+            "as soon as capacity is available"
+        } else {
+            "as soon as there is capacity for the whole gang, whose other workers may keep running \
+             until then"
         };
         let meanwhile = match state.lease_of(&task.key) {
             Some(_) => "the stage is exclusive and has stopped itself",
@@ -139,25 +153,28 @@ fn unheard(
             instant(TimestampMs(since)),
         ));
     }
-    let again = match &worker.attempt.task.parent {
+
+    let will_restart = match &worker.attempt.task.parent {
         Parent::Stage { run, .. } => {
             let retry = state
                 .run(&task.key.project, run)
                 .and_then(|run| run.pipeline.stage(task.stage.as_ref()?.as_str()))
                 .map(|stage| stage.retry.clone())
                 .unwrap_or_default();
-            let wanted = retry.on.contains(&runyard_pipeline::RetryOn::Error);
-            wanted && task.errors < retry.max
+            let retries_errors = retry.on.contains(&runyard_pipeline::RetryOn::Error);
+            retries_errors && task.errors < retry.max
         }
         // A replica is restarted for as long as its revision should serve.
         Parent::Revision { .. } => true,
     };
-    let (fate, later) = match again {
-        true => ("it will be rescheduled", ", or later when capacity is available,"),
-        false => ("it will end in an error (its stage allows no more attempts)", ""),
+
+    let (fate, capacity_clause) = if will_restart {
+        ("it will be rescheduled", ", or later when capacity is available,")
+    } else {
+        ("it will end in an error (its stage allows no more attempts)", "")
     };
     Some(format!(
-        "it is on {}, which has been {} since {}; {fate} at {}{later} unless the node returns first (it may \
+        "it is on {}, which has been {} since {}; {fate} at {}{capacity_clause} unless the node returns first (it may \
          still be running, and is kept if the node returns)",
         node.name,
         node.liveness.as_str(),
@@ -166,7 +183,7 @@ fn unheard(
     ))
 }
 
-fn heard(attempt: &Attempt) -> String {
+fn describe_progress(attempt: &Attempt) -> String {
     let nodes = attempt_nodes(attempt).join(", ");
     if let Some(stop) = &attempt.stop {
         return format!("it is being stopped on {nodes}: {}", stop.reason);
@@ -177,33 +194,35 @@ fn heard(attempt: &Attempt) -> String {
             attempt.after.as_ref().map(ToString::to_string).unwrap_or_default()
         );
     }
+
     match attempt.started_at {
         Some(at) => format!("it has been running on {nodes} since {}", instant(at)),
         None if attempt.workers.iter().all(|worker| worker.phase == WorkerPhase::Placed) => {
             format!("its environment and inputs are being prepared on {nodes}")
         }
         None if !attempt.go => {
-            let late: Vec<String> = attempt
+            let preparing_nodes: Vec<String> = attempt
                 .workers
                 .iter()
                 .filter(|worker| worker.phase == WorkerPhase::Placed)
                 .map(|worker| worker.node.to_string())
                 .collect();
-            format!("its gang is waiting for {} to finish preparing", late.join(", "))
+            format!("its gang is waiting for {} to finish preparing", preparing_nodes.join(", "))
         }
         None => format!("it is starting on {nodes}"),
     }
 }
 
 /// For a gang, describes a node that has no connectivity to or from the others.
-fn apart(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
+fn describe_connectivity_problem(state: &State, task: &Task, attempt: &Attempt) -> Option<String> {
     if attempt.workers.len() < 2 {
         return None;
     }
+
     attempt.workers.iter().find_map(|worker| {
-        let why =
+        let reason =
             state.nodes.get(&worker.node)?.gang_unreachable_reason(task.network.as_deref())?;
-        Some(format!("{} has a connectivity problem: {why}", worker.node))
+        Some(format!("{} has a connectivity problem: {reason}", worker.node))
     })
 }
 
@@ -245,18 +264,18 @@ mod tests {
         let answer = crate::api::runs::why::why(
             &env.state,
             WhyContext {
-                live: &runyard_leader::LeaderSoftState::new(),
+                soft_state: &runyard_leader::LeaderSoftState::new(),
                 grants: &runyard_state::entity::Grants::everywhere(Role::Viewer),
                 now: env.state.clock.elapsed,
             },
             &request,
         );
-        let said = answer.expect("an answer").sentence;
+        let sentence = answer.expect("an answer").sentence;
         assert!(
-            said.ends_with(
+            sentence.ends_with(
                 "for each other, because n2 has a connectivity problem: n1 can't reach it"
             ),
-            "{said}"
+            "{sentence}"
         );
     }
 }

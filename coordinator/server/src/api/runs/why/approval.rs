@@ -8,8 +8,11 @@ use runyard_state::State;
 use runyard_state::entity::{Task, TaskState};
 
 /// Returns the explanation and the command that ends the wait, if the task waits for an approval.
-pub(super) fn awaited(state: &State, task: &Task) -> Option<(String, String)> {
-    let stage = task.stage.as_ref().filter(|_| task.state == TaskState::Waiting)?;
+pub(super) fn explain_awaited_approval(state: &State, task: &Task) -> Option<(String, String)> {
+    if task.state != TaskState::Waiting {
+        return None;
+    }
+    let stage = task.stage.as_ref()?;
     let run = state.run(&task.key.project, task.key.run()?)?;
 
     let mut lines = vec![format!("it is {}", describe_awaited_approval(run, stage)?)];
@@ -18,9 +21,10 @@ pub(super) fn awaited(state: &State, task: &Task) -> Option<(String, String)> {
 }
 
 /// Returns the explanation and the next command, if a deploy task waits for an earlier rollout.
-pub(super) fn behind_rollout(state: &State, task: &Task) -> Option<(String, String)> {
+pub(super) fn explain_awaited_rollout(state: &State, task: &Task) -> Option<(String, String)> {
     let StageKind::Deploy(deploy) = state.kind_of(&task.key)? else { return None };
-    let (name, deployment) = (&deploy.name, state.deployment(&task.key.project, &deploy.name)?);
+    let name = &deploy.name;
+    let deployment = state.deployment(&task.key.project, name)?;
     let run = deployment.rolling()?.task.as_ref().and_then(|task| task.run());
     let status = deployment.describe_rollout()?;
 

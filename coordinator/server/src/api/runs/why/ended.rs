@@ -6,80 +6,93 @@ use runyard_state::State;
 use runyard_state::entity::{Attempt, GateDecision, Task, TaskState};
 use runyard_types::{AttemptKey, ExitReport, Parent, WorkerKey};
 
-use super::wedged;
+use super::describe_wedged_worker;
 
 /// Returns the task that determined the outcome of these finished tasks: the first to fail, else
 /// the first to be cancelled, else the one that tells why nothing was deployed, else the
 /// last. A trial never determines it, unless there are only trials.
-pub(super) fn decisive<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
-    let deciding = || tasks.iter().filter(|task| task.trial().is_none());
-    let first = |wanted: &[TaskState]| {
-        deciding()
-            .filter(|task| wanted.contains(&task.state))
+pub(super) fn decisive_task<'a, 'b>(tasks: &'b [&'a Task]) -> Option<&'b &'a Task> {
+    let non_trials = || tasks.iter().filter(|task| task.trial().is_none());
+    let first_to_end_in = |states: &[TaskState]| {
+        non_trials()
+            .filter(|task| states.contains(&task.state))
             .min_by_key(|task| task.ended_at.map_or(u64::MAX, |at| at.0))
     };
-    first(&[TaskState::Failed, TaskState::Error])
-        .or_else(|| first(&[TaskState::Cancelled]))
-        .or_else(|| deciding().rfind(|task| is_overtaken(task)))
+
+    first_to_end_in(&[TaskState::Failed, TaskState::Error])
+        .or_else(|| first_to_end_in(&[TaskState::Cancelled]))
+        .or_else(|| non_trials().rfind(|task| is_overtaken(task)))
         .or_else(|| {
-            let last = deciding().rfind(|task| task.revision.is_some() || task.gate.is_some());
+            let last = non_trials().rfind(|task| task.revision.is_some() || task.gate.is_some());
             last.filter(|task| task.gate.is_some() || task.reason.starts_with("no change: "))
         })
-        .or_else(|| deciding().next_back())
+        .or_else(|| non_trials().next_back())
         .or_else(|| tasks.last())
 }
 
-pub(super) fn tell(state: &State, task: &Task, answer: &mut WhyResponse) {
+pub(super) fn explain(state: &State, task: &Task, response: &mut WhyResponse) {
     let run = match &task.key.parent {
         Parent::Stage { run, .. } => Some(run.to_string()),
         Parent::Revision { .. } => None,
     };
-    answer.sentence = sentence(state, task);
-    if let Some(reason) = unmoved_alias(state, task) {
-        answer.sentence.push_str(&format!("\nnot promoted: {reason}"));
+
+    response.sentence = describe_outcome(state, task);
+    if let Some(reason) = not_promoted_reason(state, task) {
+        response.sentence.push_str(&format!("\nnot promoted: {reason}"));
     }
     if is_overtaken(task) {
-        answer.sentence.push_str(
+        response.sentence.push_str(
             "\na newer commit goes out as usual; to release this one, run it by hand, which asks for \
              an approval if its commit or data is older",
         );
     }
     // The task finished without waiting for its wedged worker, whose resources remain unavailable.
-    if let Some(stuck) = task.attempts.iter().find_map(|attempt| wedged(state, task, attempt)) {
-        answer.sentence.push_str(&format!("\n{stuck}"));
+    if let Some(wedged) =
+        task.attempts.iter().find_map(|attempt| describe_wedged_worker(state, task, attempt))
+    {
+        response.sentence.push_str(&format!("\n{wedged}"));
     }
-    let again = |run: &Option<String>| match run {
+
+    let retry_command = |run: &Option<String>| match run {
         Some(run) => format!("runyard retry {run}"),
         None => format!("runyard logs {}", task.key),
     };
-    answer.next = match task.state {
+    response.next = match task.state {
         _ if task.gate.is_some() => format!("runyard gate show {}", task.key),
-        TaskState::Failed | TaskState::Error if task.attempts.is_empty() => again(&run),
+        TaskState::Failed | TaskState::Error if task.attempts.is_empty() => retry_command(&run),
         TaskState::Failed | TaskState::Error => format!("runyard logs {}", task.key),
         _ if task.is_stopped_early() => format!("runyard logs {}", task.key),
-        TaskState::Cancelled => again(&run),
+        TaskState::Cancelled => retry_command(&run),
         TaskState::Skipped if !is_overtaken(task) => {
             run.map(|run| format!("runyard why {run}")).unwrap_or_default()
         }
         _ => run.map(|run| format!("runyard describe {run}")).unwrap_or_default(),
     };
-    let failed = matches!(task.state, TaskState::Failed | TaskState::Error);
-    if !failed {
+
+    let has_failed = matches!(task.state, TaskState::Failed | TaskState::Error);
+    if !has_failed {
         return;
     }
+
     // A deploy stage has no log of its own. Its replicas' logs show why they did not start.
     let replicas = state.replicas_of(task);
-    let server = decisive(&replicas).copied().filter(|_| task.attempts.is_empty());
-    let told = server.unwrap_or(task);
-    if let Some(attempt) = told.attempts.last() {
-        answer.log = decisive_worker(told, attempt).to_string();
-        answer.next = format!("runyard logs {}", task.key);
+    let logging_task = match decisive_task(&replicas) {
+        Some(&replica) if task.attempts.is_empty() => replica,
+        _ => task,
+    };
+    if let Some(attempt) = logging_task.attempts.last() {
+        response.log = decisive_worker(logging_task, attempt).to_string();
+        response.next = format!("runyard logs {}", task.key);
     }
 }
 
 /// Returns why a gate that passed did not move its alias.
-fn unmoved_alias<'a>(state: &'a State, task: &'a Task) -> Option<&'a String> {
-    let gate = task.gate.as_ref().filter(|_| task.state == TaskState::Succeeded)?;
+fn not_promoted_reason<'a>(state: &'a State, task: &'a Task) -> Option<&'a String> {
+    if task.state != TaskState::Succeeded {
+        return None;
+    }
+
+    let gate = task.gate.as_ref()?;
     let run = state.run(&task.key.project, task.key.run()?)?;
     gate.not_promoted.as_ref().or(run.policy.no_promote.as_ref())
 }
@@ -93,8 +106,8 @@ fn decisive_worker(task: &Task, attempt: &Attempt) -> WorkerKey {
     }
 }
 
-fn sentence(state: &State, task: &Task) -> String {
-    let word = match task.state {
+fn describe_outcome(state: &State, task: &Task) -> String {
+    let outcome = match task.state {
         TaskState::Cancelled => "it was cancelled",
         TaskState::Skipped => "it was skipped",
         TaskState::Failed => "it failed",
@@ -102,6 +115,7 @@ fn sentence(state: &State, task: &Task) -> String {
         _ if task.cached => "it was restored from the cache",
         _ => "it succeeded",
     };
+
     if let Some(gate) = &task.gate {
         let decision = match gate.decision {
             GateDecision::Passed => "passed the candidate",
@@ -112,35 +126,38 @@ fn sentence(state: &State, task: &Task) -> String {
         };
         let reason =
             if gate.reason.is_empty() { String::new() } else { format!(" ({})", gate.reason) };
-        return match gate.summary.contains('\n') {
-            true => format!("the gate {decision}{reason}:\n{}", gate.summary),
-            false => format!("the gate {decision}: {}{reason}", gate.summary),
+        return if gate.summary.contains('\n') {
+            format!("the gate {decision}{reason}:\n{}", gate.summary)
+        } else {
+            format!("the gate {decision}: {}{reason}", gate.summary)
         };
     }
-    let mut told = word.to_owned();
+
+    let mut sentence = outcome.to_owned();
     let reason = match task.state {
         TaskState::Succeeded if task.cached => &*task.cache_reason,
         // A task that was cancelled with its run has the run's reason.
         TaskState::Cancelled if task.reason.is_empty() => {
-            return match cancelled(state, task) {
-                Some(reason) if !reason.is_empty() => format!("{told}: {reason}"),
-                _ => told,
+            return match run_cancel_reason(state, task) {
+                Some(reason) if !reason.is_empty() => format!("{sentence}: {reason}"),
+                _ => sentence,
             };
         }
         _ => &task.reason,
     };
     if !reason.is_empty() {
-        told.push_str(&format!(": {reason}"));
+        sentence.push_str(&format!(": {reason}"));
     }
+
     if let Some(attempt) = task.attempts.last()
         && !matches!(task.state, TaskState::Skipped)
     {
-        told.push_str(&format!("\n{}", describe_last_attempt(task, attempt)));
+        sentence.push_str(&format!("\n{}", describe_last_attempt(task, attempt)));
     }
-    told
+    sentence
 }
 
-fn cancelled(state: &State, task: &Task) -> Option<String> {
+fn run_cancel_reason(state: &State, task: &Task) -> Option<String> {
     state.run(&task.key.project, task.key.run()?)?.cancelled.clone()
 }
 
@@ -148,26 +165,29 @@ fn cancelled(state: &State, task: &Task) -> Option<String> {
 fn describe_last_attempt(task: &Task, attempt: &Attempt) -> String {
     let nodes: Vec<String> = attempt.workers.iter().map(|worker| worker.node.to_string()).collect();
     let count = task.newest();
-    let number = if count > 1 {
+    let attempt_label = if count > 1 {
         format!("attempt {} of {count}", attempt.number)
     } else {
         "its only attempt".to_owned()
     };
-    let exit = attempt.exit.as_ref().map(exit).unwrap_or_else(|| match attempt.started_at {
-        Some(_) => "no exit status was reported".to_owned(),
-        None => "it never started".to_owned(),
-    });
+
+    let exit =
+        attempt.exit.as_ref().map(describe_exit).unwrap_or_else(|| match attempt.started_at {
+            Some(_) => "no exit status was reported".to_owned(),
+            None => "it never started".to_owned(),
+        });
     // Use the process's own times, because the start and end of a short attempt reach the
     // coordinator together.
-    let ran = attempt.exit.as_ref().map(|exit| exit.ended_at.since(exit.started_at));
-    let took = match ran {
-        Some(ran) if ran.0 > 0 => format!(" after {ran}"),
+    let duration = attempt.exit.as_ref().map(|exit| exit.ended_at.since(exit.started_at));
+    let duration_clause = match duration {
+        Some(duration) if duration.0 > 0 => format!(" after {duration}"),
         _ => String::new(),
     };
-    format!("{number}, on {}: {exit}{took}", nodes.join(", "))
+
+    format!("{attempt_label}, on {}: {exit}{duration_clause}", nodes.join(", "))
 }
 
-fn exit(exit: &ExitReport) -> String {
+fn describe_exit(exit: &ExitReport) -> String {
     match (exit.oom, exit.code, exit.signal) {
         (true, ..) => format!("killed: out of memory (peak {})", exit.memory_peak),
         (_, _, Some(signal)) => format!("terminated by signal {signal}"),

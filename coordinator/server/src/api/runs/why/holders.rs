@@ -28,12 +28,17 @@ impl<'a> HolderTotals<'a> {
     pub(super) fn add_node(&mut self, contended: &ContendedNode) {
         let state = self.state;
         let Some(node) = state.nodes.get(&contended.name) else { return };
-        for (worker, part) in contended.devices.iter().flat_map(|uuid| node.used.holders(uuid)) {
-            self.holder(&worker.attempt.task).gpu_thousandths += u64::from(part);
+
+        for (worker, thousandths) in
+            contended.devices.iter().flat_map(|uuid| node.used.holders(uuid))
+        {
+            self.holder(&worker.attempt.task).gpu_thousandths += u64::from(thousandths);
         }
+
         for worker in &node.workers {
-            let held = state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_behind());
-            let Some((task, _)) = held else { continue };
+            let holding_attempt =
+                state.attempt(&worker.attempt).filter(|(_, attempt)| !attempt.is_behind());
+            let Some((task, _)) = holding_attempt else { continue };
             if contended.lacks_cpu && task.resources.cpu.get() > 0 {
                 self.holder(&task.key).cpu_milli += task.resources.cpu.get();
             }
@@ -41,6 +46,7 @@ impl<'a> HolderTotals<'a> {
                 self.holder(&task.key).memory_bytes += task.resources.memory.get();
             }
         }
+
         if let Some(task) = &contended.reserved_for {
             self.holder(task).has_reservation = true;
         }
@@ -50,23 +56,29 @@ impl<'a> HolderTotals<'a> {
     pub(super) fn add_quota_of(&mut self, project: &ProjectName) {
         let state = self.state;
         for node in state.nodes.values().filter(|node| node.liveness != Liveness::Lost) {
-            for (worker, part) in node.used.gpu_holdings() {
+            for (worker, thousandths) in node.used.gpu_holdings() {
                 if worker.attempt.task.project == *project && !node.wedged.contains_key(worker) {
-                    self.holder(&worker.attempt.task).gpu_thousandths += u64::from(part);
+                    self.holder(&worker.attempt.task).gpu_thousandths += u64::from(thousandths);
                 }
             }
         }
     }
 
-    /// Puts the largest holders into `answer`.
-    pub(super) fn report(self, answer: &mut WhyResponse) {
+    /// Puts the largest holders into `response`.
+    pub(super) fn report(self, response: &mut WhyResponse) {
         let mut holders: Vec<ResourceHolder> = self.by_run.into_values().collect();
-        holders.sort_by_key(|it| {
-            Reverse((it.has_reservation, it.gpu_thousandths, it.cpu_milli, it.memory_bytes))
+        holders.sort_by_key(|holder| {
+            Reverse((
+                holder.has_reservation,
+                holder.gpu_thousandths,
+                holder.cpu_milli,
+                holder.memory_bytes,
+            ))
         });
-        answer.holders_omitted = holders.len().saturating_sub(HOLDERS_MAX) as u32;
+
+        response.holders_omitted = holders.len().saturating_sub(HOLDERS_MAX) as u32;
         holders.truncate(HOLDERS_MAX);
-        answer.holders = holders;
+        response.holders = holders;
     }
 
     fn holder(&mut self, task: &TaskKey) -> &mut ResourceHolder {
@@ -74,6 +86,7 @@ impl<'a> HolderTotals<'a> {
             let hidden = || ResourceHolder { hidden: true, ..ResourceHolder::default() };
             return self.by_run.entry(None).or_insert_with(hidden);
         }
+
         let run = match &task.parent {
             Parent::Stage { run, .. } => run.to_string(),
             Parent::Revision { deployment, revision } => format!("{deployment}@{revision}"),

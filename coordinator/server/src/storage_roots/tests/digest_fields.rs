@@ -57,7 +57,10 @@ fn digest_fields(source: &str) -> Vec<String> {
         let is_name = |word: &&str| !matches!(*word, "" | "pub" | "crate" | "super");
         words.filter(is_name).map(str::to_owned).collect()
     };
-    let (mut found, mut owner, mut member) = (Vec::new(), None, String::new());
+
+    let mut fields = Vec::new();
+    let mut owner = None;
+    let mut member = String::new();
     for line in source.lines().filter(|line| !line.trim_start().starts_with(['/', '#'])) {
         let words = words(line);
         match (line.len() - line.trim_start().len(), words.as_slice()) {
@@ -69,38 +72,41 @@ fn digest_fields(source: &str) -> Vec<String> {
             (4, [name, ..]) => member.clone_from(name),
             _ => {}
         }
-        if let Some(owner) = owner.as_ref().filter(|_| words.iter().any(|word| word == "Digest")) {
-            found.push(format!("{owner}.{member}"));
+        if let Some(owner) = &owner
+            && words.iter().any(|word| word == "Digest")
+        {
+            fields.push(format!("{owner}.{member}"));
         }
     }
-    found
+    fields
 }
 
-fn scan(path: &Path, found: &mut BTreeSet<String>) {
+fn scan(path: &Path, fields: &mut BTreeSet<String>) {
     if path.is_file() {
-        return found.extend(digest_fields(&fs_err::read_to_string(path).expect("it reads")));
+        return fields.extend(digest_fields(&fs_err::read_to_string(path).expect("it reads")));
     }
     for entry in fs_err::read_dir(path).expect("a directory") {
-        scan(&entry.expect("an entry").path(), found);
+        scan(&entry.expect("an entry").path(), fields);
     }
 }
 
 #[test]
 fn every_stored_digest_is_a_root_or_listed_as_none() {
     let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let mut found = BTreeSet::new();
+    let mut fields = BTreeSet::new();
     for path in [
         "coordinator/state/src/entity",
         "coordinator/state/src/event",
         "coordinator/state/src/state.rs",
         "libs/pipeline/src",
     ] {
-        scan(&workspace.join(path), &mut found);
+        scan(&workspace.join(path), &mut fields);
     }
-    let known = ROOTS.iter().chain(NOT_ROOTS.iter().map(|(field, _)| field));
-    let known: BTreeSet<String> = known.map(ToString::to_string).collect();
+
+    let listed_fields = ROOTS.iter().chain(NOT_ROOTS.iter().map(|(field, _)| field));
+    let listed_fields: BTreeSet<String> = listed_fields.map(ToString::to_string).collect();
     assert_eq!(
-        found.symmetric_difference(&known).collect::<Vec<_>>(),
+        fields.symmetric_difference(&listed_fields).collect::<Vec<_>>(),
         Vec::<&String>::new(),
         "if a new field names a blob, visit it in blob_refs.rs, or collection deletes that blob; then \
          update the lists here"

@@ -25,7 +25,7 @@ fn submit(env: &mut StateFixture, name: &str, stage: &str) {
 fn ask_as(env: &StateFixture, grants: &Grants, later_ms: u64, target: &str) -> WhyResponse {
     let now = DurationMs(env.state.clock.elapsed.0 + later_ms);
     let request = WhyRequest { project: String::new(), target: target.into() };
-    let ctx = WhyContext { live: &LeaderSoftState::new(), grants, now };
+    let ctx = WhyContext { soft_state: &LeaderSoftState::new(), grants, now };
     why(&env.state, ctx, &request).expect("an answer")
 }
 

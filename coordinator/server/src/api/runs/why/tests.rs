@@ -1,0 +1,209 @@
+//! Tests what `why` says about queued, wedged and failed tasks.
+
+mod sharing;
+
+use runyard_state::entity::{Quota, Role};
+use runyard_state::{
+    Command, Preempt, ReportWorkers, Resolution, ResolveTasks, STATE_VERSION, SetQuota, WorkerStep,
+};
+use runyard_test_state::{StateFixture, task};
+
+use super::*;
+
+fn ask(env: &StateFixture, target: &str) -> WhyResponse {
+    let request = WhyRequest { project: String::new(), target: target.into() };
+    let (soft_state, grants) = (&LeaderSoftState::new(), &Grants::everywhere(Role::Viewer));
+    let ctx = WhyContext { soft_state, grants, now: env.state.clock.elapsed };
+    why(&env.state, ctx, &request).expect("an answer")
+}
+
+/// Creates a run whose deploy stage has created a revision that needs `devices` devices.
+fn deploying_run_fixture(devices: u32) -> StateFixture {
+    let mut env = StateFixture::new();
+    env.model();
+    env.node("n1", &[]);
+    env.devices("n1", 1);
+    env.submit(
+        "version: 1\nname: big\nstages: { serve: { deploy: { name: digits, model: digits@1, run: x } } }\n",
+    );
+    let items = vec![(task("big-1/serve"), Resolution::Begin { inputs: Vec::new() })];
+    env.ok(Command::ResolveTasks(ResolveTasks { items }));
+    env.deploy(devices, Some("big-1/serve"));
+    env
+}
+
+#[test]
+fn why_explains_unschedulable_deploy_stage_by_its_replica() {
+    let env = deploying_run_fixture(9);
+    for target in ["big-1", "big-1/serve", "digits@1/replica[0]"] {
+        let answer = ask(&env, target);
+        assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
+        assert_eq!(answer.reasons[0].reason, "at most 1 GPU, 9 wanted");
+    }
+    let sentence = ask(&env, "big-1").sentence;
+    assert!(sentence.starts_with("digits revision 1 is starting; replica"), "{sentence}");
+}
+
+#[test]
+fn why_points_failed_deploy_stage_to_replica_log() {
+    let mut env = deploying_run_fixture(0);
+    let attempt = env.place("digits@1/replica[0]", &["n1"]);
+    let failure = runyard_types::Outcome::Ended {
+        cause: runyard_types::Cause::Failure,
+        reason: "exit status 4".into(),
+    };
+    env.finish(attempt, failure, 0, Default::default());
+    env.ok(Command::ReportRevision(runyard_state::ReportRevision {
+        project: runyard_types::ProjectName::default_project(),
+        deployment: "digits".parse().expect("a name"),
+        revision: 1,
+        what: runyard_state::RevisionOutcome::Failed { reason: "it ended".into() },
+        requests: 0,
+        errors: 0,
+    }));
+    let answer = ask(&env, "big-1");
+    assert_eq!(answer.log, "digits@1/replica[0].1:0", "{answer:?}");
+    assert_eq!(answer.next, "runyard logs big-1/serve");
+}
+
+#[test]
+fn a22_why_names_device_holders_only_to_authorized_users() {
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    env.devices("n1", 1);
+    env.submit("version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1, cpu: 1 } } }\n");
+    env.queue("t-1/a", Vec::new());
+    env.place_on("t-1/a", "n1:0");
+    let grants = Grants::everywhere(Role::Viewer);
+    for (grants, name) in [(grants, "t-1/a.1:0"), (Grants::default(), ANOTHER_PROJECT)] {
+        let cluster = cluster_snapshot_with_holders(&env.state, &grants);
+        let node = cluster.nodes.values().next().expect("a node");
+        let holder = node.devices[0].holder.as_deref();
+        assert_eq!((holder, node.tenants[0].name.as_str()), (Some(name), name));
+    }
+}
+
+#[test]
+fn f33_why_reports_unkillable_worker_to_its_run_and_to_waiting_tasks() {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.devices("n1", 1);
+    env.submit(
+        "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+    );
+    env.queue("t-1/a", Vec::new());
+    let attempt = env.place_on("t-1/a", "n1:0");
+    let reason = "python (pid 7, D) outlived SIGKILL".to_owned();
+    let items = vec![(WorkerKey { attempt, rank: 0 }, WorkerStep::Wedged { reason })];
+    env.ok(Command::ReportWorkers(ReportWorkers { node: "n1".parse().expect("a name"), items }));
+    env.queue("t-1/b", Vec::new());
+    for target in ["t-1/a", "t-1/b"] {
+        let sentence = ask(&env, target).sentence;
+        let parts = ["cannot be killed (since ", "Z): python (pid 7, D) outlived SIGKILL"];
+        assert!(parts.iter().all(|part| sentence.contains(part)), "{target}: {sentence}");
+    }
+    let stranger = cluster_snapshot_with_holders(&env.state, &Grants::default());
+    let withheld = stranger.nodes.values().next().and_then(|n| n.devices[0].withheld.as_deref());
+    assert_eq!(withheld, Some("a process of another project cannot be killed"));
+}
+
+#[test]
+fn tasks_of_other_projects_are_not_named() {
+    let hidden_tasks = OtherProjectTasks(["secret-1/train[0]".to_owned()].into());
+    let reserved = WaitReason::Reserved { task: "secret-1/train[0]".into() };
+    assert_eq!(hidden_tasks.redact_reason(&reserved), "reserved for task in another project");
+    let holders = vec!["own-1/a".to_owned(), "secret-1/train[0]".to_owned()];
+    assert_eq!(hidden_tasks.redact_names(&holders), ["own-1/a", ANOTHER_PROJECT]);
+    let nodes = vec!["n1".parse().expect("a name")];
+    let change = hidden_tasks.redact_change(&SuggestedChange::Wait { nodes, holders });
+    assert!(change.ends_with("(own-1/a, another project)"), "{change}");
+}
+
+#[test]
+fn why_explains_preemption_to_preemptor_and_victim() {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.submit(
+        "version: 1\nname: t\nstages: { a: { run: x, resources: { cpu: 8 } }, b: { run: x, priority: high } }\n",
+    );
+    env.queue("t-1/a", Vec::new());
+    let victim = env.place("t-1/a", &["n1"]);
+    env.queue("t-1/b", Vec::new());
+    env.ok(Command::Preempt(Preempt {
+        task: task("t-1/b"),
+        nodes: ["n1".parse().expect("a name")].into(),
+        victims: [victim].into(),
+    }));
+    let waits = ask(&env, "t-1/b").sentence;
+    assert!(waits.starts_with("lower-priority work is being preempted for it on n1"), "{waits}");
+    let leaves = ask(&env, "t-1/a").sentence;
+    assert!(leaves.contains("gives its place to t-1/b, which goes first"), "{leaves}");
+}
+
+#[test]
+fn why_explains_tasks_beyond_scheduling_pass_limit() {
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    env.crowd();
+    for target in ["crowd-1/a[0]", "crowd-1/a[4095]", "crowd-1/b[9]"] {
+        let answer = ask(&env, target);
+        assert_eq!(answer.reasons.len(), 1, "{target}: {answer:?}");
+    }
+    assert_eq!(ask(&env, "crowd-1/b[9]").position, 4_106);
+}
+
+#[test]
+fn why_reports_exhausted_gpu_quota_with_remedy() {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.devices("n1", 4);
+    env.submit(
+        "version: 1\nname: t\nstages: { a: { run: x, resources: { gpu: 1 } }, b: { run: x, resources: { gpu: 1 } } }\n",
+    );
+    env.queue("t-1/a", Vec::new());
+    env.place_on("t-1/a", "n1:0");
+    env.queue("t-1/b", Vec::new());
+    assert_eq!(ask(&env, "t-1/b").sentence, "it is about to be placed");
+    let quota = Quota { gpus: Some(1), ..Quota::default() };
+    let (project, principal) = (ProjectName::default_project(), "ada".to_owned());
+    env.ok(Command::SetQuota(SetQuota { project, quota, principal }));
+    let answer = ask(&env, "t-1/b");
+    let parts = ["project quota of 1 GPU reached;", "`runyard quota set default --gpus 2`"];
+    assert!(parts.iter().all(|part| answer.sentence.contains(part)), "{answer:?}");
+    assert!(answer.reasons.is_empty(), "no node is in the way: {answer:?}");
+    assert_eq!(answer.holders[0].run, "t-1");
+}
+
+#[test]
+fn a24_why_names_user_who_lost_submit_permission_with_remedy() {
+    let mut env = StateFixture::new();
+    env.state.version = STATE_VERSION;
+    env.node("n1", &[]);
+    env.submit("version: 1\nname: t\nstages: { a: { run: x } }\n");
+    env.queue("t-1/a", Vec::new());
+    for (role, disabled, parts) in [
+        (Role::Submitter, true, ["run owner ann is disabled", "ann --enable"]),
+        (Role::Viewer, false, ["has only the viewer role", "set ann --role submitter"]),
+    ] {
+        env.submitter(role, disabled);
+        let sentence = ask(&env, "t-1").sentence;
+        let mut parts = parts.iter().chain(&["`runyard cancel t-1`, then `runyard retry t-1`"]);
+        assert!(parts.all(|part| sentence.contains(part)), "{sentence}");
+    }
+}
+
+#[test]
+fn why_names_workers_holding_the_cpus() {
+    let mut env = StateFixture::new();
+    env.node("n1", &[]);
+    env.submit(
+        "version: 1\nname: t\nstages: { a: { run: 'true', resources: { cpu: 8 } }, b: { run: 'true' } }\n",
+    );
+    env.queue("t-1/a", Vec::new());
+    env.place("t-1/a", &["n1"]);
+    env.queue("t-1/b", Vec::new());
+    assert_eq!(ask(&env, "t-1/b").reasons[0].holders, ["t-1/a.1:0"]);
+}
