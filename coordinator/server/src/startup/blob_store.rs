@@ -14,52 +14,57 @@ use super::ServerError;
 use crate::config::ServerConfig;
 
 /// The data directory's subdirectory for partial uploads to a bucket and for caches of it.
-const SCRATCH: &str = "blob-cache";
+const SCRATCH_DIR: &str = "blob-cache";
 
 /// Returns the shared store to start with, or `None` if the coordinator has its own.
 pub(super) fn shared_location(config: &ServerConfig) -> Result<Option<BlobLocation>, ServerError> {
-    let flag = config.blobs.as_deref().map(|given| parse_location(given).map_err(failed(given)));
+    let flag = config.blobs.as_deref().map(|path| parse_location(path).map_err(store_error(path)));
     Ok(choose(&config.dir, flag.transpose()?)?)
 }
 
 /// Opens the shared store, or else the coordinator's own. Also returns the number of the move that
 /// filled it.
 pub(super) fn open(
-    home: &Path,
+    data_dir: &Path,
     identity: &ServerIdentity,
     shared: Option<BlobLocation>,
     state: &State,
     is_alone: bool,
 ) -> Result<(BlobStore, u64), ServerError> {
     let setup = SharedDirSetup {
-        home,
+        home: data_dir,
         group: &identity.group,
         is_alone,
         has_blobs: has_blobs(state),
         move_number: state.blob_move.number,
     };
     let Some(location) = shared else {
-        let own = directory::store_dir(home);
-        setup.check_local_blob_dir(&own)?;
-        return Ok((BlobStore::open(&own).map_err(failed(&own))?, setup.move_number));
+        let local_dir = directory::store_dir(data_dir);
+        setup.check_local_blob_dir(&local_dir)?;
+        return Ok((
+            BlobStore::open(&local_dir).map_err(store_error(&local_dir))?,
+            setup.move_number,
+        ));
     };
+
     let is_new_cluster = state.events.is_empty() && state.tokens.is_empty();
     if location.folder().is_none()
         && !state.supports_buckets_and_blob_moves()
         && !is_new_cluster
-        && remembered(home)?.as_ref() != Some(&location)
+        && remembered(data_dir)?.as_ref() != Some(&location)
     {
         return Err(ServerError::BucketBeforeFinalize { location: location.to_string() });
     }
+
     let files = connect(&location)?;
     setup.settle(&files)?;
     let opened = move_number(&files).and_then(|number| {
-        Ok((BlobStore::open_at(files, identity.peer, &home.join(SCRATCH))?, number))
+        Ok((BlobStore::open_at(files, identity.peer, &data_dir.join(SCRATCH_DIR))?, number))
     });
-    opened.map_err(failed(location.to_string().as_ref()))
+    opened.map_err(store_error(location.to_string().as_ref()))
 }
 
-fn failed(dir: &Path) -> impl FnOnce(StoreError) -> ServerError + use<> {
+fn store_error(dir: &Path) -> impl FnOnce(StoreError) -> ServerError + use<> {
     let dir = dir.to_owned();
     move |source| ServerError::Store { dir, source: Box::new(source) }
 }

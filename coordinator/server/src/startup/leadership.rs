@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{BaseContext, begin};
+use super::base_context::BaseContext;
+use super::leader_tasks::start_leader_tasks;
 use crate::cluster::leader_eligibility::LeaderEligibility;
 use crate::cluster::router::{LeaderInfo, LeaderRouter, RequestRoute};
 use crate::cluster::{consistency_check, membership};
@@ -18,124 +19,138 @@ use crate::context::ServerContext;
 
 /// Retry interval for taking over.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The same for a bucket, whose client has already retried.
+/// Retry interval for taking over a bucket, whose client has already retried.
 const BUCKET_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a new leader waits for its takeover of a bucket before it serves without it.
-const BUCKET_PATIENCE: Duration = Duration::from_secs(2);
+const BUCKET_TAKEOVER_WAIT: Duration = Duration::from_secs(2);
 
 /// Follows Raft's leader changes until the coordinator stops, leading or forwarding requests
 /// accordingly.
 pub(crate) async fn run(
     base: BaseContext,
-    switch: LeaderRouter,
-    reach: LeaderEligibility,
+    router: LeaderRouter,
+    eligibility: LeaderEligibility,
     mut leaders: watch::Receiver<LeaderInfo>,
     stop: CancellationToken,
 ) {
     loop {
-        let now = *leaders.borrow_and_update();
-        match now.peer {
-            Some(_) if now.is_own => {
-                switch
+        let current = *leaders.borrow_and_update();
+        match current.peer {
+            Some(_) if current.is_own => {
+                router
                     .take(RequestRoute::Unavailable("this coordinator is taking over as leader; try again"));
-                let term = stop.child_token();
+                let term_stop = stop.child_token();
                 tokio::select! {
                     // Cancel-safe: the tasks that `lead` started stop with the term's token.
-                    () = lead(&base, now.term, &switch, &reach, &term) => {}
-                    _ = leaders.wait_for(|next| *next != now) => {}
+                    () = lead(&base, current.term, &router, &eligibility, &term_stop) => {}
+                    _ = leaders.wait_for(|next| *next != current) => {}
                     () = stop.cancelled() => {}
                 }
-                term.cancel();
-                base.resign(now.term);
+                term_stop.cancel();
+                base.resign(current.term);
             }
-            Some(leader) => switch.take(RequestRoute::Forward(leader)),
-            None => switch.take(RequestRoute::Unavailable(
+            Some(leader) => router.take(RequestRoute::Forward(leader)),
+            None => router.take(RequestRoute::Unavailable(
                 "the cluster has no leader; try again, or use --stale to accept possibly outdated data",
             )),
         }
+
         tokio::select! {
             // Both branches are cancel-safe.
             () = stop.cancelled() => return,
-            changed = leaders.wait_for(|next| *next != now) => if changed.is_err() { return },
+            changed = leaders.wait_for(|next| *next != current) => if changed.is_err() { return },
         }
     }
 }
 
-/// Acts as the leader in term `number`, until this future is dropped.
+/// Acts as the leader in `term`, until this future is dropped.
 async fn lead(
     base: &BaseContext,
-    number: u64,
-    switch: &LeaderRouter,
-    reach: &LeaderEligibility,
-    term: &CancellationToken,
+    term: u64,
+    router: &LeaderRouter,
+    eligibility: &LeaderEligibility,
+    term_stop: &CancellationToken,
 ) {
-    let refused = OnceLock::new();
-    let links = reach.links();
+    let first_failure = OnceLock::new();
+    let transport = eligibility.links();
     // Only a failed takeover counts towards stepping down. A takeover that is slow because it has
     // much to read does not.
-    let able = || refused.get().map_or_else(|| links.able(), |at: &Instant| links.able().min(*at));
-    let mut taking_over = pin!(take_over(base, number, &refused));
+    let last_eligible_at = || {
+        first_failure
+            .get()
+            .map_or_else(|| transport.able(), |at: &Instant| transport.able().min(*at))
+    };
+
+    let mut taking_over = pin!(take_over(base, term, &first_failure));
     let (ctx, is_catching_up) = tokio::select! {
         // Cancel-safe: the takeover is only borrowed, and is continued below.
         ctx = &mut taking_over => (ctx, false),
-        ctx = lead_without_store(base, number), if has_bucket(base) => (ctx, true),
-        never = reach.step_down_when_ineligible(able) => match never {},
+        ctx = lead_without_store(base, term), if has_bucket(base) => (ctx, true),
+        never = eligibility.step_down_when_ineligible(last_eligible_at) => match never {},
     };
-    let replicated = ctx.replicated.in_term(number);
+
+    let replicated = ctx.replicated.in_term(term);
     let tracking = crate::tracking::open(&replicated, &ctx.store);
     let ctx = ServerContext { replicated, tracking, ..ctx };
     let tracker = TaskTracker::new();
-    let router = begin(&ctx, base, &tracker, term).await;
+    let local_routes = start_leader_tasks(&ctx, base, &tracker, term_stop).await;
+
     drop(runyard_transport::task::spawn(
         "members",
-        tracker.track_future(membership::run(ctx.cluster_context(), term.clone())),
+        tracker.track_future(membership::run(ctx.cluster_context(), term_stop.clone())),
     ));
     drop(runyard_transport::task::spawn(
         "compare",
         tracker.track_future(consistency_check::run(
             ctx.cluster_context(),
-            links.clone(),
-            term.clone(),
+            transport.clone(),
+            term_stop.clone(),
         )),
     ));
-    switch.take(RequestRoute::Local(router));
+    router.take(RequestRoute::Local(local_routes));
+
     if is_catching_up {
         tokio::select! {
-            _ = taking_over => base.store.finish_catching_up(number),
-            never = reach.step_down_when_ineligible(able) => match never {},
+            _ = taking_over => base.store.finish_catching_up(term),
+            never = eligibility.step_down_when_ineligible(last_eligible_at) => match never {},
         }
     }
-    match reach.step_down_when_ineligible(|| links.able()).await {}
+    match eligibility.step_down_when_ineligible(|| transport.able()).await {}
 }
 
 fn has_bucket(base: &BaseContext) -> bool {
     base.store.location().folder().is_none()
 }
 
-/// Waits for [`BUCKET_PATIENCE`] and for the state, then returns a context in which everything that
+/// Waits for [`BUCKET_TAKEOVER_WAIT`] and for the state, then returns a context in which everything that
 /// needs the blob store waits for the takeover, and the rest works.
-async fn lead_without_store(base: &BaseContext, number: u64) -> ServerContext {
-    tokio::time::sleep(BUCKET_PATIENCE).await;
+async fn lead_without_store(base: &BaseContext, term: u64) -> ServerContext {
+    tokio::time::sleep(BUCKET_TAKEOVER_WAIT).await;
     while base.replicated.linearizable_view().await.is_err() {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    tracing::warn!(term = number, "blob store is slow; leading while its takeover continues");
-    base.store.begin_catching_up(number);
+
+    tracing::warn!(term, "blob store is slow; leading while its takeover continues");
+    base.store.begin_catching_up(term);
     base.ctx()
 }
 
-/// Retries the takeover until it succeeds. Stores the time of the first failure in `refused`.
-async fn take_over(base: &BaseContext, number: u64, refused: &OnceLock<Instant>) -> ServerContext {
+/// Retries the takeover until it succeeds. Stores the time of the first failure in `first_failure`.
+async fn take_over(
+    base: &BaseContext,
+    term: u64,
+    first_failure: &OnceLock<Instant>,
+) -> ServerContext {
     let mut tries = 0_u32;
     loop {
-        match base.take_over(number).await {
+        match base.take_over(term).await {
             Ok(ctx) => return ctx,
             // The blob directory may be briefly unreachable.
             Err(error) => {
                 tries += 1;
                 // A full bucket refuses every coordinator, so another leader would do no better.
                 if !has_bucket(base) {
-                    refused.get_or_init(Instant::now);
+                    first_failure.get_or_init(Instant::now);
                 }
                 if tries.is_power_of_two() {
                     let cause = std::error::Error::source(&error).map(ToString::to_string);
@@ -143,6 +158,7 @@ async fn take_over(base: &BaseContext, number: u64, refused: &OnceLock<Instant>)
                 }
             }
         }
+
         tokio::time::sleep(if has_bucket(base) { BUCKET_RETRY_INTERVAL } else { RETRY_INTERVAL })
             .await;
     }

@@ -13,7 +13,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::{BaseContext, ServerError, leadership, routes};
+use super::base_context::BaseContext;
+use super::{ServerError, leadership, routes};
 use crate::audit::shared_copies::{self, AuditLocation};
 use crate::cluster::announce::announce;
 use crate::cluster::certificate_renewal::{
@@ -28,15 +29,15 @@ use crate::cluster::{blob_follower, blob_migration, client_drain};
 use crate::config::ServerConfig;
 
 /// Maximum number of concurrent forwarded requests on one peer connection.
-const FORWARDED_MAX: u32 = 1 << 16;
+const FORWARDED_REQUESTS_MAX: u32 = 1 << 16;
 /// How long a stopping leader waits for the newest stage cache entries to reach a bucket.
-const FLUSH_MAX: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The listener for incoming peer connections and the transport for outgoing ones.
 pub(super) struct PeerListener {
     pub(super) listener: TlsListener,
     certificate: ListenerCertificate,
-    pub(super) links: PeerTransport,
+    pub(super) transport: PeerTransport,
 }
 
 impl PeerListener {
@@ -47,9 +48,10 @@ impl PeerListener {
     ) -> Result<Self, ServerError> {
         let tls = authorities.issue_peer(identity.peer, SystemTime::now())?;
         let listener = listen(config.peer_listen, Audience::Peers, &tls).await?;
+
         let address = listener.local_addr();
         let host = config.hosts.first().cloned().unwrap_or_else(|| address.ip().to_string());
-        let own = LocalPeer {
+        let local_peer = LocalPeer {
             group: directory::cluster_id_number(&identity.group),
             generation: runyard_consensus::identity(&directory::raft_dir(&config.dir), &OsDisk)
                 .map_err(|source| ServerError::Consensus {
@@ -60,13 +62,14 @@ impl PeerListener {
             peer: identity.peer,
             address: format!("{host}:{}", address.port()),
         };
-        let links = PeerTransport::new(own, tls.clone(), &config.dir);
+
+        let transport = PeerTransport::new(local_peer, tls.clone(), &config.dir);
         let certificate = ListenerCertificate::new(
-            CertificateSubject::Peer(links.clone()),
+            CertificateSubject::Peer(transport.clone()),
             listener.reloader(),
             &tls,
         )?;
-        Ok(Self { listener, certificate, links })
+        Ok(Self { listener, certificate, transport })
     }
 
     /// Reissues the peer certificate from `authorities`, which are newer than the CAs stored on
@@ -91,75 +94,82 @@ impl PeerListener {
         base: &BaseContext,
         leaders: watch::Receiver<LeaderInfo>,
         tracker: &TaskTracker,
-        door: ListenerControl,
+        client_listener: ListenerControl,
         stop: CancellationToken,
     ) -> Result<(axum::Router, CancellationToken), ServerError> {
-        let Self { listener, certificate, links } = self;
+        let Self { listener, certificate, transport } = self;
         let closing = CancellationToken::new();
-        let (reads, reach) = (
-            routes::follower_reads(&base.ctx()),
-            LeaderEligibility::new(links.clone(), base.store.location()),
-        );
-        let switch = LeaderRouter::new(links.clone(), reads, &base.ctx().cluster_context());
-        let service = PeerService::new(links.clone(), &base.ctx().cluster_context());
+        let reads = routes::follower_reads(&base.ctx());
+        let eligibility = LeaderEligibility::new(transport.clone(), base.store.location());
+        let router = LeaderRouter::new(transport.clone(), reads, &base.ctx().cluster_context());
+
+        let service = PeerService::new(transport.clone(), &base.ctx().cluster_context());
         let service = PeerServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        let peers = tonic::service::Routes::new(service).into_axum_router();
-        let peers = peers.fallback_service(switch.router());
+        let peer_routes = tonic::service::Routes::new(service).into_axum_router();
+        let peer_routes = peer_routes.fallback_service(router.router());
         let stopping = closing.clone();
         drop(task::spawn("serve-peers", async move {
             let served = server()
                 // A peer forwards all of its clients' requests over a few connections.
-                .max_concurrent_streams(FORWARDED_MAX)
-                .add_routes(tonic::service::Routes::from(peers))
+                .max_concurrent_streams(FORWARDED_REQUESTS_MAX)
+                .add_routes(tonic::service::Routes::from(peer_routes))
                 .serve_with_incoming_shutdown(listener, async move { stopping.cancelled().await })
                 .await;
             if let Err(error) = served {
                 tracing::error!(%error, "failed to serve peers");
             }
         }));
+
         // Greet only after serving has begun, so that two peers that start together do not wait for
         // each other.
-        links.greet(&base.replicated.status()).await;
-        if let Some(why) = links.put_back() {
+        transport.greet(&base.replicated.status()).await;
+        if let Some(reason) = transport.put_back() {
             closing.cancel();
-            return Err(ServerError::Stopped(why));
+            return Err(ServerError::Stopped(reason));
         }
-        links.attach(&base.replicated, &base.disks);
-        let (close, replicated, mut seen) =
-            (closing.clone(), base.replicated.clone(), leaders.clone());
+        transport.attach(&base.replicated, &base.disks);
+
+        let handed_over = closing.clone();
+        let replicated = base.replicated.clone();
+        let mut leader_changes = leaders.clone();
         let (store, tracking) = (Arc::clone(&base.store), Arc::clone(&base.leader_tracking));
         drop(task::spawn("hand-over", async move {
             stop.cancelled().await;
             // A failure only costs cache misses.
-            let flushed = tokio::task::spawn_blocking(move || store.flush_actions());
-            let _ = tokio::time::timeout(FLUSH_MAX, flushed).await;
+            let flushed = task::blocking(move || store.flush_actions());
+            let _ = tokio::time::timeout(FLUSH_TIMEOUT, flushed).await;
             if let Some(tracking) = tracking.load_full() {
                 crate::tracking::prepare_hand_over(&tracking).await;
             }
-            hand_over(&replicated, &mut seen).await;
-            close.cancel();
+            hand_over(&replicated, &mut leader_changes).await;
+            handed_over.cancel();
         }));
-        let heard = Arc::clone(links.heard()).keep(closing.clone());
-        drop(task::spawn("heard-logs", tracker.track_future(heard)));
-        let door = client_drain::run(door, leaders.clone(), links.clone(), closing.clone());
-        drop(task::spawn("door", tracker.track_future(door)));
-        let renewed =
+
+        let save_progress = Arc::clone(transport.heard()).keep(closing.clone());
+        drop(task::spawn("heard-logs", tracker.track_future(save_progress)));
+        let drain =
+            client_drain::run(client_listener, leaders.clone(), transport.clone(), closing.clone());
+        drop(task::spawn("door", tracker.track_future(drain)));
+        let renewal =
             certificate_renewal::run(certificate, Arc::clone(&base.group), closing.clone());
-        drop(task::spawn("peer-certificate", tracker.track_future(renewed)));
-        let announced =
-            announce(links, base.replicated.clone(), Arc::clone(&base.group), closing.clone());
-        drop(task::spawn("announce", tracker.track_future(announced)));
-        let followed = blob_follower::follow(Arc::clone(&base.store), closing.clone());
-        drop(task::spawn("follow-blobs", tracker.track_future(followed)));
-        let followed = blob_migration::follow_moves(base.ctx().cluster_context());
-        drop(task::spawn("follow-blob-moves", tracker.track_future(followed)));
-        let beside = AuditLocation::of_copy(base.store.side_files(), base.group.peer);
-        let copied = shared_copies::mirror_audit_log(&base.audit, beside, closing.clone());
-        drop(task::spawn("audit-copies", tracker.track_future(copied)));
-        let reached = reach.clone().keep(Arc::clone(&base.store), closing.clone());
-        drop(task::spawn("reach-blobs", tracker.track_future(reached)));
-        let seat = leadership::run(base.clone(), switch.clone(), reach, leaders, closing.clone());
-        drop(task::spawn("seat", tracker.track_future(seat)));
-        Ok((switch.router(), closing))
+        drop(task::spawn("peer-certificate", tracker.track_future(renewal)));
+        let announcement =
+            announce(transport, base.replicated.clone(), Arc::clone(&base.group), closing.clone());
+        drop(task::spawn("announce", tracker.track_future(announcement)));
+
+        let follow_blobs = blob_follower::follow(Arc::clone(&base.store), closing.clone());
+        drop(task::spawn("follow-blobs", tracker.track_future(follow_blobs)));
+        let follow_moves = blob_migration::follow_moves(base.ctx().cluster_context());
+        drop(task::spawn("follow-blob-moves", tracker.track_future(follow_moves)));
+        let copy_location = AuditLocation::of_copy(base.store.side_files(), base.group.peer);
+        let mirror = shared_copies::mirror_audit_log(&base.audit, copy_location, closing.clone());
+        drop(task::spawn("audit-copies", tracker.track_future(mirror)));
+        let probe_store = eligibility.clone().keep(Arc::clone(&base.store), closing.clone());
+        drop(task::spawn("reach-blobs", tracker.track_future(probe_store)));
+
+        let follow_leaders =
+            leadership::run(base.clone(), router.clone(), eligibility, leaders, closing.clone());
+        drop(task::spawn("seat", tracker.track_future(follow_leaders)));
+        Ok((router.router(), closing))
     }
 }

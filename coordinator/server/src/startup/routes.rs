@@ -20,7 +20,7 @@ use runyard_proto::v1::workers_server::WorkersServer;
 use runyard_transport::flow_control;
 use runyard_transport::limits::MESSAGE_BYTES_MAX;
 
-use super::BaseContext;
+use super::base_context::BaseContext;
 use crate::agents::enrol::EnrolService;
 use crate::agents::service::AgentService;
 use crate::api::datasets::DatasetsService;
@@ -44,6 +44,7 @@ use crate::web::{self, metrics_only_router};
 pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
     let replicated = ctx.replicated.clone();
     let ctx = ServerContext { replicated: replicated.stale(), ..ctx.clone() };
+
     let runs = RunsServer::new(RunsService::new(ctx.clone()));
     let routes = tonic::service::Routes::new(runs);
     let routes = routes
@@ -53,6 +54,7 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
         .add_service(ProvenanceServer::new(ProvenanceService::new(ctx.clone())))
         .add_service(SweepsServer::new(SweepsService::new(ctx.clone())))
         .add_service(blobs(&ctx));
+
     let services = middleware::calls(&ctx.auth_context(), routes.into_axum_router());
     FollowerReads::new(replicated, ctx.group.peer, services, metrics_only_router(ctx))
 }
@@ -61,9 +63,9 @@ pub(crate) fn follower_reads(ctx: &ServerContext) -> FollowerReads {
 pub(super) fn routes(ctx: &ServerContext, base: &BaseContext) -> axum::Router {
     let mut services = services(ctx);
     if let Some(address) = &base.peer_address {
-        let enter =
+        let join_service =
             PeerJoinService::new(ctx.cluster_context(), base.identity.founders(), address.clone());
-        services = services.add_service(GroupServer::new(enter));
+        services = services.add_service(GroupServer::new(join_service));
     }
     with_auth(ctx, services)
 }
@@ -76,10 +78,10 @@ pub(crate) fn with_auth(ctx: &ServerContext, services: tonic::service::Routes) -
 
 /// Builds the blob service, with per-project access checks.
 pub(crate) fn blobs(ctx: &ServerContext) -> BlobsServer<BlobService> {
-    let (replicated, live, store) =
+    let (replicated, soft_state, store) =
         (ctx.replicated.clone(), Arc::clone(&ctx.live), Arc::clone(&ctx.store));
     let authorise = Arc::new(move |metadata: &_, extensions: &_, project: &_, access| {
-        blob_access::blobs(&replicated, &live, &store, metadata, extensions, project, access)
+        blob_access::blobs(&replicated, &soft_state, &store, metadata, extensions, project, access)
     });
     let service = BlobService::new(Arc::clone(&ctx.store), authorise);
     BlobsServer::new(service.counting(Arc::clone(&ctx.counters.timings.traffic)))

@@ -1,0 +1,77 @@
+//! Starts the tasks that run only on the leader, or on a standalone coordinator.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwapOption;
+use runyard_state::entity::TokenKind;
+use runyard_state::{Command, CreateToken};
+use runyard_tracking::TrackingStore;
+use runyard_transport::task;
+use runyard_types::Digest;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::base_context::BaseContext;
+use super::routes::routes;
+use crate::cluster::versions;
+use crate::context::ServerContext;
+use crate::controllers;
+
+/// Starts the leader's work, which runs until `term_stop` is cancelled. Returns the router for users and
+/// agents.
+pub(super) async fn start_leader_tasks(
+    ctx: &ServerContext,
+    base: &BaseContext,
+    tracker: &TaskTracker,
+    term_stop: &CancellationToken,
+) -> axum::Router {
+    versions::begin(&ctx.replicated).await;
+    if let Some(token) = &base.identity.first_token {
+        store_initial_admin_token(ctx, token).await;
+    }
+
+    controllers::start(&ctx.controller_context(), tracker, term_stop);
+    crate::ci::start(ctx, tracker, term_stop);
+    let summaries = crate::api::experiments::summaries::run(ctx.clone(), term_stop.clone());
+    drop(task::spawn("metric summaries", tracker.track_future(summaries)));
+    let closed =
+        close_tracking(ctx.tracking.clone(), Arc::clone(&base.leader_tracking), term_stop.clone());
+    drop(task::spawn("tracking", tracker.track_future(closed)));
+
+    routes(ctx, base)
+}
+
+/// Keeps a leader's tracking store in `slot` until its term ends, then closes it. A standalone
+/// coordinator can still commit at that point.
+async fn close_tracking(
+    tracking: TrackingStore,
+    slot: Arc<ArcSwapOption<TrackingStore>>,
+    term_stop: CancellationToken,
+) {
+    let entry = Some(Arc::new(tracking.clone()));
+    slot.store(entry.clone());
+    term_stop.cancelled().await;
+
+    // A later term may have taken the slot already.
+    drop(slot.compare_and_swap(&entry, None));
+    tracking.close().await;
+}
+
+/// Stores the admin token that `server init` generated, if it is not in the state yet.
+async fn store_initial_admin_token(ctx: &ServerContext, (id, hash): &(String, Digest)) {
+    if ctx.replicated.local_view().state.tokens.contains_key(id) {
+        return;
+    }
+
+    let command = CreateToken {
+        id: id.clone(),
+        kind: TokenKind::User,
+        name: "admin".to_owned(),
+        hash: *hash,
+        ttl: None,
+        principal: "server init".to_owned(),
+    };
+    if let Err(error) = ctx.replicated.propose(Command::CreateToken(command)).await {
+        tracing::error!(%error, "failed to store the initial admin token; restart the server");
+    }
+}

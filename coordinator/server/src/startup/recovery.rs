@@ -1,0 +1,135 @@
+//! Loads what a coordinator has on disk: its identity and keys, the replicated state and the stores.
+
+use std::sync::{Arc, OnceLock};
+
+use runyard_blobs::BlobStore;
+use runyard_blobs::store::BlobLocation;
+use runyard_consensus::{PeerId, RaftStatus};
+use runyard_datadir::directory::{self, ServerIdentity};
+use runyard_history::read_model::store::ReadModel;
+use runyard_pki::authority::CaSet;
+use runyard_pki::keyring::EncryptionKeyStore;
+use runyard_replication::{ConsensusHandle, PublishedState, unsupported_version_message};
+use runyard_transport::task::{self, BlockingTask, blocking};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::consensus::{
+    leader_hook, raft_config, start_consensus, stop_on_disk_rollback, wait_for_replay,
+};
+use super::peer_listener::PeerListener;
+use super::{ServerError, blob_store};
+use crate::cluster::router::LeaderInfo;
+use crate::config::ServerConfig;
+use crate::metrics::counters::EventCounters;
+
+/// A coordinator that has replayed its WAL and opened its blob store, but serves nothing yet.
+pub(super) struct RecoveredServer {
+    pub(super) store: BlobStore,
+    /// The number of the blob move that filled `store`.
+    pub(super) store_number: u64,
+    pub(super) consensus: ConsensusHandle,
+    /// The status of `consensus` after the replay.
+    pub(super) status: RaftStatus,
+    /// The read model, which may still be opening.
+    pub(super) read_model: BlockingTask<ReadModel>,
+    /// `None` for a standalone coordinator.
+    pub(super) peer_listener: Option<PeerListener>,
+    pub(super) leaders: watch::Receiver<LeaderInfo>,
+    pub(super) published: Arc<PublishedState>,
+    pub(super) identity: Arc<ServerIdentity>,
+    pub(super) authorities: CaSet,
+    pub(super) key_store: EncryptionKeyStore,
+}
+
+/// Recovers the coordinator in `config.dir`. If its log later becomes unusable, `stop_reason` is set
+/// and `stop` is cancelled.
+pub(super) async fn recover(
+    config: &ServerConfig,
+    shared_location: Option<BlobLocation>,
+    counters: Arc<EventCounters>,
+    stop_reason: &Arc<OnceLock<String>>,
+    stop: &CancellationToken,
+) -> Result<RecoveredServer, ServerError> {
+    let (identity, ca) = directory::load(&config.dir)?;
+    directory::check_writable(&config.dir)?;
+    let sealing_key = directory::sealing_key(&config.dir, &ca)?;
+    let mut authorities = CaSet::kept(&config.dir, ca, &identity.group, &sealing_key)?;
+    let key_store = EncryptionKeyStore::new(sealing_key, config.dir.clone());
+
+    let published = PublishedState::new();
+    let (leader_sender, leaders) = watch::channel(LeaderInfo::default());
+    let mut peer_listener = match &shared_location {
+        Some(_) => Some(PeerListener::open(config, &identity, &authorities).await?),
+        None => None,
+    };
+    let mut settings = raft_config(&config.dir, &identity, counters, stop_reason, stop);
+    if let Some(PeerListener { transport, .. }) = &peer_listener {
+        if let Some(reason) = transport.put_back() {
+            return Err(ServerError::Stopped(reason));
+        }
+        let watcher =
+            stop_on_disk_rollback(transport.clone(), Arc::clone(stop_reason), stop.clone());
+        drop(task::spawn("put-back", watcher));
+        settings.transport = Some(Arc::new(transport.clone()));
+        settings.on_leader = Some(leader_hook(Arc::clone(&published), leader_sender));
+    }
+
+    let consensus = start_consensus(settings, Arc::clone(&published)).await?;
+    // The directory is now locked, so open the read model while the WAL replays.
+    let read_model_dir = directory::read_model_dir(&config.dir);
+    let read_model = blocking(move || ReadModel::open(&read_model_dir));
+    let consensus = wait_for_replay(consensus, &config.dir, stop_reason).await?;
+    // Check explicitly: if the entry that raised the version is the last one, no later entry
+    // triggers the error.
+    if let Some(reason) = unsupported_version_message(published.view().state.version) {
+        return Err(ServerError::Stopped(reason));
+    }
+
+    let state = Arc::clone(&published.view().state);
+    let sealing_key = key_store.key_of(&identity.group, &state)?;
+    if let Some(newer) = authorities.newer(&state, &config.dir, &identity.group, &sealing_key)? {
+        authorities = newer;
+        if let Some(peer_listener) = &mut peer_listener {
+            peer_listener.reissue_peer_certificate(&authorities)?;
+        }
+    }
+
+    let status = consensus.status();
+    for note in &status.notes {
+        tracing::warn!(%note, "issue found at startup");
+    }
+    let is_alone = status.members.is_only(PeerId(identity.peer));
+    if shared_location.is_none() && !is_alone {
+        return Err(ServerError::MissingSharedStore { dir: config.dir.clone() });
+    }
+
+    let identity = Arc::new(identity);
+    let opening = {
+        let (dir, identity) = (config.dir.clone(), Arc::clone(&identity));
+        blocking(move || blob_store::open(&dir, &identity, shared_location, &state, is_alone))
+    };
+    match opening.await.map_err(ServerError::task_failed("opening the blob store"))? {
+        Ok((store, store_number)) => Ok(RecoveredServer {
+            store,
+            store_number,
+            consensus,
+            status,
+            read_model,
+            peer_listener,
+            leaders,
+            published,
+            identity,
+            authorities,
+            key_store,
+        }),
+        Err(error) => {
+            // Release the directory before returning, because the caller may retry with other
+            // settings.
+            stop.cancel();
+            drop(read_model.await);
+            drop(blocking(move || consensus.shutdown()).await);
+            Err(error)
+        }
+    }
+}
