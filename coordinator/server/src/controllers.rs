@@ -35,12 +35,12 @@ use crate::agents::{connectivity, hangs, input_lookup};
 
 /// How long a controller sleeps without a notification when it has to retry or recheck. Bounds how
 /// late a time-based condition is noticed.
-const IDLE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Starts all controllers.
 pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &CancellationToken) {
     let ms = Duration::from_millis;
-    let loops: [(&'static str, Duration, ReconcileFn); 11] = [
+    let controllers: [(&'static str, Duration, ReconcileFn); 11] = [
         ("resolve", ms(2), |ctx| Box::pin(resolve::pass(ctx))),
         ("place", ms(3), |ctx| Box::pin(placement::pass(ctx))),
         ("gate", ms(20), |ctx| Box::pin(gate::pass(ctx))),
@@ -53,14 +53,16 @@ pub(crate) fn start(ctx: &ControllerContext, tracker: &TaskTracker, stop: &Cance
         ("quotas", ms(1_000), |ctx| Box::pin(quotas::pass(ctx))),
         ("sealing", ms(1_000), |ctx| Box::pin(reencrypt::pass(ctx))),
     ];
-    for (name, every, step) in loops {
-        let run = tracker.track_future(run(name, every, step, ctx.clone(), stop.clone()));
+    for (name, min_interval, reconcile) in controllers {
+        let run =
+            tracker.track_future(run(name, min_interval, reconcile, ctx.clone(), stop.clone()));
         drop(task::spawn(name, run));
     }
-    let surveys = input_lookup::run(ctx.input_lookup_context(), stop.clone());
-    drop(task::spawn("surveys", tracker.track_future(surveys)));
-    let neighbours = connectivity::run(ctx.connectivity_context(), stop.clone());
-    drop(task::spawn("neighbours", tracker.track_future(neighbours)));
+
+    let lookups = input_lookup::run(ctx.input_lookup_context(), stop.clone());
+    drop(task::spawn("surveys", tracker.track_future(lookups)));
+    let probes = connectivity::run(ctx.connectivity_context(), stop.clone());
+    drop(task::spawn("neighbours", tracker.track_future(probes)));
     let hangs = hangs::run(ctx.connectivity_context(), stop.clone());
     drop(task::spawn("hangs", tracker.track_future(hangs)));
     let prefetches = wake_after_prefetches(ctx.clone(), stop.clone());
@@ -86,11 +88,11 @@ type ReconcileFn =
     ) -> std::pin::Pin<Box<dyn Future<Output = Result<Requeue, tonic::Status>> + Send>>;
 
 /// Runs a controller's passes. A change after an idle period triggers a pass immediately.
-/// Consecutive passes start at least `every` apart, so that a burst of changes costs one pass.
+/// Consecutive passes start at least `min_interval` apart, so that a burst of changes costs one pass.
 async fn run(
     name: &'static str,
-    every: Duration,
-    step: ReconcileFn,
+    min_interval: Duration,
+    reconcile: ReconcileFn,
     ctx: ControllerContext,
     stop: CancellationToken,
 ) {
@@ -99,7 +101,8 @@ async fn run(
     loop {
         changes.mark_unchanged();
         reports.mark_unchanged();
-        let begun = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
+
         // A pass may make blobs roots, such as a cache hit, a gate's record or an archive segment.
         let guard = ctx.store.guard();
         let pass = tokio::select! {
@@ -108,44 +111,47 @@ async fn run(
             // blocking threads, which access blobs by digest and finish on their own; and a gate's
             // child process, which is killed.
             () = stop.cancelled() => return,
-            pass = AssertUnwindSafe(step(ctx.clone())).catch_unwind() => pass,
+            pass = AssertUnwindSafe(reconcile(ctx.clone())).catch_unwind() => pass,
         };
         drop(guard);
+
         // Back off after a panic, which would otherwise recur on the next change.
-        let rest = if pass.is_err() { IDLE } else { every };
-        let next = match pass {
-            Ok(Ok(next)) => next,
+        let pause = if pass.is_err() { RETRY_INTERVAL } else { min_interval };
+        let requeue = match pass {
+            Ok(Ok(requeue)) => requeue,
             Ok(Err(error)) => {
                 tracing::warn!(reconciler = name, %error, "controller pass failed; will retry");
-                Requeue::After(IDLE)
+                Requeue::After(RETRY_INTERVAL)
             }
             // Keep the loop alive: nothing else does its work while this peer is the leader.
             Err(panic) => {
                 let panic = task::panic_text(&*panic);
                 tracing::error!(reconciler = name, panic, "controller pass panicked; will retry");
-                Requeue::After(IDLE)
+                Requeue::After(RETRY_INTERVAL)
             }
         };
-        if next != Requeue::Idle {
+
+        if requeue != Requeue::Idle {
             tokio::select! {
                 // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep_until(begun + rest) => {}
+                () = tokio::time::sleep_until(started_at + pause) => {}
             }
         }
-        if wait(&mut changes, &mut reports, &stop, next).await.is_none() {
+        if wait_for_wakeup(&mut changes, &mut reports, &stop, requeue).await.is_none() {
             return;
         }
     }
 }
 
-async fn wait(
+/// Waits until the next pass is due. Returns `None` if the controller should end.
+async fn wait_for_wakeup(
     changes: &mut watch::Receiver<u64>,
     reports: &mut watch::Receiver<u64>,
     stop: &CancellationToken,
-    next: Requeue,
+    requeue: Requeue,
 ) -> Option<()> {
-    let sleep = match next {
+    let sleep = match requeue {
         Requeue::After(wait) => wait,
         Requeue::OnChange | Requeue::Idle => Duration::from_secs(3600),
     };

@@ -23,9 +23,9 @@ impl From<Status> for ApiError {
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let (code, word) = http_code(self.0.code());
-        let mut response = error(code, word, self.0.message());
-        if code == StatusCode::UNAUTHORIZED {
+        let (http_status, error_code) = http_code(self.0.code());
+        let mut response = error(http_status, error_code, self.0.message());
+        if http_status == StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let RetryDecision::Retry { after: Some(after) } = classify(&self.0) {
@@ -38,9 +38,10 @@ impl IntoResponse for ApiError {
 }
 
 /// Builds an error response with a stable machine-readable code and a human-readable message.
-pub(crate) fn error(code: StatusCode, word: &str, message: &str) -> Response {
-    let body = json!({ "api_version": API_VERSION, "error": { "code": word, "message": message } });
-    (code, Json(body)).into_response()
+pub(crate) fn error(http_status: StatusCode, error_code: &str, message: &str) -> Response {
+    let body =
+        json!({ "api_version": API_VERSION, "error": { "code": error_code, "message": message } });
+    (http_status, Json(body)).into_response()
 }
 
 /// Maps a gRPC code to an HTTP status, following the comments of `google.rpc.Code`.

@@ -53,12 +53,12 @@ pub(crate) fn router(ctx: &ServerContext) -> Router {
 /// Returns the router of the calls. It refuses a request that neither [`entry`] nor the agent's tunnel has marked.
 pub(crate) fn calls(ctx: &ServerContext) -> Router {
     let auth = Arc::new(ctx.auth_context());
-    let add = |router: Router<ServerContext>, MlflowRoute { policy, handler }| {
+    let add_route = |router: Router<ServerContext>, MlflowRoute { policy, handler }| {
         let check = from_fn_with_state((Arc::clone(&auth), policy), access::check);
         router.route(&policy.path(), handler.route_layer(check))
     };
     handlers()
-        .fold(Router::new(), add)
+        .fold(Router::new(), add_route)
         .fallback(not_served)
         .method_not_allowed_fallback(not_served)
         .with_state(ctx.clone())
@@ -87,6 +87,7 @@ async fn not_served(method: Method, uri: Uri) -> MlflowError {
             "Multipart upload is not supported for the current artifact repository",
         );
     }
+
     MlflowError::not_served(format!(
         "Runyard does not serve `{method} {path}`; it serves MLflow's tracking, artifact and model \
          registry calls, but not traces, prompts, evaluation datasets or the AI gateway"

@@ -30,13 +30,16 @@ impl MlflowPolicy {
         let rule = rpc_policy::users(call, role, RoleScope::Project);
         Self { rule, role, allows_stages: false }
     }
-    const fn stages(self) -> Self {
+
+    const fn allow_stages(self) -> Self {
         Self { allows_stages: true, ..self }
     }
+
     /// Marks a call whose body is streamed to the handler, without a limit on its size or duration.
     const fn streamed(self) -> Self {
         Self { rule: RpcPolicy { is_long: true, ..self.rule }, ..self }
     }
+
     const fn exempt_from_memory_limit(self) -> Self {
         Self { rule: RpcPolicy { gives_back: true, ..self.rule }, ..self }
     }
@@ -56,12 +59,12 @@ impl MlflowPolicy {
 
 /// A call that changes nothing.
 const fn read(call: &'static str) -> MlflowPolicy {
-    MlflowPolicy::new(call, Viewer).stages()
+    MlflowPolicy::new(call, Viewer).allow_stages()
 }
 
 /// A call that logs values. These are too frequent to audit.
 const fn log(call: &'static str) -> MlflowPolicy {
-    MlflowPolicy::new(call, Submitter).stages()
+    MlflowPolicy::new(call, Submitter).allow_stages()
 }
 
 /// An audited change.
@@ -73,7 +76,7 @@ const fn change(call: &'static str, role: Role) -> MlflowPolicy {
 /// The policies of all MLflow calls.
 pub(crate) const MLFLOW_CALLS: &[MlflowPolicy] = &[
     read("GET mlflow/server-info"),
-    change("POST mlflow/experiments/create", Submitter).stages(),
+    change("POST mlflow/experiments/create", Submitter).allow_stages(),
     read("GET mlflow/experiments/get"),
     read("GET mlflow/experiments/get-by-name"),
     read("GET mlflow/experiments/search"),
@@ -82,15 +85,15 @@ pub(crate) const MLFLOW_CALLS: &[MlflowPolicy] = &[
     change("POST mlflow/experiments/delete", Operator).exempt_from_memory_limit(),
     change("POST mlflow/experiments/restore", Operator),
     // The handler refuses a fork's stage.
-    change("POST mlflow/experiments/set-experiment-tag", Submitter).stages(),
+    change("POST mlflow/experiments/set-experiment-tag", Submitter).allow_stages(),
     change("POST mlflow/experiments/delete-experiment-tag", Submitter),
-    change("POST mlflow/runs/create", Submitter).stages(),
+    change("POST mlflow/runs/create", Submitter).allow_stages(),
     read("GET mlflow/runs/get"),
     read("POST mlflow/runs/search"),
-    change("POST mlflow/runs/update", Submitter).stages().exempt_from_memory_limit(),
+    change("POST mlflow/runs/update", Submitter).allow_stages().exempt_from_memory_limit(),
     // The handlers require the operator role for another user's run.
-    change("POST mlflow/runs/delete", Submitter).stages().exempt_from_memory_limit(),
-    change("POST mlflow/runs/restore", Submitter).stages(),
+    change("POST mlflow/runs/delete", Submitter).allow_stages().exempt_from_memory_limit(),
+    change("POST mlflow/runs/restore", Submitter).allow_stages(),
     log("POST mlflow/runs/log-metric"),
     log("POST mlflow/runs/log-parameter"),
     log("POST mlflow/runs/log-batch"),
@@ -100,11 +103,11 @@ pub(crate) const MLFLOW_CALLS: &[MlflowPolicy] = &[
     log("POST mlflow/runs/outputs"),
     log("POST mlflow/runs/log-model"),
     read("GET mlflow/metrics/get-history"),
-    change("POST mlflow/logged-models", Submitter).stages(),
+    change("POST mlflow/logged-models", Submitter).allow_stages(),
     read("POST mlflow/logged-models/search"),
     read("GET mlflow/logged-models/{model_id}"),
-    change("PATCH mlflow/logged-models/{model_id}", Submitter).stages(),
-    change("DELETE mlflow/logged-models/{model_id}", Submitter).stages(),
+    change("PATCH mlflow/logged-models/{model_id}", Submitter).allow_stages(),
+    change("DELETE mlflow/logged-models/{model_id}", Submitter).allow_stages(),
     log("POST mlflow/logged-models/{model_id}/params"),
     log("PATCH mlflow/logged-models/{model_id}/tags"),
     log("DELETE mlflow/logged-models/{model_id}/tags/{*key}"),
@@ -112,30 +115,30 @@ pub(crate) const MLFLOW_CALLS: &[MlflowPolicy] = &[
     read("GET mlflow/artifacts/list"),
     read("GET mlflow-artifacts/artifacts"),
     read("GET mlflow-artifacts/artifacts/{*path}"),
-    change("PUT mlflow-artifacts/artifacts/{*path}", Submitter).stages().streamed(),
-    change("DELETE mlflow-artifacts/artifacts/{*path}", Submitter).stages(),
+    change("PUT mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages().streamed(),
+    change("DELETE mlflow-artifacts/artifacts/{*path}", Submitter).allow_stages(),
     // The model registry. The handlers refuse a stage whose run may not promote, or whose owner lacks the role.
-    change("POST mlflow/registered-models/create", Submitter).stages(),
+    change("POST mlflow/registered-models/create", Submitter).allow_stages(),
     read("GET mlflow/registered-models/get"),
     read("GET mlflow/registered-models/search"),
     read("GET mlflow/registered-models/get-latest-versions"),
     read("POST mlflow/registered-models/get-latest-versions"),
-    change("PATCH mlflow/registered-models/update", Submitter).stages(),
-    change("POST mlflow/registered-models/set-tag", Submitter).stages(),
-    change("DELETE mlflow/registered-models/delete-tag", Submitter).stages(),
+    change("PATCH mlflow/registered-models/update", Submitter).allow_stages(),
+    change("POST mlflow/registered-models/set-tag", Submitter).allow_stages(),
+    change("DELETE mlflow/registered-models/delete-tag", Submitter).allow_stages(),
     change("DELETE mlflow/registered-models/delete", Operator),
     change("POST mlflow/registered-models/rename", Operator),
     read("GET mlflow/registered-models/alias"),
-    change("POST mlflow/registered-models/alias", Operator).stages(),
-    change("DELETE mlflow/registered-models/alias", Operator).stages(),
-    change("POST mlflow/model-versions/transition-stage", Operator).stages(),
-    change("POST mlflow/model-versions/create", Submitter).stages(),
+    change("POST mlflow/registered-models/alias", Operator).allow_stages(),
+    change("DELETE mlflow/registered-models/alias", Operator).allow_stages(),
+    change("POST mlflow/model-versions/transition-stage", Operator).allow_stages(),
+    change("POST mlflow/model-versions/create", Submitter).allow_stages(),
     read("GET mlflow/model-versions/get"),
     read("GET mlflow/model-versions/get-download-uri"),
     read("GET mlflow/model-versions/search"),
-    change("PATCH mlflow/model-versions/update", Submitter).stages(),
-    change("POST mlflow/model-versions/set-tag", Submitter).stages(),
-    change("DELETE mlflow/model-versions/delete-tag", Submitter).stages(),
+    change("PATCH mlflow/model-versions/update", Submitter).allow_stages(),
+    change("POST mlflow/model-versions/set-tag", Submitter).allow_stages(),
+    change("DELETE mlflow/model-versions/delete-tag", Submitter).allow_stages(),
     change("DELETE mlflow/model-versions/delete", Operator),
 ];
 
@@ -144,7 +147,7 @@ pub(crate) const MLFLOW_CALLS: &[MlflowPolicy] = &[
 pub(crate) fn split_project(path: &str) -> Option<(&str, &str)> {
     match path.strip_prefix(PROJECT_PREFIX) {
         Some(rest) => Some(rest.split_at(rest.find('/').unwrap_or(rest.len()))),
-        None => API_PREFIXES.iter().any(|start| path.starts_with(start)).then_some(("", path)),
+        None => API_PREFIXES.iter().any(|prefix| path.starts_with(prefix)).then_some(("", path)),
     }
 }
 

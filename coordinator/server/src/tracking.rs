@@ -21,9 +21,9 @@ use crate::grpc_status;
 /// How long what a client has deleted can be restored.
 pub(crate) const KEEP_DELETED: Duration = Duration::from_secs(7 * 86_400);
 /// How long a handover or a deletion waits for a commit.
-const COMMIT_WAIT_MAX: Duration = Duration::from_secs(2);
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long buffering is suspended for a handover. It resumes if the handover fails.
-const HAND_OVER_MAX: Duration = Duration::from_secs(60);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Creates a store that commits through `replicated`. For a leader, that must be bound to its term.
 pub(crate) fn open(replicated: &ReplicatedState, store: &Arc<BlobStore>) -> TrackingStore {
@@ -33,7 +33,7 @@ pub(crate) fn open(replicated: &ReplicatedState, store: &Arc<BlobStore>) -> Trac
 
 /// Commits the buffered points before this coordinator gives up its leadership.
 pub(crate) async fn prepare_hand_over(tracking: &TrackingStore) {
-    if tokio::time::timeout(COMMIT_WAIT_MAX, tracking.suspend_buffering(HAND_OVER_MAX))
+    if tokio::time::timeout(COMMIT_TIMEOUT, tracking.suspend_buffering(HAND_OVER_TIMEOUT))
         .await
         .is_err()
     {
@@ -56,7 +56,7 @@ pub(crate) async fn purge(tracking: &TrackingStore, project: &ProjectName, keep_
 pub(crate) async fn purge_after_run_deletion(tracking: &TrackingStore, project: ProjectName) {
     let tracking = tracking.clone();
     let purged = async move { purge(&tracking, &project, KEEP_DELETED).await };
-    drop(tokio::time::timeout(COMMIT_WAIT_MAX, task::spawn("tracking-purge", purged)).await);
+    drop(tokio::time::timeout(COMMIT_TIMEOUT, task::spawn("tracking-purge", purged)).await);
 }
 
 /// Maps an error of the store to a status.
@@ -100,7 +100,7 @@ impl TrackingHost for ReplicatedHost {
         })
     }
 
-    fn admit(&self, project: &ProjectName, within_quota: bool) -> Result<(), TrackingError> {
+    fn admit(&self, project: &ProjectName, enforces_quota: bool) -> Result<(), TrackingError> {
         let view = self.replicated.local_view();
         if !view.state.stores_tracking_data() {
             return Err(TrackingError::Refused(
@@ -109,9 +109,10 @@ impl TrackingHost for ReplicatedHost {
                     .to_owned(),
             ));
         }
-        if !within_quota {
+        if !enforces_quota {
             return Ok(());
         }
+
         let checked = view.state.check_stored(project, ByteSize(self.store.stored_bytes(project)));
         checked.map_err(|refusal| TrackingError::Refused(refusal.to_string()))
     }
@@ -130,6 +131,7 @@ impl TrackingHost for ReplicatedHost {
             // Its run has been archived or deleted.
             return Some(AttemptEnd { status: TrackedRunStatus::Killed, at_ms: None });
         };
+
         let status = match attempt.outcome.as_ref()? {
             Outcome::Succeeded => TrackedRunStatus::Finished,
             Outcome::Ended { cause: Cause::Failure, .. } => TrackedRunStatus::Failed,

@@ -97,17 +97,20 @@ pub(crate) fn metrics_only_router(ctx: ServerContext) -> Router {
 }
 
 fn build_filtered_router(ctx: ServerContext, is_wanted: impl Fn(&str) -> bool) -> Router {
-    let (mut open, mut guarded) = (Router::new(), Router::new());
+    let mut unguarded = Router::new();
+    let mut guarded = Router::new();
     for (path, handler) in routes().into_iter().filter(|(path, _)| is_wanted(path)) {
         let handler = auth::middleware::route(&ctx.auth_context(), path, handler);
         if UNGUARDED.contains(&path) {
-            open = open.route(path, handler);
+            unguarded = unguarded.route(path, handler);
         } else {
             guarded = guarded.route(path, handler);
         }
     }
+
     let guarded = guarded.layer(middleware::from_fn_with_state(ctx.clone(), guard::check));
-    open.merge(guarded)
+    unguarded
+        .merge(guarded)
         .fallback(json::unknown)
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .layer(middleware::map_response(guard::headers))

@@ -10,6 +10,7 @@ use runyard_replication::ProposalError;
 use runyard_state::entity::{DataFiring, DataTriggerKey, Role, RunTemplate, TriggerOwner};
 use runyard_state::{Command, DataTriggerChange, IdempotencyKey, RefuseFiring, SubmitRun};
 use runyard_support::shortened;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, Uid, encode};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -22,10 +23,10 @@ use crate::context::ServerContext;
 use crate::controllers::sweep::check_earlier_sweeps;
 use crate::grpc_status::{self, status};
 
-/// Minimum time between two looks at the state, which changes often.
-const PASS_GAP: Duration = Duration::from_millis(50);
+/// Minimum time between two passes over the state, which changes often.
+const PASS_INTERVAL_MIN: Duration = Duration::from_millis(50);
 /// How long a firing waits after a temporary failure, such as a full quota.
-const RETRY_GAP: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const REASON_BYTES_MAX: usize = 1_000;
 
 /// Runs until `stop`.
@@ -35,55 +36,63 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
 
 async fn follow_state(ctx: &ServerContext) {
     let mut changes = ctx.replicated.watch();
-    // When each pending firing was last attended to, by number.
-    let mut attended: BTreeMap<u64, Instant> = BTreeMap::new();
+    // When each pending firing was last handled, by number.
+    let mut handled_at: BTreeMap<u64, Instant> = BTreeMap::new();
     loop {
         changes.mark_unchanged();
         let triggers = ctx.replicated.local_view().state.data_triggers.triggers.clone();
-        let before = std::mem::take(&mut attended);
+        let previously_handled_at = std::mem::take(&mut handled_at);
         for (key, trigger) in &triggers {
             match (&key.1, &trigger.template, trigger.pending.front(), trigger.pending.back()) {
                 // A poll handles all firings, and tries again by itself.
                 (TriggerOwner::Repository { repository, .. }, _, _, Some(newest)) => {
-                    if !before.contains_key(&newest.number) {
+                    if !previously_handled_at.contains_key(&newest.number) {
                         ctx.repositories.request_poll(&(key.0.clone(), repository.clone()));
                     }
-                    attended.insert(newest.number, Instant::now());
+                    handled_at.insert(newest.number, Instant::now());
                 }
                 (_, Some(template), Some(oldest), _) => {
-                    let recent = before.get(&oldest.number).filter(|at| at.elapsed() < RETRY_GAP);
-                    if recent.is_none() {
+                    let recent_attempt = previously_handled_at
+                        .get(&oldest.number)
+                        .filter(|at| at.elapsed() < RETRY_INTERVAL);
+                    if recent_attempt.is_none() {
                         fire(ctx, key, template, oldest, trigger.delay.as_deref()).await;
                     }
-                    attended.insert(oldest.number, recent.copied().unwrap_or_else(Instant::now));
+                    handled_at.insert(
+                        oldest.number,
+                        recent_attempt.copied().unwrap_or_else(Instant::now),
+                    );
                 }
                 _ => {}
             }
         }
-        sleep(PASS_GAP).await;
+
+        sleep(PASS_INTERVAL_MIN).await;
         tokio::select! {
             // Both branches are cancel-safe.
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep(RETRY_GAP), if !attended.is_empty() => {}
+            () = sleep(RETRY_INTERVAL), if !handled_at.is_empty() => {}
         }
     }
 }
 
-/// Starts the run of one firing, or records why it has none. `delay` is the reason recorded so far.
+/// Starts the run of one firing, or records why it has none. `delay_reason` is the reason recorded so far.
 async fn fire(
     ctx: &ServerContext,
     key: &DataTriggerKey,
     template: &RunTemplate,
     firing: &DataFiring,
-    delay: Option<&str>,
+    delay_reason: Option<&str>,
 ) {
     let Err(failure) = Box::pin(submit(ctx, key, template, firing)).await else { return };
+
     let is_temporary =
         matches!(failure.code(), Code::Unavailable | Code::ResourceExhausted | Code::Internal);
     let reason = shortened(failure.message(), REASON_BYTES_MAX);
-    if is_temporary && delay == Some(reason.as_str()) {
+    if is_temporary && delay_reason == Some(reason.as_str()) {
         return;
     }
+
     let refusal =
         RefuseFiring { trigger: key.clone(), firing: firing.number, reason, is_temporary };
     match ctx.replicated.propose(Command::RefuseFiring(refusal)).await {
@@ -110,23 +119,25 @@ async fn submit(
         files: template.files.iter().map(|(path, root)| (path.clone(), root.to_string())).collect(),
         ..Default::default()
     };
-    let (worker, pins) =
-        (ctx.clone(), ctx.replicated.local_view().state.pins_of_firing(project, firing));
-    let check = move || check_pinned(&worker, &request, BlobRequirement::Stored, &pins);
-    let valid = tokio::task::spawn_blocking(check).await;
-    let valid = valid.map_err(grpc_status::task_failed("validate the pipeline"))??;
-    let role = operator_action(&valid.pipeline).map_or(Role::Submitter, |_| Role::Operator);
-    let allowed =
+    let pins = ctx.replicated.local_view().state.pins_of_firing(project, firing);
+    let blocking_ctx = ctx.clone();
+    let check = move || check_pinned(&blocking_ctx, &request, BlobRequirement::Stored, &pins);
+    let validated = blocking(check).await;
+    let validated = validated.map_err(grpc_status::task_failed("validate the pipeline"))??;
+
+    let role = operator_action(&validated.pipeline).map_or(Role::Submitter, |_| Role::Operator);
+    let permission =
         ctx.replicated.local_view().state.check_user_has_role(&template.principal, project, role);
-    allowed.map_err(|lacks| {
+    permission.map_err(|missing_role| {
         Status::permission_denied(format!(
-            "the trigger repeats {}, whose submitter {lacks}; submit the pipeline again as a user \
+            "the trigger repeats {}, whose submitter {missing_role}; submit the pipeline again as a user \
              who has that role",
             template.run
         ))
     })?;
-    check_earlier_sweeps(&ctx.history_context(), project, &valid.pipeline).await?;
+    check_earlier_sweeps(&ctx.history_context(), project, &validated.pipeline).await?;
     storage_quota::check_stored(&ctx.replicated, &ctx.store, project)?;
+
     let idempotency = IdempotencyKey {
         principal: template.principal.clone(),
         key: Uid(ulid::Ulid::generate()),
@@ -135,9 +146,10 @@ async fn submit(
     let mut command = SubmitRun {
         git: template.git.clone(),
         data_trigger: Some(DataTriggerChange::Fire(owner.clone())),
-        ..valid.into_command(idempotency, Default::default(), false, template.priority)
+        ..validated.into_command(idempotency, Default::default(), false, template.priority)
     };
     command.policy.firing = Some(Box::new(firing.clone()));
     command.policy.groups = concurrency_groups(&command).map_err(Status::invalid_argument)?;
+
     ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await.map(drop).map_err(status)
 }

@@ -6,24 +6,18 @@
 //! notification keeps its ID.
 
 mod comment;
-#[cfg(test)]
-mod comment_tests;
-#[cfg(test)]
-mod delivery_tests;
 mod destination;
 mod link;
 mod notification;
 mod queue;
-#[cfg(test)]
-mod queue_tests;
 mod run_details;
 mod run_summary;
 mod send;
 mod status;
 #[cfg(test)]
-mod status_tests;
-#[cfg(test)]
 mod testing;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,10 +31,10 @@ use tokio_util::sync::CancellationToken;
 use self::destination::{Destination, DestinationId};
 use crate::context::ServerContext;
 
-/// Delay between a state change and the look at the outbox, which coalesces a burst of changes.
-const COALESCE: Duration = Duration::from_millis(50);
+/// Delay between a state change and the pass over the outbox, which coalesces a burst of changes.
+const COALESCE_DELAY: Duration = Duration::from_millis(50);
 /// How often waiting items are checked. Nothing is checked while the outbox is empty.
-const TICK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of items per `ClearOutbox` command.
 const CLEAR_ITEMS_MAX: usize = 500;
 
@@ -55,6 +49,7 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
     let mut destinations = Destinations::new();
     let mut sending = FuturesUnordered::new();
     let mut clearing = FuturesUnordered::new();
+
     loop {
         changes.mark_unchanged();
         let view = ctx.replicated.local_view();
@@ -62,6 +57,7 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
             outbox = view.state.ci.outbox.clone();
             distribute(&mut destinations, &view.state, now_ms());
         }
+
         if !outbox.is_empty() {
             for (id, destination) in &mut destinations {
                 if let Some(delivery) = destination.start(&ctx, &view.state, now_ms()) {
@@ -71,12 +67,13 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
                 }
             }
             if clearing.is_empty() {
-                clearing.extend(finished(&destinations).map(|command| clear(&ctx, command)));
+                clearing.extend(clear_command(&destinations).map(|command| clear(&ctx, command)));
             }
         }
         drop(view);
+
         tokio::select! {
-            // Cancel-safe: unfinished futures stay in their sets, and each turn reads the state anew.
+            // Cancel-safe: unfinished futures stay in their sets, and each pass rereads the state.
             () = stop.cancelled() => return,
             Some((id, outcome, delivery)) = sending.next() => {
                 if let Some(destination) = destinations.get_mut(&id) {
@@ -85,7 +82,7 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
             }
             Some(()) = clearing.next() => {}
             is_open = next_change(&mut changes) => if !is_open { return },
-            () = sleep(TICK), if !outbox.is_empty() => {}
+            () = sleep(POLL_INTERVAL), if !outbox.is_empty() => {}
         }
     }
 }
@@ -94,10 +91,11 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
 fn distribute(destinations: &mut Destinations, state: &State, now_ms: u64) {
     let mut items: BTreeMap<DestinationId, Vec<_>> = BTreeMap::new();
     for (key, item) in &state.ci.outbox {
-        if let Some(id) = DestinationId::of(key, item) {
+        if let Some(id) = DestinationId::for_item(key, item) {
             items.entry(id).or_default().push((key.clone(), item.clone()));
         }
     }
+
     for id in items.keys() {
         destinations.entry(id.clone()).or_insert_with(|| Destination::new(id.clone()));
     }
@@ -108,7 +106,7 @@ fn distribute(destinations: &mut Destinations, state: &State, now_ms: u64) {
 }
 
 /// Returns the command that clears the items that were delivered or given up, if there are any.
-fn finished(destinations: &Destinations) -> Option<ClearOutbox> {
+fn clear_command(destinations: &Destinations) -> Option<ClearOutbox> {
     let finished = destinations.values().flat_map(|destination| destination.queue.finished());
     let items: Vec<_> = finished.take(CLEAR_ITEMS_MAX).collect();
     (!items.is_empty()).then_some(ClearOutbox { items })
@@ -120,12 +118,12 @@ async fn clear(ctx: &ServerContext, command: ClearOutbox) {
     if let Err(error) = ctx.replicated.propose(Command::ClearOutbox(command)).await {
         tracing::debug!(%error, "failed to clear delivered outbox items");
     }
-    sleep(TICK).await;
+    sleep(POLL_INTERVAL).await;
 }
 
 /// Waits for a state change and those that follow it at once. Returns `false` on shutdown.
 async fn next_change(changes: &mut watch::Receiver<u64>) -> bool {
     let is_open = changes.changed().await.is_ok();
-    sleep(COALESCE).await;
+    sleep(COALESCE_DELAY).await;
     is_open
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use runyard_state::entity::RepositoryRef;
 use runyard_support::wall_ms;
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 use runyard_types::TimestampMs;
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
@@ -35,9 +35,9 @@ use crate::repositories::problem::Problem;
 /// Maximum number of fetches and checkouts at a time, over all repositories.
 const TRANSFERS_MAX: usize = 8;
 /// Minimum time between the starts of two polls of a repository, however many webhooks arrive.
-const POLL_GAP: Duration = Duration::from_millis(200);
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// Minimum time between two comparisons of the loops with the state, which changes often.
-const SUPERVISE_GAP: Duration = Duration::from_millis(100);
+const SUPERVISE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// A running polling loop. Dropping it stops the loop and its git processes.
 struct Poller {
@@ -57,29 +57,32 @@ pub(super) async fn run(ctx: ServerContext, stop: CancellationToken) {
     let transfers = Arc::new(Semaphore::new(TRANSFERS_MAX));
     let mut pollers: BTreeMap<RepositoryRef, Poller> = BTreeMap::new();
     let mut changes = ctx.replicated.watch();
-    let mut is_first = true;
+    let mut is_first_pass = true;
+
     loop {
         changes.mark_unchanged();
         let repositories = ctx.replicated.local_view().state.ci.repositories.clone();
-        let before = pollers.len();
+        let previous_count = pollers.len();
         pollers.retain(|key, poller| {
-            let known = repositories.get(key);
-            if known.is_none() {
+            let current = repositories.get(key);
+            if current.is_none() {
                 ctx.repositories.forget(key);
             }
-            known.is_some_and(|repository| repository.added_at == poller.added_at)
+            current.is_some_and(|repository| repository.added_at == poller.added_at)
         });
-        if std::mem::take(&mut is_first) || pollers.len() < before {
+        if std::mem::take(&mut is_first_pass) || pollers.len() < previous_count {
             remove_unused_mirrors(&ctx).await;
         }
+
         for (key, repository) in &repositories {
             pollers.entry(key.clone()).or_insert_with(|| Poller {
                 added_at: repository.added_at,
                 task: task::spawn("poll", poll_loop(ctx.clone(), key.clone(), transfers.clone())),
             });
         }
+
         let changed = async {
-            sleep(SUPERVISE_GAP).await;
+            sleep(SUPERVISE_INTERVAL_MIN).await;
             changes.changed().await
         };
         if !matches!(stop.run_until_cancelled(changed).await, Some(Ok(()))) {
@@ -93,10 +96,13 @@ async fn poll_loop(ctx: ServerContext, key: RepositoryRef, transfers: Arc<Semaph
     let status = ctx.repositories.channel(&key);
     let mut requests = status.subscribe();
     let mut cache = PollCache::default();
+
     loop {
-        let (begun, requested) = (Instant::now(), status.borrow().requested);
-        let known = ctx.replicated.local_view().state.ci.repositories.get(&key).cloned();
-        let Some(repository) = known else { return };
+        let started_at = Instant::now();
+        let requested = status.borrow().requested;
+        let current = ctx.replicated.local_view().state.ci.repositories.get(&key).cloned();
+        let Some(repository) = current else { return };
+
         let mut wait = Duration::from_millis(repository.settings.poll.0);
         if !repository.paused {
             let poll = Box::pin(Poll::run(&ctx, repository, &mut cache, &transfers));
@@ -106,42 +112,48 @@ async fn poll_loop(ctx: ServerContext, key: RepositoryRef, transfers: Arc<Semaph
                     task::panic_text(&*panic)
                 ))]
             });
+
             for problem in problems.iter().filter(|new| !status.borrow().problems.contains(new)) {
                 let (project, repository) = (key.0.as_str(), key.1.as_str());
                 tracing::warn!(project, repository, error = problem.error, "failed to poll");
             }
             status.send_modify(|status| {
-                (status.polled_ms, status.problems, status.served) =
-                    (wall_ms(), problems, requested);
+                status.polled_ms = wall_ms();
+                status.problems = problems;
+                status.served = requested;
             });
             if let Some(firing_ms) = cache.next_firing_ms {
                 wait = wait.min(Duration::from_millis(firing_ms.saturating_sub(wall_ms())));
             }
         }
+
         tokio::select! {
             // Both branches are cancel-safe.
             () = sleep(wait) => {}
             _ = requests.wait_for(|status| status.requested > requested) => {}
         }
-        sleep_until(begun + POLL_GAP).await;
+        sleep_until(started_at + POLL_INTERVAL_MIN).await;
     }
 }
 
 /// Deletes the mirrors of repositories that were removed, also while another coordinator led.
 async fn remove_unused_mirrors(ctx: &ServerContext) {
-    let (dir, view) = (ctx.repository_access.mirrors_dir(), ctx.replicated.local_view());
+    let dir = ctx.repository_access.mirrors_dir();
+    let view = ctx.replicated.local_view();
     let remove = move || {
         let list = |dir| fs_err::read_dir(dir).into_iter().flatten().flatten();
         for mirror in list(dir.clone()).flat_map(|project| list(project.path())) {
             let path = mirror.path();
-            let mut used = view.state.ci.repositories.keys();
-            if !used.any(|(project, name)| path == dir.join(project.as_str()).join(name.as_str()))
+            let mut connected = view.state.ci.repositories.keys();
+            if !connected
+                .any(|(project, name)| path == dir.join(project.as_str()).join(name.as_str()))
                 && let Err(error) = fs_err::remove_dir_all(&path)
             {
                 tracing::warn!(%error, "failed to delete the mirror of a removed repository");
             }
         }
     };
+
     // A failure costs only disk space.
-    let _ = tokio::task::spawn_blocking(remove).await;
+    let _ = blocking(remove).await;
 }

@@ -12,12 +12,13 @@ use runyard_leader::retention::{ArchiveBatch, RetentionPolicy, leaving};
 use runyard_replication::ProposalError;
 use runyard_state::Command;
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use tonic::Status;
 
 use super::context::ControllerContext;
 use crate::grpc_status;
 
-const KEPT: RetentionPolicy =
+const RETENTION: RetentionPolicy =
     RetentionPolicy { tasks: 4_000, tasks_batch: 1_000, events_batch: 10_000 };
 /// Retry interval when archiving is blocked.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,44 +26,48 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Archives old data, one per-project batch at a time. A project that cannot be archived now does
 /// not block the others.
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
-    let mut stuck = BTreeSet::new();
+    let mut blocked_projects = BTreeSet::new();
     let mut view = ctx.replicated.local_view();
-    while let Some(leaving) = leaving(&view.state, &stuck, KEPT) {
+    while let Some(batch) = leaving(&view.state, &blocked_projects, RETENTION) {
         drop(view);
-        let project = leaving.project.clone();
-        if !move_out(&ctx, leaving).await? {
-            stuck.insert(project);
+        let project = batch.project.clone();
+        if !archive_batch(&ctx, batch).await? {
+            blocked_projects.insert(project);
         }
         view = ctx.replicated.linearizable_view().await.map_err(grpc_status::status)?;
     }
-    let again = (!stuck.is_empty()).then_some(RETRY_INTERVAL);
-    let again = again.into_iter().chain(deleted::drop_all(&ctx, &view.state).await?).min();
-    Ok(again.map_or(Requeue::OnChange, Requeue::After))
+
+    let retry_delay = (!blocked_projects.is_empty()).then_some(RETRY_INTERVAL);
+    let purge_delay = deleted::purge_due_archives(&ctx, &view.state).await?;
+    let delay = retry_delay.into_iter().chain(purge_delay).min();
+    Ok(delay.map_or(Requeue::OnChange, Requeue::After))
 }
 
 /// Writes a batch to the archive and proposes its removal from the state. Returns whether it was
 /// removed.
-async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool, Status> {
-    let leaving = Arc::new(leaving);
-    let (store, part) = (Arc::clone(&ctx.store), Arc::clone(&leaving));
-    let written = tokio::task::spawn_blocking(move || {
+async fn archive_batch(ctx: &ControllerContext, batch: ArchiveBatch) -> Result<bool, Status> {
+    let batch = Arc::new(batch);
+    let (store, shared_batch) = (Arc::clone(&ctx.store), Arc::clone(&batch));
+    let appended = blocking(move || {
         let at_ms = wall_ms();
-        append(&store, &part.project, &part.archive, part.parts(), at_ms)
+        append(&store, &shared_batch.project, &shared_batch.archive, shared_batch.parts(), at_ms)
     });
-    let written = written.await.map_err(grpc_status::task_failed("archive runs"))?;
-    let (project, runs) = (&leaving.project, leaving.runs.len());
-    let written = match written {
-        Ok(written) => written,
+    let appended = appended.await.map_err(grpc_status::task_failed("archive runs"))?;
+
+    let (project, runs) = (&batch.project, batch.runs.len());
+    let appended = match appended {
+        Ok(appended) => appended,
         Err(error) => {
             let cause = std::error::Error::source(&error).map(ToString::to_string);
             tracing::warn!(%project, %error, cause, "failed to archive finished runs; will retry");
             return Ok(false);
         }
     };
-    let to = written.end;
-    match ctx.replicated.propose(Command::ArchiveRuns(leaving.command(written))).await {
+
+    let archive_end = appended.end;
+    match ctx.replicated.propose(Command::ArchiveRuns(batch.command(appended))).await {
         Ok(_) => {
-            tracing::info!(%project, runs, to, "finished runs archived");
+            tracing::info!(%project, runs, to = archive_end, "finished runs archived");
             Ok(true)
         }
         // One of the runs was retried in the meantime.
@@ -70,7 +75,7 @@ async fn move_out(ctx: &ControllerContext, leaving: ArchiveBatch) -> Result<bool
             tracing::info!(%project, %refusal, "archiving of finished runs was rejected; will retry");
             Ok(false)
         }
-        Err(denied) => Err(grpc_status::status(denied)),
+        Err(error) => Err(grpc_status::status(error)),
     }
 }
 
@@ -114,7 +119,7 @@ mod tests {
             let attempt = env.place(&key.to_string(), &["n1"]);
             env.finish(attempt, Outcome::Succeeded, 0, Default::default());
             most = most.max(env.state.tasks[&key].attempts.len());
-            if let Some(leaving) = leaving(&env.state, &BTreeSet::new(), KEPT) {
+            if let Some(leaving) = leaving(&env.state, &BTreeSet::new(), RETENTION) {
                 let written =
                     append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
                 let command = leaving.command(written.expect("it is written"));
@@ -177,7 +182,7 @@ mod tests {
             principal: "ada".to_owned(),
         }));
         env.finish(last, Outcome::Succeeded, 0, Default::default());
-        let leaving = leaving(&env.state, &BTreeSet::new(), KEPT).expect("it is over");
+        let leaving = leaving(&env.state, &BTreeSet::new(), RETENTION).expect("it is over");
         let written = append(&store, &leaving.project, &leaving.archive, leaving.parts(), 7);
         env.ok(Command::ArchiveRuns(leaving.command(written.expect("it is written"))));
         assert!(env.state.tasks.is_empty(), "the whole replica has left");

@@ -7,6 +7,7 @@ use runyard_backup::{BackupAction, create_scheduled, next_due, prune, prune_save
 use runyard_state::entity::BackupSchedule;
 use runyard_state::{Command, RecordBackup};
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use runyard_types::TimestampMs;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -17,13 +18,13 @@ use crate::grpc_status::{self, status};
 
 /// Delay before a new leader's first backup, so that more urgent work comes first. Capped at the
 /// backup interval.
-const SETTLE: Duration = Duration::from_secs(60);
+const FIRST_DELAY: Duration = Duration::from_secs(60);
 /// Retry interval after a failed backup.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How often to check the wall clock, which may be stepped or jump when the host is suspended.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum delay before a schedule change is noticed.
-const NOTICED: Duration = Duration::from_secs(1);
+const SCHEDULE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between removals of the expired copies of saved backups.
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(3600);
 
@@ -35,11 +36,11 @@ pub(crate) async fn run(ctx: ControllerContext, stop: CancellationToken) {
 }
 
 async fn expire_saved(ctx: &ControllerContext) {
-    tokio::time::sleep(SETTLE).await;
+    tokio::time::sleep(FIRST_DELAY).await;
     loop {
         let store = Arc::clone(&ctx.store);
         let expire = move || prune_saved(&store, TimestampMs(wall_ms())).map_err(Box::new);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(expire).await {
+        if let Ok(Err(error)) = blocking(expire).await {
             tracing::warn!(%error, "failed to remove expired copies of saved backups");
         }
         tokio::time::sleep(EXPIRY_INTERVAL).await;
@@ -47,71 +48,74 @@ async fn expire_saved(ctx: &ControllerContext) {
 }
 
 async fn follow_schedule(ctx: &ControllerContext, stop: &CancellationToken) {
-    let begun = Instant::now();
-    let mut failed = None;
-    let mut tidied = None;
+    let started_at = Instant::now();
+    let mut failed_at = None;
+    let mut last_pruned_for = None;
     loop {
         let state = Arc::clone(&ctx.replicated.local_view().state);
         let schedule = state.settings.backups;
-        let made = state.backups.made.as_ref().map(|made| made.due);
-        let saves_itself = state.saves_itself();
+        let last_due = state.backups.made.as_ref().map(|backup| backup.due);
+        let supports_backups = state.saves_itself();
         // Holding this version of the state while sleeping would keep deleted data in memory.
         drop(state);
-        let not_before = begun + settle(&schedule);
-        let wait = match next_due(&schedule, made, TimestampMs(wall_ms())) {
+
+        let not_before = started_at + first_delay(&schedule);
+        let wait = match next_due(&schedule, last_due, TimestampMs(wall_ms())) {
             // An older binary could not read the command that records the backup.
-            _ if !saves_itself => POLL_INTERVAL,
+            _ if !supports_backups => POLL_INTERVAL,
             BackupAction::Never => POLL_INTERVAL,
             BackupAction::In(wait) => wait.min(POLL_INTERVAL),
             BackupAction::Make(due) => {
-                let again =
-                    failed.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
-                if Instant::now() >= again {
+                let next_attempt =
+                    failed_at.map_or(not_before, |at: Instant| not_before.max(at + RETRY_INTERVAL));
+                if Instant::now() >= next_attempt {
                     let saved = tokio::select! {
                         // Cancel-safe: the next leader finds the finished backup, or removes the
                         // partial one.
                         () = stop.cancelled() => return,
                         saved = save(ctx, due) => saved,
                     };
-                    failed = saved.err().map(|error| {
+                    failed_at = saved.err().map(|error| {
                         tracing::warn!(%error, "scheduled backup failed; will retry");
                         Instant::now()
                     });
                     continue;
                 }
-                again.duration_since(Instant::now())
+                next_attempt.duration_since(Instant::now())
             }
         };
-        let wanted = Some((made, schedule.keep));
-        if tidied != wanted && Instant::now() >= not_before {
+
+        let prune_inputs = Some((last_due, schedule.keep));
+        if last_pruned_for != prune_inputs && Instant::now() >= not_before {
             let (ctx, keep) = (ctx.clone(), schedule.keep);
             let prune_old = move || prune(&ctx.store, &ctx.group, keep).map_err(Box::new);
-            match tokio::task::spawn_blocking(prune_old).await {
-                Ok(Ok(())) => tidied = wanted,
+            match blocking(prune_old).await {
+                Ok(Ok(())) => last_pruned_for = prune_inputs,
                 Ok(Err(error)) => tracing::warn!(%error, "failed to prune old backups"),
                 Err(error) => tracing::error!(%error, "failed to prune old backups"),
             }
         }
+
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(wait) => {}
-            () = another(ctx, &schedule) => {}
+            () = wait_for_schedule_change(ctx, &schedule) => {}
         }
     }
 }
 
-fn settle(schedule: &BackupSchedule) -> Duration {
-    let every = schedule.every.map(|every| Duration::from_millis(every.0));
-    every.map_or(SETTLE, |every| every.min(SETTLE))
+fn first_delay(schedule: &BackupSchedule) -> Duration {
+    let interval = schedule.every.map(|interval| Duration::from_millis(interval.0));
+    interval.map_or(FIRST_DELAY, |interval| interval.min(FIRST_DELAY))
 }
 
-/// Waits until the backup schedule differs from `known`.
-async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
+/// Waits until the backup schedule differs from `current`.
+async fn wait_for_schedule_change(ctx: &ControllerContext, current: &BackupSchedule) {
     let mut changes = ctx.replicated.watch();
-    while ctx.replicated.local_view().state.settings.backups == *known {
+    while ctx.replicated.local_view().state.settings.backups == *current {
         // Throttle, because the state changes constantly under load.
-        tokio::time::sleep(NOTICED).await;
+        tokio::time::sleep(SCHEDULE_CHECK_INTERVAL).await;
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }
@@ -123,30 +127,33 @@ async fn another(ctx: &ControllerContext, known: &BackupSchedule) {
 async fn save(ctx: &ControllerContext, due: TimestampMs) -> Result<(), Status> {
     let hold = ctx.store.hold_collection().await;
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let own = ctx.clone();
-    let made = tokio::task::spawn_blocking(move || {
+    let (store, cluster) = (Arc::clone(&ctx.store), Arc::clone(&ctx.group));
+    let created = blocking(move || {
         let _hold = hold;
         // The last step of a move would miss the backup.
-        own.store.check_caught_up().map_err(std::io::Error::other)?;
-        create_scheduled(&own.store, &own.group, &view, due)
+        store.check_caught_up().map_err(std::io::Error::other)?;
+        create_scheduled(&store, &cluster, &view, due)
     })
-    .await;
-    let (note, failed) = match made.map_err(|error| {
+    .await
+    .map_err(|error| {
         Status::aborted(grpc_status::task_failure("create the scheduled backup", &error))
-    })? {
-        Ok(made) => (RecordBackup::Made(made), None),
+    })?;
+
+    let (record, failure) = match created {
+        Ok(backup) => (RecordBackup::Made(backup), None),
         Err(error) => {
             let dir = ctx.store.location();
             // Use only the root cause. The outer messages name files that differ on each attempt.
-            let first = Some(&error as &dyn std::error::Error);
-            let cause = std::iter::successors(first, |error| error.source()).last();
+            let outermost = Some(&error as &dyn std::error::Error);
+            let cause = std::iter::successors(outermost, |error| error.source()).last();
             let cause = cause.map(ToString::to_string).unwrap_or_default();
             let reason = format!("failed to write a backup in {dir}: {cause}");
             (RecordBackup::Failed { reason }, Some(Status::internal(error.to_string())))
         }
     };
-    ctx.replicated.propose(Command::NoteBackup(note)).await.map_err(status)?;
-    failed.map_or(Ok(()), Err)
+
+    ctx.replicated.propose(Command::NoteBackup(record)).await.map_err(status)?;
+    failure.map_or(Ok(()), Err)
 }
 
 #[cfg(test)]

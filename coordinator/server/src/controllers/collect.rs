@@ -26,7 +26,7 @@ const FIRST_DELAY: Duration = Duration::from_secs(600);
 /// Minimum pause between scheduled collections.
 const INTERVAL: Duration = Duration::from_secs(3600);
 /// The pause is also at least this multiple of a collection's duration.
-const REST_FACTOR: u32 = 10;
+const PAUSE_FACTOR: u32 = 10;
 
 /// The options of a requested collection.
 #[derive(Debug, Clone, Copy, Default)]
@@ -58,21 +58,23 @@ pub(crate) async fn collect_now(
 pub(super) async fn run(ctx: ControllerContext, stop: CancellationToken) {
     let schedule = async {
         while ctx.store.check_caught_up().is_err() {
-            tokio::time::sleep(super::IDLE).await;
+            tokio::time::sleep(super::RETRY_INTERVAL).await;
         }
         condemned::finish_deletions(&ctx).await;
+
         tokio::time::sleep(FIRST_DELAY).await;
         loop {
-            let begun = Instant::now();
+            let started_at = Instant::now();
             if ctx.replicated.local_view().state.collects_blobs() {
                 for project in ctx.store.project_names() {
                     // The failure has been logged, and does not concern other projects.
                     let _ = collect(&ctx, &project, CollectionMode::Scheduled, DEFAULT_GRACE).await;
                 }
             }
-            tokio::time::sleep(INTERVAL.max(begun.elapsed() * REST_FACTOR)).await;
+            tokio::time::sleep(INTERVAL.max(started_at.elapsed() * PAUSE_FACTOR)).await;
         }
     };
+
     // Cancel-safe: a collection may end at any step.
     stop.run_until_cancelled(schedule).await;
 }
@@ -92,17 +94,19 @@ async fn collect(
     if !ctx.store.project_names().contains(project) {
         return Ok(CollectReport::default());
     }
-    let begun = Instant::now();
+
+    let started_at = Instant::now();
     let result = Box::pin(steps::run(ctx, project, mode, grace)).await;
     if mode == CollectionMode::DryRun {
         return result;
     }
+
     ctx.counters.collections.record(project, result.as_ref().ok());
     match &result {
         Ok(report) => tracing::info!(
             %project, report.live_bytes, report.spared_bytes, report.freed_bytes,
             report.copied_bytes, report.packs_deleted, report.packs_written,
-            took = ?begun.elapsed(), "collection finished"
+            took = ?started_at.elapsed(), "collection finished"
         ),
         Err(status) => tracing::warn!(%project, error = status.message(), "collection failed"),
     }

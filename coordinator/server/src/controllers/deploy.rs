@@ -18,30 +18,32 @@ const WARM_UP_BYTES_MAX: u64 = 256 << 10;
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let now = ctx.replicated.elapsed(&view.state);
-    let read = |run: &Run, root, path: &str| read_text(&ctx, run, root, path);
-    let (commands, due) =
-        ctx.store.without_waiting(|| deploy(&ctx.live, &view.state, now, &read, &*ctx.store));
+    let read_file = |run: &Run, root, path: &str| read_warm_up_file(&ctx, run, root, path);
+    let (commands, due_in_ms) =
+        ctx.store.without_waiting(|| deploy(&ctx.live, &view.state, now, &read_file, &*ctx.store));
+
     for command in commands {
         // Propose commands one at a time. A rejection just means that the decision was stale.
         if let Err(ProposalError::Refused(refusal)) = ctx.replicated.propose(command).await {
             tracing::debug!(%refusal, "deployment step rejected");
         }
     }
-    Ok(due
+
+    Ok(due_in_ms
         .map_or(Requeue::OnChange, |ms| Requeue::After(Duration::from_millis(ms.clamp(10, 1_000)))))
 }
 
-fn read_text(
+fn read_warm_up_file(
     ctx: &ControllerContext,
     run: &Run,
     root: Digest,
     path: &str,
 ) -> Result<String, String> {
     let source = ctx.store.source(&run.project);
-    let at = RelPath::parse(path).map_err(|error| format!("warm-up: {error}"))?;
+    let rel_path = RelPath::parse(path).map_err(|error| format!("warm-up: {error}"))?;
     let tree = ctx.store.tree(&run.project, root).map_err(|error| format!("warm-up: {error}"))?;
     let bytes = tree
-        .read(&source, &at, WARM_UP_BYTES_MAX)
+        .read(&source, &rel_path, WARM_UP_BYTES_MAX)
         .map_err(|error| format!("warm-up: failed to read {path}: {error}"))?
         .ok_or_else(|| format!("warm-up: {path} not found in the code snapshot"))?;
     String::from_utf8(bytes).map_err(|_| format!("warm-up: {path} is not UTF-8"))

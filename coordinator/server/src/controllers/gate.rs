@@ -24,22 +24,23 @@ use runyard_replication::{ProposalError, StateView};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, DecideGate, FailTask, State};
 use runyard_support::shortened;
+use runyard_transport::task::blocking;
 use runyard_types::{Cause, Digest, TaskKey};
 use tokio::sync::watch;
 use tonic::Status;
 
-use self::child_process::ask;
+use self::child_process::evaluate_in_child;
 use self::job::GateJobResult;
 use self::prepare::{GateStep, prepare};
 use self::rows::child_input;
 use self::stored_rows::view_with_gate_run;
-use super::IDLE;
+use super::RETRY_INTERVAL;
 use super::context::ControllerContext;
 use crate::grpc_status::{self, status, store_unavailable};
 
 /// Number of gates evaluated concurrently. More than one, so that a gate that takes minutes does
 /// not block others; but few, because each may use gigabytes of memory.
-const TOGETHER_MAX: usize = 2;
+const CONCURRENT_GATES_MAX: usize = 2;
 /// Minimum interval between checks for new gates while one is being evaluated.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Maximum size of the summary stored in the state. The decision record has the full text.
@@ -49,49 +50,54 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let ctx = &ctx;
     let mut changes = ctx.replicated.watch();
     let mut view = ctx.replicated.local_view();
-    let (mut under_way, mut steps) = (BTreeSet::new(), FuturesUnordered::new());
-    let mut waiting = undecided_gates(&view.state, &under_way).into_iter();
-    let mut next = Requeue::OnChange;
+    let mut in_progress = BTreeSet::new();
+    let mut steps = FuturesUnordered::new();
+    let mut waiting = undecided_gates(&view.state, &in_progress).into_iter();
+    let mut requeue = Requeue::OnChange;
+
     loop {
-        while steps.len() < TOGETHER_MAX
+        while steps.len() < CONCURRENT_GATES_MAX
             && let Some(key) = waiting.next()
         {
-            under_way.insert(key.clone());
+            in_progress.insert(key.clone());
             let view = Arc::clone(&view);
             steps.push(async move { (advance(ctx, &view, &key).await, key) });
         }
+
         tokio::select! {
             // Cancel-safe: unfinished steps stay in the set, and the other branch consumes nothing.
-            Some((found, key)) = steps.next() => {
-                under_way.remove(&key);
-                let found = found.unwrap_or_else(|error| {
+            Some((step_requeue, key)) = steps.next() => {
+                in_progress.remove(&key);
+                let step_requeue = step_requeue.unwrap_or_else(|error| {
                     tracing::warn!(gate = %key, %error, "gate step failed; will retry");
-                    Requeue::After(IDLE)
+                    Requeue::After(RETRY_INTERVAL)
                 });
-                next = if found == Requeue::OnChange { next } else { found };
+                if step_requeue != Requeue::OnChange {
+                    requeue = step_requeue;
+                }
             }
             // New gates may have appeared, or waiting ones may now be ready.
-            () = next_look(&mut changes), if !steps.is_empty() => {
+            () = wait_for_change(&mut changes), if !steps.is_empty() => {
                 view = ctx.replicated.local_view();
-                waiting = undecided_gates(&view.state, &under_way).into_iter();
+                waiting = undecided_gates(&view.state, &in_progress).into_iter();
             }
-            else => return Ok(next),
+            else => return Ok(requeue),
         }
     }
 }
 
-/// Returns the undecided gates that are not in `under_way`.
-fn undecided_gates(state: &State, under_way: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
+/// Returns the undecided gates that are not in `in_progress`.
+fn undecided_gates(state: &State, in_progress: &BTreeSet<TaskKey>) -> Vec<TaskKey> {
     let tasks = state.active.iter().filter_map(|key| state.tasks.get(key));
-    let open = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
-    open.map(|task| task.key.clone()).filter(|key| !under_way.contains(key)).collect()
+    let undecided = tasks.filter(|task| state.is_undecided(task) && gate_of(state, task).is_some());
+    undecided.map(|task| task.key.clone()).filter(|key| !in_progress.contains(key)).collect()
 }
 
 /// Sleeps briefly, then waits for a state change.
-async fn next_look(changes: &mut watch::Receiver<u64>) {
+async fn wait_for_change(changes: &mut watch::Receiver<u64>) {
     tokio::time::sleep(POLL_INTERVAL).await;
     // Use a timeout, because some gates need rechecking even if nothing changes.
-    let _ = tokio::time::timeout(IDLE, changes.changed()).await;
+    let _ = tokio::time::timeout(RETRY_INTERVAL, changes.changed()).await;
 }
 
 /// Advances a gate by one step, unless it has to wait. Returns when to check it again.
@@ -100,42 +106,43 @@ async fn advance(
     view: &Arc<StateView>,
     key: &TaskKey,
 ) -> Result<Requeue, Status> {
-    let task = view.state.tasks.get(key);
-    let found = task.and_then(|task| Some((task, gate_of(&view.state, task)?)));
-    let Some((task, (run, gate))) = found else { return Ok(Requeue::OnChange) };
-    let known =
+    let Some(task) = view.state.tasks.get(key) else { return Ok(Requeue::OnChange) };
+    let Some((run, gate)) = gate_of(&view.state, task) else { return Ok(Requeue::OnChange) };
+
+    let [champion, anchor] =
         baselines(gate).map(|model| view_with_gate_run(ctx, view, &run.project, gate, model));
-    let [champion, anchor] = known;
-    let (known, anchor_known) = match tokio::try_join!(champion, anchor) {
-        Ok(known) => known,
+    let (champion_view, anchor_view) = match tokio::try_join!(champion, anchor) {
+        Ok(views) => views,
         Err(status) => {
             tracing::debug!(gate = %key, %status, "gate is waiting for stored rows");
-            return Ok(Requeue::After(IDLE));
+            return Ok(Requeue::After(RETRY_INTERVAL));
         }
     };
+
     let promotes = gate.promote.is_some() && run.policy.no_promote.is_none();
-    let may = if promotes { view.state.check_may_release(run) } else { Ok(()) };
+    let permission = if promotes { view.state.check_may_release(run) } else { Ok(()) };
     // Reading and decoding rows blocks, so keep it off the async runtime's threads.
-    let prepared = if let Err(reason) = may {
+    let prepared = if let Err(reason) = permission {
         Err(reason)
     } else {
         let (ctx, run, gate, task) = (ctx.clone(), run.clone(), gate.clone(), Task::clone(task));
-        tokio::task::spawn_blocking(move || {
-            let states = [&*known.state, &*anchor_known.state];
+        blocking(move || {
+            let states = [&*champion_view.state, &*anchor_view.state];
             unless_unavailable(|| prepare(&ctx.store, states, &run, &gate, &task))
         })
         .await
         .map_err(grpc_status::task_failed("prepare the gate"))?
         .ok_or_else(store_unavailable)?
     };
+
     let command = match prepared {
         Ok(GateStep::Wait) => return Ok(Requeue::OnChange),
         Ok(GateStep::Reference(command)) => *command,
         Ok(GateStep::Judge(job)) => {
-            let is_starved = AtomicBool::new(false);
-            let input = child_input(&ctx.store, &run.project, &job, &is_starved);
-            match ask(&ctx.group.program, input).await {
-                Err(_) if is_starved.load(Ordering::Relaxed) => return Err(store_unavailable()),
+            let awaits_store = AtomicBool::new(false);
+            let input = child_input(&ctx.store, &run.project, &job, &awaits_store);
+            match evaluate_in_child(&ctx.group.program, input).await {
+                Err(_) if awaits_store.load(Ordering::Relaxed) => return Err(store_unavailable()),
                 // An alias moved during the evaluation. The next pass compares against the new model.
                 Ok(_)
                     if baseline_roots(&ctx.replicated.local_view().state, run, gate)
@@ -143,12 +150,13 @@ async fn advance(
                 {
                     return Ok(Requeue::OnChange);
                 }
-                Ok(answer) => decide(ctx, &view.state, run, gate, key, answer).await?,
+                Ok(result) => decision_command(ctx, &view.state, run, gate, key, result).await?,
                 Err(reason) => fail(key, Cause::Error, reason),
             }
         }
         Err(reason) => fail(key, Cause::Failure, reason),
     };
+
     match ctx.replicated.propose(command).await {
         Err(ProposalError::Refused(refusal)) => {
             tracing::debug!(%refusal, "gate step rejected")
@@ -182,21 +190,21 @@ fn baseline_roots(state: &State, run: &Run, gate: &Gate) -> [Option<Digest>; 2] 
     baselines(gate).map(|model| model_root(state, &run.project, model?).ok())
 }
 
-async fn decide(
+async fn decision_command(
     ctx: &ControllerContext,
     state: &State,
     run: &Run,
     gate: &Gate,
     key: &TaskKey,
-    answer: GateJobResult,
+    result: GateJobResult,
 ) -> Result<Command, Status> {
     let store = ctx.store.clone();
     let project = key.project.clone();
-    let record =
-        tokio::task::spawn_blocking(move || store.put_blob(&project, answer.record.into_bytes()))
-            .await
-            .map_err(grpc_status::task_failed("store the decision record"))?
-            .map_err(grpc_status::shared_store)?;
+    let record = blocking(move || store.put_blob(&project, result.record.into_bytes()))
+        .await
+        .map_err(grpc_status::task_failed("store the decision record"))?
+        .map_err(grpc_status::shared_store)?;
+
     let promote = match promotion(state, run, gate) {
         Ok(None) => None,
         Ok(Some(mut promote)) => {
@@ -213,11 +221,12 @@ async fn decide(
         .store
         .without_waiting(|| unless_unavailable(read_sources))
         .ok_or_else(store_unavailable)?;
+
     Ok(Command::DecideGate(Box::new(DecideGate {
         task: key.clone(),
-        verdict: answer.verdict,
+        verdict: result.verdict,
         record,
-        summary: shortened(&answer.summary, SUMMARY_BYTES_MAX),
+        summary: shortened(&result.summary, SUMMARY_BYTES_MAX),
         inconclusive: gate.inconclusive,
         promote,
         champion: state.champion_of(key),

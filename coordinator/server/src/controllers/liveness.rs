@@ -23,30 +23,40 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if !commands.is_empty() {
         ctx.replicated.propose_all(commands).await.map_err(status)?;
     }
+
     upgrade::send_requests(&ctx, &ctx.replicated.local_view().state);
     for (node, worker) in unapplied_reports(&ctx.live, &view.state) {
         let report = ctx.live.worker(&worker).into_iter().collect();
         ingest::ingest_workers(&ctx.report_context(), node, report).await?;
     }
     forget(&ctx.live, &view.state);
-    let idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
-    Ok(if idle { Requeue::OnChange } else { Requeue::After(next_look(&ctx, &view.state)) })
+
+    let is_idle = view.state.nodes.is_empty() && view.state.unsettled.is_empty();
+    Ok(if is_idle {
+        Requeue::OnChange
+    } else {
+        Requeue::After(time_to_next_deadline(&ctx, &view.state))
+    })
 }
 
 /// Closes the logs of removed nodes. It has its own loop, because it waits for the blob store.
 pub(super) async fn close_lost_logs(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
     let is_done = lost_logs::seal_logs_of_removed_nodes(&ctx.report_context(), &view.state).await;
-    Ok(if is_done { Requeue::OnChange } else { Requeue::After(super::IDLE) })
+    Ok(if is_done { Requeue::OnChange } else { Requeue::After(super::RETRY_INTERVAL) })
 }
 
 /// Returns the time until the next node's heartbeat deadline, at most `POLL_INTERVAL_MS`.
-fn next_look(ctx: &ControllerContext, state: &State) -> Duration {
-    let ready = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
-    let due = ready.filter_map(|node| {
-        let heard = ctx.live.silence(&node.name)?;
-        let reset = heard.reset_ms.map_or(POLL_INTERVAL_MS, |ms| RESET_MS.saturating_sub(ms));
-        Some(reset.min(ctx.live.timeouts().unreachable_ms().saturating_sub(heard.silent_ms)))
+fn time_to_next_deadline(ctx: &ControllerContext, state: &State) -> Duration {
+    let ready_nodes = state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
+    let deadlines_ms = ready_nodes.filter_map(|node| {
+        let silence = ctx.live.silence(&node.name)?;
+        let until_reset_ms =
+            silence.reset_ms.map_or(POLL_INTERVAL_MS, |ms| RESET_MS.saturating_sub(ms));
+        Some(
+            until_reset_ms
+                .min(ctx.live.timeouts().unreachable_ms().saturating_sub(silence.silent_ms)),
+        )
     });
-    Duration::from_millis(due.min().unwrap_or(POLL_INTERVAL_MS).min(POLL_INTERVAL_MS))
+    Duration::from_millis(deadlines_ms.min().unwrap_or(POLL_INTERVAL_MS).min(POLL_INTERVAL_MS))
 }

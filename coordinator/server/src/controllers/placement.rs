@@ -11,14 +11,15 @@ use crate::grpc_status::status;
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
-    let begun = Instant::now();
-    let (entries, next) = place(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
-    if next != Requeue::Idle {
-        ctx.counters.timings.scheduled(begun.elapsed());
+    let started_at = Instant::now();
+    let (batches, requeue) = place(&ctx.live, &view.state, ctx.replicated.elapsed(&view.state));
+    if requeue != Requeue::Idle {
+        ctx.counters.timings.scheduled(started_at.elapsed());
     }
-    for commands in entries {
+
+    for commands in batches {
         // Stale placements are rejected individually.
         ctx.replicated.propose_all(commands).await.map_err(status)?;
     }
-    Ok(next)
+    Ok(requeue)
 }

@@ -16,18 +16,20 @@ const INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     let view = ctx.replicated.local_view();
-    let (mut next, mut notes) = (Requeue::OnChange, Vec::new());
+    let mut requeue = Requeue::OnChange;
+    let mut commands = Vec::new();
     for (project, quota) in view.state.quotas.iter() {
-        let Some(most) = quota.stored else { continue };
-        next = Requeue::After(INTERVAL);
+        let Some(limit) = quota.stored else { continue };
+        requeue = Requeue::After(INTERVAL);
         let stored = ByteSize(ctx.store.stored_bytes(project));
-        if (stored >= most) != view.state.full.contains(project) {
-            notes
+        if (stored >= limit) != view.state.full.contains(project) {
+            commands
                 .push(Command::NoteStored(RecordStorageUsage { project: project.clone(), stored }));
         }
     }
-    if !notes.is_empty() {
-        ctx.replicated.propose_all(notes).await.map_err(status)?;
+
+    if !commands.is_empty() {
+        ctx.replicated.propose_all(commands).await.map_err(status)?;
     }
-    Ok(next)
+    Ok(requeue)
 }

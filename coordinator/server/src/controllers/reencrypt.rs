@@ -19,18 +19,25 @@ pub(crate) async fn reencrypt_next_batch(ctx: &ControllerContext) -> Result<bool
     if state.secrets_with_old_key().next().is_none() {
         return Ok(false);
     }
-    let now = ctx.group.encryption_key_for_state(state).map_err(|error| internal(&error))?;
+
+    let encryption_key =
+        ctx.group.encryption_key_for_state(state).map_err(|error| internal(&error))?;
     let commands = state.secrets_with_old_key().filter_map(|((project, name), secret)| {
         // A secret whose key was lost stays as it is until it is set again.
-        let value = decrypt_secret(&now, project, name, &secret.sealed)?;
-        let sealed = seal(&now, project, name, &value).ok()?;
-        let (project, name, key) = (project.clone(), name.clone(), state.sealing_key());
-        Some(Command::SealAnew(ReencryptSecret { project, name, sealed, key }))
+        let value = decrypt_secret(&encryption_key, project, name, &secret.sealed)?;
+        let sealed = seal(&encryption_key, project, name, &value).ok()?;
+        Some(Command::SealAnew(ReencryptSecret {
+            project: project.clone(),
+            name: name.clone(),
+            sealed,
+            key: state.sealing_key(),
+        }))
     });
     let commands: Vec<Command> = commands.take(AT_ONCE).collect();
     if commands.is_empty() {
         return Ok(false);
     }
+
     // The command is rejected, harmlessly, for a secret that was set or removed in the meantime.
     ctx.replicated.propose_all(commands).await.map_err(status)?;
     Ok(true)

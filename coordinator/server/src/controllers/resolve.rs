@@ -21,6 +21,7 @@ use runyard_pipeline::Stage;
 use runyard_proto::v1::CodeFile;
 use runyard_state::entity::{ResolvedInput, ResolvedSource, Run, Task, TaskState};
 use runyard_state::{Command, Resolution, ResolveTasks, State};
+use runyard_transport::task::blocking;
 use runyard_types::{Cause, TaskKey, encode};
 use tonic::Status;
 
@@ -34,7 +35,7 @@ use crate::grpc_status::{self, status};
 use crate::stage_cache;
 
 /// Maximum number of tasks resolved per log entry.
-const BATCH: usize = 256;
+const BATCH_TASKS_MAX: usize = 256;
 /// Maximum size of one task's resolution, and of a whole batch: half the maximum log entry size.
 const ITEM_BYTES_MAX: usize = 512 << 10;
 
@@ -44,20 +45,23 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if view.state.resolvable.is_empty() {
         return Ok(Requeue::Idle);
     }
-    let worker = ctx.clone();
+
+    let blocking_ctx = ctx.clone();
     let state = Arc::clone(&view.state);
     // Tasks that are waiting for a fingerprint lookup are revisited when it completes.
-    let (items, next) = tokio::task::spawn_blocking(move || resolve_all(&worker, &state))
+    let (items, requeue) = blocking(move || resolve_all(&blocking_ctx, &state))
         .await
         .map_err(grpc_status::task_failed("resolve tasks"))?;
+
     for items in batches(items).into_iter().filter(|items| !items.is_empty()) {
         ctx.replicated
             .propose(Command::ResolveTasks(ResolveTasks { items }))
             .await
             .map_err(status)?;
     }
+
     ctx.surveys.retain_waiting_lookups(&ctx.replicated.local_view().state);
-    Ok(next)
+    Ok(requeue)
 }
 
 /// Splits resolutions into batches that fit in a log entry. A resolution that is too large on its
@@ -75,9 +79,10 @@ fn batches(items: Vec<(TaskKey, Resolution)>) -> Vec<Vec<(TaskKey, Resolution)>>
         } else {
             resolution
         };
+
         bytes += size.min(ITEM_BYTES_MAX);
         match batches.last_mut() {
-            Some(batch) if batch.len() < BATCH && bytes <= ITEM_BYTES_MAX => {
+            Some(batch) if batch.len() < BATCH_TASKS_MAX && bytes <= ITEM_BYTES_MAX => {
                 batch.push((key, resolution))
             }
             _ => {
@@ -101,27 +106,30 @@ pub(crate) fn dry_run(
         .resolvable
         .iter()
         .filter(|(project, name, _)| *project == run.project && *name == run.name);
-    let mut latest = CacheKeyHistory::default();
+    let mut history = CacheKeyHistory::default();
     let mut git = GitResolver::for_plan(files);
-    let (mut built_in, mut selected) = Default::default();
+    let mut built_in = BuiltInResolver::default();
+    let mut selected = SelectedFiles::default();
+
     for (project, name, stage_name) in stages {
         let Some(stage) = run.pipeline.stage(stage_name.as_str()) else { continue };
         let mut code = Some(content_key::code_files_in_listing(files, stage, run.pipeline.version));
         let waiting = state.stage_tasks(project, name, stage_name);
         for task in waiting.filter(|task| task.state == TaskState::Waiting) {
-            let known = ResolveContext {
+            let resolvers = ResolveContext {
                 code: &mut code,
-                latest: &mut latest,
+                history: &mut history,
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
-                mounts: MountPolicy::AsBefore,
+                mounts: MountPolicy::AssumeUnchanged,
             };
-            let decided = decide(ctx, state, run, stage, task, known);
-            let resolution = match decided {
-                Ok(ResolveDecision::Is(resolution) | ResolveDecision::Runs(resolution, _)) => {
-                    resolution
-                }
+
+            let decision = decide(ctx, state, run, stage, task, resolvers);
+            let resolution = match decision {
+                Ok(
+                    ResolveDecision::Resolved(resolution) | ResolveDecision::Runs(resolution, _),
+                ) => resolution,
                 // A built-in stage waits for results that a plan does not have.
                 Ok(ResolveDecision::Later) => continue,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
@@ -129,15 +137,16 @@ pub(crate) fn dry_run(
             items.push((task.key.clone(), resolution));
         }
     }
+
     items
 }
 
 /// Returns the resolutions that need not wait for the blob store, and when to try the others.
 fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolution)>, Requeue) {
     ctx.store.without_waiting(|| {
-        let mut latest = CacheKeyHistory::default();
-        let resolved = resolutions(ctx, state, &mut latest);
-        latest.store(ctx);
+        let mut history = CacheKeyHistory::default();
+        let resolved = resolutions(ctx, state, &mut history);
+        history.store(ctx);
         resolved
     })
 }
@@ -145,16 +154,20 @@ fn resolve_all(ctx: &ControllerContext, state: &State) -> (Vec<(TaskKey, Resolut
 fn resolutions(
     ctx: &ControllerContext,
     state: &State,
-    latest: &mut CacheKeyHistory,
+    history: &mut CacheKeyHistory,
 ) -> (Vec<(TaskKey, Resolution)>, Requeue) {
-    let (mut items, mut next) = (Vec::new(), Requeue::OnChange);
+    let mut items = Vec::new();
+    let mut requeue = Requeue::OnChange;
     let mut git = GitResolver::default();
-    let (mut built_in, mut selected) = Default::default();
+    let mut built_in = BuiltInResolver::default();
+    let mut selected = SelectedFiles::default();
+
     for (project, name, stage_name) in state.resolvable.iter() {
         let Some(run) = state.run(project, name) else { continue };
         if state.hold_on(run).is_some() || run.awaited_approver(stage_name).is_some() {
             continue;
         }
+
         let mut code = None;
         for task in state
             .stage_tasks(project, name, stage_name)
@@ -165,26 +178,29 @@ fn resolutions(
             else {
                 continue;
             };
-            let known = ResolveContext {
+
+            let resolvers = ResolveContext {
                 code: &mut code,
-                latest,
+                history,
                 git: &mut git,
                 built_in: &mut built_in,
                 selected: &mut selected,
-                mounts: MountPolicy::Surveyed,
+                mounts: MountPolicy::AskAgent,
             };
             // An outage of the store must neither fail the task nor count as a cache miss.
-            let Some(decided) = unless_unavailable(|| decide(ctx, state, run, stage, task, known))
+            let Some(decision) =
+                unless_unavailable(|| decide(ctx, state, run, stage, task, resolvers))
             else {
-                next = Requeue::After(super::IDLE);
+                requeue = Requeue::After(super::RETRY_INTERVAL);
                 break;
             };
-            let resolution = match decided {
-                Ok(ResolveDecision::Is(resolution)) => resolution,
+
+            let resolution = match decision {
+                Ok(ResolveDecision::Resolved(resolution)) => resolution,
                 Ok(ResolveDecision::Runs(resolution, components)) => {
                     // Other runs' cache misses and plans must not be compared with a fork's inputs, or with old ones.
                     if !run.policy.is_fork() && run.policy.reproduces.is_none() {
-                        latest.set(ctx, &task.key, &components);
+                        history.set(ctx, &task.key, &components);
                     }
                     resolution
                 }
@@ -192,21 +208,26 @@ fn resolutions(
                 Ok(ResolveDecision::Later) => break,
                 Err((cause, reason)) => Resolution::Fail { cause, reason },
             };
+
             items.push((task.key.clone(), resolution));
-            if items.len() >= 16 * BATCH {
-                return (items, next);
+            if items.len() >= 16 * BATCH_TASKS_MAX {
+                return (items, requeue);
             }
         }
     }
-    (items, next)
+
+    (items, requeue)
 }
 
+/// The digests of a stage's code files, once its first task has read them.
 type CodeDigests = Option<BTreeMap<String, String>>;
+/// A task to resolve, with the state, run and stage that it belongs to.
+type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 
 /// The inputs to a resolution that are not in the replicated state.
 struct ResolveContext<'a, 'f> {
     code: &'a mut CodeDigests,
-    latest: &'a mut CacheKeyHistory,
+    history: &'a mut CacheKeyHistory,
     git: &'a mut GitResolver<'f>,
     built_in: &'a mut BuiltInResolver,
     selected: &'a mut SelectedFiles,
@@ -215,7 +236,7 @@ struct ResolveContext<'a, 'f> {
 
 /// The result of resolving one task.
 enum ResolveDecision {
-    Is(Resolution),
+    Resolved(Resolution),
     /// The task has to run, with these cache key inputs.
     Runs(Resolution, CacheKeyInputs),
     /// A mount fingerprint, an image digest or a commit is still being looked up, or a built-in
@@ -229,76 +250,75 @@ fn decide(
     run: &Run,
     stage: &Stage,
     task: &Task,
-    ResolveContext { code, latest, git, built_in, selected, mounts }: ResolveContext<'_, '_>,
+    ResolveContext { code, history, git, built_in, selected, mounts }: ResolveContext<'_, '_>,
 ) -> Result<ResolveDecision, ResolveFailure> {
-    let done = |resolution| Ok(ResolveDecision::Is(resolution));
     if let Some(preparation) = &stage.preparation {
         let resolution =
-            built_in.resolve(ctx, (latest, mounts), (state, run, task), (stage, preparation))?;
-        return Ok(resolution.map_or(ResolveDecision::Later, ResolveDecision::Is));
+            built_in.resolve(ctx, history, mounts, (state, run, stage, task), preparation)?;
+        return Ok(resolution.map_or(ResolveDecision::Later, ResolveDecision::Resolved));
     }
     let mut inputs = match task_readiness(state, run, stage, task)? {
-        TaskReadiness::Is(resolution) => return done(resolution),
+        TaskReadiness::Is(resolution) => return Ok(ResolveDecision::Resolved(resolution)),
         TaskReadiness::Runs(inputs) => inputs,
     };
+
     // Fingerprint mounts even if this run bypasses the cache, because later runs may reuse its
     // result.
     let verified = mounts::fingerprints(&inputs);
-    let mut held = match stage.cache {
-        true => mounts.fill(ctx, latest, (state, task), &mut inputs),
-        false => FingerprintStatus::Unknown(String::new()),
+    let mut fingerprint_status = if stage.cache {
+        mounts.fill(ctx, history, state, task, &mut inputs)
+    } else {
+        FingerprintStatus::Unknown(String::new())
     };
     mounts::check_still_as_verified(&verified, &inputs)?;
+
     if let Some(image) = &stage.image {
-        let found = images::resolve(ctx, latest, mounts, (state, run, task), image);
-        let (input, known) = found.map_err(|why| (Cause::Error, why))?;
-        if known == FingerprintStatus::Underway {
+        let (input, image_status) = images::resolve(ctx, history, mounts, state, run, task, image)
+            .map_err(|reason| (Cause::Error, reason))?;
+        if image_status == FingerprintStatus::InProgress {
             return Ok(ResolveDecision::Later);
         }
         inputs.push(input);
-        held = held.and(known);
+        fingerprint_status = fingerprint_status.and(image_status);
     }
-    let (commits, known) = git.resolve(ctx, latest, (state, run, stage, task))?;
+
+    let (commits, git_status) = git.resolve(ctx, history, (state, run, stage, task))?;
     inputs.extend(commits);
-    if known == FingerprintStatus::Underway {
+    if git_status == FingerprintStatus::InProgress {
         return Ok(ResolveDecision::Later);
     }
-    held = held.and(known);
-    if held == FingerprintStatus::Underway {
+    fingerprint_status = fingerprint_status.and(git_status);
+    if fingerprint_status == FingerprintStatus::InProgress {
         return Ok(ResolveDecision::Later);
     }
     if stage_spec::runs_on_coordinator(stage) || task.sweep().is_some() {
-        return done(Resolution::Begin { inputs });
+        return Ok(ResolveDecision::Resolved(Resolution::Begin { inputs }));
     }
+
     let mut variables = variables(state, run, stage, task)?;
     variables.extend(runyard_leader::deployment_variables::revision_variables(state, run, stage));
-    if code.is_none() {
-        *code = Some(match run.code_root {
-            Some(root) => {
-                content_key::code_files(&ctx.store, &run.project, root, stage, run.pipeline.version)
-                    .map_err(|error| {
-                        (Cause::Error, format!("failed to read the code snapshot: {error}"))
-                    })?
-            }
-            None => BTreeMap::new(),
-        });
-    }
-    let empty = BTreeMap::new();
-    let files = code.as_ref().unwrap_or(&empty);
-    let counted = selected.for_key((&ctx.store, &run.project), stage, &inputs)?;
-    let components = content_key::components(run, stage, task, &counted, &variables, files);
+    let files = match code {
+        Some(files) => files,
+        None => code.insert(read_code_digests(ctx, run, stage)?),
+    };
+    let key_inputs = selected.for_key(&ctx.store, &run.project, stage, &inputs)?;
+    let components = content_key::components(run, stage, task, &key_inputs, &variables, files);
     let key = components.key();
-    let usable = stage.cache && !run.no_cache && !matches!(held, FingerprintStatus::Unknown(_));
-    let cached = usable.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
-    let access =
-        cached.as_ref().map(|it| cache_access(state, run, stage, it.trust, it.code.as_ref()));
-    if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::Surveyed) =
+
+    let may_use_cache = stage.cache
+        && !run.no_cache
+        && !matches!(fingerprint_status, FingerprintStatus::Unknown(_));
+    let cached = may_use_cache.then(|| stage_cache::find(&ctx.store, &run.project, &key)).flatten();
+    let access = cached
+        .as_ref()
+        .map(|entry| cache_access(state, run, stage, entry.trust, entry.code.as_ref()));
+    if let (Some(cached), Some(CacheAccess::Adopted), MountPolicy::AskAgent) =
         (&cached, access, mounts)
     {
         stage_cache::adopt(&ctx.store, (state, run), &key, cached);
     }
 
-    let reason = match (cached, &held) {
+    let reason = match (cached, &fingerprint_status) {
         (Some(cached), _) if access == Some(CacheAccess::Refused) => format!(
             "its cached result is from {}, whose run had unmerged code or fewer rights, and a version is made from it",
             cached.attempt
@@ -307,29 +327,42 @@ fn decide(
             format!("restored if {mounts} is unchanged since {}, otherwise run", cached.attempt)
         }
         (Some(cached), _) => {
-            return done(Resolution::Restore {
+            return Ok(ResolveDecision::Resolved(Resolution::Restore {
                 content_key: key,
                 inputs,
                 result: cached.result,
                 reason: format!("no dependency has changed since {}", cached.attempt),
-            });
+            }));
         }
-        (None, _) => miss_reason((ctx, latest), run, stage, task, &components, &held),
+        (None, _) => miss_reason(ctx, history, run, stage, task, &components, &fingerprint_status),
     };
-    let known =
+
+    let has_fingerprint =
         |input: &ResolvedInput| !matches!(input.source, ResolvedSource::Mount { found: None, .. });
-    let content_key = inputs.iter().all(known).then_some(key);
+    let content_key = inputs.iter().all(has_fingerprint).then_some(key);
     let queued = Resolution::Queue { content_key, inputs, env: variables, reason };
     Ok(ResolveDecision::Runs(queued, components))
 }
 
+/// Returns the digests of the stage's code files, by path.
+fn read_code_digests(
+    ctx: &ControllerContext,
+    run: &Run,
+    stage: &Stage,
+) -> Result<BTreeMap<String, String>, ResolveFailure> {
+    let Some(root) = run.code_root else { return Ok(BTreeMap::new()) };
+    content_key::code_files(&ctx.store, &run.project, root, stage, run.pipeline.version)
+        .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))
+}
+
 fn miss_reason(
-    (ctx, latest): (&ControllerContext, &mut CacheKeyHistory),
+    ctx: &ControllerContext,
+    history: &mut CacheKeyHistory,
     run: &Run,
     stage: &Stage,
     task: &Task,
-    now: &CacheKeyInputs,
-    held: &FingerprintStatus,
+    current: &CacheKeyInputs,
+    fingerprint_status: &FingerprintStatus,
 ) -> String {
     if run.no_cache {
         return "the cache is disabled for this run".to_owned();
@@ -337,13 +370,14 @@ fn miss_reason(
     if !stage.cache {
         return "the stage has `cache: false`".to_owned();
     }
-    if let FingerprintStatus::Unknown(why) = held {
-        return why.clone();
+    if let FingerprintStatus::Unknown(reason) = fingerprint_status {
+        return reason.clone();
     }
-    match latest.get(ctx, &task.key) {
+
+    match history.get(ctx, &task.key) {
         None => "it has not run before".to_owned(),
-        Some(before) => {
-            let changed = now.describe_changes_since(&before);
+        Some(previous) => {
+            let changed = current.describe_changes_since(&previous);
             match changed.len() {
                 0 => "its previous result is no longer cached, or it did not succeed".to_owned(),
                 1..=3 => format!("changed: {}", changed.join(", ")),

@@ -20,6 +20,7 @@ use runyard_replication::{ProposalError, StateView};
 use runyard_state::entity::{Run, Task};
 use runyard_state::{Command, State, SweepStep};
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, RunName, StageName, TimestampMs, decode, encode};
 use tonic::{Code, Status};
 
@@ -35,6 +36,7 @@ pub(super) async fn pass(ctx: ControllerContext) -> Result<Requeue, Status> {
     if sweeps.is_empty() {
         return Ok(Requeue::Idle);
     }
+
     let steps = sweeps.into_iter().map(|task| advance(&ctx, &view, task));
     futures::future::join_all(steps).await.into_iter().collect::<Result<(), Status>>()?;
     Ok(Requeue::After(POLL_INTERVAL))
@@ -48,26 +50,30 @@ async fn advance(
     let mut store = ProjectSweepStore::new(&ctx.store, &task.key.project);
     if task.sweep().is_some_and(|sweep| sweep.origin.is_none())
         && let Some((run, _)) = view.state.tune_of(&task)
-        && let Some(stage) = task.stage.as_ref().and_then(|it| run.pipeline.stage(it.as_str()))
+        && let Some(stage) = task.stage.as_ref().and_then(|name| run.pipeline.stage(name.as_str()))
     {
         store.load_earlier_runs(&ctx.history_context(), &view.state, stage).await;
     }
-    let (live, view) = (Arc::clone(&ctx.live), Arc::clone(view));
+
+    let (soft_state, view) = (Arc::clone(&ctx.live), Arc::clone(view));
     let decide = move || {
-        let advance = || advance_sweep(&live, &view.state, &task, TimestampMs(wall_ms()), &store);
+        let advance =
+            || advance_sweep(&soft_state, &view.state, &task, TimestampMs(wall_ms()), &store);
         let command = unless_unavailable(advance)??;
         // Store the trials first, so that a run that follows this one finds them.
-        if matches!(&command, Command::AdvanceSweep(it) if matches!(it.step, SweepStep::Succeed { .. }))
+        if matches!(&command, Command::AdvanceSweep(update) if matches!(update.step, SweepStep::Succeed { .. }))
         {
             store.remember(&view.state, &task);
         }
         Some(command)
     };
+
     let blobs = Arc::clone(&ctx.store);
-    let decided = tokio::task::spawn_blocking(move || blobs.without_waiting(decide)).await;
+    let decided = blocking(move || blobs.without_waiting(decide)).await;
     let Some(command) = decided.map_err(grpc_status::task_failed("advance the sweep"))? else {
         return Ok(());
     };
+
     match ctx.replicated.propose(command).await {
         Ok(_) => Ok(()),
         // The decision was stale.
@@ -87,10 +93,10 @@ pub(crate) async fn check_earlier_sweeps(
     pipeline: &Pipeline,
 ) -> Result<(), Status> {
     for stage in &pipeline.stages {
-        for (run, named) in earlier_runs(stage) {
+        for (run, stage_name) in earlier_runs(stage) {
             let view = load_archived(ctx, project.as_str(), &run.to_string()).await?.local_view();
-            earlier_sweep(&view.state, project, stage, (run, named)).map_err(|why| {
-                Status::failed_precondition(format!("stage {}: {why}", stage.name))
+            earlier_sweep(&view.state, project, stage, (run, stage_name)).map_err(|reason| {
+                Status::failed_precondition(format!("stage {}: {reason}", stage.name))
             })?;
         }
     }
@@ -137,6 +143,7 @@ impl ProjectSweepStore {
             if !state.is_archived(&self.project, run) {
                 continue;
             }
+
             let loaded = match load_run_without_waiting(ctx, &self.project, run).await {
                 Ok(replicated) => Ok(replicated.local_view()),
                 Err(error) if matches!(error.code(), Code::NotFound | Code::DataLoss) => {
@@ -155,11 +162,13 @@ impl ProjectSweepStore {
     /// Stores a sweep's trials, unless they are only the first of those that are stored.
     fn remember(&self, state: &State, task: &Task) {
         let Some((key, trials)) = trials_to_remember(state, task) else { return };
-        let known = self.remembered(&key);
-        let is_prefix = trials.iter().zip(&known).all(|(one, other)| one.point == other.point);
-        if is_prefix && trials.len() < known.len() {
+        let stored_trials = self.remembered(&key);
+        let is_prefix =
+            trials.iter().zip(&stored_trials).all(|(trial, stored)| trial.point == stored.point);
+        if is_prefix && trials.len() < stored_trials.len() {
             return;
         }
+
         // A failure only makes the next identical sweep sample new points.
         let packed = zstd::encode_all(encode(&trials).as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL);
         if let Ok(Err(error)) = packed.map(|bytes| self.store.ac_put(&self.project, &key, &bytes)) {
@@ -172,7 +181,7 @@ impl SweepStore for ProjectSweepStore {
     fn archived(&self, run: &RunName) -> Option<Result<&State, String>> {
         Some(match self.archived.get(run)? {
             Ok(view) => Ok(&view.state),
-            Err(why) => Err(why.clone()),
+            Err(reason) => Err(reason.clone()),
         })
     }
 

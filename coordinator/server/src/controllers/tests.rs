@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::{IDLE, ReconcileFn, run};
+use super::{RETRY_INTERVAL, ReconcileFn, run};
 use crate::testing::TestServer;
 
 #[tokio::test]
@@ -19,7 +19,8 @@ async fn controller_pass_is_retried_after_panic() {
         })
     };
     let stop = CancellationToken::new();
-    let passes = run("broken", IDLE, breaks_once, stage.ctx.controller_context(), stop.clone());
+    let passes =
+        run("broken", RETRY_INTERVAL, breaks_once, stage.ctx.controller_context(), stop.clone());
     let second = async {
         while PASSES.load(Ordering::Relaxed) < 2 {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -42,7 +43,8 @@ async fn f12_controller_pass_is_cancelled_on_leadership_loss() {
         })
     };
     let stop = CancellationToken::new();
-    let passes = run("endless", IDLE, endless, stage.ctx.controller_context(), stop.clone());
+    let passes =
+        run("endless", RETRY_INTERVAL, endless, stage.ctx.controller_context(), stop.clone());
     let deposed = async { tokio::join!(passes, async { stop.cancel() }) };
     tokio::time::timeout(Duration::from_secs(20), deposed).await.expect("it lets go");
 }

@@ -9,14 +9,17 @@ use super::context::ControllerContext;
 /// Sends the upgrade request to each agent that is due to upgrade and has not acknowledged it.
 pub(super) fn send_requests(ctx: &ControllerContext, state: &State) {
     let Some(upgrade) = state.upgrade.as_deref() else { return };
-    for (name, node) in &upgrade.nodes {
-        let (NodeUpgrade::Asked(order), Some(node)) = (node, state.nodes.get(name)) else {
+    for (name, progress) in &upgrade.nodes {
+        let (NodeUpgrade::Asked(order), Some(node)) = (progress, state.nodes.get(name)) else {
             continue;
         };
-        let has_heard = ctx.live.upgrade(name).is_some_and(|said| said.order == order.number);
-        let Some(program) = upgrade.program(&node.platform).filter(|_| !has_heard) else {
+        let is_acknowledged =
+            ctx.live.upgrade(name).is_some_and(|report| report.order == order.number);
+        if is_acknowledged {
             continue;
-        };
+        }
+        let Some(program) = upgrade.program(&node.platform) else { continue };
+
         let message = to_agent::Message::Upgrade(UpgradeOrder {
             order: order.number,
             project: runyard_proto::PROGRAMS_PROJECT.to_owned(),

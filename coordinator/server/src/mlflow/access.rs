@@ -33,35 +33,37 @@ pub(super) async fn check(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let mut note = PendingAuditRecord::of(&policy.rule, &request, &ctx.audit);
+    let mut audit_record = PendingAuditRecord::of(&policy.rule, &request, &ctx.audit);
     if let Some(parameters) = path_parameters(policy, request.uri().path()) {
-        parameters.clone_into(&mut note.subject);
+        parameters.clone_into(&mut audit_record.subject);
     }
-    let response = match authorize(&ctx, policy, &request, &mut note) {
+
+    let response = match authorize(&ctx, policy, &request, &mut audit_record) {
         Ok(caller) => {
             request.extensions_mut().insert(caller.audit.clone());
             request.extensions_mut().insert(caller);
-            run_admitted(&ctx, policy, request, next, &mut note).await
+            run_admitted(&ctx, policy, request, next, &mut audit_record).await
         }
         Err(error) => {
             // Spend time only on the uploads of known callers.
-            if policy.rule.is_long && !note.user.is_empty() {
+            if policy.rule.is_long && !audit_record.user.is_empty() {
                 body::discard(request.into_body()).await;
             }
             Err(error)
         }
     };
+
     let response = response.unwrap_or_else(|error| error.into_response());
     let outcome = response.extensions().get::<MlflowError>().map(MlflowError::audit_outcome);
     let outcome = outcome.unwrap_or_else(|| AuditOutcome::for_http_status(response.status()));
-    note.end(&ctx.audit, &outcome);
+    audit_record.end(&ctx.audit, &outcome);
     response
 }
 
 /// Returns the part of `path` from the first parameter of the policy's route on.
 fn path_parameters<'a>(policy: &MlflowPolicy, path: &'a str) -> Option<&'a str> {
-    let (before, _) = policy.rule.call.split_once(' ')?.1.split_once('{')?;
-    Some(path.split_once(before)?.1)
+    let (prefix, _) = policy.rule.call.split_once(' ')?.1.split_once('{')?;
+    Some(path.split_once(prefix)?.1)
 }
 
 /// Applies admission control, and then runs the handler.
@@ -70,22 +72,24 @@ async fn run_admitted(
     policy: &MlflowPolicy,
     mut request: Request,
     next: Next,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<Response, MlflowError> {
     if !policy.rule.gives_back {
         ctx.admission.check_memory()?;
     }
+
     let mut permits = None;
     // A streamed call takes a stream permit in its handler instead.
     if !policy.rule.is_long {
         // Only tests send requests without a peer address.
         let address = admission::address(request.extensions());
-        let place = address.map(|ip| ctx.admission.enter(ip)).transpose()?;
+        let address_permit = address.map(|ip| ctx.admission.enter(ip)).transpose()?;
         // Read the body first, so that a slow client holds no processing permit.
         *request.body_mut() = body::buffer(std::mem::take(request.body_mut())).await?;
-        permits = Some((place, ctx.admission.turn().await?));
+        permits = Some((address_permit, ctx.admission.turn().await?));
     }
-    note.is_let_in = true;
+
+    audit_record.is_let_in = true;
     let response = next.run(request).await;
     drop(permits);
     Ok(response)
@@ -95,22 +99,23 @@ fn authorize(
     ctx: &AuthContext,
     policy: &MlflowPolicy,
     request: &Request,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<MlflowCaller, MlflowError> {
     let extensions = request.extensions();
-    let (project, who) = match (extensions.get::<TunnelOrigin>(), extensions.get::<UserOrigin>()) {
-        (Some(origin), _) => {
-            let project = &origin.worker.attempt.task.project;
-            note.project = project.to_string();
-            (project, authorize_stage(ctx, policy, origin, note)?)
-        }
-        (None, Some(UserOrigin(project))) => {
-            note.project = project.to_string();
-            (project, authorize_user(ctx, policy, project, request, note)?)
-        }
-        (None, None) => return Err(MlflowError::internal("the request has no origin")),
-    };
-    Ok(MlflowCaller { project: project.clone(), who, audit: note.told.clone() })
+    let (project, identity) =
+        match (extensions.get::<TunnelOrigin>(), extensions.get::<UserOrigin>()) {
+            (Some(origin), _) => {
+                let project = &origin.worker.attempt.task.project;
+                audit_record.project = project.to_string();
+                (project, authorize_stage(ctx, policy, origin, audit_record)?)
+            }
+            (None, Some(UserOrigin(project))) => {
+                audit_record.project = project.to_string();
+                (project, authorize_user(ctx, policy, project, request, audit_record)?)
+            }
+            (None, None) => return Err(MlflowError::internal("the request has no origin")),
+        };
+    Ok(MlflowCaller { project: project.clone(), identity, audit: audit_record.told.clone() })
 }
 
 fn authorize_user(
@@ -118,16 +123,18 @@ fn authorize_user(
     policy: &MlflowPolicy,
     project: &ProjectName,
     request: &Request,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<MlflowIdentity, MlflowError> {
     let header = bearer_header(request.headers())?;
     let mut principal = authentication::admit(ctx, request.extensions(), &header)?;
-    note.user.clone_from(&principal.name);
-    note.token.clone_from(&principal.token);
-    principal.told = note.told.clone();
-    let place = AuthzScope::Project(project.clone());
-    let pass = AuthzContext { token: principal.token.clone(), role: Some(policy.role), place };
-    pass.permit(&ctx.replicated.local_view().state).map_err(|status| {
+    audit_record.user.clone_from(&principal.name);
+    audit_record.token.clone_from(&principal.token);
+    principal.told = audit_record.told.clone();
+
+    let scope = AuthzScope::Project(project.clone());
+    let authorization =
+        AuthzContext { token: principal.token.clone(), role: Some(policy.role), place: scope };
+    authorization.permit(&ctx.replicated.local_view().state).map_err(|status| {
         MlflowError::denied(format!(
             "{}. The tracking URI selects the project: https://HOST/mlflow/PROJECT",
             status.message()
@@ -141,17 +148,21 @@ fn authorize_user(
 fn bearer_header(headers: &HeaderMap) -> Result<String, MlflowError> {
     // A browser repeats a password that was typed into a URL, on requests from any site.
     let is_browser = headers.contains_key("sec-fetch-site") || headers.contains_key("origin");
-    let convert = |value: &HeaderValue| {
+    let to_bearer = |value: &HeaderValue| {
         let value = value.to_str().ok()?;
         let (scheme, encoded) = value.split_once(' ')?;
         if !scheme.eq_ignore_ascii_case("basic") {
             return Some(value.to_owned());
         }
-        let pair = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
-        let (_, password) = pair.rsplit_once(':').filter(|_| !is_browser)?;
+        if is_browser {
+            return None;
+        }
+        let credentials = String::from_utf8(STANDARD.decode(encoded.trim()).ok()?).ok()?;
+        let (_, password) = credentials.rsplit_once(':')?;
         Some(format!("Bearer {password}"))
     };
-    headers.get(AUTHORIZATION).and_then(convert).ok_or_else(|| {
+
+    headers.get(AUTHORIZATION).and_then(to_bearer).ok_or_else(|| {
         MlflowError::unauthenticated(
             "no token was sent; set MLFLOW_TRACKING_TOKEN to your Runyard token",
         )
@@ -164,17 +175,18 @@ fn authorize_stage(
     ctx: &AuthContext,
     policy: &MlflowPolicy,
     TunnelOrigin { node, worker: key }: &TunnelOrigin,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<MlflowIdentity, MlflowError> {
     let state = &ctx.replicated.local_view().state;
     let task = &key.attempt.task;
     // Do not reveal whether the worker exists on another node.
-    let held = state.worker(key).filter(|(_, worker)| worker.node == *node);
+    let assignment = state.worker(key).filter(|(_, worker)| worker.node == *node);
     let run = task.run().and_then(|run| state.run(&task.project, run));
-    let Some(((attempt, _), run)) = held.zip(run) else {
+    let Some(((attempt, _), run)) = assignment.zip(run) else {
         return Err(MlflowError::denied(format!("node {node} runs no stage as worker {key}")));
     };
-    note.user = format!("stage {}", key.attempt);
+    audit_record.user = format!("stage {}", key.attempt);
+
     if attempt.outcome.is_some() {
         return Err(MlflowError::denied(format!(
             "attempt {} has ended, so its MLFLOW_TRACKING_URI is no longer valid",
@@ -189,5 +201,6 @@ fn authorize_stage(
             policy.role.as_str()
         )));
     }
+
     Ok(MlflowIdentity::Stage { attempt: key.attempt.clone(), run: Arc::clone(run) })
 }

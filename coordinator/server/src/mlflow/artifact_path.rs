@@ -14,13 +14,13 @@ use runyard_types::{ModelName, ProjectName};
 use super::error::MlflowError;
 
 const SCHEME: &str = "mlflow-artifacts:/";
-const VERSIONS: &str = "registered-models";
+const VERSIONS_PREFIX: &str = "registered-models";
 /// MLflow's limit on the levels of percent-encoding in a path.
 const DECODINGS_MAX: usize = 10;
 
 /// Returns the URI at which the client downloads a version of a registered model.
 pub(crate) fn version_uri(name: &ModelName, version: u64) -> String {
-    format!("{SCHEME}{VERSIONS}/{name}/{version}")
+    format!("{SCHEME}{VERSIONS_PREFIX}/{name}/{version}")
 }
 
 /// A file or directory of a run, a logged model or a model version.
@@ -38,7 +38,7 @@ impl ArtifactLocation {
         project: &ProjectName,
         uri: &str,
     ) -> Result<Self, MlflowError> {
-        Self::parse(state, project, uri.strip_prefix(SCHEME).ok_or_else(|| no_owner(uri))?)
+        Self::parse(state, project, uri.strip_prefix(SCHEME).ok_or_else(|| no_owner_error(uri))?)
     }
 
     /// Parses a path of the proxy. IDs are unique in a project, so the experiment is not checked.
@@ -50,7 +50,7 @@ impl ArtifactLocation {
         let text = &normalize(text)?;
         let names: Vec<&str> = text.split('/').collect();
         let (owner, path) = match names[..] {
-            [VERSIONS, name, version, ref path @ ..] => {
+            [VERSIONS_PREFIX, name, version, ref path @ ..] => {
                 let model = name.parse().ok().and_then(|name| state.model(project, &name));
                 let version = model.and_then(|model| model.version(version.parse().ok()?));
                 let version = version.ok_or_else(|| {
@@ -62,7 +62,7 @@ impl ArtifactLocation {
                 (ArtifactOwner::Model(id.to_owned()), path)
             }
             [_, id, "artifacts", ref path @ ..] => (ArtifactOwner::Run(id.to_owned()), path),
-            _ => return Err(no_owner(text)),
+            _ => return Err(no_owner_error(text)),
         };
         Ok(Self { owner, path: path.join("/") })
     }
@@ -85,7 +85,7 @@ pub(super) fn normalize(text: &str) -> Result<String, MlflowError> {
     )))
 }
 
-fn no_owner(text: &str) -> MlflowError {
+fn no_owner_error(text: &str) -> MlflowError {
     MlflowError::invalid(format!(
         "the artifact path {text:?} is not below the `artifact_uri` of a run or logged model"
     ))

@@ -62,7 +62,7 @@ fn file_infos(directory: &str, entries: Vec<ArtifactEntry>) -> Value {
             directory => format!("{directory}/{name}"),
         };
         // MLflow omits a size of 0.
-        json!({ "path": path, "is_dir": bytes.is_none(), "file_size": bytes.filter(|n| *n > 0) })
+        json!({ "path": path, "is_dir": bytes.is_none(), "file_size": bytes.filter(|size| *size > 0) })
     };
     entries.into_iter().map(info).collect()
 }
@@ -72,7 +72,8 @@ async fn list_of_run(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (id, tracking) = (request.fields().run_id()?, caller.tracking(&ctx));
+    let id = request.fields().run_id()?;
+    let tracking = caller.tracking(&ctx);
     let path = &normalize(request.fields().optional_text("path")?.unwrap_or_default())?;
     let root_uri = tracking.snapshot().await?.run(id)?.artifact_uri.clone();
     let entries = tracking.list_artifacts(&ArtifactOwner::Run(id.to_owned()), path).await?;
@@ -112,6 +113,7 @@ async fn download(
     let ArtifactLocation { owner, path } = locate(&ctx, &caller, &path)?;
     let permit = ctx.admission.acquire_stream_permit(caller.user_name())?;
     let file = caller.tracking(&ctx).open_artifact(&owner, &path).await?;
+
     let headers = [
         (CONTENT_TYPE, "application/octet-stream".to_owned()),
         (CONTENT_DISPOSITION, "attachment".to_owned()),
@@ -157,6 +159,7 @@ async fn store(
     // The store's limit on uploads is for the whole project; this keeps one user from taking all of the coordinator's memory.
     let _permit = ctx.admission.acquire_stream_permit(caller.user_name())?;
     let mut file = caller.tracking(ctx).upload_artifact(&owner, &path).await?;
+
     let mut received = 0;
     loop {
         let piece = body::next_piece(content).await?;
@@ -165,6 +168,7 @@ async fn store(
         received += piece.len() as u64;
         file.write(&piece).await?;
     }
+
     if let Some(length) = length.filter(|length| *length != received) {
         let message = format!("the upload ended after {received} of {length} bytes");
         return Err(MlflowError::incomplete(message));

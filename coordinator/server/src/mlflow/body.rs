@@ -19,7 +19,7 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads a whole JSON body into memory.
 pub(super) async fn buffer(mut body: Body) -> Result<Body, MlflowError> {
     let read = Limited::new(&mut body, JSON_BYTES_MAX).collect();
-    match timeout(READ_TIMEOUT, read).await.map_err(|_| stalled())? {
+    match timeout(READ_TIMEOUT, read).await.map_err(|_| timeout_error())? {
         Ok(read) => Ok(Body::from(read.to_bytes())),
         Err(cause) if cause.is::<LengthLimitError>() => {
             discard(body).await;
@@ -28,14 +28,16 @@ pub(super) async fn buffer(mut body: Body) -> Result<Body, MlflowError> {
                 JSON_BYTES_MAX >> 20
             )))
         }
-        Err(cause) => Err(broken(&cause)),
+        Err(cause) => Err(read_error(&cause)),
     }
 }
 
 /// Returns the next piece of an upload, or `None` at its end.
 pub(super) async fn next_piece(body: &mut Body) -> Result<Option<Bytes>, MlflowError> {
-    while let Some(frame) = timeout(READ_TIMEOUT, body.frame()).await.map_err(|_| stalled())? {
-        if let Ok(piece) = frame.map_err(|cause| broken(&cause))?.into_data() {
+    while let Some(frame) =
+        timeout(READ_TIMEOUT, body.frame()).await.map_err(|_| timeout_error())?
+    {
+        if let Ok(piece) = frame.map_err(|cause| read_error(&cause))?.into_data() {
             return Ok(Some(piece));
         }
     }
@@ -49,13 +51,13 @@ pub(super) async fn discard(mut body: Body) {
     let _ = timeout(DISCARD_TIMEOUT, read).await;
 }
 
-fn stalled() -> MlflowError {
+fn timeout_error() -> MlflowError {
     MlflowError::incomplete(format!(
         "timed out after {}s waiting for the request body",
         READ_TIMEOUT.as_secs()
     ))
 }
 
-fn broken(cause: &dyn std::fmt::Display) -> MlflowError {
+fn read_error(cause: &dyn std::fmt::Display) -> MlflowError {
     MlflowError::incomplete(format!("failed to read the request body: {cause}"))
 }

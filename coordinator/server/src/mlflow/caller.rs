@@ -19,7 +19,7 @@ use crate::context::ServerContext;
 #[derive(Debug, Clone)]
 pub(crate) struct MlflowCaller {
     pub(crate) project: ProjectName,
-    pub(crate) who: MlflowIdentity,
+    pub(crate) identity: MlflowIdentity,
     /// Lets the handler add details to the audit record. The subject is already set from the request's ID or name.
     pub(crate) audit: AuditDetails,
 }
@@ -37,7 +37,7 @@ pub(crate) enum MlflowIdentity {
 impl MlflowCaller {
     /// Returns the user's name, or the owner of the stage's run.
     pub(crate) fn user_name(&self) -> &str {
-        match &self.who {
+        match &self.identity {
             MlflowIdentity::User(principal) => &principal.name,
             MlflowIdentity::Stage { run, .. } => run.owner(),
         }
@@ -45,7 +45,7 @@ impl MlflowCaller {
 
     /// Returns the attempt and its pipeline run if the caller is a stage.
     pub(crate) fn stage(&self) -> Option<(&AttemptKey, &Run)> {
-        match &self.who {
+        match &self.identity {
             MlflowIdentity::User(_) => None,
             MlflowIdentity::Stage { attempt, run } => Some((attempt, run)),
         }
@@ -76,12 +76,15 @@ impl MlflowCaller {
         role: Role,
         action: &str,
     ) -> Result<(), MlflowError> {
-        let MlflowIdentity::User(principal) = &self.who else {
+        let MlflowIdentity::User(principal) = &self.identity else {
             return Err(MlflowError::denied(format!("{action}: a stage may not do this")));
         };
-        let place = AuthzScope::Project(self.project.clone());
-        let pass = AuthzContext { token: principal.token.clone(), role: Some(role), place };
-        pass.permit(state)
+
+        let scope = AuthzScope::Project(self.project.clone());
+        let authorization =
+            AuthzContext { token: principal.token.clone(), role: Some(role), place: scope };
+        authorization
+            .permit(state)
             .map_err(|status| MlflowError::denied(format!("{action}: {}", status.message())))
     }
 }

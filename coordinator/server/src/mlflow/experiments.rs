@@ -36,7 +36,9 @@ async fn create(
             "Runyard stores an experiment's artifacts itself; omit `artifact_location`",
         ));
     }
-    let (name, tags) = (fields.text("name")?, fields.key_values("tags")?);
+
+    let name = fields.text("name")?;
+    let tags = fields.key_values("tags")?;
     let experiment = caller.tracking(&ctx).create_experiment(name, None, tags).await?;
     reply(json!({ "experiment_id": experiment.id }))
 }
@@ -46,8 +48,8 @@ async fn get(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let data = caller.tracking(&ctx).snapshot().await?;
-    let experiment = data.experiment(request.fields().text("experiment_id")?)?;
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    let experiment = snapshot.experiment(request.fields().text("experiment_id")?)?;
     reply(json!({ "experiment": views::experiment(experiment) }))
 }
 
@@ -57,8 +59,8 @@ async fn get_by_name(
     request: MlflowRequest,
 ) -> MlflowResult {
     let name = request.fields().text("experiment_name")?;
-    let data = caller.tracking(&ctx).snapshot().await?;
-    let experiment = data.experiment_named(name).ok_or_else(|| {
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    let experiment = snapshot.experiment_named(name).ok_or_else(|| {
         MlflowError::not_found(format!("Could not find experiment with name {name:?}"))
     })?;
     reply(json!({ "experiment": views::experiment(experiment) }))
@@ -69,7 +71,8 @@ async fn update(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (id, name) = (request.fields().text("experiment_id")?, request.fields().text("new_name")?);
+    let id = request.fields().text("experiment_id")?;
+    let name = request.fields().text("new_name")?;
     caller.audit.say(format!("new_name {name}"));
     caller.tracking(&ctx).rename_experiment(id, name).await?;
     empty_reply()
@@ -103,8 +106,9 @@ async fn set_tag(
             "a fork's run may not change an experiment, which other runs share; tag the run instead",
         ));
     }
-    let (id, (key, value)) =
-        (request.fields().text("experiment_id")?, request.fields().key_value()?);
+
+    let id = request.fields().text("experiment_id")?;
+    let (key, value) = request.fields().key_value()?;
     caller.tracking(&ctx).set_experiment_tag(id, &key, &value).await?;
     empty_reply()
 }
@@ -114,7 +118,8 @@ async fn delete_tag(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (id, key) = (request.fields().text("experiment_id")?, request.fields().text("key")?);
+    let id = request.fields().text("experiment_id")?;
+    let key = request.fields().text("key")?;
     caller.tracking(&ctx).delete_experiment_tag(id, key).await?;
     empty_reply()
 }

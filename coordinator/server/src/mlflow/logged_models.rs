@@ -41,7 +41,7 @@ async fn create(
     request: MlflowRequest,
 ) -> MlflowResult {
     let fields = request.fields();
-    let new = NewLoggedModel {
+    let new_model = NewLoggedModel {
         experiment_id: fields.text("experiment_id")?.to_owned(),
         name: fields.string("name")?.unwrap_or_default(),
         model_type: fields.string("model_type")?,
@@ -49,11 +49,13 @@ async fn create(
         params: tags::params_from_client(fields.key_values("params")?),
         tags: tags::with_origin(&caller, fields.key_values("tags")?),
     };
+
     // The client resolves `runs:/RUN/NAME` to the newest such model, so this is a change to the run's files.
-    if let Some(run_id) = &new.source_run_id {
+    if let Some(run_id) = &new_model.source_run_id {
         check_run_id(&ctx, &caller, run_id, ChangeKind::Content).await?;
     }
-    let model = caller.tracking(&ctx).create_model(new).await?;
+
+    let model = caller.tracking(&ctx).create_model(new_model).await?;
     caller.audit.about(model.id.clone());
     reply_with(&model)
 }
@@ -64,10 +66,10 @@ async fn get(
     MlflowPath(id): MlflowPath<String>,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let data = caller.tracking(&ctx).snapshot().await?;
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
     match request.fields().flag("allow_deleted")? {
-        Some(true) => reply_with(data.model(&id)?),
-        Some(false) | None => reply_with(data.active_model(&id)?),
+        Some(true) => reply_with(snapshot.model(&id)?),
+        Some(false) | None => reply_with(snapshot.active_model(&id)?),
     }
 }
 
@@ -79,8 +81,10 @@ async fn finalize(
 ) -> MlflowResult {
     // The path names the model, whatever the body says.
     caller.audit.about(id.clone());
-    let status = request.fields().variant("status", &STATUSES.map(|it| (it.as_str(), it)))?;
+    let status =
+        request.fields().variant("status", &STATUSES.map(|status| (status.as_str(), status)))?;
     let status = status.ok_or_else(|| missing("status"))?;
+
     check_model_id(&ctx, &caller, &id, ChangeKind::Content).await?;
     let model = caller.tracking(&ctx).finalize_model(&id, status).await?;
     reply_with(&model)
@@ -121,6 +125,7 @@ async fn set_tags(
     if !is_registration {
         check_model_id(&ctx, &caller, &id, ChangeKind::Values).await?;
     }
+
     caller.tracking(&ctx).set_model_tags(&id, tags).await?;
     empty_reply()
 }

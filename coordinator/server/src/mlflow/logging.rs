@@ -99,21 +99,25 @@ async fn log(
     let tracking = caller.tracking(ctx);
     // The snapshot must not outlive this block, or the write would copy the run.
     let is_task_metrics = {
-        let data = tracking.snapshot().await?;
-        let run = data.run(run_id)?;
+        let snapshot = tracking.snapshot().await?;
+        let run = snapshot.run(run_id)?;
         ownership::check_run(ctx, caller, run, ChangeKind::Values)?;
+
         // After `load_model`, the client links every metric to that model. Refusing would fail the stage, so a point for a
         // model that the stage may not change goes to the run alone.
         for metric in &mut metrics {
             let is_foreign = |model: &_| {
-                ownership::check_model(ctx, caller, &data, model, ChangeKind::Values).is_err()
+                ownership::check_model(ctx, caller, &snapshot, model, ChangeKind::Values).is_err()
             };
-            metric.model_id.take_if(|id| data.model(id).is_ok_and(|model| is_foreign(model)));
+            metric.model_id.take_if(|id| snapshot.model(id).is_ok_and(|model| is_foreign(model)));
         }
-        !metrics.is_empty() && is_top_level_of_task(caller, &data, run)
+        !metrics.is_empty() && is_top_level_of_task(caller, &snapshot, run)
     };
-    let (params, tags) = (tags::params_from_client(params), tags::from_client(tags));
+
+    let params = tags::params_from_client(params);
+    let tags = tags::from_client(tags);
     tracking.log_batch(run_id, RunBatch { metrics, params, tags }).await?;
+
     let mut response = empty_reply().into_response();
     if is_task_metrics {
         response.extensions_mut().insert(LoggedTaskMetrics);
@@ -122,10 +126,14 @@ async fn log(
 }
 
 /// Returns whether `run` belongs to the caller's task and is not nested in another run of that task.
-fn is_top_level_of_task(caller: &MlflowCaller, data: &TrackingSnapshot, run: &TrackedRun) -> bool {
-    let is_own = |run: &TrackedRun| ownership::is_own_task(caller, run.origin.as_ref());
-    let parent = run.parent_id().and_then(|id| data.run(id).ok());
-    is_own(run) && !parent.is_some_and(|parent| is_own(parent))
+fn is_top_level_of_task(
+    caller: &MlflowCaller,
+    snapshot: &TrackingSnapshot,
+    run: &TrackedRun,
+) -> bool {
+    let is_from_task = |run: &TrackedRun| ownership::is_own_task(caller, run.origin.as_ref());
+    let parent = run.parent_id().and_then(|id| snapshot.run(id).ok());
+    is_from_task(run) && !parent.is_some_and(|parent| is_from_task(parent))
 }
 
 async fn delete_tag(
@@ -133,7 +141,8 @@ async fn delete_tag(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (id, key) = (request.fields().run_id()?, request.fields().text("key")?);
+    let id = request.fields().run_id()?;
+    let key = request.fields().text("key")?;
     tags::check_not_origin(key)?;
     check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).delete_run_tag(id, key).await?;
@@ -145,7 +154,9 @@ async fn log_inputs(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, mut datasets, mut models) = (request.fields(), Vec::new(), Vec::new());
+    let fields = request.fields();
+    let mut datasets = Vec::new();
+    let mut models = Vec::new();
     for input in fields.objects("datasets")? {
         let dataset = input.object("dataset")?;
         datasets.push(DatasetInput {
@@ -161,6 +172,7 @@ async fn log_inputs(
     for input in fields.objects("models")? {
         models.push(input.text("model_id")?.to_owned());
     }
+
     let id = fields.run_id()?;
     check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_inputs(id, datasets, models).await?;
@@ -172,11 +184,13 @@ async fn log_outputs(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (id, mut models) = (request.fields().run_id()?, Vec::new());
+    let id = request.fields().run_id()?;
+    let mut models = Vec::new();
     for output in request.fields().objects("models")? {
         let model_id = output.text("model_id")?.to_owned();
         models.push(ModelOutput { model_id, step: output.integer("step")?.unwrap_or_default() });
     }
+
     check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).log_outputs(id, models).await?;
     empty_reply()
@@ -196,12 +210,14 @@ async fn log_model(
     if let Some(name) = MODEL_FIELDS.iter().find(|name| !model.contains_key(**name)) {
         return Err(missing(&format!("model_json.{name}")));
     }
+
     model.retain(|name, _| MODEL_FIELDS.contains(&name.as_str()) || name == "model_uuid");
     if let Some(Value::Object(flavors)) = model.get_mut("flavors") {
         for flavor in flavors.values_mut().filter_map(Value::as_object_mut) {
             flavor.remove("config");
         }
     }
+
     check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     caller.tracking(&ctx).append_model_history(id, model.into()).await?;
     empty_reply()

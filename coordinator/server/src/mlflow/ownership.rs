@@ -26,8 +26,8 @@ pub(crate) fn is_own_pipeline_run(caller: &MlflowCaller, origin: Option<&StageOr
 
 /// Returns whether the caller is an attempt of the task in `origin`.
 pub(crate) fn is_own_task(caller: &MlflowCaller, origin: Option<&StageOrigin>) -> bool {
-    let own = caller.stage().map(|(attempt, _)| &attempt.task);
-    is_own_pipeline_run(caller, origin) && own == origin.map(|origin| &origin.attempt.task)
+    let caller_task = caller.stage().map(|(attempt, _)| &attempt.task);
+    is_own_pipeline_run(caller, origin) && caller_task == origin.map(|origin| &origin.attempt.task)
 }
 
 /// Checks that the caller may make a change to `run`.
@@ -43,6 +43,7 @@ pub(crate) fn check_run(
     if kind == ChangeKind::Values || run.user == caller.user_name() {
         return Ok(());
     }
+
     let action = format!("run {} belongs to {}", run.id, run.user);
     caller.require_role(&ctx.replicated.local_view().state, Role::Operator, &action)
 }
@@ -51,7 +52,7 @@ pub(crate) fn check_run(
 pub(crate) fn check_model(
     ctx: &ServerContext,
     caller: &MlflowCaller,
-    data: &TrackingSnapshot,
+    snapshot: &TrackingSnapshot,
     model: &LoggedModel,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
@@ -62,7 +63,8 @@ pub(crate) fn check_model(
         }
         return check_stage(caller, "logged model", &model.id, model.origin.as_ref());
     }
-    let source = model.source_run_id.as_ref().and_then(|id| data.run(id).ok());
+
+    let source = model.source_run_id.as_ref().and_then(|id| snapshot.run(id).ok());
     source.map_or(Ok(()), |run| check_run(ctx, caller, run, kind))
 }
 
@@ -75,6 +77,7 @@ fn check_stage(
     if is_own_task(caller, origin) {
         return Ok(());
     }
+
     let creator = origin.map_or("a user".to_owned(), |origin| origin.attempt.task.to_string());
     Err(MlflowError::denied(format!(
         "a stage may change only what its own task created, and {noun} {id} was created by \
@@ -89,8 +92,8 @@ pub(super) async fn check_run_id(
     id: &str,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    let data = caller.tracking(ctx).snapshot().await?;
-    check_run(ctx, caller, data.run(id)?, kind)
+    let snapshot = caller.tracking(ctx).snapshot().await?;
+    check_run(ctx, caller, snapshot.run(id)?, kind)
 }
 
 /// Checks that the caller may make a change to the logged model `id`.
@@ -100,6 +103,6 @@ pub(super) async fn check_model_id(
     id: &str,
     kind: ChangeKind,
 ) -> Result<(), MlflowError> {
-    let data = caller.tracking(ctx).snapshot().await?;
-    check_model(ctx, caller, &data, data.model(id)?, kind)
+    let snapshot = caller.tracking(ctx).snapshot().await?;
+    check_model(ctx, caller, &snapshot, snapshot.model(id)?, kind)
 }

@@ -35,6 +35,7 @@ impl MlflowRequest {
     fn from_query(uri: &Uri) -> Result<Self, MlflowError> {
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
             .map_err(|error| MlflowError::invalid(format!("the query is malformed: {error}")))?;
+
         let mut fields = Map::new();
         for (name, value) in pairs {
             match fields.get_mut(&name) {
@@ -52,6 +53,7 @@ impl MlflowRequest {
                 MlflowError::invalid(format!("the request body is not valid JSON: {error}"))
             })
         };
+
         // Old clients encode the object twice.
         let value = match parse(body)? {
             Value::String(text) => parse(text.as_bytes())?,
@@ -73,13 +75,16 @@ impl<S: Send + Sync> FromRequest<S> for MlflowRequest {
         // The access check has already buffered the body, within its limit.
         let body = body.collect().await.map_err(|error| MlflowError::incomplete(error.to_string()));
         let body = body?.to_bytes();
-        let request = match body.is_empty() || parts.method == Method::GET {
-            true => Self::from_query(&parts.uri)?,
-            false => Self::from_body(&body)?,
+        let request = if body.is_empty() || parts.method == Method::GET {
+            Self::from_query(&parts.uri)?
+        } else {
+            Self::from_body(&body)?
         };
+
         // Each call reads only some of these, so record all: an extra field must not hide the real subject.
-        let named = SUBJECT_FIELDS.iter().filter_map(|name| request.fields().get(name)?.as_str());
-        let mut subject: Vec<&str> = named.collect();
+        let identifiers =
+            SUBJECT_FIELDS.iter().filter_map(|name| request.fields().get(name)?.as_str());
+        let mut subject: Vec<&str> = identifiers.collect();
         subject.dedup();
         if let Some(audit) = parts.extensions.get::<AuditDetails>() {
             audit.about(subject.join(" "));
@@ -128,8 +133,8 @@ impl<'a> RequestFields<'a> {
 
     /// Returns `run_id`, which old clients call `run_uuid`.
     pub(crate) fn run_id(self) -> Result<&'a str, MlflowError> {
-        let old = self.optional_text("run_uuid")?;
-        self.optional_text("run_id")?.or(old).ok_or_else(|| missing("run_id"))
+        let legacy_id = self.optional_text("run_uuid")?;
+        self.optional_text("run_id")?.or(legacy_id).ok_or_else(|| missing("run_id"))
     }
 
     /// Returns a string, which may be empty, or `None` if it is absent.
@@ -175,6 +180,7 @@ impl<'a> RequestFields<'a> {
             let number = usize::try_from(self.integer(name).ok()??).ok()?;
             variants.get(number.checked_sub(1)?)
         };
+
         by_name.or_else(by_number).map(|(_, variant)| Some(*variant)).ok_or_else(|| {
             let words: Vec<&str> = variants.iter().map(|(word, _)| *word).collect();
             wrong_type(name, &format!("one of {}", words.join(", ")))
@@ -228,8 +234,9 @@ impl<'a> RequestFields<'a> {
 
     /// Returns `max_results`, which must be between 1 and `max`.
     pub(crate) fn max_results(self, default: usize, max: usize) -> Result<usize, MlflowError> {
-        let Some(asked) = self.integer("max_results")? else { return Ok(default) };
-        let allowed = usize::try_from(asked).ok().filter(|asked| (1..=max).contains(asked));
+        let Some(requested) = self.integer("max_results")? else { return Ok(default) };
+        let allowed =
+            usize::try_from(requested).ok().filter(|requested| (1..=max).contains(requested));
         allowed.ok_or_else(|| wrong_type("max_results", &format!("between 1 and {max}")))
     }
 

@@ -37,7 +37,7 @@ async fn create(
     request: MlflowRequest,
 ) -> MlflowResult {
     let fields = request.fields();
-    let new = NewRun {
+    let new_run = NewRun {
         experiment_id: fields.string("experiment_id")?.unwrap_or_default(),
         name: fields.string("run_name")?.unwrap_or_default(),
         // The client's `user_id` is only the name of its Unix account.
@@ -45,7 +45,8 @@ async fn create(
         start_ms: fields.integer("start_time")?,
         tags: tags::with_origin(&caller, fields.key_values("tags")?),
     };
-    let run = caller.tracking(&ctx).create_run(new).await?;
+
+    let run = caller.tracking(&ctx).create_run(new_run).await?;
     caller.audit.about(run.id.clone());
     reply(json!({ "run": views::run(&run) }))
 }
@@ -55,8 +56,8 @@ async fn get(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let data = caller.tracking(&ctx).snapshot().await?;
-    let run = data.run(request.fields().run_id()?)?;
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    let run = snapshot.run(request.fields().run_id()?)?;
     reply(json!({ "run": views::run(run) }))
 }
 
@@ -74,6 +75,7 @@ async fn update(
     if let Some(status) = update.status {
         caller.audit.say(format!("status {}", status.as_str()));
     }
+
     let id = fields.run_id()?;
     check_run_id(&ctx, &caller, id, ChangeKind::Values).await?;
     let run = caller.tracking(&ctx).update_run(id, update).await?;

@@ -7,6 +7,7 @@ use runyard_tracking::LifecycleView;
 use runyard_tracking::search::{
     DatasetSelector, ExperimentSearch, ModelOrder, ModelSearch, PageRequest, RunSearch, SearchPage,
 };
+use runyard_transport::task::blocking;
 use serde::Serialize;
 use serde::ser::{SerializeMap as _, Serializer};
 
@@ -19,7 +20,7 @@ use crate::context::ServerContext;
 use crate::grpc_status::task_failed;
 
 /// The page size of a search for logged models, unless the client sets one.
-const MODELS_DEFAULT: i64 = 100;
+const MODELS_PAGE_SIZE: i64 = 100;
 
 const VIEWS: [(&str, LifecycleView); 3] = [
     ("ACTIVE_ONLY", LifecycleView::ActiveOnly),
@@ -49,9 +50,14 @@ async fn experiments(
         view: fields.variant("view_type", &VIEWS)?.unwrap_or_default(),
         page: page_request(fields)?,
     };
-    let data = caller.tracking(&ctx).snapshot().await?;
-    blocking(move || Ok(respond("experiments", &search.run(&data)?, |it| views::experiment(it))))
-        .await
+
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    run_search(move || {
+        Ok(respond("experiments", &search.run(&snapshot)?, |experiment| {
+            views::experiment(experiment)
+        }))
+    })
+    .await
 }
 
 async fn runs(
@@ -67,8 +73,9 @@ async fn runs(
         view: fields.variant("run_view_type", &VIEWS)?.unwrap_or_default(),
         page: page_request(fields)?,
     };
-    let data = caller.tracking(&ctx).snapshot().await?;
-    blocking(move || Ok(respond("runs", &search.run(&data)?, |run| views::run(run)))).await
+
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    run_search(move || Ok(respond("runs", &search.run(&snapshot)?, |run| views::run(run)))).await
 }
 
 async fn logged_models(
@@ -83,7 +90,8 @@ async fn logged_models(
         page: page_request(fields)?,
         ..ModelSearch::default()
     };
-    search.page.max_results.get_or_insert(MODELS_DEFAULT);
+    search.page.max_results.get_or_insert(MODELS_PAGE_SIZE);
+
     for dataset in fields.objects("datasets")? {
         search.datasets.push(dataset_selector(dataset)?);
     }
@@ -96,8 +104,12 @@ async fn logged_models(
             dataset: has_dataset.then(|| dataset_selector(order)).transpose()?,
         });
     }
-    let data = caller.tracking(&ctx).snapshot().await?;
-    blocking(move || Ok(respond("models", &search.run(&data)?, |it| views::logged_model(it)))).await
+
+    let snapshot = caller.tracking(&ctx).snapshot().await?;
+    run_search(move || {
+        Ok(respond("models", &search.run(&snapshot)?, |model| views::logged_model(model)))
+    })
+    .await
 }
 
 fn dataset_selector(fields: RequestFields<'_>) -> Result<DatasetSelector, MlflowError> {
@@ -112,13 +124,18 @@ async fn metric_history(
     request: MlflowRequest,
 ) -> Result<Response, MlflowError> {
     let fields = request.fields();
-    let (run_id, key) = (fields.run_id()?, fields.text("metric_key")?.to_owned());
-    let all = i32::MAX as usize;
-    let (offset, size) = (fields.page_offset()?, fields.max_results(all, all)?);
+    let run_id = fields.run_id()?;
+    let key = fields.text("metric_key")?.to_owned();
+    let unlimited = i32::MAX as usize;
+    let offset = fields.page_offset()?;
+    let size = fields.max_results(unlimited, unlimited)?;
+
     let points = caller.tracking(&ctx).metric_history(run_id, &key).await?;
-    blocking(move || {
+    run_search(move || {
         let (items, next_token) = super::response::page(points, offset, size);
-        Ok(respond("metrics", &SearchPage { items, next_token }, |it| views::metric(&key, it)))
+        Ok(respond("metrics", &SearchPage { items, next_token }, |point| {
+            views::metric(&key, point)
+        }))
     })
     .await
 }
@@ -129,10 +146,10 @@ fn page_request(fields: RequestFields<'_>) -> Result<PageRequest, MlflowError> {
 }
 
 /// Runs a scan, and the encoding of its results, off the async threads.
-async fn blocking(
+async fn run_search(
     work: impl FnOnce() -> Result<Response, MlflowError> + Send + 'static,
 ) -> Result<Response, MlflowError> {
-    tokio::task::spawn_blocking(work).await.map_err(task_failed("search the tracking data"))?
+    blocking(work).await.map_err(task_failed("search the tracking data"))?
 }
 
 /// Returns a response with the views of the page's items in `field`.
@@ -155,7 +172,8 @@ struct ItemViews<'a, 'f, T, F>(&'a [T], &'f F);
 
 impl<'a, T, V: Serialize, F: Fn(&'a T) -> V> Serialize for PageView<'a, T, F> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (mut fields, page) = (serializer.serialize_map(None)?, self.page);
+        let mut fields = serializer.serialize_map(None)?;
+        let page = self.page;
         if !page.items.is_empty() {
             fields.serialize_entry(self.field, &ItemViews(&page.items, &self.view))?;
         }

@@ -17,10 +17,12 @@ const TRUNCATION_MARK: &str = "...[truncated]";
 pub(super) fn with_origin(caller: &MlflowCaller, tags: KeyValues) -> KeyValues {
     let mut tags = from_client(tags);
     let Some((attempt, run)) = caller.stage() else { return tags };
+
     let commit = &run.git.commit;
     if !commit.is_empty() && tags.iter().all(|(key, _)| key != COMMIT_TAG) {
         tags.push((COMMIT_TAG.to_owned(), commit.clone()));
     }
+
     let fork = if run.policy.is_fork() { "true" } else { "" };
     let values = [run.name.to_string(), attempt.task.to_string(), commit.clone(), fork.to_owned()];
     let origin = ORIGIN_TAGS.map(str::to_owned).into_iter().zip(values);
@@ -41,18 +43,18 @@ pub(super) fn params_from_client(params: KeyValues) -> KeyValues {
 
 /// Refuses a call that sets or deletes a single origin tag.
 pub(super) fn check_not_origin(key: &str) -> Result<(), MlflowError> {
-    match ORIGIN_TAGS.contains(&key) {
-        true => Err(MlflowError::invalid(format!("Runyard sets the tag {key}; use another name"))),
-        false => Ok(()),
+    if ORIGIN_TAGS.contains(&key) {
+        return Err(MlflowError::invalid(format!("Runyard sets the tag {key}; use another name")));
     }
+    Ok(())
 }
 
 /// Cuts values to `chars_max` characters and marks them. MLflow's server cuts them too, so training code relies on a long value
 /// not being an error.
 fn truncate(mut pairs: KeyValues, chars_max: usize) -> KeyValues {
     for (_, value) in pairs.iter_mut().filter(|(_, value)| value.chars().count() > chars_max) {
-        let kept = value.chars().take(chars_max - TRUNCATION_MARK.len());
-        *value = kept.chain(TRUNCATION_MARK.chars()).collect();
+        let prefix = value.chars().take(chars_max - TRUNCATION_MARK.len());
+        *value = prefix.chain(TRUNCATION_MARK.chars()).collect();
     }
     pairs
 }

@@ -237,13 +237,14 @@ struct LoggedModelInfoView<'a> {
 }
 
 pub(super) fn logged_model<'a>(model: &'a LoggedModel) -> LoggedModelView<'a> {
-    let model_metric = |last: &'a ModelMetric| MetricView {
+    let model_metric = |latest_metric: &'a ModelMetric| MetricView {
         model_id: Some(&model.id),
-        run_id: Some(&last.run_id),
-        dataset_name: last.dataset_name.as_deref(),
-        dataset_digest: last.dataset_digest.as_deref(),
-        ..metric(&last.key, &last.point)
+        run_id: Some(&latest_metric.run_id),
+        dataset_name: latest_metric.dataset_name.as_deref(),
+        dataset_digest: latest_metric.dataset_digest.as_deref(),
+        ..metric(&latest_metric.key, &latest_metric.point)
     };
+
     LoggedModelView {
         info: LoggedModelInfoView {
             model_id: &model.id,

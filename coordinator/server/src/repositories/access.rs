@@ -49,6 +49,7 @@ impl RepositoryAccess {
         let secret = state.secrets.get(&(project.clone(), name.clone()));
         let secret =
             secret.ok_or_else(|| problem(format!("project {project} has no secret {name}")))?;
+
         let key = self.identity.encryption_key_for_state(state);
         let key = key.map_err(|error| Problem::transient(error_chain(&error)))?;
         let value = decrypt_secret(&key, project, name, &secret.sealed)
@@ -83,17 +84,21 @@ impl RepositoryAccess {
         let Some(kind) = settings.forge else { return Ok(None) };
         let token = self.remote(state, &key.0, settings)?.token;
         let digest = Digest::of(&encode(&(kind, &settings.api, &settings.url, &token)));
+
         let mut forges = self.forges.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, forge)) = forges.get(key).filter(|(known, _)| *known == digest) {
+        if let Some((_, forge)) =
+            forges.get(key).filter(|(cached_digest, _)| *cached_digest == digest)
+        {
             return Ok(Some(Arc::clone(forge)));
         }
+
         let kind = match kind {
             ForgeKind::GitHub => runyard_forge::ForgeKind::GitHub,
             ForgeKind::GitLab => runyard_forge::ForgeKind::GitLab,
             ForgeKind::Gitea => runyard_forge::ForgeKind::Gitea,
         };
         let forge = Arc::new(Forge::new(kind, &settings.api, &settings.url, token.as_deref())?);
-        forges.retain(|other, _| state.ci.repositories.contains_key(other));
+        forges.retain(|repository, _| state.ci.repositories.contains_key(repository));
         forges.insert(key.clone(), (digest, Arc::clone(&forge)));
         Ok(Some(forge))
     }
@@ -107,7 +112,9 @@ impl RepositoryAccess {
         let read = |name: &Option<SecretName>| {
             name.as_ref().map(|name| self.secret(state, project, name)).transpose()
         };
-        let (mut token, mut ssh_key) = (read(&settings.credential)?, read(&settings.ssh_key)?);
+        let mut token = read(&settings.credential)?;
+        let mut ssh_key = read(&settings.ssh_key)?;
+
         // `--credential` may name an SSH key, which must never be sent as a token.
         if let Some(key) = token.take_if(|text| text.contains("PRIVATE KEY-----")) {
             ssh_key.get_or_insert(key);

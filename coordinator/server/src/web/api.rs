@@ -17,12 +17,13 @@ use runyard_proto::v1::{
     ListRunsRequest, ListRunsResponse, StatusRequest,
 };
 use runyard_replication::StateView;
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use serde::Deserialize;
 use tonic::Status;
 
 use super::json::{JsonResult, list, message};
-use super::login::request;
+use super::login::authenticated_request;
 use crate::api::datasets::DatasetsService;
 use crate::api::fleet::FleetService;
 use crate::api::models::ModelsService;
@@ -32,7 +33,7 @@ use crate::grpc_status;
 use crate::http_error::ApiError;
 
 /// Maximum number of runs per page.
-const PAGE: u32 = 1_000;
+const PAGE_RUNS_MAX: u32 = 1_000;
 
 /// The `project` query parameter. Empty means `default`.
 #[derive(Debug, Deserialize)]
@@ -65,7 +66,7 @@ pub(super) struct RunFilter {
     page_token: String,
 }
 
-pub(super) fn project(text: &str) -> Result<ProjectName, Status> {
+pub(super) fn parse_project(text: &str) -> Result<ProjectName, Status> {
     if text.is_empty() {
         return Ok(ProjectName::default_project());
     }
@@ -77,8 +78,9 @@ pub(super) async fn latest_view(ctx: &ServerContext) -> Result<Arc<StateView>, S
 }
 
 pub(super) async fn status(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
-    let answer = FleetService::new(ctx).status(request(&headers, StatusRequest {})?).await?;
-    message("runyard.v1.StatusResponse", answer.get_ref())
+    let response =
+        FleetService::new(ctx).status(authenticated_request(&headers, StatusRequest {})?).await?;
+    message("runyard.v1.StatusResponse", response.get_ref())
 }
 
 pub(super) async fn runs(
@@ -89,44 +91,48 @@ pub(super) async fn runs(
     if !filter.pipeline.is_empty() || !filter.state.is_empty() {
         return search(&ctx, filter).await;
     }
+
     let RunFilter { project, all, limit, page_token, .. } = filter;
-    let ask = request(&headers, ListRunsRequest { project, all, limit, page_token })?;
-    let answer = RunsService::new(ctx).list(ask).await?;
-    list("runyard.v1.ListRunsResponse", answer.get_ref())
+    let request =
+        authenticated_request(&headers, ListRunsRequest { project, all, limit, page_token })?;
+    let response = RunsService::new(ctx).list(request).await?;
+    list("runyard.v1.ListRunsResponse", response.get_ref())
 }
 
 /// Searches the read model for runs by pipeline or state. Their details come from the replicated
 /// state unless they are archived.
 async fn search(ctx: &ServerContext, filter: RunFilter) -> JsonResult {
-    let own = project(&filter.project)?;
+    let project = parse_project(&filter.project)?;
     let view = latest_view(ctx).await?;
-    let limit = if filter.limit == 0 { PAGE } else { filter.limit.min(PAGE) };
+    let limit = if filter.limit == 0 { PAGE_RUNS_MAX } else { filter.limit.min(PAGE_RUNS_MAX) };
     let query = RunQuery {
         pipeline: filter.pipeline,
         state: filter.state,
         before: filter.page_token,
         limit: limit as usize,
     };
-    let (model, asked) = (Arc::clone(&ctx.read_model), own.clone());
-    let (rows, more) = tokio::task::spawn_blocking(move || model.runs(&asked, &query))
+
+    let (read_model, project_name) = (Arc::clone(&ctx.read_model), project.clone());
+    let (rows, next_token) = blocking(move || read_model.runs(&project_name, &query))
         .await
         .map_err(grpc_status::task_failed("search runs"))?
-        .map_err(read_model)?;
-    let known = |name: &str| view.state.run(&own, &name.parse().ok()?);
-    let items = rows.iter().filter_map(|row| match known(&row.name) {
+        .map_err(read_model_error)?;
+
+    let live_run = |name: &str| view.state.run(&project, &name.parse().ok()?);
+    let items = rows.iter().filter_map(|row| match live_run(&row.name) {
         Some(run) => Some(run_summary::run_summary(&view.state, run)),
         None => row.summary(),
     });
-    let answer = ListRunsResponse {
+    let response = ListRunsResponse {
         index: view.index,
         items: items.collect(),
-        next_page_token: more.unwrap_or_default(),
+        next_page_token: next_token.unwrap_or_default(),
     };
-    list("runyard.v1.ListRunsResponse", &answer)
+    list("runyard.v1.ListRunsResponse", &response)
 }
 
 /// Converts a read model error into an API error.
-pub(super) fn read_model(error: ReadModelError) -> ApiError {
+pub(super) fn read_model_error(error: ReadModelError) -> ApiError {
     let text = error.to_string();
     ApiError(match error {
         ReadModelError::Compacted { .. } => Status::out_of_range(text),
@@ -147,13 +153,15 @@ pub(super) async fn run(
     Path(run): Path<String>,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, GetRunRequest { project: scope.project, run })?;
-    message("runyard.v1.Run", RunsService::new(ctx).get(ask).await?.get_ref())
+    let request = authenticated_request(&headers, GetRunRequest { project: scope.project, run })?;
+    message("runyard.v1.Run", RunsService::new(ctx).get(request).await?.get_ref())
 }
 
 pub(super) async fn nodes(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
-    let answer = FleetService::new(ctx).list_nodes(request(&headers, ListNodesRequest {})?).await?;
-    list("runyard.v1.ListNodesResponse", answer.get_ref())
+    let response = FleetService::new(ctx)
+        .list_nodes(authenticated_request(&headers, ListNodesRequest {})?)
+        .await?;
+    list("runyard.v1.ListNodesResponse", response.get_ref())
 }
 
 pub(super) async fn node(
@@ -161,9 +169,10 @@ pub(super) async fn node(
     headers: HeaderMap,
     Path(name): Path<String>,
 ) -> JsonResult {
-    let answer =
-        FleetService::new(ctx).get_node(request(&headers, GetNodeRequest { name })?).await?;
-    message("runyard.v1.Node", answer.get_ref())
+    let response = FleetService::new(ctx)
+        .get_node(authenticated_request(&headers, GetNodeRequest { name })?)
+        .await?;
+    message("runyard.v1.Node", response.get_ref())
 }
 
 pub(super) async fn models(
@@ -171,8 +180,11 @@ pub(super) async fn models(
     headers: HeaderMap,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, ListModelsRequest { project: scope.project })?;
-    list("runyard.v1.ListModelsResponse", ModelsService::new(ctx).list_models(ask).await?.get_ref())
+    let request = authenticated_request(&headers, ListModelsRequest { project: scope.project })?;
+    list(
+        "runyard.v1.ListModelsResponse",
+        ModelsService::new(ctx).list_models(request).await?.get_ref(),
+    )
 }
 
 pub(super) async fn model(
@@ -181,8 +193,9 @@ pub(super) async fn model(
     Path(name): Path<String>,
     Query(VersionQuery { project, selector, before }): Query<VersionQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, GetModelRequest { project, name, selector, before })?;
-    message("runyard.v1.Model", ModelsService::new(ctx).get_model(ask).await?.get_ref())
+    let request =
+        authenticated_request(&headers, GetModelRequest { project, name, selector, before })?;
+    message("runyard.v1.Model", ModelsService::new(ctx).get_model(request).await?.get_ref())
 }
 
 pub(super) async fn datasets(
@@ -190,8 +203,11 @@ pub(super) async fn datasets(
     headers: HeaderMap,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, ListDatasetsRequest { project: scope.project })?;
-    list("runyard.v1.ListDatasetsResponse", DatasetsService::new(ctx).list(ask).await?.get_ref())
+    let request = authenticated_request(&headers, ListDatasetsRequest { project: scope.project })?;
+    list(
+        "runyard.v1.ListDatasetsResponse",
+        DatasetsService::new(ctx).list(request).await?.get_ref(),
+    )
 }
 
 pub(super) async fn dataset(
@@ -200,8 +216,11 @@ pub(super) async fn dataset(
     Path(name): Path<String>,
     Query(VersionQuery { project, selector, before }): Query<VersionQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, GetDatasetRequest { project, name, selector, before, limit: 0 })?;
-    message("runyard.v1.Dataset", DatasetsService::new(ctx).get(ask).await?.get_ref())
+    let request = authenticated_request(
+        &headers,
+        GetDatasetRequest { project, name, selector, before, limit: 0 },
+    )?;
+    message("runyard.v1.Dataset", DatasetsService::new(ctx).get(request).await?.get_ref())
 }
 
 pub(super) async fn deployments(
@@ -209,10 +228,11 @@ pub(super) async fn deployments(
     headers: HeaderMap,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, ListDeploymentsRequest { project: scope.project })?;
+    let request =
+        authenticated_request(&headers, ListDeploymentsRequest { project: scope.project })?;
     list(
         "runyard.v1.ListDeploymentsResponse",
-        ModelsService::new(ctx).list_deployments(ask).await?.get_ref(),
+        ModelsService::new(ctx).list_deployments(request).await?.get_ref(),
     )
 }
 
@@ -222,6 +242,10 @@ pub(super) async fn deployment(
     Path(name): Path<String>,
     Query(scope): Query<ProjectQuery>,
 ) -> JsonResult {
-    let ask = request(&headers, GetDeploymentRequest { project: scope.project, name })?;
-    message("runyard.v1.Deployment", ModelsService::new(ctx).get_deployment(ask).await?.get_ref())
+    let request =
+        authenticated_request(&headers, GetDeploymentRequest { project: scope.project, name })?;
+    message(
+        "runyard.v1.Deployment",
+        ModelsService::new(ctx).get_deployment(request).await?.get_ref(),
+    )
 }

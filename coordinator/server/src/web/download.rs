@@ -1,16 +1,18 @@
 //! Sends a user's file or log so that no browser executes it.
 
-use std::fmt::Write as _;
-
 use axum::body::Body;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tonic::Status;
 
 use crate::auth::authorization::AuthzContext;
 use crate::context::ServerContext;
+
+/// The characters that are percent-encoded in a file name.
+const FILE_NAME_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
 
 /// Returns the type of a raster image that begins with `start`. These formats cannot hold scripts.
 pub(super) fn image_type(start: &[u8]) -> Option<&'static str> {
@@ -27,38 +29,33 @@ pub(super) fn image_type(start: &[u8]) -> Option<&'static str> {
 /// response is aborted if `content` fails or the caller loses access.
 pub(super) fn respond(
     ctx: &ServerContext,
-    pass: AuthzContext,
+    authorization: AuthzContext,
     name: &str,
     image_type: Option<&'static str>,
     content: impl Stream<Item = Result<Bytes, Status>> + Send + 'static,
 ) -> Result<Response, Status> {
-    let (replicated, view) = (ctx.replicated.clone(), ctx.replicated.local_view());
-    let user = view.state.tokens.get(&pass.token).map_or("", |token| token.name.as_str());
+    let replicated = ctx.replicated.clone();
+    let view = ctx.replicated.local_view();
+    let user = view.state.tokens.get(&authorization.token).map_or("", |token| token.name.as_str());
     let permit = ctx.admission.acquire_stream_permit(user)?;
     let content = content.map(move |bytes| {
-        let _held = &permit;
-        pass.permit(&replicated.local_view().state).and(bytes)
+        let _permit = &permit;
+        authorization.permit(&replicated.local_view().state).and(bytes)
     });
-    let placement = if image_type.is_some() { "inline" } else { "attachment" };
+
+    let disposition = if image_type.is_some() { "inline" } else { "attachment" };
     let headers = [
         (CONTENT_TYPE, image_type.unwrap_or("application/octet-stream").to_owned()),
-        (CONTENT_DISPOSITION, format!("{placement}; {}", file_name(name))),
+        (CONTENT_DISPOSITION, format!("{disposition}; {}", file_name_parameters(name))),
     ];
     Ok((headers, Body::from_stream(content)).into_response())
 }
 
 /// Formats the file name parameters of RFC 6266. Nothing in `name` can end a parameter or the header.
-fn file_name(name: &str) -> String {
+fn file_name_parameters(name: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let (mut ascii, mut encoded) = (String::new(), String::new());
-    for byte in name.bytes() {
-        if is_plain(byte) {
-            ascii.push(byte.into());
-            encoded.push(byte.into());
-        } else {
-            ascii.push('_');
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
+    let ascii: String =
+        name.bytes().map(|byte| if is_plain(byte) { char::from(byte) } else { '_' }).collect();
+    let encoded = utf8_percent_encode(name, FILE_NAME_ESCAPES);
     format!("filename=\"{ascii}\"; filename*=UTF-8''{encoded}")
 }

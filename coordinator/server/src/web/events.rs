@@ -16,7 +16,7 @@ use tokio_stream::StreamExt as _;
 use tonic::Status;
 
 use super::json::{JsonResult, value};
-use super::login::request;
+use super::login::authenticated_request;
 use super::{api, sse};
 use crate::api::runs::{RunsService, event_view};
 use crate::auth::authentication;
@@ -27,7 +27,7 @@ use crate::grpc_status::status;
 use crate::http_error::{API_VERSION, ApiError};
 
 /// Maximum number of events per page.
-const PAGE: u32 = 1_000;
+const PAGE_EVENTS_MAX: u32 = 1_000;
 
 /// The query parameters for events.
 #[derive(Debug, Default, Deserialize)]
@@ -55,47 +55,52 @@ pub(super) async fn list(
     if filter.last > 0 {
         return newest(ctx, &headers, filter).await;
     }
-    let project = api::project(&filter.project)?;
+
+    let project = api::parse_project(&filter.project)?;
     let from = match filter.from.as_str() {
         "" => (0, 0),
-        text => number(text)?,
+        text => parse_event_number(text)?,
     };
-    let limit = if filter.limit == 0 { PAGE } else { filter.limit.min(PAGE) } as usize;
+    let limit = if filter.limit == 0 { PAGE_EVENTS_MAX } else { filter.limit.min(PAGE_EVENTS_MAX) }
+        as usize;
+
     let index = ctx.replicated.linearizable_view().await.map_err(status)?.index;
-    let found =
-        lookup::events(&ctx.history_context(), &project, &filter.subject, from, limit).await;
-    let found = found.map_err(api::read_model)?;
-    let items = found
+    let page = lookup::events(&ctx.history_context(), &project, &filter.subject, from, limit).await;
+    let page = page.map_err(api::read_model_error)?;
+
+    let items = page
         .items
         .iter()
         .filter(|event| authorization::sees(&principal.grants, event))
-        .map(|event| shown(&event_view::event(event)))
+        .map(|event| event_json(&event_view::event(event)))
         .collect::<Result<Vec<_>, _>>()?;
-    let next = format!("{}.{}", found.next.0, found.next.1);
+    let next = format!("{}.{}", page.next.0, page.next.1);
     Ok(Json(json!({ "api_version": API_VERSION, "index": index, "items": items, "next": next })))
 }
 
 async fn newest(ctx: ServerContext, headers: &HeaderMap, filter: EventFilter) -> JsonResult {
     let index = ctx.replicated.local_view().index;
-    let ask = v1::EventsRequest {
+    let request = v1::EventsRequest {
         project: filter.project,
         subject: filter.subject,
-        limit: filter.last.min(PAGE),
+        limit: filter.last.min(PAGE_EVENTS_MAX),
         ..v1::EventsRequest::default()
     };
-    let mut source = RunsService::new(ctx).events(request(headers, ask)?).await?.into_inner();
+
+    let mut source =
+        RunsService::new(ctx).events(authenticated_request(headers, request)?).await?.into_inner();
     let mut items = Vec::new();
     while let Some(event) = source.next().await {
-        items.push(shown(&event?)?);
+        items.push(event_json(&event?)?);
     }
     Ok(Json(json!({ "api_version": API_VERSION, "index": index, "items": items })))
 }
 
-fn shown(event: &v1::Event) -> Result<Value, ApiError> {
+fn event_json(event: &v1::Event) -> Result<Value, ApiError> {
     value("runyard.v1.Event", event)
 }
 
-fn number(text: &str) -> Result<EventNumber, Status> {
+fn parse_event_number(text: &str) -> Result<EventNumber, Status> {
     let parse = || {
         let (index, n) = text.split_once('.').unwrap_or((text, "0"));
         Some((index.parse().ok()?, n.parse().ok()?))
@@ -108,7 +113,7 @@ fn number(text: &str) -> Result<EventNumber, Status> {
 }
 
 /// Returns the event number after the last one that a browser received.
-fn behind(last: EventNumber) -> EventNumber {
+fn next_event_number(last: EventNumber) -> EventNumber {
     last.1.checked_add(1).map_or((last.0 + 1, 0), |n| (last.0, n))
 }
 
@@ -116,17 +121,18 @@ fn behind(last: EventNumber) -> EventNumber {
 /// means that no more events with its log index follow.
 pub(super) async fn stream(
     State(ctx): State<ServerContext>,
-    Extension(pass): Extension<AuthzContext>,
+    Extension(authorization): Extension<AuthzContext>,
     headers: HeaderMap,
     Query(filter): Query<EventFilter>,
 ) -> Result<Response, ApiError> {
-    let seen = headers.get("last-event-id").and_then(|value| value.to_str().ok());
-    let from = match (seen, filter.from.as_str()) {
-        (Some(seen), _) => behind(number(seen)?),
+    let last_event_id = headers.get("last-event-id").and_then(|value| value.to_str().ok());
+    let from = match (last_event_id, filter.from.as_str()) {
+        (Some(last_event_id), _) => next_event_number(parse_event_number(last_event_id)?),
         (None, "") => (ctx.replicated.local_view().index + 1, 0),
-        (None, from) => number(from)?,
+        (None, from) => parse_event_number(from)?,
     };
-    let ask = v1::EventsRequest {
+
+    let request = v1::EventsRequest {
         project: filter.project,
         from_index: from.0,
         from_n: from.1,
@@ -134,14 +140,16 @@ pub(super) async fn stream(
         subject: filter.subject,
         limit: 0,
     };
-    let source = RunsService::new(ctx.clone()).events(request(&headers, ask)?).await?.into_inner();
-    sse::answer(&ctx, pass, source, |event| {
+    let source = RunsService::new(ctx.clone())
+        .events(authenticated_request(&headers, request)?)
+        .await?
+        .into_inner();
+
+    sse::respond(&ctx, authorization, source, |event| {
         let n = if event.bookmark { u32::MAX } else { event.n };
         let name = if event.bookmark { "bookmark" } else { "event" };
-        let shown = shown(&event).ok()?;
-        Some(
-            Event::default().event(name).id(format!("{}.{n}", event.index)).data(shown.to_string()),
-        )
+        let json = event_json(&event).ok()?;
+        Some(Event::default().event(name).id(format!("{}.{n}", event.index)).data(json.to_string()))
     })
 }
 
@@ -151,11 +159,11 @@ mod tests {
 
     #[test]
     fn event_stream_resumes_after_last_event_id() {
-        assert_eq!(number("12.3").map(behind).expect("a number"), (12, 4));
-        assert_eq!(number("12").expect("a number"), (12, 0));
-        assert_eq!(behind((12, u32::MAX)), (13, 0), "behind a bookmark");
+        assert_eq!(parse_event_number("12.3").map(next_event_number).expect("a number"), (12, 4));
+        assert_eq!(parse_event_number("12").expect("a number"), (12, 0));
+        assert_eq!(next_event_number((12, u32::MAX)), (13, 0), "behind a bookmark");
         for bad in ["", "x", "1.x", "1.2.3", "-1.0"] {
-            assert!(number(bad).is_err(), "{bad}");
+            assert!(parse_event_number(bad).is_err(), "{bad}");
         }
     }
 }

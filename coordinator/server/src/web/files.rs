@@ -12,6 +12,7 @@ use runyard_blobs::tree::{ContentReader, ContentRef, TreeBrowser, TreeItem};
 use runyard_blobs::{BlobStore, RelPath, StoreError};
 use runyard_support::error_chain;
 use runyard_tracking::ArtifactOwner;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -58,59 +59,64 @@ pub(super) async fn list(
     State(ctx): State<ServerContext>,
     Query(query): Query<FileQuery>,
 ) -> JsonResult {
-    let place = locate(&ctx, &query).await?;
+    let location = locate(&ctx, &query).await?;
     let after = query.page_token.clone();
-    let page = read_store(&ctx, move |store| list_page(store, &place, &after)).await?;
-    let (items, next) = page.ok_or_else(|| missing("directory", &query))?;
-    Ok(Json(json!({ "api_version": API_VERSION, "items": items, "next_page_token": next })))
+    let page = read_store(&ctx, move |store| list_page(store, &location, &after)).await?;
+    let (items, next_token) = page.ok_or_else(|| not_found("directory", &query))?;
+    Ok(Json(json!({ "api_version": API_VERSION, "items": items, "next_page_token": next_token })))
 }
 
-/// Returns the entries after the name `after` and the next page's token, or `None` if `place` is not
+/// Returns the entries after the name `after` and the next page's token, or `None` if `location` is not
 /// a directory.
 fn list_page(
     store: &BlobStore,
-    place: &TreeLocation,
+    location: &TreeLocation,
     after: &str,
 ) -> Result<Option<(Vec<Value>, String)>, StoreError> {
-    let Some(root) = place.root else { return Ok(place.path.is_empty().then(Default::default)) };
-    let source = store.source(&place.project);
+    let Some(root) = location.root else {
+        return Ok(location.path.is_empty().then(Default::default));
+    };
+    let source = store.source(&location.project);
     let mut browser = TreeBrowser::new(&source, root);
-    let Some(TreeItem::Dir(node)) = browser.find(&place.path)? else { return Ok(None) };
+    let Some(TreeItem::Dir(node)) = browser.find(&location.path)? else { return Ok(None) };
+
     let entries = browser.entries(node)?;
     let rest = &entries[entries.partition_point(|entry| entry.name.as_str() <= after)..];
     let mut items = Vec::new();
     for entry in rest.iter().take(PAGE_ENTRIES) {
         let (is_dir, bytes) = match browser.resolve(entry)? {
             Some(TreeItem::File(content)) => (false, content.size),
-            found => (found.is_some(), 0),
+            item => (item.is_some(), 0),
         };
         items.push(json!({ "name": entry.name, "is_dir": is_dir, "bytes": bytes }));
     }
-    let last = rest.get(PAGE_ENTRIES).map(|_| rest[PAGE_ENTRIES - 1].name.clone());
-    Ok(Some((items, last.unwrap_or_default())))
+
+    let next_token = rest.get(PAGE_ENTRIES).map(|_| rest[PAGE_ENTRIES - 1].name.clone());
+    Ok(Some((items, next_token.unwrap_or_default())))
 }
 
 pub(super) async fn file(
     State(ctx): State<ServerContext>,
-    Extension(pass): Extension<AuthzContext>,
+    Extension(authorization): Extension<AuthzContext>,
     Query(query): Query<FileQuery>,
 ) -> Result<Response, ApiError> {
     let (project, content) = find_file(&ctx, &query).await?;
-    let size = query.max_bytes.map_or(content.size, |most| most.min(content.size));
+    let size = query.max_bytes.map_or(content.size, |max_bytes| max_bytes.min(content.size));
     let reader = ContentReader::new(content);
-    let start = FileDownload { store: Arc::clone(&ctx.store), project, reader, offset: 0, size };
+    let whole_file =
+        FileDownload { store: Arc::clone(&ctx.store), project, reader, offset: 0, size };
+
     // Read the start now, so that its type is known and a lost file gets an error response.
-    let (first, rest) = start.read().await?;
-    let image_type = download::image_type(&first).filter(|_| query.download.is_none());
+    let (first_piece, rest) = whole_file.read().await?;
+    let image_type =
+        if query.download.is_none() { download::image_type(&first_piece) } else { None };
     let rest = stream::try_unfold(rest, |rest| async move {
-        match rest.offset < rest.size {
-            true => rest.read().await.map(Some),
-            false => Ok(None),
-        }
+        if rest.offset < rest.size { rest.read().await.map(Some) } else { Ok(None) }
     });
+
     let name = query.path.trim_end_matches('/').rsplit('/').next().unwrap_or_default();
-    let content = stream::iter([Ok(first)]).chain(rest);
-    let mut response = download::respond(&ctx, pass, name, image_type, content)?;
+    let content = stream::iter([Ok(first_piece)]).chain(rest);
+    let mut response = download::respond(&ctx, authorization, name, image_type, content)?;
     response.headers_mut().insert(CONTENT_LENGTH, size.into());
     Ok(response)
 }
@@ -126,13 +132,13 @@ struct FileDownload {
 
 impl FileDownload {
     async fn read(mut self) -> Result<(Bytes, Self), Status> {
-        let read = tokio::task::spawn_blocking(move || {
+        let read = blocking(move || {
             let length = READ_BYTES.min(self.size - self.offset);
             let bytes = self.reader.read(&self.store.source(&self.project), self.offset, length)?;
             self.offset += length;
             Ok((Bytes::from(bytes), self))
         });
-        read.await.map_err(grpc_status::task_failed("read the file"))?.map_err(unreadable)
+        read.await.map_err(grpc_status::task_failed("read the file"))?.map_err(store_error_status)
     }
 }
 
@@ -142,18 +148,22 @@ pub(super) async fn find_file(
     query: &FileQuery,
 ) -> Result<(ProjectName, ContentRef), Status> {
     let TreeLocation { project, root, path } = locate(ctx, query).await?;
-    let (root, owner) = (root.ok_or_else(|| missing("file", query))?, project.clone());
-    let find = move |store: &BlobStore| TreeBrowser::new(&store.source(&owner), root).find(&path);
+    let root = root.ok_or_else(|| not_found("file", query))?;
+
+    let project_name = project.clone();
+    let find =
+        move |store: &BlobStore| TreeBrowser::new(&store.source(&project_name), root).find(&path);
     match read_store(ctx, find).await? {
         Some(TreeItem::File(content)) => Ok((project, content)),
-        _ => Err(missing("file", query)),
+        _ => Err(not_found("file", query)),
     }
 }
 
 async fn locate(ctx: &ServerContext, query: &FileQuery) -> Result<TreeLocation, Status> {
-    let project = api::project(&query.project)?;
+    let project = api::parse_project(&query.project)?;
     let path = RelPath::parse(&query.path);
     let path = path.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
     let invalid = || {
         Status::invalid_argument(
             "`source` must be output:TASK:NAME, model:NAME@N, dataset:NAME@N or mlflow:RUN_ID",
@@ -172,7 +182,8 @@ async fn locate(ctx: &ServerContext, query: &FileQuery) -> Result<TreeLocation, 
             Some(sources::dataset(&api::latest_view(ctx).await?.state, &project, name)?)
         }
         ("mlflow", id) => {
-            let (tracking, run) = (ctx.tracking.project(&project), ArtifactOwner::Run(id.into()));
+            let tracking = ctx.tracking.project(&project);
+            let run = ArtifactOwner::Run(id.into());
             tracking.artifact_root(&run, "").await.map_err(crate::tracking::status)?
         }
         _ => return Err(invalid()),
@@ -185,16 +196,17 @@ async fn read_store<T: Send + 'static>(
     ctx: &ServerContext,
     read: impl FnOnce(&BlobStore) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Status> {
-    let (store, turn) = (Arc::clone(&ctx.store), ctx.admission.turn().await?);
-    let read = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+    let store = Arc::clone(&ctx.store);
+    let permit = ctx.admission.turn().await?;
+    let read = blocking(move || {
+        let _permit = permit;
         read(&store)
     });
-    read.await.map_err(grpc_status::task_failed("read the directory"))?.map_err(unreadable)
+    read.await.map_err(grpc_status::task_failed("read the directory"))?.map_err(store_error_status)
 }
 
 /// Maps an error reading a user's files to a status.
-pub(super) fn unreadable(error: StoreError) -> Status {
+pub(super) fn store_error_status(error: StoreError) -> Status {
     match error {
         StoreError::NotFound(_) => Status::not_found(
             "the data is no longer in the blob store; see `runyard storage retention`, or run \
@@ -208,6 +220,6 @@ pub(super) fn unreadable(error: StoreError) -> Status {
     }
 }
 
-fn missing(kind: &str, query: &FileQuery) -> Status {
+fn not_found(kind: &str, query: &FileQuery) -> Status {
     Status::not_found(format!("{} has no {kind} {:?}", query.source, query.path))
 }

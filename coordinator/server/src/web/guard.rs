@@ -45,14 +45,14 @@ pub(super) async fn check(
     next: Next,
 ) -> Response {
     if !request.headers().contains_key(AUTHORIZATION)
-        && let Err(refused) = judge(
+        && let Err(reason) = check_host_and_origin(
             &ctx.group.cluster_addresses(&ctx.replicated.local_view().state),
             request.method(),
             request.uri(),
             request.headers(),
         )
     {
-        return http_error::error(StatusCode::FORBIDDEN, "foreign_request", &refused)
+        return http_error::error(StatusCode::FORBIDDEN, "foreign_request", &reason)
             .into_response();
     }
     next.run(request).await
@@ -60,18 +60,19 @@ pub(super) async fn check(
 
 /// Checks that a request comes from the web UI. DNS rebinding shows in the host, and a forged
 /// request in the origin.
-fn judge(
+fn check_host_and_origin(
     addresses: &[String],
     method: &Method,
     uri: &Uri,
     headers: &HeaderMap,
 ) -> Result<(), String> {
     let host = authority(uri, headers).ok_or("the request has no host, or conflicting hosts")?;
-    if !is_ours(addresses, &host) {
+    if !is_cluster_host(addresses, &host) {
         return Err(format!(
             "unknown host {host:?}; use one of this coordinator's addresses, or add the host with `--host`"
         ));
     }
+
     let value = |name: HeaderName| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     match value(ORIGIN) {
         Some(origin) if origin.eq_ignore_ascii_case(&format!("https://{host}")) => Ok(()),
@@ -92,27 +93,28 @@ fn judge(
 /// Returns the host that the client requested, which HTTP/2 puts in the URI and HTTP/1 in the
 /// `Host` header.
 fn authority(uri: &Uri, headers: &HeaderMap) -> Option<String> {
-    let mut named = headers.get_all(HOST).iter();
-    let header = named.next();
-    if named.next().is_some() {
+    let mut host_headers = headers.get_all(HOST).iter();
+    let header = host_headers.next();
+    if host_headers.next().is_some() {
         return None;
     }
+
     let header = header.map(|value| value.to_str().unwrap_or_default().to_ascii_lowercase());
-    let line = uri.authority().map(|authority| authority.as_str().to_ascii_lowercase());
-    match (header, line) {
-        (Some(header), Some(line)) if header != line => None,
-        (header, line) => line.or(header).filter(|host| !host.is_empty()),
+    let uri_host = uri.authority().map(|authority| authority.as_str().to_ascii_lowercase());
+    match (header, uri_host) {
+        (Some(header), Some(uri_host)) if header != uri_host => None,
+        (header, uri_host) => uri_host.or(header).filter(|host| !host.is_empty()),
     }
 }
 
 /// Returns whether `host` is one of the cluster's names or `localhost`. IP addresses are always
 /// accepted, because DNS rebinding needs a name.
-fn is_ours(addresses: &[String], host: &str) -> bool {
+fn is_cluster_host(addresses: &[String], host: &str) -> bool {
     let name = without_port(host);
     let literal = name.trim_start_matches('[').trim_end_matches(']');
     name == "localhost"
         || literal.parse::<std::net::IpAddr>().is_ok()
-        || addresses.iter().any(|own| without_port(own).eq_ignore_ascii_case(name))
+        || addresses.iter().any(|address| without_port(address).eq_ignore_ascii_case(name))
 }
 
 fn without_port(host: &str) -> &str {
@@ -133,7 +135,12 @@ mod tests {
             headers.append(name, value.parse().expect("a value"));
         }
         let own = ["gpu.example:7443".to_owned()];
-        judge(&own, &method.parse().expect("a method"), &uri.parse().expect("a uri"), &headers)
+        check_host_and_origin(
+            &own,
+            &method.parse().expect("a method"),
+            &uri.parse().expect("a uri"),
+            &headers,
+        )
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(super) async fn alive() -> &'static str {
 /// serve reads and writes.
 pub(super) async fn ready(State(ctx): State<ServerContext>) -> (StatusCode, String) {
     match readiness(&ctx.replicated.status(), &ctx.disks, &ctx.group) {
-        Ok(words) => (StatusCode::OK, words),
+        Ok(message) => (StatusCode::OK, message),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.to_owned()),
     }
 }

@@ -49,15 +49,18 @@ pub(super) fn route() -> MethodRouter<ServerContext> {
     let limits = Arc::new(WebhookLimits { reads, refusals: Mutex::default() });
     post(
         move |State(ctx): State<ServerContext>,
-              Path(names): Path<(String, String)>,
-              request: Request| async move { receive(&ctx, &limits, names, request).await },
+              Path((project, name)): Path<(String, String)>,
+              request: Request| async move {
+            receive(&ctx, &limits, &project, &name, request).await
+        },
     )
 }
 
 async fn receive(
     ctx: &ServerContext,
     limits: &WebhookLimits,
-    (project, name): (String, String),
+    project: &str,
+    name: &str,
     request: Request,
 ) -> Response {
     let (parts, body) = request.into_parts();
@@ -68,6 +71,7 @@ async fn receive(
             "too many webhooks are being received; the next poll finds the change",
         ));
     }
+
     // The body is read even for an unknown repository, so that all refusals look the same.
     let body = match timeout(READ_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => body.to_bytes(),
@@ -88,7 +92,8 @@ async fn receive(
             return error(StatusCode::REQUEST_TIMEOUT, "deadline_exceeded", &message);
         }
     };
-    match verify(ctx, (&project, &name), &parts.headers, &body) {
+
+    match verify(ctx, project, name, &parts.headers, &body) {
         Ok(key) => {
             ctx.repositories.request_poll(&key);
             let body = json!({ "api_version": API_VERSION, "accepted": true });
@@ -104,20 +109,25 @@ async fn receive(
 /// Returns the repository whose secret signed the webhook. An error is for the log only.
 fn verify(
     ctx: &ServerContext,
-    (project, name): (&str, &str),
+    project: &str,
+    name: &str,
     headers: &HeaderMap,
     body: &[u8],
 ) -> Result<RepositoryRef, String> {
     let key: Option<RepositoryRef> = project.parse().ok().zip(name.parse().ok());
     let key = key.ok_or("the path has an invalid project or repository name")?;
-    let about = |cause: &str| format!("repository {project}/{name}: {cause}");
+    let with_repository = |cause: &str| format!("repository {project}/{name}: {cause}");
+
     let view = ctx.replicated.local_view();
-    let repository = view.state.ci.repositories.get(&key).ok_or_else(|| about("not found"))?;
+    let repository =
+        view.state.ci.repositories.get(&key).ok_or_else(|| with_repository("not found"))?;
     let secret = repository.settings.webhook_secret.as_ref();
-    let secret = secret.ok_or_else(|| about("it has no `--webhook-secret`"))?;
+    let secret = secret.ok_or_else(|| with_repository("it has no `--webhook-secret`"))?;
     let secret = ctx.repository_access.secret(&view.state, &key.0, secret);
-    let secret = secret.map_err(|problem| about(&problem.error))?;
-    verify_webhook(secret.as_bytes(), headers, body).map_err(|cause| about(&cause.to_string()))?;
+    let secret = secret.map_err(|problem| with_repository(&problem.error))?;
+
+    verify_webhook(secret.as_bytes(), headers, body)
+        .map_err(|cause| with_repository(&cause.to_string()))?;
     Ok(key)
 }
 
@@ -128,6 +138,7 @@ impl WebhookLimits {
             refusals.1 += 1;
             return;
         }
+
         let (_, suppressed) = std::mem::replace(&mut *refusals, (Some(Instant::now()), 0));
         drop(refusals);
         tracing::warn!(cause, suppressed, "refused a webhook");

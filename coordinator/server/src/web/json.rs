@@ -48,6 +48,7 @@ pub(super) async fn unknown(request: Request) -> Response {
         );
         return Status::unimplemented(text).into_http::<axum::body::Body>();
     }
+
     error(
         StatusCode::NOT_FOUND,
         "not_found",

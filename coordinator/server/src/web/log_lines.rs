@@ -15,7 +15,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use runyard_blobs::manifest_chain::segments_from;
 use runyard_proto::v1::LogRecord;
-use runyard_transport::task;
+use runyard_transport::task::{self, blocking};
 use runyard_types::WorkerKey;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -62,7 +62,8 @@ pub(super) async fn window(
     Path(target): Path<String>,
     Query(query): Query<LogQuery>,
 ) -> JsonResult {
-    let (count, from) = (checked_count("count", query.count)?, query.from);
+    let count = checked_count("count", query.count)?;
+    let from = query.from;
     read(&ctx, &tails, &target, &query, move |log| {
         let total = log.total()?;
         let from = line_number(from, total);
@@ -77,22 +78,24 @@ pub(super) async fn search(
     Path(target): Path<String>,
     Query(query): Query<LogQuery>,
 ) -> JsonResult {
-    let (limit, from) = (checked_count("limit", query.limit)?.max(1), query.from);
+    let limit = checked_count("limit", query.limit)?.max(1);
+    let from = query.from;
     if !(1..=SEARCH_TEXT_BYTES_MAX).contains(&query.text.len()) {
         let problem = format!("`text` must have 1 to {SEARCH_TEXT_BYTES_MAX} bytes");
         return Err(Status::invalid_argument(problem).into());
     }
+
     let text = query.text.clone();
     read(&ctx, &tails, &target, &query, move |log| {
-        let (matches, next) = log.search(&text, line_number(from, log.total()?), limit)?;
-        Ok(json!({ "matches": matches, "next_from": next }))
+        let (matches, next_line) = log.search(&text, line_number(from, log.total()?), limit)?;
+        Ok(json!({ "matches": matches, "next_from": next_line }))
     })
     .await
 }
 
 pub(super) async fn file(
     State(ctx): State<ServerContext>,
-    Extension(pass): Extension<AuthzContext>,
+    Extension(authorization): Extension<AuthzContext>,
     Path(target): Path<String>,
     Query(query): Query<LogQuery>,
 ) -> Result<Response, ApiError> {
@@ -101,22 +104,24 @@ pub(super) async fn file(
         LogSource::Worker(worker) => worker,
         LogSource::Missing { reason, .. } => return Err(Status::not_found(reason).into()),
     };
+
     let name = format!("{worker}.log").replace(['/', ':'], "-");
-    let (send, receive) = mpsc::channel(16);
-    let content = ReceiverStream::new(receive).map(|record: Result<LogRecord, Status>| {
+    let (sender, receiver) = mpsc::channel(16);
+    let content = ReceiverStream::new(receiver).map(|record: Result<LogRecord, Status>| {
         record.map(|record| match record.cut_bytes {
             0 => record.data,
             cut => Bytes::from([&record.data[..], dropped_mark(cut).as_bytes()].concat()),
         })
     });
-    let response = download::respond(&ctx, pass, &name, None, content)?;
+    let response = download::respond(&ctx, authorization, &name, None, content)?;
+
     let reader = ctx.log_reader_context();
     drop(task::spawn("log-download", async move {
         let plan = LogPlan { worker, from: 0, since_ms: 0, follow: false };
-        if let Err(status) = follow(&reader, &plan, &send).await {
-            let _ = send.send(Err(status)).await;
+        if let Err(status) = follow(&reader, &plan, &sender).await {
+            let _ = sender.send(Err(status)).await;
         } else if let Some(mark) = disconnected_mark(&reader, &plan.worker) {
-            let _ = send.send(Ok(LogRecord { data: mark.into(), ..Default::default() })).await;
+            let _ = sender.send(Ok(LogRecord { data: mark.into(), ..Default::default() })).await;
         }
     }));
     Ok(response)
@@ -137,45 +142,51 @@ async fn resolve(
     target: &str,
     query: &LogQuery,
 ) -> Result<(ServerContext, LogSource), Status> {
-    let project = api::project(&query.project)?;
+    let project = api::parse_project(&query.project)?;
     let ctx = ctx.with_archived(&query.project, target).await?;
     let view = api::latest_view(&ctx).await?;
     let source = sources::log(&view.state, &project, target, query.worker)?;
     Ok((ctx, source))
 }
 
-/// Runs `answer` on the log as it is now, and adds the log's status to the object that it returns.
+/// Runs `build_response` on the log as it is now, and adds the log's status to the object that it returns.
 async fn read(
     ctx: &ServerContext,
     tails: &LiveTails,
     target: &str,
     query: &LogQuery,
-    answer: impl FnOnce(&LogIndex<'_>) -> Result<Value, Status> + Send + 'static,
+    build_response: impl FnOnce(&LogIndex<'_>) -> Result<Value, Status> + Send + 'static,
 ) -> JsonResult {
     let (ctx, source) = resolve(ctx, target, query).await?;
-    let (manifest, live, note, is_complete) = match source {
+    let (manifest, live_segments, note, is_complete) = match source {
         LogSource::Missing { reason, is_final } => (None, Vec::new(), reason, is_final),
         LogSource::Worker(key) => {
-            let worker = ctx.replicated.local_view().state.worker(&key).map(|it| it.1.clone());
+            let worker =
+                ctx.replicated.local_view().state.worker(&key).map(|(_, worker)| worker.clone());
             let worker = worker.ok_or_else(|| Status::not_found(format!("{key} not found")))?;
-            let (live, note) = match worker.log.complete {
-                true => Default::default(),
-                false => tails.read(&ctx.log_reader_context(), &key, &worker).await?,
+            let (live_segments, note) = if worker.log.complete {
+                Default::default()
+            } else {
+                tails.read(&ctx.log_reader_context(), &key, &worker).await?
             };
-            (worker.log.manifest, live, note, worker.log.complete)
+            (worker.log.manifest, live_segments, note, worker.log.complete)
         }
     };
-    let (store, project) = (Arc::clone(&ctx.store), api::project(&query.project)?);
-    let turn = ctx.admission.turn().await?;
-    let value = tokio::task::spawn_blocking(move || {
-        let _turn = turn;
+
+    let store = Arc::clone(&ctx.store);
+    let project = api::parse_project(&query.project)?;
+    let permit = ctx.admission.turn().await?;
+    let value = blocking(move || {
+        let _permit = permit;
         let sealed = segments_from(&store, &project, manifest, 0).map_err(grpc_status::list)?;
         let load = |digest| store.get_blob(&project, &digest).map_err(grpc_status::store);
-        answer(&LogIndex::new(&sealed, live, &load))
+        build_response(&LogIndex::new(&sealed, live_segments, &load))
     });
     let mut value = value.await.map_err(grpc_status::task_failed("read the log"))??;
+
     value["api_version"] = API_VERSION.into();
-    (value["is_complete"], value["note"]) = (is_complete.into(), note.into());
+    value["is_complete"] = is_complete.into();
+    value["note"] = note.into();
     Ok(Json(value))
 }
 

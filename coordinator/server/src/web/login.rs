@@ -33,7 +33,10 @@ pub(super) struct LoginForm {
 }
 
 /// Builds a gRPC request that carries the HTTP caller's credentials.
-pub(super) fn request<T>(headers: &HeaderMap, message: T) -> Result<Request<T>, Status> {
+pub(super) fn authenticated_request<T>(
+    headers: &HeaderMap,
+    message: T,
+) -> Result<Request<T>, Status> {
     let value = credentials(headers)?;
     let mut request = Request::new(message);
     let value = value
@@ -54,6 +57,7 @@ pub(super) async fn login(
         (None, Some(code)) => redeem(&ctx, &extensions, &code)?,
         _ => return Err(Status::invalid_argument("send either `token` or `code`").into()),
     };
+
     let token = token.trim();
     let user = authentication::admit(&ctx.auth_context(), &extensions, &format!("Bearer {token}"))?;
     let body = Json(json!({ "api_version": API_VERSION, "principal": user.name }));
@@ -62,10 +66,10 @@ pub(super) async fn login(
 
 /// Returns the token behind a one-time code. Invalid codes are rate-limited like invalid tokens.
 fn redeem(ctx: &ServerContext, extensions: &Extensions, code: &str) -> Result<String, Status> {
-    let from = admission::address(extensions);
-    ctx.auth_failures.check(from, "")?;
+    let address = admission::address(extensions);
+    ctx.auth_failures.check(address, "")?;
     let token = ctx.login_codes.redeem(code, Instant::now()).ok_or_else(|| {
-        ctx.auth_failures.record_failure(from, "");
+        ctx.auth_failures.record_failure(address, "");
         Status::unauthenticated(
             "this login link has expired or was already used; get a new one with `runyard open`",
         )

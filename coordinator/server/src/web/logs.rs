@@ -11,7 +11,7 @@ use runyard_types::WorkerKey;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::login::request;
+use super::login::authenticated_request;
 use super::utf8::Utf8Decoder;
 use super::{api, sse};
 use crate::api::runs::RunsService;
@@ -37,20 +37,25 @@ pub(super) struct LogFilter {
 /// `WORKER@END`, where `END` is the offset after the record.
 pub(super) async fn stream(
     State(ctx): State<ServerContext>,
-    Extension(pass): Extension<AuthzContext>,
+    Extension(authorization): Extension<AuthzContext>,
     headers: HeaderMap,
     Path(target): Path<String>,
     Query(filter): Query<LogFilter>,
 ) -> Result<Response, ApiError> {
-    let project = api::project(&filter.project)?;
-    let seen = headers.get("last-event-id").and_then(|value| value.to_str().ok()).and_then(seen);
+    let project = api::parse_project(&filter.project)?;
+    let last_position =
+        headers.get("last-event-id").and_then(|value| value.to_str().ok()).and_then(parse_event_id);
     let is_worker = WorkerKey::parse(&project, &target).is_ok();
-    let from_offset = seen.as_ref().filter(|_| is_worker).map_or(0, |(_, offset)| *offset);
-    let ask = LogsRequest {
+    let from_offset = match &last_position {
+        Some((_, offset)) if is_worker => *offset,
+        _ => 0,
+    };
+
+    let request = LogsRequest {
         project: filter.project,
         target,
         follow: filter.follow,
-        tail_lines: if seen.is_some() { 0 } else { filter.tail },
+        tail_lines: if last_position.is_some() { 0 } else { filter.tail },
         since_ms: filter.since_ms,
         failed: filter.failed,
         attempt: filter.attempt,
@@ -61,9 +66,13 @@ pub(super) async fn stream(
         together: false,
         without_trials: false,
     };
-    let ctx = ctx.with_archived(&ask.project, &ask.target).await?;
-    let source = RunsService::new(ctx.clone()).logs(request(&headers, ask)?).await?.into_inner();
-    let placed = {
+    let ctx = ctx.with_archived(&request.project, &request.target).await?;
+    let source = RunsService::new(ctx.clone())
+        .logs(authenticated_request(&headers, request)?)
+        .await?
+        .into_inner();
+
+    let placed_at = {
         let ctx = ctx.clone();
         move |worker: &str| {
             let view = ctx.replicated.local_view();
@@ -71,14 +80,15 @@ pub(super) async fn stream(
             Some(attempt.placed_at.0)
         }
     };
-    let mut lines = LogEventEncoder {
-        resume: seen.map(|(worker, offset)| LogResumePoint::new(worker, offset, &placed)),
+    let mut encoder = LogEventEncoder {
+        resume: last_position
+            .map(|(worker, offset)| LogResumePoint::new(worker, offset, &placed_at)),
         ..LogEventEncoder::default()
     };
-    sse::answer(&ctx, pass, source, move |record| lines.show(record, &placed))
+    sse::respond(&ctx, authorization, source, move |record| encoder.encode(record, &placed_at))
 }
 
-fn seen(id: &str) -> Option<(String, u64)> {
+fn parse_event_id(id: &str) -> Option<(String, u64)> {
     let (worker, offset) = id.rsplit_once('@')?;
     Some((worker.to_owned(), offset.parse().ok()?))
 }
@@ -89,32 +99,34 @@ struct LogResumePoint {
     worker: String,
     offset: u64,
     /// When that worker was placed. Workers are streamed in placement order.
-    placed: Option<u64>,
-    reached: bool,
+    placed_at: Option<u64>,
+    is_reached: bool,
 }
 
 impl LogResumePoint {
-    fn new(worker: String, offset: u64, placed: impl Fn(&str) -> Option<u64>) -> Self {
-        Self { placed: placed(&worker), worker, offset, reached: false }
+    fn new(worker: String, offset: u64, placed_at: impl Fn(&str) -> Option<u64>) -> Self {
+        Self { placed_at: placed_at(&worker), worker, offset, is_reached: false }
     }
 
     /// Returns the part of a record that the browser has not received yet.
     fn unseen(
         &mut self,
         mut record: LogRecord,
-        placed: impl Fn(&str) -> Option<u64>,
+        placed_at: impl Fn(&str) -> Option<u64>,
     ) -> Option<LogRecord> {
         if record.worker != self.worker {
             // A worker that was placed later has not been sent yet, whether or not the request
             // still covers the resumed worker.
-            let earlier = !self.reached && placed(&record.worker) <= self.placed;
-            return (!earlier).then_some(record);
+            let was_sent = !self.is_reached && placed_at(&record.worker) <= self.placed_at;
+            return (!was_sent).then_some(record);
         }
-        self.reached = true;
+
+        self.is_reached = true;
         let end = record.offset + record.cut_bytes + record.data.len() as u64;
         if end <= self.offset && !record.end {
             return None;
         }
+
         if record.offset < self.offset && record.cut_bytes == 0 {
             let skip = usize::try_from(self.offset - record.offset)
                 .unwrap_or(usize::MAX)
@@ -135,20 +147,25 @@ struct LogEventEncoder {
 }
 
 impl LogEventEncoder {
-    fn show(&mut self, record: LogRecord, placed: impl Fn(&str) -> Option<u64>) -> Option<Event> {
-        let (id, data) = self.json(record, placed)?;
+    fn encode(
+        &mut self,
+        record: LogRecord,
+        placed_at: impl Fn(&str) -> Option<u64>,
+    ) -> Option<Event> {
+        let (id, data) = self.json(record, placed_at)?;
         Some(Event::default().event("record").id(id).data(data.to_string()))
     }
 
     fn json(
         &mut self,
         record: LogRecord,
-        placed: impl Fn(&str) -> Option<u64>,
+        placed_at: impl Fn(&str) -> Option<u64>,
     ) -> Option<(String, serde_json::Value)> {
         let record = match &mut self.resume {
-            Some(resume) => resume.unseen(record, placed)?,
+            Some(resume) => resume.unseen(record, placed_at)?,
             None => record,
         };
+
         if record.worker != self.worker {
             self.worker.clone_from(&record.worker);
             self.utf8 = Utf8Decoder::default();
@@ -157,9 +174,11 @@ impl LogEventEncoder {
         if record.end || record.cut_bytes > 0 {
             text += &self.utf8.finish();
         }
+
         let end = record.offset + record.cut_bytes + record.data.len() as u64;
         // Exclude an incomplete character from the ID, so that it is sent again on resume.
-        let id = format!("{}@{}", record.worker, end.saturating_sub(self.utf8.waiting() as u64));
+        let id =
+            format!("{}@{}", record.worker, end.saturating_sub(self.utf8.pending_len() as u64));
         let data = json!({
             "worker": record.worker, "offset": record.offset, "at_ms": record.at_ms, "stderr": record.stderr,
             "text": text, "cut_bytes": record.cut_bytes, "end": record.end,
@@ -174,7 +193,7 @@ mod tests {
 
     const WORKERS: [&str; 3] = ["d-1/a.1:0", "d-1/b.1:0", "d-1/c.1:0"];
 
-    fn placed(worker: &str) -> Option<u64> {
+    fn placed_at(worker: &str) -> Option<u64> {
         WORKERS.iter().position(|own| *own == worker).map(|at| at as u64)
     }
 
@@ -205,7 +224,7 @@ mod tests {
     fn log_stream_resumes_without_gaps_or_duplicates() {
         let mut whole = LogEventEncoder::default();
         let shown: Vec<_> =
-            records().into_iter().filter_map(|record| whole.json(record, placed)).collect();
+            records().into_iter().filter_map(|record| whole.json(record, placed_at)).collect();
         let text = |shown: &[(String, serde_json::Value)]| {
             shown
                 .iter()
@@ -215,13 +234,13 @@ mod tests {
         let expected = "eins €zwei 🙂\ndrei\n".repeat(3);
         assert_eq!(text(&shown), expected);
         for cut in 0..shown.len() {
-            let (worker, offset) = seen(&shown[cut].0).expect("an id");
+            let (worker, offset) = parse_event_id(&shown[cut].0).expect("an id");
             let mut rest = LogEventEncoder {
-                resume: Some(LogResumePoint::new(worker, offset, placed)),
+                resume: Some(LogResumePoint::new(worker, offset, placed_at)),
                 ..LogEventEncoder::default()
             };
             let after: Vec<_> =
-                records().into_iter().filter_map(|record| rest.json(record, placed)).collect();
+                records().into_iter().filter_map(|record| rest.json(record, placed_at)).collect();
             assert_eq!(
                 text(&shown[..=cut]) + &text(&after),
                 expected,
@@ -234,10 +253,10 @@ mod tests {
     #[test]
     fn a_new_attempt_is_shown_from_its_beginning() {
         let mut lines = LogEventEncoder {
-            resume: Some(LogResumePoint::new("d-1/a.1:0".to_owned(), 8, placed)),
+            resume: Some(LogResumePoint::new("d-1/a.1:0".to_owned(), 8, placed_at)),
             ..LogEventEncoder::default()
         };
         let new = records().into_iter().filter(|record| record.worker == WORKERS[1]);
-        assert_eq!(new.filter_map(|record| lines.json(record, placed)).count(), 5);
+        assert_eq!(new.filter_map(|record| lines.json(record, placed_at)).count(), 5);
     }
 }

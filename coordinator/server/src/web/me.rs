@@ -17,14 +17,17 @@ use crate::http_error::API_VERSION;
 
 pub(super) async fn me(State(ctx): State<ServerContext>, headers: HeaderMap) -> JsonResult {
     let view = ctx.replicated.local_view();
-    let (state, default) = (&view.state, ProjectName::default_project());
+    let state = &view.state;
+    let default_project = ProjectName::default_project();
     let user = authenticate_header(state, &credentials(&headers)?)?;
+
     // A project exists as soon as something names it.
     let mut names: BTreeSet<&ProjectName> = state.projects_with_blobs();
-    names.extend(state.quotas.keys().chain(user.grants.projects.keys()).chain([&default]));
+    names.extend(state.quotas.keys().chain(user.grants.projects.keys()).chain([&default_project]));
     let projects = names.into_iter().filter_map(|name| {
         Some(json!({ "name": name.as_str(), "role": user.grants.role_in(Some(name))?.as_str() }))
     });
+
     Ok(Json(json!({
         "api_version": API_VERSION,
         "principal": user.name,

@@ -10,7 +10,7 @@ use axum::extract::{Query, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse as _, Response};
 use runyard_consensus::RaftRole;
-use runyard_state::State as Truth;
+use runyard_state::State as ClusterState;
 use runyard_state::entity::{Liveness, Node, NodeDevice, RunState};
 use runyard_support::wall_ms;
 use runyard_telemetry::{GpuMetrics, PrometheusEncoder};
@@ -24,7 +24,7 @@ use crate::context::ServerContext;
 const SAMPLE_AGE_MS_MAX: u64 = 30_000;
 
 /// The `reason` label of queued tasks that are only waiting to be placed.
-const PLACE: &str = "place";
+const REASON_PLACE: &str = "place";
 
 /// The query parameters that enable additional metrics.
 #[derive(Debug, Default, serde::Deserialize)]
@@ -37,50 +37,59 @@ pub(super) struct MetricsQuery {
 /// Serves all metric families.
 pub(super) async fn metrics(
     State(ctx): State<ServerContext>,
-    Query(wanted): Query<MetricsQuery>,
+    Query(query): Query<MetricsQuery>,
 ) -> Response {
-    let text = text(&ctx, &wanted);
+    let text = text(&ctx, &query);
     ([(CONTENT_TYPE, runyard_telemetry::CONTENT_TYPE)], text).into_response()
 }
 
-pub(super) fn text(ctx: &ServerContext, wanted: &MetricsQuery) -> String {
+pub(super) fn text(ctx: &ServerContext, query: &MetricsQuery) -> String {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    let mut all = PrometheusEncoder::default();
+
+    let mut encoder = PrometheusEncoder::default();
     let commit = COMMIT;
-    all.gauge("runyard_build_info", "The version of this coordinator.")
+    encoder
+        .gauge("runyard_build_info", "The version of this coordinator.")
         .sample(&[("version", env!("CARGO_PKG_VERSION")), ("commit", commit)], 1.0);
-    raft(ctx, &mut all);
-    disks(ctx, &mut all);
-    read_model(ctx, &mut all);
-    clocks(ctx, &mut all);
-    certificates(ctx, &mut all);
-    ctx.counters.families(&mut all);
+    encode_raft(ctx, &mut encoder);
+    encode_disks(ctx, &mut encoder);
+    encode_read_model(ctx, &mut encoder);
+    encode_clocks(ctx, &mut encoder);
+    encode_certificates(ctx, &mut encoder);
+    ctx.counters.families(&mut encoder);
+
     if ctx.replicated.status().role == RaftRole::Leader {
-        cluster(ctx, state, wanted, &mut all);
+        encode_cluster(ctx, state, query, &mut encoder);
     }
-    all.into_text()
+    encoder.into_text()
 }
 
-fn cluster(ctx: &ServerContext, state: &Truth, wanted: &MetricsQuery, all: &mut PrometheusEncoder) {
-    halted(state, all);
-    backups(state, all);
-    runs(state, all);
-    stages(state, all);
-    queue(ctx, state, all);
-    fleet(state, all);
-    links(ctx, state, all);
-    let seen = gpus(ctx, state);
-    runyard_telemetry::gpus(&seen, all);
-    if wanted.names == "dcgm" {
-        runyard_telemetry::dcgm(&seen, all);
+fn encode_cluster(
+    ctx: &ServerContext,
+    state: &ClusterState,
+    query: &MetricsQuery,
+    encoder: &mut PrometheusEncoder,
+) {
+    encode_halted_peers(state, encoder);
+    encode_backups(state, encoder);
+    encode_runs(state, encoder);
+    encode_stages(state, encoder);
+    encode_queue(ctx, state, encoder);
+    encode_fleet(state, encoder);
+    encode_connectivity(ctx, state, encoder);
+
+    let gpu_metrics = gpus(ctx, state);
+    runyard_telemetry::gpus(&gpu_metrics, encoder);
+    if query.names == "dcgm" {
+        runyard_telemetry::dcgm(&gpu_metrics, encoder);
     }
-    encode_allocation_metrics(state, all);
+    encode_allocation_metrics(state, encoder);
 }
 
-fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
+fn encode_raft(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
     let status = ctx.replicated.status();
-    let leads = f64::from(u8::from(status.role == RaftRole::Leader));
+    let is_leader = f64::from(u8::from(status.role == RaftRole::Leader));
     for (name, help, value) in [
         ("runyard_raft_term", "Raft's term.", status.term as f64),
         (
@@ -93,35 +102,40 @@ fn raft(ctx: &ServerContext, all: &mut PrometheusEncoder) {
             "The highest log index applied on this peer.",
             status.applied as f64,
         ),
-        ("runyard_raft_leader", "Whether this peer is the cluster's leader.", leads),
+        ("runyard_raft_leader", "Whether this peer is the cluster's leader.", is_leader),
     ] {
-        all.gauge(name, help).sample(&[], value);
+        encoder.gauge(name, help).sample(&[], value);
     }
+
     let help = "Time to apply log entries on this peer.";
-    all.histogram("runyard_raft_apply_seconds", help)
+    encoder
+        .histogram("runyard_raft_apply_seconds", help)
         .add_histogram_samples(&[], &ctx.replicated.took());
 }
 
-fn disks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
-    let mut family = all.gauge(
+fn encode_disks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
+    let mut family = encoder.gauge(
         "runyard_disk_free_bytes",
         "Free space on this coordinator's WAL disk and blob disk.",
     );
-    for (disk, room) in
+    for (disk, space) in
         [("log", ctx.disks.log(ctx.replicated.status().disk)), ("blobs", ctx.disks.blobs())]
     {
         // A bucket reports no free space.
-        if let Some(room) = room.filter(|room| room.bucket.is_empty()) {
-            family.sample(&[("disk", disk)], room.free_bytes as f64);
+        if let Some(space) = space.filter(|space| space.bucket.is_empty()) {
+            family.sample(&[("disk", disk)], space.free_bytes as f64);
         }
     }
-    let is_failing = ctx.disks.blobs().is_some_and(|room| !room.trouble.is_empty());
+
+    let is_failing = ctx.disks.blobs().is_some_and(|space| !space.trouble.is_empty());
     let help = "1 if the blobs are in a bucket that this coordinator finds full or cannot use.";
-    all.gauge("runyard_object_store_failing", help).sample(&[], f64::from(u8::from(is_failing)));
+    encoder
+        .gauge("runyard_object_store_failing", help)
+        .sample(&[], f64::from(u8::from(is_failing)));
 }
 
-fn read_model(ctx: &ServerContext, all: &mut PrometheusEncoder) {
-    let mut family = all.gauge(
+fn encode_read_model(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
+    let mut family = encoder.gauge(
         "runyard_read_model_rebuilt_timestamp_seconds",
         "When this coordinator last rebuilt its read model (used for lists and searches) because it was \
          corrupt. If this recurs, check the disk.",
@@ -132,29 +146,30 @@ fn read_model(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     }
 }
 
-fn clocks(ctx: &ServerContext, all: &mut PrometheusEncoder) {
+fn encode_clocks(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
     let clocks = ctx.replicated.clocks();
-    let mut family = all.gauge(
+    let mut family = encoder.gauge(
         "runyard_clock_offset_seconds",
         "How far a coordinator's clock is ahead of the others', as measured by this one. A coordinator that \
          is more than 5 s off does not lead; fix its clock.",
     );
-    for (peer, off_ms) in clocks.offsets(ctx.group.peer, clocks.now()) {
-        family.sample(&[("peer", &format!("{peer:016x}"))], off_ms as f64 / 1_000.0);
+    for (peer, offset_ms) in clocks.offsets(ctx.group.peer, clocks.now()) {
+        family.sample(&[("peer", &format!("{peer:016x}"))], offset_ms as f64 / 1_000.0);
     }
 }
 
-fn halted(state: &Truth, all: &mut PrometheusEncoder) {
+fn encode_halted_peers(state: &ClusterState, encoder: &mut PrometheusEncoder) {
     let halted = state.peers.values().filter(|peer| peer.halted_at > 0).count();
-    all.gauge(
-        "runyard_peers_halted",
-        "Coordinators halted because their state diverged from the others'. Replace them.",
-    )
-    .sample(&[], halted as f64);
+    encoder
+        .gauge(
+            "runyard_peers_halted",
+            "Coordinators halted because their state diverged from the others'. Replace them.",
+        )
+        .sample(&[], halted as f64);
 }
 
-fn certificates(ctx: &ServerContext, all: &mut PrometheusEncoder) {
-    let mut family = all.gauge(
+fn encode_certificates(ctx: &ServerContext, encoder: &mut PrometheusEncoder) {
+    let mut family = encoder.gauge(
         "runyard_certificate_expiry_timestamp_seconds",
         "Expiry time of the CA certificate, this coordinator's certificates and, on the leader, node \
          certificates. All but the CA's are renewed when a third of their lifetime remains.",
@@ -164,25 +179,27 @@ fn certificates(ctx: &ServerContext, all: &mut PrometheusEncoder) {
     }
 }
 
-fn backups(state: &Truth, all: &mut PrometheusEncoder) {
-    let mut family = all.gauge(
+fn encode_backups(state: &ClusterState, encoder: &mut PrometheusEncoder) {
+    let mut family = encoder.gauge(
         "runyard_backup_age_seconds",
         "Age of the newest scheduled backup. More than twice the backup interval means that backups are \
          failing.",
     );
-    if let Some(made) = &state.backups.made {
-        let age_ms = wall_ms().saturating_sub(made.saved.0);
+    if let Some(backup) = &state.backups.made {
+        let age_ms = wall_ms().saturating_sub(backup.saved.0);
         family.sample(&[], age_ms as f64 / 1_000.0);
     }
-    all.gauge(
-        "runyard_backup_failing",
-        "1 while scheduled backups are failing; `runyard cluster status` shows why.",
-    )
-    .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
+
+    encoder
+        .gauge(
+            "runyard_backup_failing",
+            "1 while scheduled backups are failing; `runyard cluster status` shows why.",
+        )
+        .sample(&[], f64::from(u8::from(state.backups.trouble.is_some())));
 }
 
-fn runs(state: &Truth, all: &mut PrometheusEncoder) {
-    let known = [
+fn encode_runs(state: &ClusterState, encoder: &mut PrometheusEncoder) {
+    let run_states = [
         RunState::Queued,
         RunState::Running,
         RunState::Succeeded,
@@ -190,14 +207,15 @@ fn runs(state: &Truth, all: &mut PrometheusEncoder) {
         RunState::Error,
         RunState::Cancelled,
     ];
-    let mut family = all.gauge("runyard_runs", "Runs in the live state, by state.");
-    for wanted in known {
-        let count = state.runs.values().filter(|run| run.state == wanted).count();
-        family.sample(&[("state", wanted.as_str())], count as f64);
+
+    let mut family = encoder.gauge("runyard_runs", "Runs in the live state, by state.");
+    for run_state in run_states {
+        let count = state.runs.values().filter(|run| run.state == run_state).count();
+        family.sample(&[("state", run_state.as_str())], count as f64);
     }
 }
 
-fn stages(state: &Truth, all: &mut PrometheusEncoder) {
+fn encode_stages(state: &ClusterState, encoder: &mut PrometheusEncoder) {
     let mut stages: BTreeMap<_, u64> = BTreeMap::new();
     for run in state.runs.values() {
         for (name, progress) in &run.stages {
@@ -207,44 +225,47 @@ fn stages(state: &Truth, all: &mut PrometheusEncoder) {
             *stages.entry(labels).or_default() += 1;
         }
     }
+
     let help = "Stages of the runs in the live state, by state and kind.";
-    let mut family = all.gauge("runyard_stages", help);
+    let mut family = encoder.gauge("runyard_stages", help);
     for ((state, kind), count) in stages {
         family.sample(&[("state", state), ("kind", kind)], count as f64);
     }
 }
 
-fn queue(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
+fn encode_queue(ctx: &ServerContext, state: &ClusterState, encoder: &mut PrometheusEncoder) {
     let now = ctx.replicated.elapsed(state);
     // Always report the default project, even with an empty queue, so that an alert can distinguish
     // 0 from absent.
-    let default = runyard_types::ProjectName::default_project();
-    let mut waiting = BTreeMap::from([((default, PLACE), 0_u64)]);
+    let default_project = runyard_types::ProjectName::default_project();
+    let mut waiting = BTreeMap::from([((default_project, REASON_PLACE), 0_u64)]);
     let mut oldest: BTreeMap<_, TimestampMs> = BTreeMap::new();
     for task in state.queued.iter().filter_map(|key| state.tasks.get(key)) {
         let project = &task.key.project;
-        let reason = if task.not_before > now { "pause" } else { PLACE };
+        let reason = if task.not_before > now { "pause" } else { REASON_PLACE };
         *waiting.entry((project.clone(), reason)).or_default() += 1;
         if let Some(since) = task.queued_at {
-            let first = oldest.entry(project).or_insert(since);
-            *first = since.min(*first);
+            let earliest = oldest.entry(project).or_insert(since);
+            *earliest = since.min(*earliest);
         }
     }
-    let mut family = all.gauge(
+
+    let mut family = encoder.gauge(
         "runyard_queue_depth",
         "Waiting tasks, by project and reason: `place` is waiting for placement, `pause` for a retry backoff.",
     );
     for ((project, reason), count) in waiting {
         family.sample(&[("queue", project.as_str()), ("reason", reason)], count as f64);
     }
+
     let help = "When the longest-waiting task started waiting, by project.";
-    let mut family = all.gauge("runyard_queue_oldest_timestamp_seconds", help);
+    let mut family = encoder.gauge("runyard_queue_oldest_timestamp_seconds", help);
     for (project, since) in oldest {
         family.sample(&[("queue", project.as_str())], since.0 as f64 / 1_000.0);
     }
 }
 
-fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
+fn encode_fleet(state: &ClusterState, encoder: &mut PrometheusEncoder) {
     let now_ms = wall_ms();
     let mut nodes: BTreeMap<_, u64> = BTreeMap::new();
     let mut devices: BTreeMap<_, u64> = BTreeMap::new();
@@ -256,35 +277,41 @@ fn fleet(state: &Truth, all: &mut PrometheusEncoder) {
             *devices.entry((device_state(node, device), device.model.as_str())).or_default() += 1;
         }
     }
+
     let help = "Nodes, by liveness, eligibility and health.";
-    let mut family = all.gauge("runyard_nodes", help);
+    let mut family = encoder.gauge("runyard_nodes", help);
     for ((liveness, eligibility, health), count) in nodes {
         let labels = [("liveness", liveness), ("eligibility", eligibility), ("health", health)];
         family.sample(&labels, count as f64);
     }
-    let is_idle = |key: &&WorkerKey| state.worker(key).is_some_and(|(_, own)| own.idle.is_some());
+
+    let is_idle =
+        |key: &&WorkerKey| state.worker(key).is_some_and(|(_, worker)| worker.idle.is_some());
     let idle = state.nodes.values().flat_map(|node| node.workers.iter()).filter(is_idle).count();
-    all.gauge(
-        "runyard_workers_idle",
-        "Workers whose devices have been idle for longer than their stage allows.",
-    )
-    .sample(&[], idle as f64);
-    let mut family = all.gauge("runyard_gpus", "Devices, by state and model.");
+    encoder
+        .gauge(
+            "runyard_workers_idle",
+            "Workers whose devices have been idle for longer than their stage allows.",
+        )
+        .sample(&[], idle as f64);
+
+    let mut family = encoder.gauge("runyard_gpus", "Devices, by state and model.");
     for ((state, model), count) in devices {
         family.sample(&[("state", state), ("model", model)], count as f64);
     }
 }
 
 /// Adds the metrics on connectivity between nodes, which gangs depend on.
-fn links(ctx: &ServerContext, state: &Truth, all: &mut PrometheusEncoder) {
-    let apart = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
-    all.gauge(
+fn encode_connectivity(ctx: &ServerContext, state: &ClusterState, encoder: &mut PrometheusEncoder) {
+    let isolated = state.nodes.values().filter(|node| !node.apart.is_empty()).count();
+    encoder.gauge(
         "runyard_nodes_apart",
         "Nodes excluded from gangs because of failed connectivity to or from their neighbours; `runyard \
          nodes get` shows why.",
     )
-    .sample(&[], apart as f64);
-    let mut family = all.gauge(
+    .sample(&[], isolated as f64);
+
+    let mut family = encoder.gauge(
         "runyard_node_link_bytes_per_second",
         "Highest bandwidth between a node and any of its neighbours in the latest probes.",
     );
@@ -306,19 +333,19 @@ fn liveness(node: &Node, now_ms: u64) -> &'static str {
 }
 
 /// Returns the GPU metrics of recently seen nodes.
-fn gpus(ctx: &ServerContext, state: &Truth) -> Vec<GpuMetrics> {
-    let is_heard = |node: &&std::sync::Arc<Node>| {
+fn gpus(ctx: &ServerContext, state: &ClusterState) -> Vec<GpuMetrics> {
+    let is_recently_seen = |node: &&std::sync::Arc<Node>| {
         let silence = ctx.live.silence(&node.name);
-        silence.is_some_and(|heard| heard.silent_ms <= SAMPLE_AGE_MS_MAX)
+        silence.is_some_and(|silence| silence.silent_ms <= SAMPLE_AGE_MS_MAX)
     };
-    let of = |node: &std::sync::Arc<Node>| {
+    let node_gpus = |node: &std::sync::Arc<Node>| {
         let devices = ctx.live.devices(&node.name);
         devices
             .into_iter()
             .filter_map(|device| GpuMetrics::new(node.name.as_str(), device))
             .collect::<Vec<_>>()
     };
-    state.nodes.values().filter(is_heard).flat_map(of).collect()
+    state.nodes.values().filter(is_recently_seen).flat_map(node_gpus).collect()
 }
 
 fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
@@ -339,8 +366,8 @@ fn device_state(node: &Node, device: &NodeDevice) -> &'static str {
 
 /// Adds metrics for joining devices to runs, instead of putting run labels on every series. Shares
 /// have a family of their own, because a join on the info metric needs one series per device.
-fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
-    let mut family = all.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
+fn encode_allocation_metrics(state: &ClusterState, encoder: &mut PrometheusEncoder) {
+    let mut family = encoder.gauge("runyard_gpu_allocation_info", "Which run holds a device.");
     for node in state.nodes.values() {
         for device in &node.devices {
             let Some(holder) = node.used.devices.get(&device.uuid) else { continue };
@@ -348,6 +375,7 @@ fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
             family.sample(&labels.each_ref().map(|(name, value)| (*name, value.as_str())), 1.0);
         }
     }
+
     // Tasks of one stage have the same labels, so their shares of a device are summed.
     let mut shares: BTreeMap<_, u32> = BTreeMap::new();
     for node in state.nodes.values() {
@@ -358,8 +386,9 @@ fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
             }
         }
     }
+
     let help = "The part of a shared device that a stage holds, from 0 to 1.";
-    let mut family = all.gauge("runyard_gpu_share_ratio", help);
+    let mut family = encoder.gauge("runyard_gpu_share_ratio", help);
     for (labels, thousandths) in shares {
         let labels = labels.each_ref().map(|(name, value)| (*name, value.as_str()));
         family.sample(&labels, f64::from(thousandths) / 1_000.0);
@@ -367,7 +396,7 @@ fn encode_allocation_metrics(state: &Truth, all: &mut PrometheusEncoder) {
 }
 
 fn allocation_labels(
-    state: &Truth,
+    state: &ClusterState,
     node: &Node,
     device: &NodeDevice,
     holder: &WorkerKey,
@@ -378,6 +407,7 @@ fn allocation_labels(
         runyard_types::Parent::Stage { stage, .. } => stage.to_string(),
         runyard_types::Parent::Revision { .. } => String::new(),
     };
+
     [
         ("node", node.name.to_string()),
         ("gpu", device.index.to_string()),

@@ -28,7 +28,7 @@ struct StaticFile {
     content_type: &'static str,
     bytes: Bytes,
     /// The quoted hash of `bytes`.
-    tag: String,
+    etag: String,
     gzipped: OnceLock<Option<Bytes>>,
 }
 
@@ -63,8 +63,8 @@ impl StaticFile {
             Some("svg") => "image/svg+xml",
             _ => "text/plain; charset=utf-8",
         };
-        let tag = format!("\"{}\"", &blake3::hash(&bytes).to_hex()[..16]);
-        Self { content_type, bytes, tag, gzipped: OnceLock::new() }
+        let etag = format!("\"{}\"", &blake3::hash(&bytes).to_hex()[..16]);
+        Self { content_type, bytes, etag, gzipped: OnceLock::new() }
     }
 
     /// Browsers revalidate the file on every request, so an upgrade needs no manual reload. The ETag
@@ -72,12 +72,15 @@ impl StaticFile {
     fn respond(&self, headers: &HeaderMap) -> Response {
         let caching = [
             (CACHE_CONTROL, "no-cache".to_owned()),
-            (ETAG, format!("W/{}", self.tag)),
+            (ETAG, format!("W/{}", self.etag)),
             (VARY, ACCEPT_ENCODING.to_string()),
         ];
-        if list(headers, &IF_NONE_MATCH).any(|tag| tag.trim_start_matches("W/") == self.tag) {
+        if header_items(headers, &IF_NONE_MATCH)
+            .any(|etag| etag.trim_start_matches("W/") == self.etag)
+        {
             return (StatusCode::NOT_MODIFIED, caching).into_response();
         }
+
         let content_type = [(CONTENT_TYPE, self.content_type)];
         match accepts_gzip(headers).then(|| self.gzipped()).flatten() {
             Some(bytes) => {
@@ -97,13 +100,16 @@ impl StaticFile {
 }
 
 /// Iterates over the items of a header that is a comma-separated list.
-fn list<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+fn header_items<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = &'a str> + use<'a> {
     let values = headers.get_all(name.clone()).into_iter();
     values.filter_map(|value| value.to_str().ok()).flat_map(|line| line.split(',')).map(str::trim)
 }
 
 fn accepts_gzip(headers: &HeaderMap) -> bool {
-    list(headers, &ACCEPT_ENCODING).any(|item| {
+    header_items(headers, &ACCEPT_ENCODING).any(|item| {
         let (coding, weight) = item.split_once(';').unwrap_or((item, "q=1"));
         let weight = weight.trim().trim_start_matches("q=").parse::<f32>();
         coding.trim().eq_ignore_ascii_case("gzip") && weight.is_ok_and(|weight| weight > 0.0)

@@ -25,7 +25,7 @@ use self::gate_diff::{DiffQuery, GateDiffJob};
 use self::job::{PreviewJob, TableJob};
 use super::api;
 use super::files::{self, FileQuery};
-use super::login::request;
+use super::login::authenticated_request;
 use crate::api::models::ModelsService;
 use crate::context::ServerContext;
 use crate::http_error::ApiError;
@@ -38,10 +38,11 @@ pub(super) async fn table(
         let problem = "only .csv, .tsv, .jsonl, .ndjson, .parquet and .pq files are read as tables";
         return Err(Status::invalid_argument(problem).into());
     }
+
     let (project, content) = files::find_file(&ctx, &query).await?;
     let job =
         TableJob { path: query.path, size: content.size, depth: content.depth, id: content.id };
-    answer(&ctx, &project, &PreviewJob::Table(job)).await
+    run_preview(&ctx, &project, &PreviewJob::Table(job)).await
 }
 
 pub(super) async fn gate_diff(
@@ -50,14 +51,15 @@ pub(super) async fn gate_diff(
     Path(target): Path<String>,
     Query(query): Query<DiffQuery>,
 ) -> Result<Response, ApiError> {
-    let project = api::project(&query.project)?;
-    let ask = request(&headers, GetGateRequest { project: project.to_string(), target })?;
-    let gate = ModelsService::new(ctx.clone()).get_gate(ask).await?.into_inner();
+    let project = api::parse_project(&query.project)?;
+    let request =
+        authenticated_request(&headers, GetGateRequest { project: project.to_string(), target })?;
+    let gate = ModelsService::new(ctx.clone()).get_gate(request).await?.into_inner();
     let job = PreviewJob::GateDiff(Box::new(GateDiffJob::new(&gate, &query)?));
-    answer(&ctx, &project, &job).await
+    run_preview(&ctx, &project, &job).await
 }
 
-async fn answer(
+async fn run_preview(
     ctx: &ServerContext,
     project: &ProjectName,
     job: &PreviewJob,

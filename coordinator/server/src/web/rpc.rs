@@ -17,6 +17,7 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use runyard_proto::JsonMethod;
 use runyard_support::error_chain;
 use runyard_transport::ConnectInfo;
+use runyard_transport::task::blocking;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -89,10 +90,11 @@ pub(super) async fn call(
             "the HTTP API does not serve the method {name:?}; use the CLI or gRPC"
         ))
     })?;
+
     let (parts, body) = request.into_parts();
     let message = read_request(&method, &parts.headers, body).await?;
-    let Ok(answer) = services.0.oneshot(grpc_request(&path, &parts, &message)?).await;
-    let json = read_response(method, answer).await.map_err(ApiError);
+    let Ok(response) = services.0.oneshot(grpc_request(&path, &parts, &message)?).await;
+    let json = read_response(method, response).await.map_err(ApiError);
     let json = json.map(|json| ([(CONTENT_TYPE, "application/json")], json));
     Ok((Extension(AuditedAsRpc), json).into_response())
 }
@@ -109,6 +111,7 @@ async fn read_request(
     if !media_type.trim().eq_ignore_ascii_case("application/json") {
         return Err(Status::invalid_argument("send the header `Content-Type: application/json`"));
     }
+
     let (json, _) = collect(body, REQUEST_BYTES_MAX, "request").await?;
     let fields: Map<String, Value> = serde_json::from_slice(&json).map_err(|error| {
         Status::invalid_argument(format!("the request is not a JSON object: {error}"))
@@ -118,6 +121,7 @@ async fn read_request(
             "`follow` is not supported here; use /api/v1/events/stream or /api/v1/logs",
         ));
     }
+
     method.encode_request(&json).map_err(|error| Status::invalid_argument(error_chain(&error)))
 }
 
@@ -126,6 +130,7 @@ fn grpc_request(path: &str, caller: &Parts, message: &[u8]) -> Result<Request, S
     let mut token = HeaderValue::try_from(credentials(&caller.headers)?)
         .map_err(|_| Status::unauthenticated("the token contains invalid characters"))?;
     token.set_sensitive(true);
+
     let mut request =
         Request::post(path).header(CONTENT_TYPE, "application/grpc").header(AUTHORIZATION, token);
     if let Some(key) = caller.headers.get(IDEMPOTENCY_KEY) {
@@ -134,6 +139,7 @@ fn grpc_request(path: &str, caller: &Parts, message: &[u8]) -> Result<Request, S
     if let Some(info) = caller.extensions.get::<ConnectInfo>() {
         request = request.extension(info.clone());
     }
+
     let frame = [&[0][..], &(message.len() as u32).to_be_bytes()[..], message].concat();
     request.body(Body::from(frame)).map_err(|error| grpc_status::internal(&error))
 }
@@ -147,8 +153,9 @@ async fn read_response(method: JsonMethod, response: Response) -> Result<Vec<u8>
     if status.code() != Code::Ok {
         return Err(status);
     }
+
     // Thousands of tasks or points take a while.
-    tokio::task::spawn_blocking(move || to_json(&method, &frames))
+    blocking(move || to_json(&method, &frames))
         .await
         .map_err(grpc_status::task_failed("encode the response as JSON"))?
 }
@@ -156,9 +163,9 @@ async fn read_response(method: JsonMethod, response: Response) -> Result<Vec<u8>
 fn to_json(method: &JsonMethod, mut frames: &[u8]) -> Result<Vec<u8>, Status> {
     let (open, close) = if method.is_streaming() { ("{\"items\":[", "]}") } else { ("", "") };
     let mut json = Vec::from(open);
-    while let Some((&[_, a, b, c, d], rest)) = frames.split_first_chunk::<5>() {
+    while let Some((&[_compressed, length @ ..], rest)) = frames.split_first_chunk::<5>() {
         let (message, rest) = rest
-            .split_at_checked(u32::from_be_bytes([a, b, c, d]) as usize)
+            .split_at_checked(u32::from_be_bytes(length) as usize)
             .ok_or_else(|| Status::internal("the service sent a truncated message"))?;
         if json.len() > open.len() {
             json.push(b',');
@@ -166,6 +173,7 @@ fn to_json(method: &JsonMethod, mut frames: &[u8]) -> Result<Vec<u8>, Status> {
         method.write_response(message, &mut json).map_err(|error| grpc_status::internal(&error))?;
         frames = rest;
     }
+
     json.extend_from_slice(close.as_bytes());
     Ok(json)
 }
@@ -174,20 +182,22 @@ fn to_json(method: &JsonMethod, mut frames: &[u8]) -> Result<Vec<u8>, Status> {
 async fn collect(
     body: Body,
     bytes_max: usize,
-    what: &str,
+    body_name: &str,
 ) -> Result<(Bytes, Option<HeaderMap>), Status> {
     match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
-        Ok(Ok(all)) => {
-            let trailers = all.trailers().cloned();
-            Ok((all.to_bytes(), trailers))
+        Ok(Ok(collected)) => {
+            let trailers = collected.trailers().cloned();
+            Ok((collected.to_bytes(), trailers))
         }
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(Status::out_of_range(format!(
-            "the {what} exceeds the limit of {} KiB; ask for less at a time",
+            "the {body_name} exceeds the limit of {} KiB; ask for less at a time",
             bytes_max >> 10
         ))),
-        Ok(Err(error)) => Err(Status::cancelled(format!("failed to read the {what}: {error}"))),
+        Ok(Err(error)) => {
+            Err(Status::cancelled(format!("failed to read the {body_name}: {error}")))
+        }
         Err(_) => Err(Status::deadline_exceeded(format!(
-            "timed out after {BODY_TIMEOUT:?} waiting for the end of the {what}"
+            "timed out after {BODY_TIMEOUT:?} waiting for the end of the {body_name}"
         ))),
     }
 }

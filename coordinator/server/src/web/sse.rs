@@ -21,7 +21,7 @@ use crate::http_error::ApiError;
 const STREAMS_MAX: usize = 512;
 /// Maximum number of events buffered for a slow client. Beyond that, backpressure blocks the
 /// source.
-const WAITING_MAX: usize = 64;
+const BUFFERED_EVENTS_MAX: usize = 64;
 
 static STREAMS: Semaphore = Semaphore::const_new(STREAMS_MAX);
 
@@ -32,63 +32,66 @@ pub(super) type SseSource<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Se
 ///
 /// A browser reconnects automatically after a lost connection. After `end` or `failed`, the page
 /// closes the stream.
-pub(super) fn answer<T: Send + 'static>(
+pub(super) fn respond<T: Send + 'static>(
     ctx: &ServerContext,
-    pass: AuthzContext,
+    authorization: AuthzContext,
     mut source: SseSource<T>,
-    mut show: impl FnMut(T) -> Option<Event> + Send + 'static,
+    mut to_event: impl FnMut(T) -> Option<Event> + Send + 'static,
 ) -> Result<Response, ApiError> {
     let permit = STREAMS.try_acquire().map_err(|_| {
         Status::resource_exhausted(format!(
             "too many open streams (limit {STREAMS_MAX}); close some pages, or use `runyard logs`"
         ))
     })?;
-    let (send, receive) = mpsc::channel::<Result<Event, Infallible>>(WAITING_MAX);
+
+    let (sender, receiver) = mpsc::channel::<Result<Event, Infallible>>(BUFFERED_EVENTS_MAX);
     let ctx = ctx.clone();
     drop(task::spawn("page-stream", async move {
         let _permit = permit;
-        let give = async {
-            let last = loop {
+        let forward = async {
+            let final_event = loop {
                 match source.next().await {
                     Some(Ok(message)) => {
-                        if let Some(event) = show(message)
-                            && send.send(Ok(event)).await.is_err()
+                        if let Some(event) = to_event(message)
+                            && sender.send(Ok(event)).await.is_err()
                         {
                             return;
                         }
                     }
-                    Some(Err(status)) => break failed(&status),
+                    Some(Err(status)) => break failure_event(&status),
                     None => break Event::default().event("end").data("{}"),
                 }
             };
-            let _ = send.send(Ok(last)).await;
+            let _ = sender.send(Ok(final_event)).await;
         };
-        let refused = tokio::select! {
-            // Cancel-safe: cancelling `give` just ends the stream, and the other branches wait on a
+
+        let refusal = tokio::select! {
+            // Cancel-safe: cancelling `forward` just ends the stream, and the other branches wait on a
             // timer and for a channel to close.
-            () = give => return,
-            refused = refused(&ctx, &pass) => refused,
-            () = send.closed() => return,
+            () = forward => return,
+            refusal = wait_for_revocation(&ctx, &authorization) => refusal,
+            () = sender.closed() => return,
         };
         // Do not wait for a stalled client. If it reads again, it finds that the stream has ended.
-        let _ = send.try_send(Ok(failed(&refused)));
+        let _ = sender.try_send(Ok(failure_event(&refusal)));
     }));
-    Ok(Sse::new(ReceiverStream::new(receive)).keep_alive(KeepAlive::default()).into_response())
+
+    Ok(Sse::new(ReceiverStream::new(receiver)).keep_alive(KeepAlive::default()).into_response())
 }
 
 /// Waits until the caller loses authorization, and returns the error. This works even while the
 /// client is not reading.
-async fn refused(ctx: &ServerContext, pass: &AuthzContext) -> Status {
-    let mut look = tokio::time::interval(POLL_INTERVAL);
+async fn wait_for_revocation(ctx: &ServerContext, authorization: &AuthzContext) -> Status {
+    let mut ticks = tokio::time::interval(POLL_INTERVAL);
     loop {
-        look.tick().await;
-        if let Err(status) = pass.permit(&ctx.replicated.local_view().state) {
+        ticks.tick().await;
+        if let Err(status) = authorization.permit(&ctx.replicated.local_view().state) {
             return status;
         }
     }
 }
 
-fn failed(status: &Status) -> Event {
+fn failure_event(status: &Status) -> Event {
     let code = if status.code() == tonic::Code::OutOfRange { "compacted" } else { "refused" };
     Event::default()
         .event("failed")
@@ -112,7 +115,7 @@ mod tests {
             Ok::<_, Status>(())
         }));
         let show = |()| Some(Event::default().data("x"));
-        let answer = answer(&stage.ctx, stage.pass(), Box::pin(source), show);
+        let answer = respond(&stage.ctx, stage.pass(), Box::pin(source), show);
         let answer = answer.expect("it is open");
         stage.revoke().await;
         let end = tokio::time::timeout(Duration::from_secs(60), is_open.recv()).await;

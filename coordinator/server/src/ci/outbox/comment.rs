@@ -1,6 +1,6 @@
 //! Renders the pull request comment: warnings first, then one section per pipeline file.
 //!
-//! Run, stage and project names cannot contain Markdown. All other text goes through [`text`] or
+//! Run, stage and project names cannot contain Markdown. All other text goes through [`escape`] or
 //! [`code_block`].
 
 use runyard_forge::StatusState;
@@ -38,11 +38,13 @@ pub(super) fn render(reports: &[CheckReport], chars_max: usize) -> String {
     if reports.is_empty() {
         return "No pipeline runs for the current commit.".to_owned();
     }
+
     let warnings: Vec<String> = reports.iter().filter_map(gate_warning).collect();
     let mut sections: Vec<_> = reports
         .iter()
         .map(|report| (report, Detail::Full, section(report, Detail::Full)))
         .collect();
+
     loop {
         let parts = warnings.iter().chain(sections.iter().map(|(_, _, text)| text));
         let body = disarm_commands(&parts.cloned().collect::<Vec<_>>().join("\n\n"));
@@ -70,7 +72,7 @@ fn disarm_commands(body: &str) -> String {
 fn gate_warning(report: &CheckReport) -> Option<String> {
     let run = report.run.as_ref().filter(|run| !run.changed_gates.is_empty())?;
     let consequence = match report.gate_approver() {
-        Some(approver) => format!("The change was approved by {}.", text(approver)),
+        Some(approver) => format!("The change was approved by {}.", escape(approver)),
         None => format!(
             "The status cannot succeed until an operator has reviewed the change and run `{}`.",
             run.approve_command()
@@ -78,25 +80,32 @@ fn gate_warning(report: &CheckReport) -> Option<String> {
     };
     Some(format!(
         "> ⚠️ **This pull request changes how it is judged**: {} in {}.\n> {consequence}",
-        list(&run.changed_gates),
-        text(&report.check.file)
+        name_list(&run.changed_gates),
+        escape(&report.check.file)
     ))
 }
 
 fn section(report: &CheckReport, detail: Detail) -> String {
     let check = &report.check;
-    let mark = match status::render(report).state {
+    let icon = match status::render(report).state {
         StatusState::Pending => "⏳",
         StatusState::Success => "✅",
         StatusState::Failure => "❌",
         StatusState::Error => "⚠️",
     };
+
     let commit: String = check.commit.chars().take(12).collect();
-    let mut facts = vec![format!("commit {}", text(&commit)), text(&check.file)];
+    let mut facts = vec![format!("commit {}", escape(&commit)), escape(&check.file)];
     let (state, body) = match (&check.outcome, &report.run) {
-        (CheckOutcome::Skipped(reason), _) => ("skipped".to_owned(), no_run(reason, detail)),
-        (CheckOutcome::Waiting(reason), _) => ("waiting".to_owned(), no_run(reason, detail)),
-        (CheckOutcome::Failed(reason), _) => ("cannot run".to_owned(), no_run(reason, detail)),
+        (CheckOutcome::Skipped(reason), _) => {
+            ("skipped".to_owned(), no_run_paragraphs(reason, detail))
+        }
+        (CheckOutcome::Waiting(reason), _) => {
+            ("waiting".to_owned(), no_run_paragraphs(reason, detail))
+        }
+        (CheckOutcome::Failed(reason), _) => {
+            ("cannot run".to_owned(), no_run_paragraphs(reason, detail))
+        }
         (CheckOutcome::Run { run, .. }, None) => {
             ("no result".to_owned(), vec![format!("Run {run} was deleted.")])
         }
@@ -106,19 +115,21 @@ fn section(report: &CheckReport, detail: Detail) -> String {
             (headline(report, run), run_paragraphs(run, &check.commit, detail))
         }
     };
-    let heading = format!("## {mark} {}: {state}", text(&check.context));
-    let shortened = (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
-    let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(shortened);
+
+    let heading = format!("## {icon} {}: {state}", escape(&check.context));
+    let length_note =
+        (detail < Detail::Full).then(|| "Details are left out for length.".to_owned());
+    let paragraphs = [heading, facts.join(" · ")].into_iter().chain(body).chain(length_note);
     paragraphs.collect::<Vec<_>>().join("\n\n")
 }
 
 /// Explains why no run started. A reason of several lines holds a file's diagnostics.
-fn no_run(reason: &str, detail: Detail) -> Vec<String> {
+fn no_run_paragraphs(reason: &str, detail: Detail) -> Vec<String> {
     let reason = reason.trim_end();
     if reason.contains('\n') && detail > Detail::Verdict {
         return vec![code_block("text", &shorten(reason, DIAGNOSTICS_CHARS_MAX))];
     }
-    vec![format!("Reason: {}", text(reason.lines().next().unwrap_or_default()))]
+    vec![format!("Reason: {}", escape(reason.lines().next().unwrap_or_default()))]
 }
 
 fn headline(report: &CheckReport, run: &RunSummary) -> String {
@@ -145,53 +156,60 @@ fn run_paragraphs(run: &RunSummary, commit: &str, detail: Detail) -> Vec<String>
             "This commit comes from a fork. To run it after a review, use `{}`, or comment \
              `/runyard run {}` if you have write access.",
             run.approve_command(),
-            text(commit)
+            escape(commit)
         ),
         HoldReason::StageApproval(stage) => {
             format!("A stage is waiting for `{}`.", run.approve_stage_command(stage))
         }
         HoldReason::Behind(earlier) => format!("It starts after {earlier} has finished."),
     }));
-    paragraphs.extend(run.cancelled.as_ref().map(|reason| format!("It was {}", text(reason))));
+    paragraphs.extend(run.cancelled.as_ref().map(|reason| format!("It was {}", escape(reason))));
+
     for StageSummary { name, sweep, .. } in &run.stages {
         if let Some(winner) = sweep.as_ref().and_then(|sweep| sweep.winner.as_ref()) {
-            let (stage, command) = (text(name.as_str()), run.show_sweep_command(name));
-            paragraphs.push(format!("Sweep {stage}: {}. See `{command}`.", text(winner)));
+            let (stage, command) = (escape(name.as_str()), run.show_sweep_command(name));
+            paragraphs.push(format!("Sweep {stage}: {}. See `{command}`.", escape(winner)));
         }
     }
+
     for gate in &run.gates {
         let has_table = detail >= Detail::Tables && !gate.markdown.is_empty();
         // The table has the verdict, but not the gate's name, objections or an approver's decision.
         let involves_approver =
             gate.outcome.approver.is_some() || !gate.outcome.objections.is_empty();
         if !has_table || run.gates.len() > 1 || involves_approver {
-            paragraphs.push(format!("Stage {}", text(&join_lines(&status::describe_gate(gate)))));
+            paragraphs.push(format!("Stage {}", escape(&join_lines(&status::describe_gate(gate)))));
         }
         paragraphs.extend(has_table.then(|| gate.markdown.trim().to_owned()));
         let not_promoted = gate.outcome.not_promoted.as_deref();
-        paragraphs.extend(not_promoted.map(|reason| format!("Not promoted: {}.", text(reason))));
+        paragraphs.extend(not_promoted.map(|reason| format!("Not promoted: {}.", escape(reason))));
     }
     paragraphs.extend(run.waiting_gate().map(|gate| {
         format!("An approver can accept the model with `{}`.", run.approve_gate_command(gate))
     }));
+
     for task in &run.failures {
-        paragraphs.push(format!("**{}** {}", text(&task.name), text(&task.ending())));
+        paragraphs.push(format!("**{}** {}", escape(&task.name), escape(&task.ending())));
         if detail == Detail::Full && !task.log.is_empty() {
             paragraphs.push(code_block("text", &task.log));
         }
     }
+
     // The comment is not edited as stages progress, so it lists them only once there is a result.
     if run.state.is_final() || !run.gates.is_empty() {
         paragraphs.extend((detail == Detail::Full).then(|| stage_table(&run.stages)));
         paragraphs.extend(run.skipped_releases.as_ref().map(|(releases, reason)| {
-            format!("Skipped because {}: {}.", text(reason), list(releases))
+            format!("Skipped because {}: {}.", escape(reason), name_list(releases))
         }));
     }
+
     if detail > Detail::Verdict {
-        paragraphs.extend(run.warnings.iter().map(|one| format!("Warning: {}", text(one))));
+        paragraphs
+            .extend(run.warnings.iter().map(|warning| format!("Warning: {}", escape(warning))));
     }
     if !run.withheld_secrets.is_empty() {
-        paragraphs.push(format!("Secrets withheld from this run: {}", list(&run.withheld_secrets)));
+        paragraphs
+            .push(format!("Secrets withheld from this run: {}", name_list(&run.withheld_secrets)));
     }
     paragraphs
 }
@@ -216,6 +234,7 @@ fn stage_table(stages: &[StageSummary]) -> String {
                 format!("{count} {}", state.as_str())
             }
         });
+
         let result = match sweep {
             Some(_) => progress.state().as_str().to_owned(),
             None => results.collect::<Vec<_>>().join(", "),
@@ -225,7 +244,7 @@ fn stage_table(stages: &[StageSummary]) -> String {
             (_, 1) => "yes".to_owned(),
             _ => format!("{cached} of {total}"),
         };
-        table.push_str(&format!("\n| {} | {result} | {cached} |", text(name.as_str())));
+        table.push_str(&format!("\n| {} | {result} | {cached} |", escape(name.as_str())));
     }
     table
 }
@@ -239,8 +258,9 @@ fn gpu_hours(device_ms: u64) -> Option<String> {
     }
 }
 
-fn list(names: &[impl ToString]) -> String {
-    let shown: Vec<_> = names.iter().take(NAMES_MAX).map(|name| text(&name.to_string())).collect();
+fn name_list(names: &[impl ToString]) -> String {
+    let shown: Vec<_> =
+        names.iter().take(NAMES_MAX).map(|name| escape(&name.to_string())).collect();
     match names.len() - shown.len() {
         0 => shown.join(", "),
         more => format!("{} and {more} more", shown.join(", ")),
@@ -248,6 +268,6 @@ fn list(names: &[impl ToString]) -> String {
 }
 
 /// Returns users' text as one short line without Markdown, links or mentions.
-fn text(text: &str) -> String {
+fn escape(text: &str) -> String {
     escape_markdown(&shorten(text, TEXT_CHARS_MAX))
 }

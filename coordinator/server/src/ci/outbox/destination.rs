@@ -21,7 +21,7 @@ pub(super) enum DestinationId {
 
 impl DestinationId {
     /// Returns where an item goes. `None` if its key and message do not match.
-    pub(super) fn of(key: &OutboxKey, item: &OutboxItem) -> Option<Self> {
+    pub(super) fn for_item(key: &OutboxKey, item: &OutboxItem) -> Option<Self> {
         match (key, &item.message) {
             (
                 OutboxKey::Notification { project, .. },
@@ -32,15 +32,16 @@ impl DestinationId {
     }
 
     /// Returns a digest that changes with the destination's settings and secrets.
-    fn configuration(&self, state: &State) -> Digest {
-        let version = |project: &ProjectName, name: &SecretName| {
+    fn config_digest(&self, state: &State) -> Digest {
+        let secret_version = |project: &ProjectName, name: &SecretName| {
             let secret = state.secrets.get(&(project.clone(), name.clone()));
             secret.map(|secret| (secret.revision, secret.set_at))
         };
         Digest::of(&match self {
-            Self::Webhook(project, url) => encode(&version(project, url)),
+            Self::Webhook(project, url) => encode(&secret_version(project, url)),
             Self::Repository(key) => encode(&state.ci.repositories.get(key).map(|repository| {
-                let secrets = repository.settings.credentials().map(|name| version(&key.0, name));
+                let secrets =
+                    repository.settings.credentials().map(|name| secret_version(&key.0, name));
                 (repository.added_at, &repository.settings, secrets.collect::<Vec<_>>())
             })),
         })
@@ -62,8 +63,8 @@ pub(super) struct Destination {
     id: DestinationId,
     pub(super) queue: DeliveryQueue,
     is_sending: bool,
-    configuration: Option<Digest>,
-    /// How many polls of the repository had been requested at the last look.
+    config_digest: Option<Digest>,
+    /// How many polls of the repository had been requested at the last call of `start`.
     polls_requested: u64,
     /// The problem that was last logged and shown.
     problem: Option<Problem>,
@@ -78,7 +79,7 @@ impl Destination {
             id,
             queue: DeliveryQueue::default(),
             is_sending: false,
-            configuration: None,
+            config_digest: None,
             polls_requested: 0,
             problem: None,
             refused_kind: None,
@@ -105,8 +106,9 @@ impl Destination {
         if self.is_sending || self.queue.is_empty() {
             return None;
         }
-        let configuration = Some(self.id.configuration(state));
-        if std::mem::replace(&mut self.configuration, configuration) != configuration {
+
+        let config_digest = Some(self.id.config_digest(state));
+        if std::mem::replace(&mut self.config_digest, config_digest) != config_digest {
             self.queue.reset();
         }
         if let DestinationId::Repository(key) = &self.id {
@@ -115,10 +117,12 @@ impl Destination {
                 self.queue.retry_now();
             }
         }
+
         let expired = self.queue.expire(runyard_support::wall_ms());
         if expired > 0 {
             tracing::warn!(destination = %self.id, expired, "dropped expired outbox items");
         }
+
         let delivery = self.queue.next(now_ms)?;
         self.is_sending = true;
         Some(delivery)
@@ -134,11 +138,14 @@ impl Destination {
     ) {
         self.is_sending = false;
         self.queue.record(delivery, &outcome, now_ms);
-        let (destination, kind) = (&self.id, discriminant(&delivery.key));
+
+        let destination = &self.id;
+        let kind = discriminant(&delivery.key);
         match outcome {
             DeliveryOutcome::Unchanged | DeliveryOutcome::NotReady => return,
             DeliveryOutcome::Sent(_) => {
-                if self.queue.is_retrying() || self.refused_kind.is_some_and(|other| other != kind)
+                if self.queue.is_retrying()
+                    || self.refused_kind.is_some_and(|refused| refused != kind)
                 {
                     return;
                 }
@@ -152,14 +159,17 @@ impl Destination {
                     let Problem { error, remedy } = &problem;
                     tracing::warn!(%destination, error, remedy, "outbox delivery failed; retrying");
                 }
-                (self.problem, self.refused_kind) = (Some(problem), None);
+                self.problem = Some(problem);
+                self.refused_kind = None;
             }
             DeliveryOutcome::Refused(problem) => {
                 let Problem { error, remedy } = &problem;
                 tracing::warn!(%destination, error, remedy, "dropped a refused outbox item");
-                (self.problem, self.refused_kind) = (Some(problem), Some(kind));
+                self.problem = Some(problem);
+                self.refused_kind = Some(kind);
             }
         }
+
         if let DestinationId::Repository(key) = destination
             && ctx.replicated.local_view().state.ci.repositories.contains_key(key)
         {

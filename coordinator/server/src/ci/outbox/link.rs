@@ -2,40 +2,46 @@
 
 use std::fmt::Write as _;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use runyard_types::{ProjectName, RunName};
+
+/// The characters that could end a link in Markdown or Slack.
+const LINK_DELIMITERS: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'(')
+    .add(b')')
+    .add(b'<')
+    .add(b'>')
+    .add(b'|')
+    .add(b'\\')
+    .add(b'"')
+    .add(b'`');
 
 /// The web UI of one project.
 #[derive(Debug)]
 pub(super) struct PageLinks {
-    page: String,
+    base_url: String,
 }
 
 impl PageLinks {
-    /// Uses the `configured` address of the page, or this coordinator's `own` if that is empty.
-    pub(super) fn new(configured: &str, own: &str, project: &ProjectName) -> Self {
-        let base = if configured.is_empty() { own } else { configured };
-        let mut page = String::new();
-        for byte in base.trim_end_matches('/').bytes() {
-            // Encode whatever could end a link in Markdown or Slack.
-            if byte.is_ascii_graphic() && !b"()<>|\\\"`".contains(&byte) {
-                page.push(char::from(byte));
-            } else {
-                let _ = write!(page, "%{byte:02X}");
-            }
-        }
-        page.push('/');
+    /// Uses the configured URL of the web UI, or this coordinator's if that is empty.
+    pub(super) fn new(configured_url: &str, local_url: &str, project: &ProjectName) -> Self {
+        let url = if configured_url.is_empty() { local_url } else { configured_url };
+        let mut base_url =
+            utf8_percent_encode(url.trim_end_matches('/'), LINK_DELIMITERS).to_string();
+        base_url.push('/');
         if *project != ProjectName::default_project() {
-            let _ = write!(page, "?project={project}");
+            let _ = write!(base_url, "?project={project}");
         }
-        Self { page }
+        Self { base_url }
     }
 
     pub(super) fn run(&self, run: &RunName) -> String {
-        format!("{}#/runs/{run}", self.page)
+        format!("{}#/runs/{run}", self.base_url)
     }
 
     pub(super) fn deployments(&self) -> String {
-        format!("{}#/deployments", self.page)
+        format!("{}#/deployments", self.base_url)
     }
 }
 

@@ -26,23 +26,27 @@ pub(super) async fn send(
     key: &OutboxKey,
     message: &OutboxMessage,
 ) -> Result<(), DeliveryOutcome> {
-    let OutboxMessage::Notification { target, on, event, run } = message else { return Ok(()) };
+    let OutboxMessage::Notification { target, on: occasion, event, run } = message else {
+        return Ok(());
+    };
     let project = event.home();
     let secret =
         |name| ctx.repository_access.secret(&ctx.replicated.local_view().state, &project, name);
     let url = secret(&target.url)?;
-    let page = configured_page(&ctx.replicated.local_view().state, &project, run.as_ref());
-    let links = PageLinks::new(&page, &ctx.group.page, &project);
+
+    let ui_url = configured_ui_url(&ctx.replicated.local_view().state, &project, run.as_ref());
+    let links = PageLinks::new(&ui_url, &ctx.group.page, &project);
     let link = run.as_ref().map_or_else(|| links.deployments(), |run| links.run(run));
     let event = &with_candidate(&ctx.replicated.local_view().state, event);
+
     match &target.format {
-        NotifyFormat::Slack => send_slack(&url, &slack_text(*on, event, &link)).await?,
+        NotifyFormat::Slack => send_slack(&url, &slack_text(*occasion, event, &link)).await?,
         NotifyFormat::Json { signing_key } => {
             let signing_key = secret(signing_key)?;
             // Event numbers repeat across clusters and after a restore, hence the other parts.
             let id = format!("msg_{}", Digest::of(&encode(&(&ctx.group.id, key, event.at))));
             let now_s = runyard_support::wall_ms() / 1_000;
-            let body = json_body(&id, *on, event, &link);
+            let body = json_body(&id, *occasion, event, &link);
             send_signed(&url, signing_key.as_bytes(), &id, now_s, &body).await?;
         }
     }
@@ -51,7 +55,8 @@ pub(super) async fn send(
 
 /// Returns the event, adding to a deploy stage's request for approval what the stage would serve.
 fn with_candidate(state: &State, event: &Event) -> Event {
-    let (project, mut event) = (event.home(), event.clone());
+    let project = event.home();
+    let mut event = event.clone();
     if let EventKind::StageApprovalRequested { run, stage, reason, .. } = &mut event.kind
         && let Some(run) = state.run(&project, run)
         && let Some(candidate) = describe_candidate(state, run, stage)
@@ -63,16 +68,20 @@ fn with_candidate(state: &State, event: &Event) -> Event {
 
 /// Returns the web UI's address as set for the run's repository, or else for any repository of
 /// the project. Empty if there is none.
-fn configured_page(state: &State, project: &ProjectName, run: Option<&RunName>) -> String {
+fn configured_ui_url(state: &State, project: &ProjectName, run: Option<&RunName>) -> String {
     let trigger = run.and_then(|run| state.run(project, run)?.policy.trigger.as_ref());
-    let own = trigger.and_then(|trigger| state.repository(project, &trigger.repository));
-    let others = state.ci.repositories.values().filter(|other| other.project == *project);
-    let mut links = own.into_iter().chain(others).map(|repository| &repository.settings.link);
+    let run_repository = trigger.and_then(|trigger| state.repository(project, &trigger.repository));
+    let project_repositories =
+        state.ci.repositories.values().filter(|repository| repository.project == *project);
+    let mut links = run_repository
+        .into_iter()
+        .chain(project_repositories)
+        .map(|repository| &repository.settings.link);
     links.find(|link| !link.is_empty()).cloned().unwrap_or_default()
 }
 
-fn slack_text(on: NotifyOn, event: &Event, link: &str) -> String {
-    let title = match on {
+fn slack_text(occasion: NotifyOn, event: &Event, link: &str) -> String {
+    let title = match occasion {
         NotifyOn::RunFailed => "Run failed",
         NotifyOn::GateWaiting => "Gate is waiting for an approver",
         NotifyOn::GateRejected => "Gate rejected the model",
@@ -81,27 +90,29 @@ fn slack_text(on: NotifyOn, event: &Event, link: &str) -> String {
         NotifyOn::Alarm => "Deployment alarm",
         NotifyOn::ApprovalWaiting => "Waiting for approval",
     };
+
     // Slack-compatible services turn a bare `@channel` into a mention.
-    let text = |text: &str| escape_slack(&break_links(&plain(text)));
+    let escape = |text: &str| escape_slack(&break_links(&plain(text)));
     let message = shorten(&event.kind.message(), MESSAGE_CHARS_MAX);
     let message = match event.kind {
         // One line per check. Other messages may quote a program's output, which stays on one line.
-        EventKind::GateDecided { .. } => message.lines().map(text).collect::<Vec<_>>().join("\n"),
-        _ => text(&message),
+        EventKind::GateDecided { .. } => message.lines().map(escape).collect::<Vec<_>>().join("\n"),
+        _ => escape(&message),
     };
+
     format!(
         "{title}: <{}|{}> in project {}\n{message}",
         escape_slack(link),
-        text(&event.kind.subject()),
+        escape(&event.kind.subject()),
         event.home(),
     )
 }
 
-fn json_body(id: &str, on: NotifyOn, event: &Event, link: &str) -> Value {
+fn json_body(id: &str, occasion: NotifyOn, event: &Event, link: &str) -> Value {
     let since_epoch = Duration::from_millis(event.at.0).min(Duration::from_secs(SECONDS_MAX));
     json!({
         "id": id,
-        "event": on.as_str(),
+        "event": occasion.as_str(),
         "project": event.home().to_string(),
         "subject": event.kind.subject(),
         "message": event.kind.message(),

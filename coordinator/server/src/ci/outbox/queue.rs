@@ -6,14 +6,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use runyard_state::entity::{OutboxItem, OutboxKey};
+use runyard_transport::retry::Backoff;
 use runyard_types::Digest;
 
 use crate::repositories::problem::Problem;
 
 const BACKOFF_MS_MIN: u64 = 1_000;
-const BACKOFF_MS_MAX: u64 = 60_000;
+const BACKOFF: Backoff =
+    Backoff::new(Duration::from_millis(BACKOFF_MS_MIN), Duration::from_secs(60));
 /// Number of failures after which an item is set aside.
 const FAILURES_IN_ORDER_MAX: u32 = 3;
 /// Minimum time between two edits of one comment.
@@ -87,9 +90,9 @@ impl DeliveryQueue {
 
     /// Replaces the items. A new revision inherits the backoff of the one before it.
     pub(super) fn set_items(&mut self, items: Vec<(OutboxKey, Arc<OutboxItem>)>, now_ms: u64) {
-        let mut before = std::mem::take(&mut self.entries);
+        let mut previous = std::mem::take(&mut self.entries);
         for (key, item) in items {
-            let entry = match before.remove(&key) {
+            let entry = match previous.remove(&key) {
                 Some(entry) if entry.item.revision == item.revision => entry,
                 Some(entry) => QueueEntry { item, since_ms: now_ms, is_finished: false, ..entry },
                 None => QueueEntry {
@@ -110,6 +113,7 @@ impl DeliveryQueue {
         if now_ms < self.paused_until_ms.max(self.rate_limited_until_ms) {
             return None;
         }
+
         let was_just_edited = |key: &OutboxKey| {
             matches!(key, OutboxKey::Comment { .. })
                 && self.sent.get(key).is_some_and(|sent| now_ms < sent.at_ms + COMMENT_INTERVAL_MS)
@@ -119,6 +123,7 @@ impl DeliveryQueue {
         });
         let (key, entry) =
             due.min_by_key(|(_, entry)| (entry.set_aside_ms, entry.item.revision))?;
+
         Some(Delivery {
             key: key.clone(),
             item: Arc::clone(&entry.item),
@@ -163,7 +168,9 @@ impl DeliveryQueue {
         let Self { entries, .. } = std::mem::take(self);
         self.entries = entries;
         for entry in self.entries.values_mut() {
-            (entry.failures, entry.not_before_ms, entry.set_aside_ms) = (0, 0, None);
+            entry.failures = 0;
+            entry.not_before_ms = 0;
+            entry.set_aside_ms = None;
         }
     }
 
@@ -194,7 +201,8 @@ impl DeliveryQueue {
     fn finish(&mut self, delivery: &Delivery) {
         if let Some(entry) = self.entries.get_mut(&delivery.key) {
             entry.is_finished = entry.item.revision == delivery.item.revision;
-            (entry.failures, entry.set_aside_ms) = (0, None);
+            entry.failures = 0;
+            entry.set_aside_ms = None;
         }
     }
 
@@ -208,6 +216,7 @@ impl DeliveryQueue {
             entry.set_aside_ms = Some(now_ms);
             now_ms
         };
+
         let set_aside = self.entries.values().filter(|entry| entry.set_aside_ms.is_some()).count();
         let pause_ms = backoff_ms(u32::try_from(set_aside).unwrap_or(u32::MAX));
         self.paused_until_ms = in_order_until_ms.max(now_ms + pause_ms);
@@ -225,6 +234,5 @@ impl DeliveryQueue {
 
 /// Returns the delay after `failures` failures: 1 s, doubling up to the cap.
 fn backoff_ms(failures: u32) -> u64 {
-    let factor = 2_u64.saturating_pow(failures.saturating_sub(1));
-    BACKOFF_MS_MIN.saturating_mul(factor).min(BACKOFF_MS_MAX)
+    BACKOFF.ceiling(failures.saturating_sub(1)).as_millis() as u64
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use runyard_proto::v1::{LogRecord, LogsRequest};
 use runyard_text::{Sanitiser, TailScreen};
+use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
 
 use super::run_summary::{CheckReport, FailedTask, GateSummary};
@@ -30,7 +31,7 @@ pub(super) async fn add(ctx: ServerContext, mut report: CheckReport) -> CheckRep
 
 async fn add_verdict_table(ctx: &ServerContext, gate: &mut GateSummary) {
     let (ctx, key) = (ctx.clone(), gate.task.clone());
-    let read = tokio::task::spawn_blocking(move || {
+    let read = blocking(move || {
         let state = &ctx.replicated.local_view().state;
         Some(models::view::gate(&ctx, state, state.tasks.get(&key)?).markdown)
     });
@@ -43,6 +44,7 @@ async fn add_log(ctx: &ServerContext, task: &mut FailedTask) {
         task.log = last_lines(&Sanitiser::default().push(task.log.as_bytes())).to_owned();
         return;
     }
+
     let Some(rank) = task.rank else { return };
     let request = LogsRequest {
         project: task.key.project.to_string(),
@@ -51,6 +53,7 @@ async fn add_log(ctx: &ServerContext, task: &mut FailedTask) {
         tail_lines: LOG_LINES as u64,
         ..LogsRequest::default()
     };
+
     let (sink, mut records) = mpsc::channel(16);
     let mut screen = TailScreen::new(LOG_LINES, 2 * LOG_BYTES_MAX);
     let collect = async {
@@ -62,6 +65,7 @@ async fn add_log(ctx: &ServerContext, task: &mut FailedTask) {
     let read = futures::future::join(runs::logs::serve(ctx.clone(), request, sink), collect);
     // After a timeout, the lines so far are the last ones that can be had.
     let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
+
     let mut sanitiser = Sanitiser::default();
     let text: String = screen.finish().iter().map(|line| sanitiser.push(&line.bytes)).collect();
     task.log = last_lines(&text).to_owned();
@@ -69,11 +73,13 @@ async fn add_log(ctx: &ServerContext, task: &mut FailedTask) {
 
 fn last_lines(text: &str) -> &str {
     let text = last_bytes(text.trim_end(), LOG_BYTES_MAX);
-    text.rmatch_indices('\n').nth(LOG_LINES - 1).map_or(text, |(at, _)| &text[at + 1..])
+    text.rmatch_indices('\n').nth(LOG_LINES - 1).map_or(text, |(offset, _)| &text[offset + 1..])
 }
 
 fn last_bytes(text: &str, bytes_max: usize) -> &str {
-    (text.len().saturating_sub(bytes_max)..).find_map(|at| text.get(at..)).unwrap_or_default()
+    (text.len().saturating_sub(bytes_max)..)
+        .find_map(|offset| text.get(offset..))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -104,13 +104,13 @@ pub(super) struct FailedTask {
 }
 
 impl RunSummary {
-    pub(super) fn of(state: &State, run: &Run, link: String) -> Self {
+    pub(super) fn new(state: &State, run: &Run, link: String) -> Self {
         let withheld = run.policy.trigger.iter().flat_map(|trigger| &trigger.withheld_secrets);
         let releases: Vec<_> = run.pipeline.stages.iter().filter_map(describe_release).collect();
-        let no_promote = run.policy.no_promote.clone().filter(|_| !releases.is_empty());
+        let no_promote = if releases.is_empty() { None } else { run.policy.no_promote.clone() };
         let pull = run.policy.pull_request();
         let trigger_warnings = run.policy.trigger.iter().flat_map(|trigger| &trigger.warnings);
-        let alias_warnings = run.alias_moves.values().flat_map(|moved| &moved.warning);
+        let alias_warnings = run.alias_moves.values().flat_map(|alias_move| &alias_move.warning);
 
         let mut summary = Self {
             name: run.name.clone(),
@@ -136,6 +136,7 @@ impl RunSummary {
             failures: Vec::new(),
             device_ms: run.stages.values().map(|progress| progress.spent.device_ms).sum(),
         };
+
         for stage in &run.pipeline.stages {
             summary.add_stage(state, run, &stage.name);
         }
@@ -169,8 +170,10 @@ impl RunSummary {
 
     /// Returns a gate that an approver can decide now.
     pub(super) fn waiting_gate(&self) -> Option<&GateSummary> {
-        let mut gates = self.gates.iter().filter(|_| !self.state.is_final());
-        gates.find(|gate| gate.outcome.decision == GateDecision::Waiting)
+        if self.state.is_final() {
+            return None;
+        }
+        self.gates.iter().find(|gate| gate.outcome.decision == GateDecision::Waiting)
     }
 
     /// Names the project unless it is the default, because run names repeat across projects.
@@ -192,6 +195,7 @@ impl RunSummary {
             winner: (task.state == TaskState::Succeeded).then(|| task.reason.clone()),
         });
         self.stages.push(StageSummary { name: name.clone(), progress, cached, sweep });
+
         self.gates.extend(tasks().filter_map(|task| {
             Some(GateSummary {
                 stage: name.clone(),
@@ -200,18 +204,19 @@ impl RunSummary {
                 markdown: String::new(),
             })
         }));
+
         let has_failed = |task: &Task| {
             matches!(task.state, TaskState::Failed | TaskState::Error) && task.trial().is_none()
         };
         if self.failures.len() < FAILURES_MAX
             && let Some(task) = tasks().find(|task| has_failed(task) && task.gate.is_none())
         {
-            let mut failure = FailedTask::of(name, task);
+            let mut failure = FailedTask::new(name, task);
             // A sweep has no log of its own, so its first failed trial supplies one.
             let mut trials = summary.iter().flat_map(|summary| &summary.trials);
             if let Some(trial) = trials.find(|trial| trial.status == TrialStatus::Failed) {
                 let FailedTask { key, rank, is_log_complete, .. } =
-                    FailedTask::of(name, trial.task);
+                    FailedTask::new(name, trial.task);
                 failure = FailedTask { key, rank, is_log_complete, ..failure };
             }
             self.failures.push(failure);
@@ -240,10 +245,12 @@ impl GateSummary {
 }
 
 impl FailedTask {
-    fn of(stage: &StageName, task: &Task) -> Self {
+    fn new(stage: &StageName, task: &Task) -> Self {
         let attempt = task.attempts.last();
-        let error = attempt.and_then(|it| it.decisive).and(task.result.rank_error.as_ref());
+        let error =
+            attempt.and_then(|attempt| attempt.decisive).and(task.result.rank_error.as_ref());
         let mut workers = attempt.into_iter().flat_map(|attempt| &attempt.workers);
+
         Self {
             key: task.key.clone(),
             name: match task.label.as_str() {

@@ -27,8 +27,10 @@ pub(super) async fn deliver(ctx: &ServerContext, delivery: &Delivery) -> Deliver
     let sending = task::spawn("outbox delivery", async move { send(&ctx, &delivery).await });
     match tokio::time::timeout(DELIVERY_TIMEOUT, AbortOnDropHandle::new(sending)).await {
         Ok(Ok(Ok(outcome) | Err(outcome))) => outcome,
-        Ok(Err(error)) => retry(format!("failed to deliver an item: {error}")).into(),
-        Err(_) => retry(format!("delivery timed out after {DELIVERY_TIMEOUT:?}")).into(),
+        Ok(Err(error)) => transient_problem(format!("failed to deliver an item: {error}")).into(),
+        Err(_) => {
+            transient_problem(format!("delivery timed out after {DELIVERY_TIMEOUT:?}")).into()
+        }
     }
 }
 
@@ -42,6 +44,7 @@ async fn send(
         notification::send(ctx, key, &item.message).await?;
         return Ok(DeliveryOutcome::Sent(Digest::of(&encode(key))));
     };
+
     let (repository, forge) = {
         let state = &ctx.replicated.local_view().state;
         let Some(repository) = state.ci.repositories.get(name).cloned() else {
@@ -51,9 +54,10 @@ async fn send(
         (repository, forge)
     };
     let Some(forge) = forge else { return Ok(DeliveryOutcome::Unchanged) };
+
     let digest = match (key, &item.message) {
         (_, OutboxMessage::Status(check)) => {
-            let status = status::render(&load(ctx, &repository, check).await?.1);
+            let status = status::render(&load_report(ctx, &repository, check).await?.1);
             let digest = Digest::of(format!("{status:?}").as_bytes());
             if *last_sent == Some(digest) {
                 return Ok(DeliveryOutcome::Unchanged);
@@ -64,12 +68,13 @@ async fn send(
         (OutboxKey::Comment { pull_request, .. }, OutboxMessage::Comment(checks)) => {
             let mut loaded = Vec::new();
             for check in checks {
-                loaded.push(load(ctx, &repository, check).await?);
+                loaded.push(load_report(ctx, &repository, check).await?);
             }
             let mut runs = loaded.iter().filter_map(|(_, report)| report.run.as_ref());
             if *waited_ms < LOG_WAIT_MS && runs.any(RunSummary::awaits_logs) {
                 return Ok(DeliveryOutcome::NotReady);
             }
+
             let reports = loaded.into_iter().map(|(ctx, report)| run_details::add(ctx, report));
             let reports = join_all(reports).await;
             let marker = comment::marker(name);
@@ -89,7 +94,7 @@ async fn send(
 
 /// Summarizes the run that `check` follows. Also returns a context whose views hold that run even
 /// if it is archived.
-async fn load(
+async fn load_report(
     ctx: &ServerContext,
     repository: &Repository,
     check: &CommitCheck,
@@ -99,20 +104,24 @@ async fn load(
     let project = &repository.project;
     let links = PageLinks::new(&repository.settings.link, &ctx.group.page, project);
     let ctx = ctx.with_archived(project.as_str(), &name.to_string()).await;
-    let ctx =
-        ctx.map_err(|error| retry(format!("failed to read run {name}: {}", error.message())))?;
+    let ctx = ctx.map_err(|error| {
+        transient_problem(format!("failed to read run {name}: {}", error.message()))
+    })?;
+
     let view = ctx.replicated.local_view();
     report.run = match view.state.run(project, name) {
-        Some(run) => Some(RunSummary::of(&view.state, run, links.run(name))),
+        Some(run) => Some(RunSummary::new(&view.state, run, links.run(name))),
         None if view.state.is_archived(project, name) => {
-            return Err(retry(format!("run {name} was archived while it was being read")));
+            return Err(transient_problem(format!(
+                "run {name} was archived while it was being read"
+            )));
         }
         None => None,
     };
     Ok((ctx, report))
 }
 
-fn retry(error: String) -> Problem {
+fn transient_problem(error: String) -> Problem {
     Problem::new(error, "the leader tries again within a minute")
 }
 

@@ -14,9 +14,10 @@ pub(super) fn render(report: &CheckReport) -> CommitStatus {
         (CheckOutcome::Failed(reason), _) => (StatusState::Failure, first_line(reason)),
         (CheckOutcome::Run { run, .. }, None) => (StatusState::Error, format!("{run} was deleted")),
         (CheckOutcome::Run { gate_approver, .. }, Some(run)) => {
-            of_run(run, gate_approver.is_some())
+            run_status(run, gate_approver.is_some())
         }
     };
+
     CommitStatus {
         context: report.check.context.clone(),
         state,
@@ -29,7 +30,7 @@ fn first_line(text: &str) -> String {
     text.lines().next().unwrap_or_default().to_owned()
 }
 
-fn of_run(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, String) {
+fn run_status(run: &RunSummary, are_gate_changes_approved: bool) -> (StatusState, String) {
     let name = &run.name;
     let failure = run.failures.first().map(|task| format!("{} {}", task.name, task.ending()));
     match run.state {
@@ -76,7 +77,7 @@ fn describe_unfinished(run: &RunSummary) -> String {
 
 /// Returns a gate's decision and its reason. Further lines describe the less severe checks.
 pub(super) fn describe_gate(gate: &GateSummary) -> String {
-    let (stage, outcome) = (&gate.stage, &gate.outcome);
+    let GateSummary { stage, outcome, .. } = gate;
     let approver = outcome.approver.as_deref().unwrap_or("an approver");
     match outcome.decision {
         GateDecision::Passed => format!("{stage} passed: {}", outcome.summary),

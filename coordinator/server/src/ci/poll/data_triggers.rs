@@ -23,20 +23,24 @@ impl Poll<'_> {
             return Ok(());
         }
         self.record_declarations(&files).await?;
+
         let contexts = status_contexts(&self.repository.settings.files, &[&files], " (data)");
         let pending: Vec<(String, Vec<DataFiring>)> = {
             let view = self.ctx.replicated.local_view();
-            let own = view.state.repository_triggers(&self.key);
-            own.map(|(path, it)| (path.clone(), it.pending.iter().cloned().collect())).collect()
+            let triggers = view.state.repository_triggers(&self.key);
+            triggers
+                .map(|(path, trigger)| (path.clone(), trigger.pending.iter().cloned().collect()))
+                .collect()
         };
+
         for (path, firings) in pending {
             let (Some(context), Some(file)) = (contexts.get(&path), files.get(&path)) else {
                 continue;
             };
             for firing in firings {
                 // Later firings wait, so that the runs are in the order of the versions.
-                if let Err(problem) = self.fire_for_data((&path, context), file, firing).await {
-                    self.note(Err(problem));
+                if let Err(problem) = self.fire_for_data(&path, context, file, firing).await {
+                    self.keep_problem(Err(problem));
                     break;
                 }
             }
@@ -45,15 +49,15 @@ impl Poll<'_> {
     }
 
     async fn record_declarations(&self, files: &PipelineFiles) -> Result<(), Problem> {
-        let before: BTreeMap<String, TriggerDeclaration> = {
+        let recorded: BTreeMap<String, TriggerDeclaration> = {
             let view = self.ctx.replicated.local_view();
-            let own = view.state.repository_triggers(&self.key);
-            own.map(|(path, trigger)| (path.clone(), trigger.declaration.clone())).collect()
+            let triggers = view.state.repository_triggers(&self.key);
+            triggers.map(|(path, trigger)| (path.clone(), trigger.declaration.clone())).collect()
         };
         let declared = files.iter().filter_map(|(path, file)| {
             let declaration = match file {
                 // The trigger stays, so that each version that starts no run is reported.
-                PipelineFile::Invalid(_) => before.get(path).cloned(),
+                PipelineFile::Invalid(_) => recorded.get(path).cloned(),
                 PipelineFile::Missing | PipelineFile::Valid(_) => {
                     TriggerDeclaration::of(file.pipeline()?)
                 }
@@ -61,7 +65,8 @@ impl Poll<'_> {
             Some((path.clone(), declaration?))
         });
         let files: BTreeMap<_, _> = declared.collect();
-        if files != before {
+
+        if files != recorded {
             let command = SetRepositoryTriggers { repository: self.key.clone(), files };
             self.ctx.replicated.propose(Command::SetRepositoryTriggers(command)).await?;
         }
@@ -71,13 +76,16 @@ impl Poll<'_> {
     /// Starts the run of one firing, or records why there is none.
     async fn fire_for_data(
         &mut self,
-        (path, context): (&str, &str),
+        path: &str,
+        context: &str,
         file: &PipelineFile,
         firing: DataFiring,
     ) -> Result<(), Problem> {
-        let gone = || Problem::transient("the head of the default branch is no longer available");
-        let (git_ref, head) = self.recorded_default_head().ok_or_else(gone)?;
-        let commit = self.commit(&git_ref, &head).await?.ok_or_else(gone)?;
+        let head_unavailable =
+            || Problem::transient("the head of the default branch is no longer available");
+        let (git_ref, head) = self.recorded_default_head().ok_or_else(head_unavailable)?;
+        let commit = self.commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
+
         let trigger = RunTrigger {
             repository: self.key.1.clone(),
             file: path.to_owned(),
@@ -88,8 +96,8 @@ impl Poll<'_> {
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };
-        let (branch, params) =
-            (self.repository.default_branch.clone().unwrap_or_default(), &BTreeMap::new());
+        let branch = self.repository.default_branch.clone().unwrap_or_default();
+        let params = &BTreeMap::new();
         let started = match file.valid(path) {
             Ok(file) => {
                 self.submit(RunRequest {
@@ -98,18 +106,21 @@ impl Poll<'_> {
                     branch,
                     file,
                     params,
-                    trusted: None,
+                    trusted_commit: None,
                 })
                 .await
             }
             Err(reason) => Err(Failure::invalid(reason)),
         };
+
         let reason = match started {
             Ok(()) => return Ok(()),
             Err(Failure::Retry(problem)) => return Err(problem),
             Err(Failure::NoRun(no_run)) => shortened(reason_of(&no_run), 3 * TEXT_BYTES_MAX),
         };
-        self.explain(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}")).await?;
+        self.record_no_run(&git_ref, (&commit).into(), path, &format!("{firing}: {reason}"))
+            .await?;
+
         let owner =
             TriggerOwner::Repository { repository: self.key.1.clone(), file: path.to_owned() };
         let trigger = (self.key.0.clone(), owner);

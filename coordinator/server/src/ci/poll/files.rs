@@ -6,6 +6,7 @@ use std::sync::Arc;
 use runyard_pipeline::{Parsed, Pipeline, Severity, parse};
 use runyard_state::PollUpdate;
 use runyard_support::shortened;
+use runyard_transport::task::blocking;
 
 use super::pass::Poll;
 use crate::repositories::problem::Problem;
@@ -60,9 +61,11 @@ impl PipelineFile {
         };
         match parse(path, &text) {
             Ok(parsed) => Self::Valid(Arc::new(ValidFile { text, parsed })),
-            Err(found) => {
-                let errors = found.iter().filter(|one| one.severity == Severity::Error);
-                let errors: Vec<String> = errors.take(10).map(|one| one.render(&text)).collect();
+            Err(diagnostics) => {
+                let errors =
+                    diagnostics.iter().filter(|diagnostic| diagnostic.severity == Severity::Error);
+                let errors: Vec<String> =
+                    errors.take(10).map(|diagnostic| diagnostic.render(&text)).collect();
                 Self::Invalid(shortened(&errors.join("\n"), DIAGNOSTICS_BYTES_MAX))
             }
         }
@@ -101,6 +104,7 @@ impl Poll<'_> {
         {
             return Ok(Arc::clone(files));
         }
+
         let mut files = PipelineFiles::new();
         for path in paths {
             let file = match self.mirror.read_file(commit, path, FILE_BYTES_MAX).await {
@@ -108,8 +112,7 @@ impl Poll<'_> {
                 Ok(Some(bytes)) => {
                     let path = path.clone();
                     // A hostile file takes a bounded but significant time.
-                    let parsed =
-                        tokio::task::spawn_blocking(move || PipelineFile::parse(&path, bytes));
+                    let parsed = blocking(move || PipelineFile::parse(&path, bytes));
                     parsed.await.map_err(Problem::transient)?
                 }
                 Err(error) if error.is_permanent() => {
@@ -126,10 +129,12 @@ impl Poll<'_> {
     /// no such head or a force push has removed it from the server.
     pub(super) async fn default_files(&mut self) -> Result<Arc<PipelineFiles>, Problem> {
         let Some((git_ref, head)) = self.recorded_default_head() else { return Ok(Arc::default()) };
-        let is_cached = self.cache.default_files.as_ref().is_some_and(|(known, _)| *known == head);
+        let is_cached =
+            self.cache.default_files.as_ref().is_some_and(|(cached_head, _)| *cached_head == head);
         if !is_cached && self.commit(&git_ref, &head).await?.is_none() {
             return Ok(Arc::default());
         }
+
         let files = self.files_at(&head).await?;
         self.cache.default_files = Some((head, Arc::clone(&files)));
         Ok(files)
@@ -137,14 +142,16 @@ impl Poll<'_> {
 
     /// Reserves the secrets of the default branch's webhooks before any run has used them.
     pub(super) async fn reserve_notify_secrets(&mut self) -> Result<(), Problem> {
-        let (files, view) = (self.default_files().await?, self.ctx.replicated.local_view());
+        let files = self.default_files().await?;
+        let view = self.ctx.replicated.local_view();
         let webhooks =
-            files.values().filter_map(PipelineFile::pipeline).flat_map(|one| &one.notify);
+            files.values().filter_map(PipelineFile::pipeline).flat_map(|pipeline| &pipeline.notify);
         let secrets: Vec<_> = webhooks
             .flat_map(|webhook| webhook.secrets())
             .filter(|secret| view.state.secret_reservation(&self.key.0, secret).is_none())
             .cloned()
             .collect();
+
         if secrets.is_empty() {
             Ok(())
         } else {

@@ -58,9 +58,10 @@ impl Failure {
 
 impl From<GitError> for Failure {
     fn from(error: GitError) -> Self {
-        match error.is_permanent() {
-            true => Self::invalid(format!("{error}; {}", error.remedy())),
-            false => Self::Retry(error.into()),
+        if error.is_permanent() {
+            Self::invalid(format!("{error}; {}", error.remedy()))
+        } else {
+            Self::Retry(error.into())
         }
     }
 }
@@ -107,7 +108,7 @@ impl<'a> Poll<'a> {
             Err(problem) => return vec![problem],
         };
         drop(view);
-        let (updates, problems) = (Vec::new(), Vec::new());
+
         let mut poll = Self {
             ctx,
             key,
@@ -115,33 +116,36 @@ impl<'a> Poll<'a> {
             mirror,
             cache,
             transfers,
-            updates,
+            updates: Vec::new(),
             update_bytes: 0,
-            problems,
+            problems: Vec::new(),
         };
+
         match poll.mirror.list_refs().await {
             Ok(remote) => {
                 let result = poll.handle_pushes(&remote).await;
-                poll.note(result);
+                poll.keep_problem(result);
                 let result = poll.handle_pull_requests(&remote).await;
-                poll.note(result);
+                poll.keep_problem(result);
             }
-            Err(error) => poll.note(Err(error.into())),
+            Err(error) => poll.keep_problem(Err(error.into())),
         }
+
         let result = poll.reserve_notify_secrets().await;
-        poll.note(result);
+        poll.keep_problem(result);
         // Schedules need only the mirror, so they fire while the server is down.
         let result = poll.handle_schedules().await;
-        poll.note(result);
+        poll.keep_problem(result);
         let result = poll.handle_data_triggers().await;
-        poll.note(result);
+        poll.keep_problem(result);
+
         let result = poll.flush().await;
-        poll.note(result);
+        poll.keep_problem(result);
         poll.problems
     }
 
     /// Keeps a problem for `repos get`.
-    pub(super) fn note(&mut self, result: Result<(), Problem>) {
+    pub(super) fn keep_problem(&mut self, result: Result<(), Problem>) {
         if let Err(problem) = result
             && self.problems.len() < PROBLEMS_MAX
             && !self.problems.contains(&problem)
@@ -164,16 +168,19 @@ impl<'a> Poll<'a> {
             let command =
                 RecordPoll { repository: self.key.clone(), updates: self.updates.clone() };
             self.ctx.replicated.propose(Command::RecordPoll(command)).await?;
-            (self.updates, self.update_bytes) = (Vec::new(), 0);
+            self.updates = Vec::new();
+            self.update_bytes = 0;
         }
-        if let Some(now) = self.ctx.replicated.local_view().state.ci.repositories.get(&self.key) {
-            self.repository = Arc::clone(now);
+
+        if let Some(current) = self.ctx.replicated.local_view().state.ci.repositories.get(&self.key)
+        {
+            self.repository = Arc::clone(current);
         }
         Ok(())
     }
 
     /// Records why a commit started no run. An empty `file` stands for all files.
-    pub(super) async fn explain(
+    pub(super) async fn record_no_run(
         &mut self,
         git_ref: &str,
         commit: CommitName<'_>,
@@ -194,9 +201,9 @@ impl<'a> Poll<'a> {
     }
 
     /// Fetches those of the (ref, commit) pairs that the mirror lacks.
-    pub(super) async fn fetch(&self, wanted: &[(String, String)]) -> Result<(), GitError> {
+    pub(super) async fn fetch(&self, refs: &[(String, String)]) -> Result<(), GitError> {
         let _permit = self.transfers.acquire().await;
-        self.mirror.fetch(wanted).await
+        self.mirror.fetch(refs).await
     }
 
     /// Returns a commit of `git_ref`, fetching it if needed. `None` if the ref has moved on, or does
@@ -238,17 +245,19 @@ impl<'a> Poll<'a> {
         format!("repository:{}", self.key.1)
     }
 
-    /// Returns the repository's unfinished runs that `pick` selects.
+    /// Returns the repository's unfinished runs that `predicate` selects.
     pub(super) fn unfinished_runs(
         &self,
-        pick: impl Fn(&Run, &RunTrigger) -> bool,
+        predicate: impl Fn(&Run, &RunTrigger) -> bool,
     ) -> Vec<Arc<Run>> {
         let view = self.ctx.replicated.local_view();
         let runs = view.state.runs.values();
         runs.filter(|run| run.project == self.key.0 && !run.state.is_final())
             .filter(|run| {
                 let trigger = run.policy.trigger.as_deref();
-                trigger.is_some_and(|one| one.repository == self.key.1 && pick(run, one))
+                trigger.is_some_and(|trigger| {
+                    trigger.repository == self.key.1 && predicate(run, trigger)
+                })
             })
             .cloned()
             .collect()
@@ -306,6 +315,6 @@ pub(super) fn reason_of(no_run: &NoRun) -> &str {
 }
 
 /// Abbreviates a commit ID for a message.
-pub(super) fn short(commit: &str) -> &str {
+pub(super) fn short_id(commit: &str) -> &str {
     commit.get(..12).unwrap_or(commit)
 }

@@ -15,7 +15,7 @@ use runyard_state::entity::{
 use runyard_types::{Digest, StageName, encode};
 
 use super::files::{PipelineFile, status_contexts};
-use super::pass::{CommitName, Failure, Poll, reason_of, short};
+use super::pass::{CommitName, Failure, Poll, reason_of, short_id};
 use super::run_requests::RunComments;
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
@@ -28,7 +28,7 @@ struct FetchedPull<'a> {
     requested_by: Option<&'a str>,
 }
 
-fn seen_as(pull: &PullRequest, last_comment: u64) -> PullRequestSeen {
+fn seen_record(pull: &PullRequest, last_comment: u64) -> PullRequestSeen {
     let labels: BTreeSet<&String> = pull.labels.iter().collect();
     PullRequestSeen {
         head: pull.head.clone(),
@@ -47,35 +47,45 @@ impl Poll<'_> {
         let (access, settings) = (&self.ctx.repository_access, &self.repository.settings);
         let forge = access.forge(&self.ctx.replicated.local_view().state, &self.key, settings)?;
         let Some(forge) = forge else { return Ok(()) };
+
         let open = forge.open_pull_requests().await?;
         if !self.repository.knows_pull_requests {
             for pull in &open {
                 let reason = "the pull request is older than the connection to Runyard; its next \
                               commit starts a run";
-                self.explain(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
-                let (number, seen) = (pull.number, seen_as(pull, u64::MAX));
-                self.record(PollUpdate::PullRequest { number, seen, checks: Vec::new() }).await?;
+                self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason)
+                    .await?;
+                let seen = seen_record(pull, u64::MAX);
+                self.record(PollUpdate::PullRequest {
+                    number: pull.number,
+                    seen,
+                    checks: Vec::new(),
+                })
+                .await?;
             }
             return self.record(PollUpdate::KnowsPullRequests).await;
         }
+
         self.handle_closed(&open).await?;
         for pull in &open {
             let result = self.handle_open(&forge, remote, pull).await;
-            self.note(result);
+            self.keep_problem(result);
         }
         Ok(())
     }
 
     fn unfinished_runs_of(&self, number: u64) -> Vec<Arc<Run>> {
-        self.unfinished_runs(|run, _| run.policy.pull_request().is_some_and(|p| p.number == number))
+        self.unfinished_runs(|run, _| {
+            run.policy.pull_request().is_some_and(|origin| origin.number == number)
+        })
     }
 
     /// Cancels the runs of closed pull requests. Each is forgotten only when they have ended, so
     /// that its comment is brought up to date.
     async fn handle_closed(&mut self, open: &[PullRequest]) -> Result<(), Problem> {
         let open: BTreeSet<u64> = open.iter().map(|pull| pull.number).collect();
-        let known = self.repository.pull_requests.clone();
-        for &number in known.keys().filter(|number| !open.contains(number)) {
+        let recorded = self.repository.pull_requests.clone();
+        for &number in recorded.keys().filter(|number| !open.contains(number)) {
             let runs = self.unfinished_runs_of(number);
             self.cancel(&runs, "its pull request was closed").await?;
             if runs.is_empty() {
@@ -93,19 +103,20 @@ impl Poll<'_> {
         remote: &RemoteRefs,
         pull: &PullRequest,
     ) -> Result<(), Problem> {
-        let known = self.repository.pull_requests.get(&pull.number).cloned().unwrap_or_default();
-        let mut comments = RunComments::new(forge, pull, &known.seen);
+        let recorded = self.repository.pull_requests.get(&pull.number).cloned().unwrap_or_default();
+        let mut comments = RunComments::new(forge, pull, &recorded.seen);
         // An interrupted poll may have started a run for a head that has since been replaced.
-        let is_current = known.checks.values().all(|check| check.commit == pull.head);
-        if is_current && seen_as(pull, known.seen.last_comment) == known.seen {
-            self.approve_by_comment(&mut comments, &known).await?;
-            let mut outcomes = known.checks.values().map(|check| &check.outcome);
+        let is_current = recorded.checks.values().all(|check| check.commit == pull.head);
+        if is_current && seen_record(pull, recorded.seen.last_comment) == recorded.seen {
+            self.approve_by_comment(&mut comments, &recorded).await?;
+            let mut outcomes = recorded.checks.values().map(|check| &check.outcome);
             if !outcomes.any(|outcome| matches!(outcome, CheckOutcome::Waiting(_)))
                 || comments.requested_by(self.cache).await?.is_none()
             {
                 return Ok(());
             }
         }
+
         let base_ref = format!("refs/heads/{}", pull.base);
         // The forge may be ahead of the refs that were listed. The next poll catches up.
         let Some(base_commit) = remote.refs.get(&base_ref) else { return Ok(()) };
@@ -113,6 +124,7 @@ impl Poll<'_> {
         // another branch must not set the status that the default branch requires.
         let is_default = remote.default_branch.as_ref() == Some(&pull.base);
         let suffix = if is_default { String::new() } else { format!(" (into {})", pull.base) };
+
         let base = self.commit(&base_ref, base_commit).await?;
         let head = match self.commit(&pull.head_ref, &pull.head).await {
             Err(error) if error.is_permanent() => {
@@ -122,20 +134,24 @@ impl Poll<'_> {
             head => head?,
         };
         let (Some(_), Some(head)) = (base, head) else {
-            let (commit, number) = (short(&pull.head), pull.number);
-            let error = format!("commit {commit} of pull request #{number} is not available yet");
+            let error = format!(
+                "commit {} of pull request #{} is not available yet",
+                short_id(&pull.head),
+                pull.number
+            );
             return Err(Problem::transient(error));
         };
-        let (base_files, files) =
-            (self.files_at(base_commit).await?, self.files_at(&head.id).await?);
+
+        let base_files = self.files_at(base_commit).await?;
+        let files = self.files_at(&head.id).await?;
         let mut triggers =
             base_files.values().filter_map(|file| file.pipeline()?.triggers.pull_request.as_ref());
-        let requested_by = if pull.fork.is_some() || triggers.any(|one| one.start == Start::Comment)
-        {
-            comments.requested_by(self.cache).await?
-        } else {
-            None
-        };
+        let requested_by =
+            if pull.fork.is_some() || triggers.any(|trigger| trigger.start == Start::Comment) {
+                comments.requested_by(self.cache).await?
+            } else {
+                None
+            };
         let requested_by = requested_by.as_deref();
         let fetched = FetchedPull { pull, head: &head, base_commit, requested_by };
 
@@ -144,32 +160,34 @@ impl Poll<'_> {
         for (path, context) in status_contexts(&paths, &[&base_files, &files], &suffix) {
             let [base, file] = [&base_files, &files]
                 .map(|files| files.get(&path).unwrap_or(&PipelineFile::Missing));
-            let no_run =
-                match self.start_pull_request(&fetched, (&path, &context), base, file).await {
-                    Ok(()) => {
-                        comments.mark_used();
-                        continue;
-                    }
-                    Err(Failure::Retry(problem)) => return Err(problem),
-                    Err(Failure::NoRun(no_run)) => no_run,
-                };
-            let before = known.checks.get(&path).filter(|check| check.commit == head.id);
-            let is_known = |outcome: &CheckOutcome| match (outcome, before) {
-                // Keep the approval of its gates.
-                (CheckOutcome::Run { run, .. }, Some(before)) => before.run() == Some(run),
-                (_, before) => before.is_some_and(|before| before.outcome == *outcome),
+            let no_run = match self.start_pull_request(&fetched, &path, &context, base, file).await
+            {
+                Ok(()) => {
+                    comments.mark_used();
+                    continue;
+                }
+                Err(Failure::Retry(problem)) => return Err(problem),
+                Err(Failure::NoRun(no_run)) => no_run,
             };
-            if matches!(&no_run, NoRun::Reported(outcome) if is_known(outcome)) {
+
+            let previous = recorded.checks.get(&path).filter(|check| check.commit == head.id);
+            let is_recorded = |outcome: &CheckOutcome| match (outcome, previous) {
+                // Keep the approval of its gates.
+                (CheckOutcome::Run { run, .. }, Some(previous)) => previous.run() == Some(run),
+                (_, previous) => previous.is_some_and(|previous| previous.outcome == *outcome),
+            };
+            if matches!(&no_run, NoRun::Reported(outcome) if is_recorded(outcome)) {
                 continue;
             }
-            self.explain(&pull.head_ref, (&head).into(), &path, reason_of(&no_run)).await?;
+            self.record_no_run(&pull.head_ref, (&head).into(), &path, reason_of(&no_run)).await?;
             if let NoRun::Reported(outcome) = no_run {
                 checks.push(CommitCheck { file: path, context, commit: head.id.clone(), outcome });
             }
         }
+
         self.cancel_outdated_runs(pull).await?;
-        let seen = seen_as(pull, comments.cursor());
-        if seen != known.seen || !checks.is_empty() {
+        let seen = seen_record(pull, comments.cursor());
+        if seen != recorded.seen || !checks.is_empty() {
             self.record(PollUpdate::PullRequest { number: pull.number, seen, checks }).await?;
         }
         Ok(())
@@ -191,10 +209,15 @@ impl Poll<'_> {
             commit: pull.head.clone(),
             outcome: CheckOutcome::Failed(reason.to_owned()),
         });
-        let (number, seen, checks) = (pull.number, seen_as(pull, u64::MAX), checks.collect());
-        self.explain(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
+        let update = PollUpdate::PullRequest {
+            number: pull.number,
+            seen: seen_record(pull, u64::MAX),
+            checks: checks.collect(),
+        };
+
+        self.record_no_run(&pull.head_ref, CommitName::unfetched(&pull.head), "", reason).await?;
         self.cancel_outdated_runs(pull).await?;
-        self.record(PollUpdate::PullRequest { number, seen, checks }).await
+        self.record(update).await
     }
 
     /// Cancels the runs of earlier heads, also if the new head starts none. A file with its own
@@ -206,54 +229,64 @@ impl Poll<'_> {
             run.git.commit != pull.head
                 && groups.any(|group| matches!(group.name, GroupName::PullRequest { .. }))
         });
-        self.cancel(&runs, &format!("replaced by commit {}", short(&pull.head))).await
+        self.cancel(&runs, &format!("replaced by commit {}", short_id(&pull.head))).await
     }
 
     /// Starts the run of one file, or returns why there is none. The triggers are those of `base`.
     async fn start_pull_request(
         &mut self,
         fetched: &FetchedPull<'_>,
-        (path, context): (&str, &str),
+        path: &str,
+        context: &str,
         base: &PipelineFile,
         file: &PipelineFile,
     ) -> Result<(), Failure> {
         let FetchedPull { pull, head, base_commit, requested_by } = *fetched;
-        let fork = pull.fork.is_some();
+        let is_fork = pull.fork.is_some();
         let mut origin = PullRequestOrigin {
             number: pull.number,
             base: pull.base.clone(),
-            fork,
+            fork: is_fork,
             ..Default::default()
         };
         let key = TriggerEvent::PullRequest(origin.clone()).key(path, &pull.head_ref, &head.id);
         if let Some(run) = self.repository.started.get(&key).cloned() {
             return Err(NoRun::Reported(CheckOutcome::Run { run, gate_approver: None }).into());
         }
+
         // A pull request that repairs an invalid file must be able to pass its required check.
-        let repair = PullRequestTrigger::default();
+        let repair_trigger = PullRequestTrigger::default();
         let on_pull = match base {
-            PipelineFile::Invalid(_) if fork => {
+            PipelineFile::Invalid(_) if is_fork => {
                 return Err(Failure::invalid(format!(
                     "pull requests from forks do not run while {path} is invalid on the base \
                      branch; a maintainer must repair it first"
                 )));
             }
-            PipelineFile::Invalid(_) => Some(&repair),
+            PipelineFile::Invalid(_) => Some(&repair_trigger),
             _ => base.pipeline().and_then(|pipeline| pipeline.triggers.pull_request.as_ref()),
         };
         let on_pull = on_pull.ok_or_else(|| {
             Failure::ignored("the base branch has no `triggers.pull_request` in this file")
         })?;
-        let paths = match on_pull.paths.is_empty() {
-            true => None,
-            false => self.paths_since(base_commit, &head.id).await?,
+
+        let paths = if on_pull.paths.is_empty() {
+            None
+        } else {
+            self.paths_since(base_commit, &head.id).await?
         };
-        let (draft, labels) = (pull.draft, pull.labels.as_slice());
-        let facts = PullRequestFacts { base: &pull.base, fork, draft, labels, requested_by };
+        let facts = PullRequestFacts {
+            base: &pull.base,
+            fork: is_fork,
+            draft: pull.draft,
+            labels: &pull.labels,
+            requested_by,
+        };
         let change = Change { message: &head.message, paths: paths.as_deref(), file: path };
         origin.approval = decide_pull_request(on_pull, facts, change)?;
         let file = file.valid(path).map_err(Failure::invalid)?;
         origin.changed_gates = changed_gates(&file.parsed.pipeline, base.pipeline());
+
         let trigger = RunTrigger {
             repository: self.key.1.clone(),
             file: path.to_owned(),
@@ -269,8 +302,10 @@ impl Poll<'_> {
             Some(owner) => format!("{owner}:{}", pull.branch),
             None => pull.branch.clone(),
         };
-        let (params, trusted) = (&on_pull.params, fork.then_some(base_commit));
-        self.submit(RunRequest { trigger, commit: head, branch, file, params, trusted }).await
+        let params = &on_pull.params;
+        let trusted_commit = is_fork.then_some(base_commit);
+        self.submit(RunRequest { trigger, commit: head, branch, file, params, trusted_commit })
+            .await
     }
 }
 
@@ -280,6 +315,7 @@ fn changed_gates(head: &Pipeline, base: Option<&Pipeline>) -> Vec<StageName> {
     if let Some(base) = base {
         return head.changed_gates(base);
     }
+
     let is_gate = |kind: &StageKind| matches!(kind, StageKind::Gate(_));
     let has_gates = head.stages.iter().any(|stage| is_gate(&stage.kind));
     let stages = head.stages.iter().filter(|stage| !has_gates || is_gate(&stage.kind));

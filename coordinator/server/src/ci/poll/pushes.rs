@@ -8,7 +8,7 @@ use runyard_state::PollUpdate;
 use runyard_state::entity::{CommitCheck, RunTrigger, TriggerEvent};
 
 use super::files::{PipelineFile, status_contexts};
-use super::pass::{CommitName, Failure, Poll, reason_of, short};
+use super::pass::{CommitName, Failure, Poll, reason_of, short_id};
 use super::submit::RunRequest;
 use crate::repositories::problem::Problem;
 
@@ -58,15 +58,15 @@ impl Poll<'_> {
         });
         for (git_ref, commit) in &moved {
             let previous = self.repository.heads.get(git_ref).cloned();
-            let default = self.recorded_default_head().map(|(_, head)| head);
-            let baseline = match (&previous, &default) {
+            let default_head = self.recorded_default_head().map(|(_, head)| head);
+            let baseline = match (&previous, &default_head) {
                 _ if git_ref.starts_with("refs/tags/") => None,
                 (Some(previous), _) => Some(Baseline::Previous(previous)),
-                (None, Some(default)) => Some(Baseline::DefaultBranch(default)),
+                (None, Some(default_head)) => Some(Baseline::DefaultBranch(default_head)),
                 (None, None) => None,
             };
             let result = self.handle_push(&Push { git_ref, commit, baseline }).await;
-            self.note(result);
+            self.keep_problem(result);
             if Some(git_ref) == default_ref.as_ref() {
                 self.flush().await?;
             }
@@ -87,13 +87,15 @@ impl Poll<'_> {
         if deleted.is_empty() {
             return Ok(());
         }
+
         let runs = self.unfinished_runs(|run, trigger| {
             deleted.contains(&trigger.git_ref) && run.policy.release().is_none()
         });
         self.cancel(&runs, "its branch or tag was deleted").await?;
+
         for git_ref in deleted {
             let commit = CommitName::unfetched(&heads[git_ref]);
-            self.explain(git_ref, commit, "", "the ref was deleted").await?;
+            self.record_no_run(git_ref, commit, "", "the ref was deleted").await?;
             self.record_head(git_ref, None).await?;
             self.mirror.forget_ref(git_ref).await;
         }
@@ -107,15 +109,17 @@ impl Poll<'_> {
     ) -> Result<Vec<(String, Commit)>, Problem> {
         let heads = self.repository.heads.clone();
         let moved = remote.refs.iter().filter(|(git_ref, id)| heads.get(*git_ref) != Some(id));
-        let mut wanted: Vec<(String, String)> =
+        let mut to_fetch: Vec<(String, String)> =
             moved.map(|(git_ref, id)| (git_ref.clone(), id.clone())).collect();
-        wanted.sort_by_key(|(git_ref, _)| !self.is_release(git_ref));
-        if wanted.len() > 1 {
+        to_fetch.sort_by_key(|(git_ref, _)| !self.is_release(git_ref));
+        if to_fetch.len() > 1 {
             // On failure each ref is fetched on its own, so that one cannot block the others.
-            let _ = self.fetch(&wanted).await;
+            let _ = self.fetch(&to_fetch).await;
         }
-        let (mut commits, mut failures) = (Vec::new(), 0);
-        for (git_ref, id) in wanted {
+
+        let mut commits = Vec::new();
+        let mut failures = 0;
+        for (git_ref, id) in to_fetch {
             let reason = match self.commit(&git_ref, &id).await.map_err(Failure::from) {
                 Ok(Some(commit)) => {
                     commits.push((git_ref, commit));
@@ -128,7 +132,7 @@ impl Poll<'_> {
                 Ok(None) => continue,
                 Err(Failure::NoRun(no_run)) => reason_of(&no_run).to_owned(),
                 Err(Failure::Retry(problem)) => {
-                    self.note(Err(problem));
+                    self.keep_problem(Err(problem));
                     failures += 1;
                     if failures == FETCH_FAILURES_MAX {
                         break;
@@ -136,7 +140,7 @@ impl Poll<'_> {
                     continue;
                 }
             };
-            self.explain(&git_ref, CommitName::unfetched(&id), "", &reason).await?;
+            self.record_no_run(&git_ref, CommitName::unfetched(&id), "", &reason).await?;
             self.record_head(&git_ref, Some(&id)).await?;
         }
         Ok(commits)
@@ -146,7 +150,9 @@ impl Poll<'_> {
     async fn handle_push(&mut self, push: &Push<'_>) -> Result<(), Problem> {
         let Push { git_ref, commit, .. } = *push;
         self.explain_earlier_commits(push).await?;
-        let (files, defaults) = (self.files_at(&commit.id).await?, self.default_files().await?);
+
+        let files = self.files_at(&commit.id).await?;
+        let default_files = self.default_files().await?;
         let paths = self.repository.settings.files.clone();
         // A commit can be the head of several refs, whose statuses must not overwrite each other.
         let suffix = match (git_ref.strip_prefix("refs/heads/"), &self.repository.default_branch) {
@@ -154,7 +160,8 @@ impl Poll<'_> {
             (Some(branch), _) => format!(" (push to {branch})"),
             (None, _) => format!(" (tag {})", git_ref.trim_start_matches("refs/tags/")),
         };
-        let contexts = status_contexts(&paths, &[&files, &defaults], &suffix);
+        let contexts = status_contexts(&paths, &[&files, &default_files], &suffix);
+
         for (path, context) in contexts {
             let trigger = RunTrigger {
                 repository: self.key.1.clone(),
@@ -167,17 +174,20 @@ impl Poll<'_> {
                 warnings: Vec::new(),
             };
             let file = files.get(&path).unwrap_or(&PipelineFile::Missing);
-            let no_run = match self.start_push(push, trigger, file, defaults.get(&path)).await {
+            let no_run = match self.start_push(push, trigger, file, default_files.get(&path)).await
+            {
                 Ok(()) => continue,
                 Err(Failure::Retry(problem)) => return Err(problem),
                 Err(Failure::NoRun(no_run)) => no_run,
             };
-            self.explain(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
+
+            self.record_no_run(git_ref, commit.into(), &path, reason_of(&no_run)).await?;
             if let NoRun::Reported(outcome) = no_run {
                 let check = CommitCheck { file: path, context, commit: commit.id.clone(), outcome };
                 self.record(PollUpdate::Status(check)).await?;
             }
         }
+
         self.record_head(git_ref, Some(&commit.id)).await
     }
 
@@ -186,28 +196,29 @@ impl Poll<'_> {
         let head = &push.commit.id;
         // After a force push and a failover, the previous head may be gone.
         let pushed = self.mirror.commits_between(previous, head, EARLIER_COMMITS_MAX + 1).await;
-        let reason = format!("only the newest commit starts a run: {}", short(head));
+        let reason = format!("only the newest commit starts a run: {}", short_id(head));
         for commit in pushed.unwrap_or_default().iter().rev().filter(|commit| commit.id != *head) {
-            self.explain(push.git_ref, commit.into(), "", &reason).await?;
+            self.record_no_run(push.git_ref, commit.into(), "", &reason).await?;
         }
         Ok(())
     }
 
-    /// Starts the run of one file, or returns why there is none. `default` is the same file on the
+    /// Starts the run of one file, or returns why there is none. `default_file` is the same file on the
     /// default branch.
     async fn start_push(
         &mut self,
         push: &Push<'_>,
         trigger: RunTrigger,
         file: &PipelineFile,
-        default: Option<&PipelineFile>,
+        default_file: Option<&PipelineFile>,
     ) -> Result<(), Failure> {
         if let Some(run) = self.repository.started.get(&trigger.key()) {
             return Err(Failure::ignored(format!("the commit has already started {run}")));
         }
+
         let file = file.valid(&trigger.file).map_err(|reason| {
             // The file cannot say whether it applies to this ref, so the default branch does.
-            let on_push = default.and_then(|file| file.pipeline()?.triggers.push.as_ref());
+            let on_push = default_file.and_then(|file| file.pipeline()?.triggers.push.as_ref());
             let applies = on_push.is_some_and(|on_push| on_push.matches_ref(push.git_ref));
             if applies || self.is_release(push.git_ref) {
                 Failure::invalid(reason)
@@ -217,8 +228,10 @@ impl Poll<'_> {
         })?;
         let on_push = file.parsed.pipeline.triggers.push.as_ref();
         let on_push = on_push.ok_or_else(|| Failure::ignored("the file has no `triggers.push`"))?;
+
         let head = &push.commit.id;
-        let paths = match push.baseline.filter(|_| !on_push.paths.is_empty()) {
+        let baseline = if on_push.paths.is_empty() { None } else { push.baseline };
+        let paths = match baseline {
             Some(Baseline::Previous(previous)) if self.mirror.commit(previous).await?.is_some() => {
                 Some(self.mirror.changed_paths(previous, head).await?)
             }
@@ -228,10 +241,11 @@ impl Poll<'_> {
         let change =
             Change { message: &push.commit.message, paths: paths.as_deref(), file: &trigger.file };
         decide_push(on_push, push.git_ref, change)?;
+
         let branch = push.git_ref.strip_prefix("refs/heads/").unwrap_or_default().to_owned();
         let params = &on_push.params;
         let request =
-            RunRequest { trigger, commit: push.commit, branch, file, params, trusted: None };
+            RunRequest { trigger, commit: push.commit, branch, file, params, trusted_commit: None };
         self.submit(request).await
     }
 }

@@ -24,13 +24,13 @@ pub(super) struct RunComments<'a> {
     /// The ID of the newest comment that cannot be meant for the head.
     cursor: u64,
     /// The newest valid request, once the comments have been read.
-    found: Option<Option<Comment>>,
+    request: Option<Option<Comment>>,
 }
 
 impl<'a> RunComments<'a> {
     pub(super) fn new(forge: &'a Forge, pull: &'a PullRequest, seen: &PullRequestSeen) -> Self {
         let is_new_head = seen.head != pull.head;
-        Self { forge, pull, is_new_head, cursor: seen.last_comment, found: None }
+        Self { forge, pull, is_new_head, cursor: seen.last_comment, request: None }
     }
 
     /// Returns the value for [`PullRequestSeen::last_comment`].
@@ -40,7 +40,7 @@ impl<'a> RunComments<'a> {
 
     /// Keeps the request from also starting the run of a later commit.
     pub(super) fn mark_used(&mut self) {
-        if let Some(Some(comment)) = &self.found {
+        if let Some(Some(comment)) = &self.request {
             self.cursor = self.cursor.max(comment.id);
         }
     }
@@ -50,10 +50,10 @@ impl<'a> RunComments<'a> {
         &mut self,
         cache: &mut PollCache,
     ) -> Result<Option<String>, Problem> {
-        if self.found.is_none() {
-            self.found = Some(self.find(cache).await?);
+        if self.request.is_none() {
+            self.request = Some(self.find(cache).await?);
         }
-        Ok(self.found.iter().flatten().map(|comment| comment.author.clone()).next())
+        Ok(self.request.iter().flatten().map(|comment| comment.author.clone()).next())
     }
 
     async fn find(&mut self, cache: &mut PollCache) -> Result<Option<Comment>, Problem> {
@@ -63,9 +63,11 @@ impl<'a> RunComments<'a> {
         if self.is_new_head && self.pull.fork.is_some() || self.cursor == u64::MAX {
             self.cursor = comments.iter().map(|comment| comment.id).max().unwrap_or(0);
         }
+
         if cache.refused_comments.len() > REFUSED_MAX {
             cache.refused_comments.clear();
         }
+
         let requests = comments.into_iter().rev().filter(|comment| {
             !cache.refused_comments.contains(&comment.id)
                 && requests_run(&comment.body, &self.pull.head, comment.id > self.cursor)
@@ -85,16 +87,17 @@ impl Poll<'_> {
     pub(super) async fn approve_by_comment(
         &mut self,
         comments: &mut RunComments<'_>,
-        known: &entity::PullRequest,
+        recorded: &entity::PullRequest,
     ) -> Result<(), Problem> {
         let project = self.key.0.clone();
-        let checks = known.checks.values().filter(|check| check.commit == known.seen.head);
+        let checks = recorded.checks.values().filter(|check| check.commit == recorded.seen.head);
         for run in checks.filter_map(|check| check.run()) {
             let view = self.ctx.replicated.local_view();
             let hold = view.state.run(&project, run).and_then(|run| view.state.hold_on(run));
             if hold != Some(RunHold::Approval) {
                 continue;
             }
+
             let Some(user) = comments.requested_by(self.cache).await? else { return Ok(()) };
             let principal = format!("{user} (by comment)");
             let command = ApproveRun { project: project.clone(), run: run.clone(), principal };

@@ -19,59 +19,72 @@ impl Poll<'_> {
     pub(super) async fn handle_schedules(&mut self) -> Result<(), Problem> {
         self.flush().await?;
         let files = self.default_files().await?;
-        let before = self.repository.schedules.clone();
+        let recorded = self.repository.schedules.clone();
         let paths = self.repository.settings.files.clone();
-        let (now_ms, mut handled) = (wall_ms(), BTreeMap::new());
+
+        let now_ms = wall_ms();
+        let mut handled = BTreeMap::new();
         for (path, context) in status_contexts(&paths, &[&files], " (schedule)") {
             let Some(PipelineFile::Valid(file)) = files.get(&path) else {
                 // Its firings count as missed when the file is valid again.
-                let own = before.iter().filter(|((other, _), _)| *other == path);
-                handled.extend(own.map(|(key, until)| (key.clone(), *until)));
+                let file_schedules =
+                    recorded.iter().filter(|((file_path, _), _)| *file_path == path);
+                handled.extend(
+                    file_schedules.map(|(key, handled_until)| (key.clone(), *handled_until)),
+                );
                 continue;
             };
+
             for schedule in &file.parsed.pipeline.triggers.schedule {
                 let key = (path.clone(), schedule_name(schedule));
-                let mut until = before.get(&key).copied().unwrap_or(TimestampMs(now_ms));
-                if let Some(firing) = firing(schedule, until.0, now_ms) {
-                    match self.fire((&path, &context), file, schedule, firing).await {
-                        Ok(()) => until = TimestampMs(now_ms),
-                        Err(problem) => self.note(Err(problem)),
+                let mut handled_until = recorded.get(&key).copied().unwrap_or(TimestampMs(now_ms));
+                if let Some(firing) = firing(schedule, handled_until.0, now_ms) {
+                    match self.fire(&path, &context, file, schedule, firing).await {
+                        Ok(()) => handled_until = TimestampMs(now_ms),
+                        Err(problem) => self.keep_problem(Err(problem)),
                     }
                 }
-                handled.insert(key, until);
-                let next = schedule.next_after(now_ms);
-                self.cache.next_firing_ms = self.cache.next_firing_ms.into_iter().chain(next).min();
+                handled.insert(key, handled_until);
+                let next_ms = schedule.next_after(now_ms);
+                self.cache.next_firing_ms =
+                    self.cache.next_firing_ms.into_iter().chain(next_ms).min();
             }
         }
-        if handled == before { Ok(()) } else { self.record(PollUpdate::Schedules(handled)).await }
+
+        if handled == recorded { Ok(()) } else { self.record(PollUpdate::Schedules(handled)).await }
     }
 
     /// Starts the run of one firing, or records why there is none.
     async fn fire(
         &mut self,
-        (path, context): (&str, &str),
+        path: &str,
+        context: &str,
         file: &Arc<ValidFile>,
         schedule: &Schedule,
         firing: Firing,
     ) -> Result<(), Problem> {
-        let gone = || Problem::transient("the head of the default branch is no longer available");
-        let (git_ref, head) = self.recorded_default_head().ok_or_else(gone)?;
-        let commit = self.commit(&git_ref, &head).await?.ok_or_else(gone)?;
+        let head_unavailable =
+            || Problem::transient("the head of the default branch is no longer available");
+        let (git_ref, head) = self.recorded_default_head().ok_or_else(head_unavailable)?;
+        let commit = self.commit(&git_ref, &head).await?.ok_or_else(head_unavailable)?;
+
         let (Firing::Due(at_ms) | Firing::Missed(at_ms)) = firing;
-        let at = TimestampMs(at_ms);
+        let fired_at = TimestampMs(at_ms);
         let trigger = RunTrigger {
             repository: self.key.1.clone(),
             file: path.to_owned(),
             git_ref: git_ref.clone(),
             commit: head,
-            event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: at },
+            event: TriggerEvent::Schedule { schedule: schedule_name(schedule), firing: fired_at },
             context: context.to_owned(),
             withheld_secrets: BTreeSet::new(),
             warnings: Vec::new(),
         };
         let branch = self.repository.default_branch.clone().unwrap_or_default();
         let params = &schedule.params;
-        let request = RunRequest { trigger, commit: &commit, branch, file, params, trusted: None };
+        let request =
+            RunRequest { trigger, commit: &commit, branch, file, params, trusted_commit: None };
+
         let started = match firing {
             Firing::Due(_) => self.submit(request).await,
             Firing::Missed(_) => Err(Failure::ignored("missed, and the file has `missed: skip`")),
@@ -80,8 +93,8 @@ impl Poll<'_> {
             Ok(()) => Ok(()),
             Err(Failure::Retry(problem)) => Err(problem),
             Err(Failure::NoRun(no_run)) => {
-                let reason = format!("schedule at {}: {}", minute(at), reason_of(&no_run));
-                self.explain(&git_ref, (&commit).into(), path, &reason).await
+                let reason = format!("schedule at {}: {}", minute(fired_at), reason_of(&no_run));
+                self.record_no_run(&git_ref, (&commit).into(), path, &reason).await
             }
         }
     }

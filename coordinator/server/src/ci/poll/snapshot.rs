@@ -35,15 +35,17 @@ pub(super) fn store(
     store: &BlobStore,
     project: &ProjectName,
     checkout: &Path,
-    (path, file): (&str, &ValidFile),
+    path: &str,
+    file: &ValidFile,
 ) -> Result<Snapshot, Failure> {
     let root = fs_err::canonicalize(checkout).map_err(Problem::transient)?;
     let folder = root.join(Path::new(path).parent().unwrap_or(Path::new("")));
     check_ignore_files(&root)?;
+
     let import = |listing: Result<FileListing, FileError>| {
         let stored = listing
             .map_err(ImportError::from)
-            .and_then(|one| Ok((store.import(project, &one)?, one)));
+            .and_then(|listing| Ok((store.import(project, &listing)?, listing)));
         stored.map_err(|error| {
             let text = error_chain(&error).replace(&*root.to_string_lossy(), ".");
             let text = format!("failed to store the commit's files: {text}");
@@ -55,45 +57,50 @@ pub(super) fn store(
             }
         })
     };
+
     let inputs = file.parsed.pipeline.stages.iter().flat_map(|stage| stage.inputs.values());
-    let (mut files, mut warnings) = (BTreeMap::new(), Vec::new());
+    let mut files = BTreeMap::new();
+    let mut warnings = Vec::new();
     for input in inputs {
         let Source::File(name) = &input.source else { continue };
         if files.contains_key(name) {
             continue;
         }
-        let place = folder.join(name);
-        if resolve_inside(&root, &place).is_none() {
+        let input_path = folder.join(name);
+        if resolve_inside(&root, &input_path).is_none() {
             return Err(Failure::invalid(missing_input(path, file, name)));
         }
-        let (tree, listing) = import(scan_user_path(&place, ScanLimits::default()))?;
+
+        let (tree, listing) = import(scan_user_path(&input_path, ScanLimits::default()))?;
         warnings.extend(listing.gap_warnings(&format!("`file:{name}`"), FileOrigin::Commit));
         files.insert(name.clone(), tree);
     }
+
     let (code_root, code) = import(scan_checkout(&folder, ScanLimits::default()))?;
     warnings.extend(code.gap_warnings("the code snapshot", FileOrigin::Commit));
     let paths = code.tree_paths();
     let paths: Vec<&str> = paths.iter().map(RelPath::as_str).collect();
-    let upgrade = "runyard validate --upgrade";
-    warnings.extend(snapshot_warnings(&file.parsed.pipeline, &[], &paths, upgrade));
-    Ok(Snapshot { code_root, files, warnings: bounded(&warnings) })
+    let upgrade_command = "runyard validate --upgrade";
+    warnings.extend(snapshot_warnings(&file.parsed.pipeline, &[], &paths, upgrade_command));
+
+    Ok(Snapshot { code_root, files, warnings: limit_warnings(&warnings) })
 }
 
-fn bounded(warnings: &[String]) -> Vec<String> {
+fn limit_warnings(warnings: &[String]) -> Vec<String> {
     let first = warnings.iter().take(WARNINGS_MAX);
-    let mut kept: Vec<String> = first.map(|text| shortened(text, WARNING_BYTES_MAX)).collect();
+    let mut shown: Vec<String> = first.map(|text| shortened(text, WARNING_BYTES_MAX)).collect();
     if warnings.len() > WARNINGS_MAX {
         let more = warnings.len() - WARNINGS_MAX;
-        kept.push(format!("{more} more; `runyard plan` in a clone shows all"));
+        shown.push(format!("{more} more; `runyard plan` in a clone shows all"));
     }
-    kept
+    shown
 }
 
 /// Follows symlinks, and returns the result if it is one of the commit's files or directories.
 fn resolve_inside(root: &Path, path: &Path) -> Option<PathBuf> {
-    let real = fs_err::canonicalize(path).ok()?;
-    let mut names = real.strip_prefix(root).ok()?.components();
-    names.all(|name| name.as_os_str() != ".git").then(|| real.clone())
+    let resolved = fs_err::canonicalize(path).ok()?;
+    let mut names = resolved.strip_prefix(root).ok()?.components();
+    names.all(|name| name.as_os_str() != ".git").then(|| resolved.clone())
 }
 
 /// Refuses a `.runyardignore` that links out of the checkout, because the scan would read its
@@ -103,7 +110,8 @@ fn check_ignore_files(root: &Path) -> Result<(), Failure> {
     while let Some(dir) = dirs.pop() {
         for entry in fs_err::read_dir(dir).map_err(Problem::transient)? {
             let entry = entry.map_err(Problem::transient)?;
-            let (kind, name) = (entry.file_type().map_err(Problem::transient)?, entry.file_name());
+            let kind = entry.file_type().map_err(Problem::transient)?;
+            let name = entry.file_name();
             let path = entry.path();
             if kind.is_dir() && name != ".git" {
                 dirs.push(path);

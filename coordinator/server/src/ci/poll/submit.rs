@@ -13,11 +13,12 @@ use runyard_state::entity::{
 };
 use runyard_state::{Command, CommandError, DataTriggerChange, IdempotencyKey, State, SubmitRun};
 use runyard_support::shortened;
+use runyard_transport::task::blocking;
 use runyard_types::Uid;
 use tonic::Code;
 
 use super::files::ValidFile;
-use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short};
+use super::pass::{Failure, Poll, TEXT_BYTES_MAX, short_id};
 use super::snapshot;
 use crate::admission::storage_quota;
 use crate::api::runs::submit::{BlobRequirement, validate};
@@ -32,7 +33,7 @@ pub(super) struct RunRequest<'a> {
     pub(super) file: &'a Arc<ValidFile>,
     pub(super) params: &'a BTreeMap<String, String>,
     /// For a fork, the commit whose submodule and LFS servers may be contacted.
-    pub(super) trusted: Option<&'a str>,
+    pub(super) trusted_commit: Option<&'a str>,
 }
 
 impl Poll<'_> {
@@ -40,6 +41,7 @@ impl Poll<'_> {
     pub(super) async fn submit(&mut self, request: RunRequest<'_>) -> Result<(), Failure> {
         // Keeps the decisions in order.
         self.flush().await?;
+
         let trigger = &request.trigger;
         let no_promote = match trigger.event {
             TriggerEvent::PullRequest(_) => Some("the run is for a pull request".to_owned()),
@@ -49,36 +51,45 @@ impl Poll<'_> {
         if no_promote.is_none() {
             self.check_not_older(trigger).await?;
         }
+
         // Keeps collection away from the commit's files until the run refers to them.
         let _guard = self.ctx.store.guard();
         let (mut command, warnings) = self.build(&request).await?;
         let firing = trigger.event.firing().cloned().map(Box::new);
         command.data_trigger = firing.is_some().then(|| {
-            let (repository, file) = (trigger.repository.clone(), trigger.file.clone());
-            DataTriggerChange::Fire(TriggerOwner::Repository { repository, file })
+            DataTriggerChange::Fire(TriggerOwner::Repository {
+                repository: trigger.repository.clone(),
+                file: trigger.file.clone(),
+            })
         });
+
         // A branch must not choose which secrets are sent requests, or which runs it holds up.
         if no_promote.is_some() {
             let files = self.default_files().await?;
-            let trusted = files.get(&trigger.file).and_then(|file| file.pipeline());
-            command.pipeline.notify = trusted.map(|one| one.notify.clone()).unwrap_or_default();
-            command.pipeline.concurrency = trusted.and_then(|one| one.concurrency.clone());
+            let default_pipeline = files.get(&trigger.file).and_then(|file| file.pipeline());
+            command.pipeline.notify =
+                default_pipeline.map(|pipeline| pipeline.notify.clone()).unwrap_or_default();
+            command.pipeline.concurrency =
+                default_pipeline.and_then(|pipeline| pipeline.concurrency.clone());
         }
+
         let trigger = Some(Box::new(RunTrigger { warnings, ..request.trigger }));
         command.policy = RunPolicy { trigger, no_promote, firing, ..RunPolicy::default() };
         limit_secrets(&self.ctx.replicated.local_view().state, &mut command)?;
         command.policy.groups = concurrency_groups(&command).map_err(Failure::invalid)?;
+
         let is_pull_request = command.policy.pull_request().is_some();
         match self.ctx.replicated.propose(Command::SubmitRun(Box::new(command))).await {
             Ok(_) => Ok(self.flush().await?),
             // `if-running: skip`. It must not pass a pull request's required check.
-            Err(ProposalError::Refused(CommandError::Conflict { what })) => match is_pull_request {
-                true => {
-                    let reason = format!("{what}; push again when it has");
+            Err(ProposalError::Refused(CommandError::Conflict { what: conflict })) => {
+                if is_pull_request {
+                    let reason = format!("{conflict}; push again when it has");
                     Err(NoRun::Reported(CheckOutcome::Waiting(reason)).into())
+                } else {
+                    Err(Failure::ignored(conflict))
                 }
-                false => Err(Failure::ignored(what)),
-            },
+            }
             Err(
                 error @ (ProposalError::Refused(CommandError::Invalid { .. })
                 | ProposalError::TooLarge { .. }),
@@ -94,15 +105,17 @@ impl Poll<'_> {
         let Some((run, newer)) = newest.filter(|(_, commit)| *commit != trigger.commit) else {
             return Ok(());
         };
+
         // A new leader's mirror may lack it, and the server may no longer have it.
         let _ = self.commit(&trigger.git_ref, newer).await;
         if self.mirror.merge_base(newer, &trigger.commit).await?.as_ref() != Some(&trigger.commit) {
             return Ok(());
         }
+
         Err(Failure::ignored(format!(
             "{run} has run the newer commit {}, and an older commit is never released after a newer \
              one; push a revert, or use `runyard rollback`",
-            short(newer)
+            short_id(newer)
         )))
     }
 
@@ -112,8 +125,9 @@ impl Poll<'_> {
         let project = self.key.0.clone();
         storage_quota::check_stored(&self.ctx.replicated, &self.ctx.store, &project)
             .map_err(|status| Problem::transient(status.message()))?;
+
         let _permit = self.transfers.acquire().await;
-        let checkout = self.mirror.checkout(&commit.id, request.trusted).await?;
+        let checkout = self.mirror.checkout(&commit.id, request.trusted_commit).await?;
         let git = v1::Git {
             commit: commit.id.clone(),
             branch: request.branch.clone(),
@@ -123,19 +137,28 @@ impl Poll<'_> {
             remote: self.repository.settings.url.clone(),
             tag: trigger.git_ref.strip_prefix("refs/tags/").unwrap_or_default().to_owned(),
         };
+
         let ancestry = self.mirror.ancestry(&commit.id, CommitAncestry::ANCESTORS_MAX + 1).await?;
-        let commits =
-            ancestry.into_iter().map(|it| v1::LoggedCommit { id: it.id, committed_ms: it.time_ms });
+        let commits = ancestry
+            .into_iter()
+            .map(|ancestor| v1::LoggedCommit { id: ancestor.id, committed_ms: ancestor.time_ms });
         let commit_log = Some(v1::CommitLog { commits: commits.collect(), shallow: false });
-        let (key, digest) = (Uid(ulid::Ulid::generate()), trigger.key());
-        let idempotency = IdempotencyKey { principal: self.principal(), key, request: digest };
-        let (ctx, path, file) = (self.ctx.clone(), trigger.file.clone(), Arc::clone(request.file));
+
+        let idempotency = IdempotencyKey {
+            principal: self.principal(),
+            key: Uid(ulid::Ulid::generate()),
+            request: trigger.key(),
+        };
+        let ctx = self.ctx.clone();
+        let path = trigger.file.clone();
+        let file = Arc::clone(request.file);
         let params = request.params.clone();
         let pins = trigger.event.firing().map_or_else(BTreeMap::new, |firing| {
             self.ctx.replicated.local_view().state.pins_of_firing(&project, firing)
         });
+
         let build = move || {
-            let stored = snapshot::store(&ctx.store, &project, checkout.path(), (&path, &file))?;
+            let stored = snapshot::store(&ctx.store, &project, checkout.path(), &path, &file)?;
             let submission = v1::SubmitRequest {
                 project: project.to_string(),
                 pipeline: file.text.clone(),
@@ -151,14 +174,16 @@ impl Poll<'_> {
                 ..Default::default()
             };
             match validate(&ctx, &submission, BlobRequirement::Stored, &pins) {
-                Ok(valid) => Ok((valid.into_command(idempotency, git, false, 0), stored.warnings)),
+                Ok(validated) => {
+                    Ok((validated.into_command(idempotency, git, false, 0), stored.warnings))
+                }
                 Err(status) if status.code() == Code::InvalidArgument => {
                     Err(Failure::invalid(shortened(status.message(), 8 << 10)))
                 }
                 Err(status) => Err(Problem::transient(status.message()).into()),
             }
         };
-        tokio::task::spawn_blocking(build).await.map_err(Problem::transient)?
+        blocking(build).await.map_err(Problem::transient)?
     }
 }
 
@@ -181,6 +206,7 @@ fn limit_secrets(state: &State, command: &mut SubmitRun) -> Result<(), Failure> 
             }
         }
     }
+
     if let Some(trigger) = &mut policy.trigger {
         trigger.withheld_secrets.extend(withheld);
     }

@@ -8,6 +8,7 @@ use runyard_replication::ProposalError;
 use runyard_state::entity::{Archive, DeletedRuns};
 use runyard_state::{Command, RewriteArchive, State};
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName};
 use tonic::Status;
 
@@ -17,24 +18,24 @@ use crate::grpc_status;
 
 /// Delay after the last deletion, to batch further ones. Each rewrite reads the archive from the
 /// start of the oldest deleted run.
-const REST: Duration = Duration::from_secs(10);
+const PURGE_DELAY: Duration = Duration::from_secs(10);
 
 /// Rewrites the archives that are due. Returns the delay until the next check, if one is needed.
-pub(super) async fn drop_all(
+pub(super) async fn purge_due_archives(
     ctx: &ControllerContext,
     state: &Arc<State>,
 ) -> Result<Option<Duration>, Status> {
-    let mut again: Option<Duration> = None;
+    let mut next_check: Option<Duration> = None;
     for (project, archive) in state.archives.iter() {
-        let (Some(deleted), Some(from)) = (archive.deleted, archive.manifest) else { continue };
+        let (Some(deleted), Some(manifest)) = (archive.deleted, archive.manifest) else { continue };
         let age = Duration::from_millis(wall_ms().saturating_sub(deleted.at.0));
-        let wait = match REST.checked_sub(age) {
-            Some(rest) => Some(rest),
-            None => purge_deleted_runs(ctx, state, project, archive, (deleted, from)).await?,
+        let wait = match PURGE_DELAY.checked_sub(age) {
+            Some(remaining) => Some(remaining),
+            None => purge_deleted_runs(ctx, state, project, archive, deleted, manifest).await?,
         };
-        again = again.into_iter().chain(wait).min();
+        next_check = next_check.into_iter().chain(wait).min();
     }
-    Ok(again)
+    Ok(next_check)
 }
 
 /// Rewrites one project's archive without its deleted runs. Returns a retry delay if that did not
@@ -44,25 +45,27 @@ async fn purge_deleted_runs(
     state: &Arc<State>,
     project: &ProjectName,
     archive: &Arc<Archive>,
-    (deleted, from): (DeletedRuns, Digest),
+    deleted: DeletedRuns,
+    old_manifest: Digest,
 ) -> Result<Option<Duration>, Status> {
     let (store, archive) = (Arc::clone(&ctx.store), Arc::clone(archive));
-    let (known, own) = (Arc::clone(state), project.clone());
-    let written = tokio::task::spawn_blocking(move || {
-        rewrite(&store, &own, &archive, &deleted, |run| known.is_deleted(&own, run))
-    });
-    let to = match written
-        .await
-        .map_err(grpc_status::task_failed("remove deleted runs from the archive"))?
-    {
-        Ok(Some(to)) => to,
+    let (state, name) = (Arc::clone(state), project.clone());
+    let rewritten = blocking(move || {
+        rewrite(&store, &name, &archive, &deleted, |run| state.is_deleted(&name, run))
+    })
+    .await
+    .map_err(grpc_status::task_failed("remove deleted runs from the archive"))?;
+    let new_manifest = match rewritten {
+        Ok(Some(new_manifest)) => new_manifest,
         Ok(None) => return Ok(None),
         Err(error) => {
             tracing::warn!(%project, %error, "failed to purge deleted runs from the archive; will retry");
             return Ok(Some(RETRY_INTERVAL));
         }
     };
-    let command = RewriteArchive { project: project.clone(), from, to, deleted };
+
+    let command =
+        RewriteArchive { project: project.clone(), from: old_manifest, to: new_manifest, deleted };
     match ctx.replicated.propose(Command::RewriteArchive(command)).await {
         Ok(_) => {
             tracing::info!(%project, runs = deleted.runs, "deleted runs purged from the archive");
@@ -70,7 +73,7 @@ async fn purge_deleted_runs(
         }
         // The archive has grown in the meantime.
         Err(ProposalError::Refused(_)) => Ok(Some(RETRY_INTERVAL)),
-        Err(denied) => Err(grpc_status::status(denied)),
+        Err(error) => Err(grpc_status::status(error)),
     }
 }
 
@@ -115,16 +118,17 @@ mod tests {
 
         let state = Arc::clone(&ctx.replicated.linearizable_view().await.expect("it leads").state);
         let archive = &state.archives[&project];
-        let rest = drop_all(&ctx.controller_context(), &state)
+        let rest = purge_due_archives(&ctx.controller_context(), &state)
             .await
             .expect("it leads")
             .expect("others may follow");
-        assert!(rest <= REST && archive.deleted.is_some());
+        assert!(rest <= PURGE_DELAY && archive.deleted.is_some());
         let (first, _) = run_at(&ctx.store, &project, archive, 0).expect("it is there still");
         assert_eq!(first.name, names[0]);
         let behind = runyard_types::encode(&ArchiveRecord::Run(first)).len() as u64;
-        let deleted = (archive.deleted.expect("a run"), archive.manifest.expect("a list"));
-        purge_deleted_runs(&ctx.controller_context(), &state, &project, archive, deleted)
+        let (deleted, manifest) =
+            (archive.deleted.expect("a run"), archive.manifest.expect("a list"));
+        purge_deleted_runs(&ctx.controller_context(), &state, &project, archive, deleted, manifest)
             .await
             .expect("it leads");
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use runyard_blobs::store::PackName;
 use runyard_state::{Command, PackList, State};
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 use tonic::Status;
 
@@ -17,10 +18,10 @@ const NAMES_MAX: usize = 1_000;
 /// Returns the condemned packs of every project.
 pub(crate) fn by_project(state: &State) -> Vec<(ProjectName, Vec<PackName>)> {
     let projects = state.condemned_packs.keys();
-    projects.map(|project| (project.clone(), of_project(state, project))).collect()
+    projects.map(|project| (project.clone(), condemned_packs(state, project))).collect()
 }
 
-fn of_project(state: &State, project: &ProjectName) -> Vec<PackName> {
+fn condemned_packs(state: &State, project: &ProjectName) -> Vec<PackName> {
     let names = state.condemned_packs.get(project).into_iter().flat_map(|names| names.iter());
     names.filter_map(|name| PackName::parse(name)).collect()
 }
@@ -45,11 +46,12 @@ pub(super) async fn delete(
     }
     // A takeover in progress may have indexed these packs, and needs the record to drop them.
     ctx.store.check_caught_up().map_err(grpc_status::store)?;
+
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
-    let deleting =
-        tokio::task::spawn_blocking(move || store.delete_condemned(&name, &packs).map(|()| packs));
+    let deleting = blocking(move || store.delete_condemned(&name, &packs).map(|()| packs));
     let deleted = deleting.await.map_err(grpc_status::task_failed("delete packs"))?;
     let packs = deleted.map_err(grpc_status::store)?;
+
     pause_point::wait("deleted").await;
     propose(ctx, Command::ForgetPacks, project, &packs).await
 }
@@ -59,7 +61,7 @@ pub(super) async fn delete_all(
     ctx: &ControllerContext,
     project: &ProjectName,
 ) -> Result<(), Status> {
-    let packs = of_project(&ctx.replicated.local_view().state, project);
+    let packs = condemned_packs(&ctx.replicated.local_view().state, project);
     delete(ctx, project, packs).await
 }
 
@@ -67,7 +69,7 @@ pub(super) async fn delete_all(
 pub(super) async fn finish_deletions(ctx: &ControllerContext) {
     let condemned = by_project(&ctx.replicated.local_view().state);
     for (project, packs) in condemned {
-        let Ok(_turn) = ctx.store.collection_turn().await else { return };
+        let Ok(_permit) = ctx.store.collection_turn().await else { return };
         if let Err(status) = delete(ctx, &project, packs).await {
             tracing::warn!(%project, error = status.message(), "failed to delete condemned packs");
         }

@@ -23,8 +23,10 @@ pub(super) fn grace_period(
     project: &ProjectName,
     requested: Duration,
 ) -> GracePeriod {
-    let (now, as_writer) = (ctx.replicated.elapsed(state), ctx.store.time_as_writer());
+    let now = ctx.replicated.elapsed(state);
+    let time_as_writer = ctx.store.time_as_writer();
     let mut grace = GracePeriod { duration: requested, assumes_use_at_takeover: false };
+
     // Replicas have no outputs, and agents upload a lost log segment again.
     let keys = state.active.iter().filter(|key| key.project == *project && key.run().is_some());
     for task in keys.filter_map(|key| state.tasks.get(key)) {
@@ -32,6 +34,7 @@ pub(super) fn grace_period(
             let age = attempt.placed.map(|placed| now.0.saturating_sub(placed.0));
             let age = age.map_or(DEFAULT_GRACE, Duration::from_millis);
             grace.duration = grace.duration.max(age.min(DEFAULT_GRACE));
+
             // Only the previous leader knew which chunks an upload in progress relies on.
             let may_be_uploading = |rank| {
                 let attempt = AttemptKey { task: task.key.clone(), number: attempt.number };
@@ -41,8 +44,9 @@ pub(super) fn grace_period(
                 })
             };
             grace.assumes_use_at_takeover |=
-                age >= as_writer && (0..attempt.workers.len() as u32).any(may_be_uploading);
+                age >= time_as_writer && (0..attempt.workers.len() as u32).any(may_be_uploading);
         }
     }
+
     grace
 }

@@ -9,6 +9,7 @@ use runyard_blobs::store::{
 };
 use runyard_state::{BlobKind, RetentionRules, State};
 use runyard_support::{error_chain, wall_ms};
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, ProjectName, TimestampMs};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
@@ -20,13 +21,16 @@ use crate::grpc_status::{self, status};
 use crate::storage_roots::{self, StorageRoot};
 use crate::tracking;
 
+/// Names the operation in the error about a panicked step.
+const OPERATION: &str = "collect blobs";
+
 pub(super) async fn run(
     ctx: &ControllerContext,
     project: &ProjectName,
     mode: CollectionMode,
     grace: Duration,
 ) -> Result<CollectReport, Status> {
-    let turn = ctx.store.collection_turn().await.map_err(stopped)?;
+    let permit = ctx.store.collection_turn().await.map_err(collect_error_status)?;
     if mode != CollectionMode::DryRun {
         condemned::delete_all(ctx, project).await?;
         // A full disk rejects this command. What has expired earlier can still be collected.
@@ -36,20 +40,24 @@ pub(super) async fn run(
         let keep_deleted = if grace.is_zero() { grace } else { tracking::KEEP_DELETED };
         tracking::purge(&ctx.tracking, project, keep_deleted).await;
     }
+
     // Blocking steps end soon after this future is dropped.
     let stop = CancellationToken::new();
     let _stop_on_drop = stop.clone().drop_guard();
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
-    let collection =
-        blocking(move || store.begin_collection(turn, &name, mode, stop).map_err(stopped)).await?;
+    let collection = blocking(move || store.begin_collection(permit, &name, mode, stop))
+        .await
+        .map_err(grpc_status::task_failed(OPERATION))?
+        .map_err(collect_error_status)?;
     pause_point::wait("begun").await;
 
     let state = state_to_mark(ctx, project, mode).await?;
     let grace = grace_period(ctx, &state, project, grace);
     // A backup of an earlier state may still be on its way to the store.
     ctx.store.wait_for_holds().await;
+
     let (store, name) = (Arc::clone(&ctx.store), project.clone());
-    let (mut collection, mut marked) = step(collection, move |collection| {
+    let (mut collection, mut marked_roots) = run_step(collection, move |collection| {
         let mut first_error = Ok(());
         let listed = storage_roots::roots(&state, &store, &name, |root: StorageRoot<'_>| {
             if first_error.is_ok() {
@@ -58,35 +66,41 @@ pub(super) async fn run(
         });
         first_error?;
         listed.map_err(|error| {
-            let why = error_chain(&error);
-            Status::failed_precondition(format!("nothing was deleted in project {name}: {why}"))
+            let reason = error_chain(&error);
+            Status::failed_precondition(format!("nothing was deleted in project {name}: {reason}"))
         })?;
-        collection.plan(grace).map_err(stopped)?;
-        Ok(references(&state, &name))
+
+        collection.plan(grace).map_err(collect_error_status)?;
+        Ok(state_roots(&state, &name))
     })
     .await?;
     pause_point::wait("marked").await;
 
     loop {
         let (has_batch, evicted);
-        (collection, has_batch) =
-            step(collection, |collection| collection.copy_next_batch().map_err(stopped)).await?;
+        (collection, has_batch) = run_step(collection, |collection| {
+            collection.copy_next_batch().map_err(collect_error_status)
+        })
+        .await?;
         if !has_batch {
-            return blocking(move || Ok(collection.finish())).await;
+            let report = blocking(move || collection.finish()).await;
+            return report.map_err(grpc_status::task_failed(OPERATION));
         }
         pause_point::wait("copied").await;
+
         let (state, name) = (Arc::clone(&ctx.replicated.local_view().state), project.clone());
-        (collection, (marked, evicted)) = step(collection, move |collection| {
+        (collection, (marked_roots, evicted)) = run_step(collection, move |collection| {
             // Guards protect new roots already. This also covers a reference that was copied from
             // another entity without a check.
-            let latest = references(&state, &name);
-            for (digest, shape) in latest.difference(&marked) {
-                collection.mark(*digest, *shape, false).map_err(stopped)?;
+            let current_roots = state_roots(&state, &name);
+            for (digest, shape) in current_roots.difference(&marked_roots) {
+                collection.mark(*digest, *shape, false).map_err(collect_error_status)?;
             }
-            Ok((latest, collection.evict().map_err(stopped)?))
+            Ok((current_roots, collection.evict().map_err(collect_error_status)?))
         })
         .await?;
         pause_point::wait("evicted").await;
+
         condemned::commit(ctx, project, &evicted).await?;
         pause_point::wait("condemned").await;
         condemned::delete(ctx, project, evicted).await?;
@@ -105,27 +119,30 @@ async fn state_to_mark(
     if mode != CollectionMode::DryRun {
         return Ok(Arc::clone(&view.state));
     }
-    let (wall, elapsed) = (TimestampMs(wall_ms()), ctx.replicated.elapsed(&view.state));
+
+    let wall = TimestampMs(wall_ms());
+    let elapsed = ctx.replicated.elapsed(&view.state);
     Ok(Arc::new(view.state.with_due_data_expired(project, wall, elapsed)))
 }
 
 fn mark(collection: &mut Collection, root: &StorageRoot<'_>) -> Result<(), Status> {
     collection.mark(root.digest, shape_of(root.shape), root.is_required).map_err(|error| {
-        let (cause, keeper) = (stopped(error), &root.keeper);
-        let why = cause.message();
-        Status::new(cause.code(), format!("nothing was deleted: cannot mark {keeper}: {why}"))
+        let cause = collect_error_status(error);
+        let message =
+            format!("nothing was deleted: cannot mark {}: {}", root.keeper, cause.message());
+        Status::new(cause.code(), message)
     })
 }
 
 /// Returns the roots that the state itself names.
-fn references(state: &State, project: &ProjectName) -> HashSet<(Digest, RootShape)> {
-    let mut found = HashSet::new();
+fn state_roots(state: &State, project: &ProjectName) -> HashSet<(Digest, RootShape)> {
+    let mut roots = HashSet::new();
     state.for_each_project_blob_ref(&RetentionRules::new(state, project), &mut |reference| {
         if !reference.is_expired() {
-            found.insert((reference.digest, shape_of(reference.shape)));
+            roots.insert((reference.digest, shape_of(reference.shape)));
         }
     });
-    found
+    roots
 }
 
 fn shape_of(kind: BlobKind) -> RootShape {
@@ -137,20 +154,16 @@ fn shape_of(kind: BlobKind) -> RootShape {
 }
 
 /// Runs a step on a blocking thread, and returns the collection with the step's result.
-async fn step<T: Send + 'static>(
+async fn run_step<T: Send + 'static>(
     mut collection: Collection,
     work: impl FnOnce(&mut Collection) -> Result<T, Status> + Send + 'static,
 ) -> Result<(Collection, T), Status> {
-    blocking(move || work(&mut collection).map(|result| (collection, result))).await
+    blocking(move || work(&mut collection).map(|result| (collection, result)))
+        .await
+        .map_err(grpc_status::task_failed(OPERATION))?
 }
 
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Status> + Send + 'static,
-) -> Result<T, Status> {
-    tokio::task::spawn_blocking(work).await.map_err(grpc_status::task_failed("collect blobs"))?
-}
-
-fn stopped(error: CollectError) -> Status {
+fn collect_error_status(error: CollectError) -> Status {
     match error {
         CollectError::Store(error) | CollectError::Walk(WalkError::Store(error)) => {
             grpc_status::store(error)

@@ -15,7 +15,7 @@ use runyard_types::{Digest, Name, StageName};
 
 use super::job::JobSide;
 use super::rows;
-use super::stored_rows::stored;
+use super::stored_rows::stored_results;
 
 /// The evaluation stage whose results a gate checks.
 pub(super) struct Evaluation<'a> {
@@ -46,7 +46,7 @@ pub(super) enum Baseline<'a> {
 
 impl<'a> Evaluation<'a> {
     /// Returns the name of the input that holds the model under test.
-    pub(super) fn swapped(&self) -> Option<&'a str> {
+    pub(super) fn swapped_input(&self) -> Option<&'a str> {
         self.stage.evaluates.iter().next().map(Name::as_str)
     }
 
@@ -60,14 +60,19 @@ impl<'a> Evaluation<'a> {
         stored_in: Option<&State>,
     ) -> Result<Baseline<'a>, String> {
         let Self { store, state, run, stage } = *self;
-        let label = model_version(state, &run.project, model)
-            .map_or_else(|_| model.to_string(), |found| format!("{}@{}", model.name, found.number));
-        let found = stored_in.and_then(|state| stored(store, state, &run.project, model, root));
-        if let Some((evaluation_key, parts)) = found {
+        let label = model_version(state, &run.project, model).map_or_else(
+            |_| model.to_string(),
+            |version| format!("{}@{}", model.name, version.number),
+        );
+
+        let stored =
+            stored_in.and_then(|state| stored_results(store, state, &run.project, model, root));
+        if let Some((evaluation_key, parts)) = stored {
             let model = root.to_string();
             return Ok(Baseline::Stored(JobSide { label, model, evaluation_key, parts }));
         }
-        let input = self.swapped().ok_or_else(|| {
+
+        let input = self.swapped_input().ok_or_else(|| {
             format!(
                 "stage {} has no model input to swap; add `evaluates:` so that it can evaluate {model}",
                 stage.name
@@ -80,6 +85,7 @@ impl<'a> Evaluation<'a> {
                 stage.name
             )));
         }
+
         let tasks = reference_tasks(state, run, stage, input, root);
         if tasks.is_empty() {
             return Ok(Baseline::Add(Box::new(Command::AddReferenceTask(AddReferenceTask {
@@ -94,6 +100,7 @@ impl<'a> Evaluation<'a> {
         if tasks.iter().any(|task| !task.state.is_final()) {
             return Ok(Baseline::Wait);
         }
+
         // Name a task that failed, rather than one that was cancelled because of it.
         let unfinished = tasks.iter().filter(|task| task.state != TaskState::Succeeded);
         Ok(match unfinished.min_by_key(|task| task.state == TaskState::Cancelled) {
@@ -143,23 +150,25 @@ impl<'a> Evaluation<'a> {
             }
             None => BTreeMap::new(),
         };
+
         let mut keys = Vec::new();
         for task in tasks {
             let env = TaskEnv { state, run, stage, task }.variables()?;
             let mut inputs = task.inputs.clone();
-            inputs.retain(|input| Some(input.name.as_str()) != self.swapped());
+            inputs.retain(|input| Some(input.name.as_str()) != self.swapped_input());
             for input in &mut inputs {
                 // Ignore mount fingerprints, which may be unknown for one side. The rows show
                 // whether the examples are the same.
-                if let ResolvedSource::Mount { found, .. } = &mut input.source {
-                    *found = None;
+                if let ResolvedSource::Mount { found: fingerprint, .. } = &mut input.source {
+                    *fingerprint = None;
                 }
             }
             keys.push(content_key::components(run, stage, task, &inputs, &env, &code).key());
         }
+
         Ok(match keys.as_slice() {
-            [only] => *only,
-            all => Digest::of(&runyard_types::encode(&all)),
+            [key] => *key,
+            keys => Digest::of(&runyard_types::encode(&keys)),
         })
     }
 }
@@ -173,15 +182,19 @@ fn reference_tasks<'a>(
     input: &str,
     root: Digest,
 ) -> Vec<&'a Task> {
-    let is_wanted = |task: &Task| {
+    let evaluates_model = |task: &Task| {
         let variant = task.variant.as_deref();
         task.stage.as_ref() == Some(&evaluation.name)
-            && variant.is_some_and(|(swapped, model)| swapped == input && *model == root)
+            && variant
+                .is_some_and(|(swapped_input, model)| swapped_input == input && *model == root)
     };
     let tasks = |stage| state.stage_tasks(&run.project, &run.name, stage).map(|task| &**task);
-    let mut added = run.stages.keys().filter(|stage| run.pipeline.stage(stage.as_str()).is_none());
-    let found = added.find(|stage| tasks(*stage).next().is_some_and(is_wanted));
-    found.map(|stage| tasks(stage).collect()).unwrap_or_default()
+
+    let mut added_stages =
+        run.stages.keys().filter(|stage| run.pipeline.stage(stage.as_str()).is_none());
+    let reference_stage =
+        added_stages.find(|stage| tasks(*stage).next().is_some_and(evaluates_model));
+    reference_stage.map(|stage| tasks(stage).collect()).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -30,11 +30,11 @@ const CPU_SECONDS_GRACE: u64 = 10;
 /// Maximum size of the child's stderr in a reason, in bytes.
 const STDERR_BYTES_MAX: usize = 1 << 10;
 
-const LESS_WORK: &str = "use fewer rows, checks or slices, or remove a bootstrap `method`";
-const LESS_DATA: &str = "write fewer rows, or leave out columns that no check uses";
+const LESS_WORK_HINT: &str = "use fewer rows, checks or slices, or remove a bootstrap `method`";
+const LESS_DATA_HINT: &str = "write fewer rows, or leave out columns that no check uses";
 
 /// Starts the child, writes `input` to it, and returns its answer.
-pub(super) async fn ask(
+pub(super) async fn evaluate_in_child(
     program: &Path,
     input: impl Stream<Item = Result<Bytes, String>>,
 ) -> Result<GateJobResult, String> {
@@ -54,6 +54,7 @@ async fn run(
         .spawn()
         .map_err(|error| format!("failed to start the gate process: {error}"))?;
     let mut stdin = child.stdin.take().ok_or("the gate process has no stdin pipe")?;
+
     let write = async move {
         let mut input = std::pin::pin!(input);
         while let Some(bytes) = input.next().await {
@@ -66,45 +67,49 @@ async fn run(
         Ok::<(), String>(())
     };
     let wait = async {
-        let ended = child.wait_with_output().await;
-        ended.map_err(|error| format!("failed to wait for the gate process: {error}"))
+        let output = child.wait_with_output().await;
+        output.map_err(|error| format!("failed to wait for the gate process: {error}"))
     };
-    let both = async { tokio::try_join!(write, wait) };
-    let ((), ended) = tokio::time::timeout(timeout, both).await.map_err(|_| {
+    let exchange = async { tokio::try_join!(write, wait) };
+    let ((), output) = tokio::time::timeout(timeout, exchange).await.map_err(|_| {
         format!(
             "the gate exceeded its time limit of {} s; retry when the coordinator is less busy, or \
-             {LESS_WORK}",
+             {LESS_WORK_HINT}",
             timeout.as_secs()
         )
     })??;
-    if !ended.status.success() {
-        return Err(failure_reason(&ended));
+
+    if !output.status.success() {
+        return Err(failure_reason(&output));
     }
-    decode::<Result<GateJobResult, String>>("a gate's answer", &ended.stdout)
+    decode::<Result<GateJobResult, String>>("a gate's answer", &output.stdout)
         .map_err(|error| error.to_string())?
 }
 
 /// Explains why the child ended without an answer.
-fn failure_reason(ended: &Output) -> String {
-    let stderr = String::from_utf8_lossy(&ended.stderr);
-    match ended.status.signal().and_then(|signal| Signal::try_from(signal).ok()) {
+fn failure_reason(output: &Output) -> String {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match output.status.signal().and_then(|signal| Signal::try_from(signal).ok()) {
         Some(Signal::SIGXCPU) => {
-            format!("the gate exceeded its limit of {CPU_SECONDS_MAX} s of CPU time; {LESS_WORK}")
+            format!(
+                "the gate exceeded its limit of {CPU_SECONDS_MAX} s of CPU time; {LESS_WORK_HINT}"
+            )
         }
         // Rust prints this and aborts when an allocation fails.
         Some(Signal::SIGABRT) if stderr.contains("memory allocation of") => format!(
-            "the gate exceeded its memory limit of {} GiB; {LESS_DATA}",
+            "the gate exceeded its memory limit of {} GiB; {LESS_DATA_HINT}",
             MEMORY_BYTES_MAX >> 30
         ),
         Some(Signal::SIGKILL) => format!(
             "the gate process was killed, most likely because the coordinator's host or container \
-             reached its memory limit; give it more memory (a gate may use {} GiB), or {LESS_DATA}",
+             reached its memory limit; give it more memory (a gate may use {} GiB), or {LESS_DATA_HINT}",
             MEMORY_BYTES_MAX >> 30
         ),
         signal => {
-            let how = signal.map_or_else(|| ended.status.to_string(), |signal| signal.to_string());
+            let cause =
+                signal.map_or_else(|| output.status.to_string(), |signal| signal.to_string());
             format!(
-                "the gate process ended unexpectedly ({how}); retry the run, and report a bug if it \
+                "the gate process ended unexpectedly ({cause}); retry the run, and report a bug if it \
                  happens again: {}",
                 shortened(stderr.trim(), STDERR_BYTES_MAX)
             )

@@ -27,6 +27,7 @@ pub(super) struct GateJob {
     pub(super) champion: JobBaseline,
     pub(super) anchor: JobBaseline,
     pub(super) seed: u64,
+    /// How many times this gate has been evaluated before, and so has used its evaluation set.
     pub(super) set_uses: u32,
 }
 
@@ -97,16 +98,18 @@ impl JobSide {
     fn read(&self, input: &mut impl Read, options: &ResultsOptions) -> Result<Side, String> {
         let sizes = self.parts.iter().flat_map(|part| &part.files).map(|file| file.size as usize);
         let bytes = read_exactly(input, sizes.sum())?;
+
         let mut rest = bytes.as_slice();
         let mut files = Vec::new();
         for part in &self.parts {
-            let named = part.files.iter().map(|file| {
-                let (contents, after) = rest.split_at(file.size as usize);
-                rest = after;
+            let named_contents = part.files.iter().map(|file| {
+                let (contents, tail) = rest.split_at(file.size as usize);
+                rest = tail;
                 (file.name.as_str(), contents)
             });
-            files.push(named.collect::<Vec<_>>());
+            files.push(named_contents.collect::<Vec<_>>());
         }
+
         let parts = self.parts.iter().zip(&files);
         let parts: Vec<_> =
             parts.map(|(part, files)| ResultsPart { files, axes: &part.source.axes }).collect();
@@ -141,12 +144,12 @@ impl GateJob {
     }
 
     fn sources(&self) -> ResultsSources {
-        let of = |parts: &[JobPart]| parts.iter().map(|part| part.source.clone()).collect();
+        let sources_of = |parts: &[JobPart]| parts.iter().map(|part| part.source.clone()).collect();
         ResultsSources {
             options: self.options.clone(),
-            candidate: of(&self.candidate.parts),
-            champion: of(self.champion.parts()),
-            anchor: of(self.anchor.parts()),
+            candidate: sources_of(&self.candidate.parts),
+            champion: sources_of(self.champion.parts()),
+            anchor: sources_of(self.anchor.parts()),
         }
     }
 }
@@ -154,10 +157,11 @@ impl GateJob {
 /// Reads a job and its files from `input`, and decides the gate.
 pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
     let mut length = [0; 4];
-    input.read_exact(&mut length).map_err(unreadable)?;
+    input.read_exact(&mut length).map_err(input_error)?;
     let length = (u32::from_le_bytes(length) as usize).min(JOB_BYTES_MAX);
     let job: GateJob = decode("a gate's job", &read_exactly(&mut input, length)?)
         .map_err(|error| error.to_string())?;
+
     let candidate = job.candidate.read(&mut input, &job.options)?;
     let champion = job.champion.read(&mut input, &job.options)?;
     let anchor = job.anchor.read(&mut input, &job.options)?;
@@ -171,6 +175,7 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
     })
     .map_err(|error| error.to_string())?;
     record.sources = Some(job.sources());
+
     Ok(GateJobResult {
         verdict: match record.verdict {
             Verdict::Pass => GateVerdict::Pass,
@@ -185,12 +190,12 @@ pub(super) fn judge(mut input: impl Read) -> Result<GateJobResult, String> {
 
 fn read_exactly(input: &mut impl Read, length: usize) -> Result<Vec<u8>, String> {
     let mut bytes = vec![0; length];
-    input.read_exact(&mut bytes).map_err(unreadable)?;
+    input.read_exact(&mut bytes).map_err(input_error)?;
     Ok(bytes)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
-fn unreadable(error: std::io::Error) -> String {
+fn input_error(error: std::io::Error) -> String {
     format!("the gate process failed to read its input: {error}")
 }
 

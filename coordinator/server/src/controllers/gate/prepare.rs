@@ -33,12 +33,15 @@ pub(super) fn prepare(
         .stage(gate.results.as_str())
         .ok_or_else(|| format!("stage {} not found", gate.results))?;
     let evaluation = Evaluation { store, state, run, stage };
+
     let candidates: Vec<&Task> =
         state.stage_tasks(&run.project, &run.name, &gate.results).map(|task| &**task).collect();
-    let first = candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
+    let first_candidate =
+        candidates.first().ok_or_else(|| format!("stage {} has no tasks", gate.results))?;
     // Only check that results exist. Files are listed last, because a gate that waits for its
     // champion is rechecked on every state change.
     candidates.iter().try_for_each(|task| rows::results(task).map(drop))?;
+
     let mut spec = gate_spec(gate)?;
     let (mut champion, mut anchor) = (Baseline::Nothing, Baseline::Nothing);
     if let Some(against) = &gate.against {
@@ -46,10 +49,11 @@ pub(super) fn prepare(
             Err((_, reason)) if against.if_none == IfNone::Block => return Err(reason),
             Err(_) => {}
             Ok(root) => {
-                let stored = against.stored_allow.then_some(state);
-                champion = evaluation.baseline("champion", &against.model, root, stored)?;
+                let stored_in = against.stored_allow.then_some(state);
+                champion = evaluation.baseline("champion", &against.model, root, stored_in)?;
             }
         }
+
         if let Some(model) = against.anchor.as_ref().map(|anchor| &anchor.model) {
             match model_root(state, &run.project, model) {
                 // The first model has nothing to be compared with.
@@ -60,20 +64,22 @@ pub(super) fn prepare(
                     ));
                 }
                 Ok(root) => {
-                    let stored = against.stored_allow.then_some(anchor_state);
-                    anchor = evaluation.baseline("anchor", model, root, stored)?;
+                    let stored_in = against.stored_allow.then_some(anchor_state);
+                    anchor = evaluation.baseline("anchor", model, root, stored_in)?;
                 }
             }
         }
     }
+
     // Add both evaluations before waiting for either, so that they run at the same time.
     let (champion, anchor) = match (champion, anchor) {
         (Baseline::Add(command), _) | (_, Baseline::Add(command)) => {
             return Ok(GateStep::Reference(command));
         }
         (Baseline::Wait, _) | (_, Baseline::Wait) => return Ok(GateStep::Wait),
-        found => found,
+        baselines => baselines,
     };
+
     let load = |baseline: Baseline<'_>| -> Result<JobBaseline, String> {
         Ok(match baseline {
             Baseline::Nothing | Baseline::Wait | Baseline::Add(_) => JobBaseline::Nothing,
@@ -84,7 +90,8 @@ pub(super) fn prepare(
             }
         })
     };
-    let model = evaluation.swapped().and_then(|input| input_root(first, input));
+
+    let model = evaluation.swapped_input().and_then(|input| input_root(first_candidate, input));
     Ok(GateStep::Judge(Box::new(GateJob {
         spec,
         options: results_options(stage),
@@ -93,7 +100,7 @@ pub(super) fn prepare(
         anchor: load(anchor)?,
         // Seed from the task key, so that the same gate of the same run draws the same resamples.
         seed: u64::from_le_bytes(digest_prefix_bytes(&Digest::of(task.key.to_string().as_bytes()))),
-        set_uses: uses(state, run, task),
+        set_uses: earlier_evaluations(state, run, task),
     })))
 }
 
@@ -104,25 +111,31 @@ fn digest_prefix_bytes(digest: &Digest) -> [u8; 8] {
 }
 
 /// Returns how many times this gate of this pipeline has been evaluated before.
-fn uses(state: &State, run: &Run, task: &Task) -> u32 {
-    let count = state
+fn earlier_evaluations(state: &State, run: &Run, task: &Task) -> u32 {
+    let in_state = state
         .tasks
         .values()
         // Re-evaluating the same gate task counts only once.
-        .filter(|other| other.gate.is_some() && other.stage == task.stage && other.key != task.key)
-        .filter(|other| {
-            let pipeline = other.key.run().map(|name| &name.pipeline);
-            other.key.project == run.project && pipeline == Some(&run.name.pipeline)
+        .filter(|earlier| {
+            earlier.gate.is_some() && earlier.stage == task.stage && earlier.key != task.key
+        })
+        .filter(|earlier| {
+            let pipeline = earlier.key.run().map(|name| &name.pipeline);
+            earlier.key.project == run.project && pipeline == Some(&run.name.pipeline)
         })
         .count();
+
     let archive = state.archives.get(&run.project);
-    let before = archive.zip(task.stage.as_ref());
-    let before = before.map_or(0, |(past, stage)| past.judged(&run.name.pipeline, stage));
-    u32::try_from(count).unwrap_or(u32::MAX).saturating_add(before)
+    let archived = archive
+        .zip(task.stage.as_ref())
+        .map_or(0, |(archive, stage)| archive.judged(&run.name.pipeline, stage));
+    u32::try_from(in_state).unwrap_or(u32::MAX).saturating_add(archived)
 }
 
 fn input_root(task: &Task, input: &str) -> Option<String> {
-    task.inputs.iter().find(|own| own.name == input).and_then(|own| match &own.source {
+    task.inputs.iter().find(|resolved| resolved.name == input).and_then(|resolved| match &resolved
+        .source
+    {
         ResolvedSource::Tree(root) => Some(root.to_string()),
         ResolvedSource::Mount { .. } | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => {
             None
@@ -194,6 +207,6 @@ mod tests {
         }
         let gate = &env.state.tasks[&task("digits-2/gate")];
         let (run, _) = gate_of(&env.state, gate).expect("a gate");
-        assert_eq!(uses(&env.state, run, gate), 1);
+        assert_eq!(earlier_evaluations(&env.state, run, gate), 1);
     }
 }

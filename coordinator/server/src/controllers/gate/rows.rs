@@ -11,6 +11,7 @@ use runyard_blobs::tree::ChunkSource as _;
 use runyard_blobs::{BlobStore, ChunkRef};
 use runyard_evaluation::gate::ResultsSource;
 use runyard_state::entity::{OutputRoot, Task, TaskState};
+use runyard_transport::task::blocking;
 use runyard_types::ProjectName;
 
 use super::job::{GateJob, JobFile, JobPart};
@@ -44,11 +45,12 @@ fn no_results(task: &Task) -> String {
 /// Lists the results files of `tasks`, which together are one model's evaluation.
 pub(super) fn list(store: &BlobStore, tasks: &[&Task]) -> Result<Vec<JobPart>, String> {
     let mut parts = Vec::new();
-    let mut bytes = 0u64;
+    let mut total_bytes = 0u64;
     for task in tasks {
         let part = part(store, task)?;
-        bytes = part.files.iter().fold(bytes, |sum, file| sum.saturating_add(file.size));
-        if bytes > ROWS_BYTES_MAX {
+        total_bytes =
+            part.files.iter().fold(total_bytes, |sum, file| sum.saturating_add(file.size));
+        if total_bytes > ROWS_BYTES_MAX {
             return Err(format!(
                 "the results of {} exceed the gate's size limit of {} MiB per model; write Parquet \
                  or gzip files, or leave out columns that no check uses",
@@ -70,6 +72,7 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
     if tree.files.is_empty() && task.key.index.is_some() {
         return Err(no_results(task));
     }
+
     let prefix = if task.label.is_empty() { String::new() } else { format!("{}/", task.label) };
     let files = tree.files.iter().map(|file| JobFile {
         name: format!("{prefix}{}", file.path),
@@ -77,6 +80,7 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
         chunks: file.chunks.clone(),
     });
     let files = files.collect();
+
     let axes = task.values_in.iter().map(|(axis, value)| (axis.to_owned(), value.to_owned()));
     let source = ResultsSource {
         task: task.key.to_string(),
@@ -88,26 +92,27 @@ fn part(store: &BlobStore, task: &Task) -> Result<JobPart, String> {
 }
 
 /// Returns the input of the gate's child process: the job, then the contents of its files.
-/// `is_starved` is set while the input waits for the store, and stays set if that is unavailable.
+/// `awaits_store` is set while the input waits for the store, and stays set if that is unavailable.
 pub(super) fn child_input<'a>(
     store: &'a Arc<BlobStore>,
     project: &'a ProjectName,
     job: &GateJob,
-    is_starved: &'a AtomicBool,
+    awaits_store: &'a AtomicBool,
 ) -> impl Stream<Item = Result<Bytes, String>> + use<'a> {
     let chunks: Vec<ChunkRef> = job.files().flat_map(|file| &file.chunks).copied().collect();
     let contents = stream::iter(chunks).then(move |chunk| {
         let (store, project) = (Arc::clone(store), project.clone());
         async move {
-            is_starved.store(true, Ordering::Relaxed);
+            awaits_store.store(true, Ordering::Relaxed);
             let read = move || unless_unavailable(|| read_chunk(&store, &project, chunk));
-            let read = tokio::task::spawn_blocking(read).await;
-            let read = read.unwrap_or_else(|error| Some(Err(error.to_string())));
-            is_starved.store(read.is_none(), Ordering::Relaxed);
-            let read = read.unwrap_or_else(|| Err("the blob store is unavailable".to_owned()));
-            read.map_err(|error| format!("failed to read the evaluation's results: {error}"))
+            let bytes = blocking(read).await.unwrap_or_else(|error| Some(Err(error.to_string())));
+            awaits_store.store(bytes.is_none(), Ordering::Relaxed);
+
+            let bytes = bytes.unwrap_or_else(|| Err("the blob store is unavailable".to_owned()));
+            bytes.map_err(|error| format!("failed to read the evaluation's results: {error}"))
         }
     });
+
     stream::iter([job.to_header().map(Bytes::from)]).chain(contents)
 }
 

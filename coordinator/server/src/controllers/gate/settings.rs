@@ -11,6 +11,7 @@ pub(super) fn gate_spec(gate: &pipeline::Gate) -> Result<GateSpec, String> {
     let checks = gate.checks.iter().map(|(name, check)| {
         check_spec(name.as_str(), check).map_err(|error| format!("check {name}: {error}"))
     });
+
     Ok(GateSpec {
         checks: checks.collect::<Result<_, _>>()?,
         correct: match gate.correct {

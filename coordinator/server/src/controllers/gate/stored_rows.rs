@@ -54,20 +54,22 @@ fn archived_gate_run<'a>(
 
 /// Returns the evaluation key and rows that the model's own gate evaluated. Returns `None` if they
 /// are gone or no gate evaluated the model.
-pub(super) fn stored(
+pub(super) fn stored_results(
     store: &BlobStore,
     state: &State,
     project: &ProjectName,
     model: &ModelRef,
     root: Digest,
 ) -> Option<(String, Vec<JobPart>)> {
-    let version = model_version(state, project, model).ok().filter(|found| found.root == root)?;
+    let version =
+        model_version(state, project, model).ok().filter(|version| version.root == root)?;
     let bytes = store.get_blob(project, version.gate_record.as_ref()?).ok()?;
     let record = DecisionRecord::from_bytes(&bytes).ok()?;
-    let gate = version.gate.as_ref()?;
-    let StageKind::Gate(rule) = state.kind_of(gate)? else { return None };
+
+    let gate_key = version.gate.as_ref()?;
+    let StageKind::Gate(gate) = state.kind_of(gate_key)? else { return None };
     let tasks: Vec<&Task> =
-        state.stage_tasks(project, gate.run()?, &rule.results).map(|task| &**task).collect();
+        state.stage_tasks(project, gate_key.run()?, &gate.results).map(|task| &**task).collect();
     let rows = rows::list(store, &tasks)
         .ok()
         .filter(|parts| parts.iter().any(|part| !part.files.is_empty()))?;

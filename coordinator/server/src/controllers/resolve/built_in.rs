@@ -7,11 +7,12 @@ use runyard_leader::preparation::{
     PreparationReadiness, PreparationWork, StageOutlooks, preparation_readiness, same_fetch,
 };
 use runyard_leader::resolve::ResolveFailure;
-use runyard_pipeline::{Preparation, PreparationStep, Stage};
-use runyard_state::entity::{Run, Task, TaskResult, TaskState};
-use runyard_state::{Resolution, State};
+use runyard_pipeline::{Preparation, PreparationStep};
+use runyard_state::Resolution;
+use runyard_state::entity::{TaskResult, TaskState};
 use runyard_types::{Cause, Digest, ProjectName, RunName};
 
+use super::WaitingTask;
 use super::mounts::{FingerprintStatus, MountPolicy};
 use super::previous_inputs::CacheKeyHistory;
 use crate::controllers::context::ControllerContext;
@@ -31,9 +32,10 @@ impl BuiltInResolver {
     pub(super) fn resolve(
         &mut self,
         ctx: &ControllerContext,
-        (latest, mounts): (&mut CacheKeyHistory, MountPolicy),
-        (state, run, task): (&State, &Run, &Task),
-        (stage, preparation): (&Stage, &Preparation),
+        history: &mut CacheKeyHistory,
+        mounts: MountPolicy,
+        (state, run, stage, task): WaitingTask<'_>,
+        preparation: &Preparation,
     ) -> Result<Option<Resolution>, ResolveFailure> {
         let outlooks = self.outlooks.entry((run.project.clone(), run.name.clone()));
         let outlooks = outlooks.or_insert_with(|| StageOutlooks::of(state, run));
@@ -43,25 +45,29 @@ impl BuiltInResolver {
                 PreparationReadiness::Later => return Ok(None),
                 PreparationReadiness::Runs(work) => work,
             };
-        let (step, is_plan) = (preparation.step, mounts == MountPolicy::AsBefore);
+
+        let step = preparation.step;
+        let is_plan = mounts == MountPolicy::AssumeUnchanged;
         let asks_source = matches!(step, PreparationStep::Pin | PreparationStep::Verify);
         let is_stored = |result: &TaskResult| {
             let mut outputs = result.outputs.values();
             outputs.all(|output| ctx.store.has_tree(&run.project, output.root).unwrap_or(false))
         };
+
         // Pinning again would silently reproduce the run with other data.
-        if step == PreparationStep::Pin && recorded.as_ref().is_some_and(|it| !is_stored(it)) {
+        if step == PreparationStep::Pin && recorded.as_ref().is_some_and(|pin| !is_stored(pin)) {
             let reason = format!(
                 "the recorded pin of {} is no longer in the store; `runyard storage check` shows what is missing",
                 preparation.input.source
             );
             return Err((Cause::Failure, reason));
         }
-        let mut found = recorded
+
+        let mut restorable = recorded
             .filter(is_stored)
             .map(|result| (result, "as recorded in the run that is reproduced".to_owned()));
-        if found.is_none() && (uses_cache || is_plan && asks_source) {
-            found = stage_cache::find(&ctx.store, &run.project, &key).map(|cached| {
+        if restorable.is_none() && (uses_cache || is_plan && asks_source) {
+            restorable = stage_cache::find(&ctx.store, &run.project, &key).map(|cached| {
                 let assumed = if asks_source && (!uses_cache || preparation.reuses_result) {
                     "assumed to be "
                 } else {
@@ -70,26 +76,29 @@ impl BuiltInResolver {
                 (cached.result, format!("the data is {assumed}unchanged since {}", cached.attempt))
             });
         }
-        if found.is_none() && step == PreparationStep::Fetch && !is_plan {
+
+        if restorable.is_none() && step == PreparationStep::Fetch && !is_plan {
             match same_fetch(state, task, key) {
-                Some(other) if other.state != TaskState::Succeeded => return Ok(None),
-                Some(other) if is_stored(&other.result) => {
-                    let reason = format!("{} has fetched the same data", other.key);
-                    found = Some((TaskResult::clone(&other.result), reason));
+                Some(fetch) if fetch.state != TaskState::Succeeded => return Ok(None),
+                Some(fetch) if is_stored(&fetch.result) => {
+                    let reason = format!("{} has fetched the same data", fetch.key);
+                    restorable = Some((TaskResult::clone(&fetch.result), reason));
                 }
                 _ if run.policy.is_fork() || self.fetches.insert((run.project.clone(), key)) => {}
                 _ => return Ok(None),
             }
         }
-        if let Some((result, reason)) = found {
+        if let Some((result, reason)) = restorable {
             return Ok(Some(Resolution::Restore { content_key: key, inputs, result, reason }));
         }
+
         // The fingerprint tells the stages that use a mount whether it is still what was verified.
         if step == PreparationStep::Verify
-            && mounts.fill(ctx, latest, (state, task), &mut inputs) == FingerprintStatus::Underway
+            && mounts.fill(ctx, history, state, task, &mut inputs) == FingerprintStatus::InProgress
         {
             return Ok(None);
         }
+
         let reason = match step {
             PreparationStep::Pin => "each run pins its remote inputs",
             PreparationStep::Verify => "each run verifies data that is versioned in place",

@@ -13,9 +13,10 @@ use runyard_pipeline::{SecretName, Stage};
 use runyard_proto::v1::CodeFile;
 use runyard_scheduler::Demand;
 use runyard_state::entity::{ResolvedInput, Run, Task};
-use runyard_state::{RunRef, StageRef, State};
+use runyard_state::{RunRef, StageRef};
 use runyard_types::{Cause, CpuMilli, Parent, Resources};
 
+use super::WaitingTask;
 use super::mounts::FingerprintStatus;
 use super::previous_inputs::CacheKeyHistory;
 use crate::agents::input_lookup::{FingerprintSubject, GitSubject, LookupStatus};
@@ -26,13 +27,12 @@ const REQUIREMENTS_MAX: usize = 64;
 
 /// A task's git requirements as inputs, and how certain their commits are.
 type GitInputs = (Vec<ResolvedInput>, FingerprintStatus);
-type WaitingTask<'a> = (&'a State, &'a Run, &'a Stage, &'a Task);
 
 /// Resolves the git requirements of the tasks in one pass.
 #[derive(Debug, Default)]
 pub(super) struct GitResolver<'f> {
     /// The code snapshot of a plan. A plan asks no agent, and assumes that no branch has moved.
-    planned: Option<&'f [CodeFile]>,
+    plan_files: Option<&'f [CodeFile]>,
     stages: BTreeMap<StageRef, Result<GitInputs, ResolveFailure>>,
     /// The commits chosen in this pass, which are not in the state yet. The lookups of two stages
     /// may have different results.
@@ -41,7 +41,7 @@ pub(super) struct GitResolver<'f> {
 
 impl<'f> GitResolver<'f> {
     pub(super) fn for_plan(files: &'f [CodeFile]) -> Self {
-        Self { planned: Some(files), ..Self::default() }
+        Self { plan_files: Some(files), ..Self::default() }
     }
 
     /// Returns the task's git requirements. Fails if one cannot be resolved, because the task would
@@ -49,7 +49,7 @@ impl<'f> GitResolver<'f> {
     pub(super) fn resolve(
         &mut self,
         ctx: &ControllerContext,
-        latest: &mut CacheKeyHistory,
+        history: &mut CacheKeyHistory,
         waiting @ (_, run, stage, task): WaitingTask<'_>,
     ) -> Result<GitInputs, ResolveFailure> {
         // A reference task waits under its own stage name.
@@ -57,16 +57,18 @@ impl<'f> GitResolver<'f> {
         else {
             return Ok((Vec::new(), FingerprintStatus::Known));
         };
+
         let key = (run.project.clone(), run.name.clone(), name.clone());
-        if let Some(known) = self.stages.get(&key) {
-            return known.clone();
+        if let Some(cached) = self.stages.get(&key) {
+            return cached.clone();
         }
-        let found = match self.planned {
-            Some(files) => Ok(as_before(ctx, latest, files, waiting)),
+
+        let resolved = match self.plan_files {
+            Some(files) => Ok(previous_commits(ctx, history, files, waiting)),
             None => self.look_up(ctx, &key, waiting),
         };
-        self.stages.insert(key, found.clone());
-        found
+        self.stages.insert(key, resolved.clone());
+        resolved
     }
 
     fn look_up(
@@ -77,18 +79,22 @@ impl<'f> GitResolver<'f> {
     ) -> Result<GitInputs, ResolveFailure> {
         // Do not read the snapshot again in every pass while an agent is working.
         if ctx.surveys.awaits_commit(key) {
-            return Ok((Vec::new(), FingerprintStatus::Underway));
+            return Ok((Vec::new(), FingerprintStatus::InProgress));
         }
-        let (mut inputs, mut status) = (Vec::new(), FingerprintStatus::Known);
+
+        let mut inputs = Vec::new();
+        let mut status = FingerprintStatus::Known;
         let run_key = (run.project.clone(), run.name.clone());
         for requirement in requirements(ctx, run, stage)? {
             let secrets = referenced_secrets(run, stage, &requirement)?;
-            let chosen = (run_key.clone(), requirement.clone());
-            let known = commit_in_run(state, run, &requirement).or(self.commits.get(&chosen));
-            if let Some(commit) = known {
+            let commit_key = (run_key.clone(), requirement.clone());
+            let chosen_commit =
+                commit_in_run(state, run, &requirement).or(self.commits.get(&commit_key));
+            if let Some(commit) = chosen_commit {
                 inputs.push(ResolvedInput::git(requirement, commit.clone()));
                 continue;
             }
+
             let has_secrets = !secrets.is_empty();
             let subject = FingerprintSubject::Git(GitSubject {
                 run: run_key.clone(),
@@ -97,18 +103,20 @@ impl<'f> GitResolver<'f> {
                 is_fork: run.policy.is_fork(),
             });
             // Secrets go only to a node that could run the stage, and would get them then.
-            let nodes = || if has_secrets { demand(state, task) } else { anywhere(task) };
-            match ctx.surveys.look(key, &subject, nodes) {
-                LookupStatus::Found(found) => {
-                    self.commits.insert(chosen, found.commit.clone());
-                    inputs.push(ResolvedInput::git(requirement, found.commit));
+            let lookup_demand =
+                || if has_secrets { demand(state, task) } else { any_node_demand(task) };
+            match ctx.surveys.look(key, &subject, lookup_demand) {
+                LookupStatus::Found(lookup) => {
+                    self.commits.insert(commit_key, lookup.commit.clone());
+                    inputs.push(ResolvedInput::git(requirement, lookup.commit));
                 }
-                LookupStatus::Underway => status = FingerprintStatus::Underway,
-                LookupStatus::Unknown(why) => {
-                    return Err((Cause::Error, format!("failed to resolve {subject}: {why}")));
+                LookupStatus::Underway => status = FingerprintStatus::InProgress,
+                LookupStatus::Unknown(reason) => {
+                    return Err((Cause::Error, format!("failed to resolve {subject}: {reason}")));
                 }
             }
         }
+
         Ok((inputs, status))
     }
 }
@@ -122,17 +130,18 @@ fn requirements(
     let Some(root) = run.code_root else { return Ok(BTreeSet::new()) };
     let files = content_key::listing(&ctx.store, &run.project, root)
         .map_err(|error| (Cause::Error, format!("failed to read the code snapshot: {error}")))?;
-    let found = in_snapshot(&ctx.store, &run.project, &files, stage);
-    let found = found.map_err(|why| (Cause::Error, why))?;
-    if found.len() > REQUIREMENTS_MAX {
+    let requirements = in_snapshot(&ctx.store, &run.project, &files, stage);
+    let requirements = requirements.map_err(|reason| (Cause::Error, reason))?;
+
+    if requirements.len() > REQUIREMENTS_MAX {
         let reason = format!(
             "{} requirements follow a git branch or tag, over the limit of {REQUIREMENTS_MAX}; name \
              full commit IDs, or use a lock file",
-            found.len()
+            requirements.len()
         );
         return Err((Cause::Failure, reason));
     }
-    Ok(found)
+    Ok(requirements)
 }
 
 /// Returns the stage's secrets that a requirement references as `${NAME}`.
@@ -141,48 +150,50 @@ fn referenced_secrets(
     stage: &Stage,
     requirement: &str,
 ) -> Result<BTreeSet<SecretName>, ResolveFailure> {
-    let secret = |name: &str| {
-        let found = stage.secrets.iter().find(|secret| secret.as_str() == name);
-        found.filter(|_| !run.policy.is_fork()).cloned().ok_or_else(|| {
-            let why = match run.policy.is_fork() {
-                true => "a fork's run gets no secrets",
-                false => "the stage has no such secret; add it to the stage's `secrets:`",
-            };
-            let shown = without_credentials(requirement);
-            (Cause::Failure, format!("the requirement git+{shown} references {name}, but {why}"))
-        })
+    let find_secret = |name: &str| {
+        let reason = if run.policy.is_fork() {
+            "a fork's run gets no secrets"
+        } else if let Some(secret) = stage.secrets.iter().find(|secret| secret.as_str() == name) {
+            return Ok(secret.clone());
+        } else {
+            "the stage has no such secret; add it to the stage's `secrets:`"
+        };
+        let url = without_credentials(requirement);
+        Err((Cause::Failure, format!("the requirement git+{url} references {name}, but {reason}")))
     };
-    variables(requirement).map(secret).collect()
+    variables(requirement).map(find_secret).collect()
 }
 
 /// Returns the demand for a lookup that needs none of the stage's resources. Labels and taints
 /// still apply, because they may select the nodes that can reach the repository.
-fn anywhere(task: &Task) -> Demand {
+fn any_node_demand(task: &Task) -> Demand {
     let constraints = task.resources.constraints.clone();
     let resources = Resources { cpu: CpuMilli(0), constraints, ..Resources::default() };
     Demand { lasts_ms: Some(0), ..Demand::new(task.key.clone(), resources) }
 }
 
 /// Returns the commits with which the task last ran.
-fn as_before(
+fn previous_commits(
     ctx: &ControllerContext,
-    latest: &mut CacheKeyHistory,
+    history: &mut CacheKeyHistory,
     files: &[CodeFile],
     (_, run, stage, task): WaitingTask<'_>,
 ) -> GitInputs {
     // A file that is not in the store has changed, so the stage runs in any case.
     let requirements = in_snapshot(&ctx.store, &run.project, files, stage).unwrap_or_default();
-    let before = latest.get(ctx, &task.key).unwrap_or_default();
-    let (mut inputs, mut status) = (Vec::new(), FingerprintStatus::Known);
+    let previous_inputs = history.get(ctx, &task.key).unwrap_or_default();
+
+    let mut inputs = Vec::new();
+    let mut status = FingerprintStatus::Known;
     for requirement in requirements {
-        let shown = format!("git+{}", without_credentials(&requirement));
-        status = status.and(match content_key::git_commit(&before, &requirement) {
+        let label = format!("git+{}", without_credentials(&requirement));
+        status = status.and(match content_key::git_commit(&previous_inputs, &requirement) {
             Some(commit) => {
                 inputs.push(ResolvedInput::git(requirement, commit.clone()));
-                FingerprintStatus::Assumed(shown)
+                FingerprintStatus::Assumed(label)
             }
             None => {
-                FingerprintStatus::Unknown(format!("{shown} is resolved to a commit at run time"))
+                FingerprintStatus::Unknown(format!("{label} is resolved to a commit at run time"))
             }
         });
     }

@@ -18,68 +18,78 @@ use crate::controllers::context::ControllerContext;
 /// the reason why the lookup failed.
 pub(super) fn resolve(
     ctx: &ControllerContext,
-    latest: &mut CacheKeyHistory,
+    history: &mut CacheKeyHistory,
     mounts: MountPolicy,
-    (state, run, task): (&State, &Run, &Task),
+    state: &State,
+    run: &Run,
+    task: &Task,
     image: &ImageRef,
 ) -> Result<(ResolvedInput, FingerprintStatus), String> {
     let input =
-        |found: ImageRef, arch| ResolvedInput { arch, ..ResolvedInput::image(found, image) };
+        |resolved: ImageRef, arch| ResolvedInput { arch, ..ResolvedInput::image(resolved, image) };
     if image.digest().is_some() {
         return Ok((input(image.clone(), None), FingerprintStatus::Known));
     }
-    if let Some(found) = of_run(state, run, task, image) {
-        return Ok((found.clone(), FingerprintStatus::Known));
+    if let Some(resolved) = resolved_in_run(state, run, task, image) {
+        return Ok((resolved.clone(), FingerprintStatus::Known));
     }
-    if mounts == MountPolicy::AsBefore {
-        let before = latest.get(ctx, &task.key).and_then(|before| content_key::image(&before));
-        let before =
-            before.filter(|before| before.digest().is_some_and(|d| image.at(d) == *before));
-        return Ok(match before {
-            Some(before) => (input(before, None), FingerprintStatus::Assumed(image.to_string())),
+
+    if mounts == MountPolicy::AssumeUnchanged {
+        let previous =
+            history.get(ctx, &task.key).and_then(|previous| content_key::image(&previous));
+        let previous = previous.filter(|previous| {
+            previous.digest().is_some_and(|digest| image.at(digest) == *previous)
+        });
+        return Ok(match previous {
+            Some(previous) => {
+                (input(previous, None), FingerprintStatus::Assumed(image.to_string()))
+            }
             None => {
-                let why = format!("image `{image}` is resolved to a digest at run time");
-                (input(image.clone(), None), FingerprintStatus::Unknown(why))
+                let reason = format!("image `{image}` is resolved to a digest at run time");
+                (input(image.clone(), None), FingerprintStatus::Unknown(reason))
             }
         });
     }
+
     let Parent::Stage { stage, .. } = &task.key.parent else {
         return Err("only stages of runs can specify an image".to_owned());
     };
     let stage = (run.project.clone(), run.name.clone(), stage.clone());
     let demand = || match image.registry() {
         "localhost" => local_image_demand(state, run, task),
-        _ => anywhere(task),
+        _ => any_node_demand(task),
     };
     match ctx.surveys.look(&stage, &FingerprintSubject::Image(image.clone()), demand) {
-        LookupStatus::Found(found) => {
-            Ok((input(image.at(found.digest), found.arch), FingerprintStatus::Known))
+        LookupStatus::Found(lookup) => {
+            Ok((input(image.at(lookup.digest), lookup.arch), FingerprintStatus::Known))
         }
-        LookupStatus::Underway => Ok((input(image.clone(), None), FingerprintStatus::Underway)),
-        LookupStatus::Unknown(why) => Err(format!("failed to resolve image {image}: {why}")),
+        LookupStatus::Underway => Ok((input(image.clone(), None), FingerprintStatus::InProgress)),
+        LookupStatus::Unknown(reason) => Err(format!("failed to resolve image {image}: {reason}")),
     }
 }
 
 /// Returns the image that another stage of the run has already resolved for the same name.
-fn of_run<'a>(
+fn resolved_in_run<'a>(
     state: &'a State,
     run: &Run,
     task: &Task,
     image: &ImageRef,
 ) -> Option<&'a ResolvedInput> {
     let name = image.to_string();
-    let wanted = task.resources.constraints.as_ref().and_then(|constraints| constraints.arch);
+    let required_arch =
+        task.resources.constraints.as_ref().and_then(|constraints| constraints.arch);
     let stages = run.pipeline.stages.iter().filter(|stage| stage.image.as_ref() == Some(image));
+
     // All tasks of a stage have the same image, so check only the first.
     let mut tasks =
         stages.filter_map(|stage| state.stage_tasks(&run.project, &run.name, &stage.name).next());
     tasks.find_map(|task| {
-        let is_it = |input: &&ResolvedInput| {
+        let is_same_image = |input: &&ResolvedInput| {
             matches!(input.source, ResolvedSource::Image(_))
                 && input.from == name
-                && (wanted.is_none() || input.arch.is_none() || input.arch == wanted)
+                && (required_arch.is_none() || input.arch.is_none() || input.arch == required_arch)
         };
-        task.inputs.iter().find(is_it)
+        task.inputs.iter().find(is_same_image)
     })
 }
 
@@ -104,7 +114,7 @@ fn local_image_demand(state: &State, run: &Run, task: &Task) -> Demand {
 
 /// Returns the lookup demand for a registry image. Any node with podman or docker can query the
 /// registry, regardless of the task's other requirements.
-fn anywhere(task: &Task) -> Demand {
+fn any_node_demand(task: &Task) -> Demand {
     let mut resources = Resources { cpu: CpuMilli(0), ..Resources::default() };
     // A tag may name a different image per architecture, so ask a node with an architecture that
     // the stage allows.

@@ -15,10 +15,10 @@ use crate::controllers::context::ControllerContext;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MountPolicy {
     /// Ask an agent for the current fingerprint.
-    Surveyed,
+    AskAgent,
     /// Assume that the mount is unchanged since the task last ran. Used for plans, which do not
     /// query agents.
-    AsBefore,
+    AssumeUnchanged,
 }
 
 /// The combined fingerprint status of a task's mounts, its image or its git requirements.
@@ -29,7 +29,7 @@ pub(super) enum FingerprintStatus {
     /// The previous fingerprints are assumed. Holds the names of those inputs.
     Assumed(String),
     /// A lookup is in progress.
-    Underway,
+    InProgress,
     /// A fingerprint cannot be determined. Holds the reason why the task runs, for the user.
     Unknown(String),
 }
@@ -38,10 +38,12 @@ impl FingerprintStatus {
     /// Combines two statuses into the less certain one.
     pub(crate) fn and(self, other: Self) -> Self {
         match (self, other) {
-            (Self::Known, one) | (one, Self::Known) => one,
-            (Self::Unknown(why), _) | (_, Self::Unknown(why)) => Self::Unknown(why),
-            (Self::Underway, _) | (_, Self::Underway) => Self::Underway,
-            (Self::Assumed(one), Self::Assumed(other)) => Self::Assumed(format!("{one}, {other}")),
+            (Self::Known, status) | (status, Self::Known) => status,
+            (Self::Unknown(reason), _) | (_, Self::Unknown(reason)) => Self::Unknown(reason),
+            (Self::InProgress, _) | (_, Self::InProgress) => Self::InProgress,
+            (Self::Assumed(first), Self::Assumed(second)) => {
+                Self::Assumed(format!("{first}, {second}"))
+            }
         }
     }
 }
@@ -51,61 +53,65 @@ impl MountPolicy {
     pub(super) fn fill(
         self,
         ctx: &ControllerContext,
-        latest: &mut CacheKeyHistory,
-        (state, task): (&State, &Task),
+        history: &mut CacheKeyHistory,
+        state: &State,
+        task: &Task,
         inputs: &mut [ResolvedInput],
     ) -> FingerprintStatus {
-        let mut held = FingerprintStatus::Known;
+        let mut status = FingerprintStatus::Known;
         let path = |input: &ResolvedInput| match &input.source {
             ResolvedSource::Mount { path, .. } => Some(path.clone()),
             ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
         };
         let paths: Vec<String> = inputs.iter().filter_map(path).collect();
+
         for input in inputs {
             let ResolvedSource::Mount { path, digest, .. } = &input.source else { continue };
             let project = task.key.project.clone();
             let mount = FingerprintSubject::Mount { project, path: path.clone(), content: *digest };
-            let one = match self {
-                Self::Surveyed => surveyed(ctx, state, task, &mount, &paths),
-                Self::AsBefore => before(ctx, latest, task, input),
+            let lookup = match self {
+                Self::AskAgent => current_fingerprint(ctx, state, task, &mount, &paths),
+                Self::AssumeUnchanged => previous_fingerprint(ctx, history, task, input),
             };
-            let found = match one {
-                Ok(found) => found,
+            let fingerprint = match lookup {
+                Ok(fingerprint) => fingerprint,
                 // Continue so that all lookups start at once. One unknown fingerprint overrides the
                 // others' status.
-                Err(why) => {
-                    if !matches!(held, FingerprintStatus::Unknown(_)) {
-                        held = why;
+                Err(lookup_status) => {
+                    if !matches!(status, FingerprintStatus::Unknown(_)) {
+                        status = lookup_status;
                     }
                     continue;
                 }
             };
-            if self == Self::AsBefore
-                && matches!(held, FingerprintStatus::Known | FingerprintStatus::Assumed(_))
+
+            if self == Self::AssumeUnchanged
+                && matches!(status, FingerprintStatus::Known | FingerprintStatus::Assumed(_))
             {
-                held = match held {
-                    FingerprintStatus::Assumed(others) => {
-                        FingerprintStatus::Assumed(format!("{others}, {}", input.from))
+                status = match status {
+                    FingerprintStatus::Assumed(names) => {
+                        FingerprintStatus::Assumed(format!("{names}, {}", input.from))
                     }
                     _ => FingerprintStatus::Assumed(input.from.clone()),
                 };
             }
-            if let ResolvedSource::Mount { found: held, .. } = &mut input.source {
-                *held = Some(found);
+            if let ResolvedSource::Mount { found: slot, .. } = &mut input.source {
+                *slot = Some(fingerprint);
             }
         }
-        held
+
+        status
     }
 }
 
 /// Returns the fingerprint of each input that has one. Before [`MountPolicy::fill`], these are the
 /// in-place dataset versions, as they were when the run verified them.
 pub(super) fn fingerprints(inputs: &[ResolvedInput]) -> Vec<Option<Digest>> {
-    let of = |input: &ResolvedInput| match input.source {
+    let fingerprint_of = |input: &ResolvedInput| match input.source {
         ResolvedSource::Mount { found, .. } => found,
         ResolvedSource::Tree(_) | ResolvedSource::Image(_) | ResolvedSource::Git { .. } => None,
     };
-    inputs.iter().map(of).collect()
+    inputs.iter().map(fingerprint_of).collect()
 }
 
 /// Fails if an input's fingerprint is no longer the one in `verified`.
@@ -127,7 +133,7 @@ pub(super) fn check_still_as_verified(
 }
 
 /// Looks up the current fingerprint of `mount`. `paths` lists all host paths that the task reads.
-fn surveyed(
+fn current_fingerprint(
     ctx: &ControllerContext,
     state: &State,
     task: &Task,
@@ -137,28 +143,30 @@ fn surveyed(
     let Parent::Stage { run, stage } = &task.key.parent else {
         return Err(FingerprintStatus::Unknown("only stages can read mounts".to_owned()));
     };
+
     let stage = (task.key.project.clone(), run.clone(), stage.clone());
     // The task's inputs are not in the state yet, so pass the mounts explicitly.
     let demand = || Demand { mounts: paths.to_vec(), ..demand(state, task) };
     match ctx.surveys.look(&stage, mount, demand) {
-        LookupStatus::Found(found) => Ok(found.digest),
-        LookupStatus::Underway => Err(FingerprintStatus::Underway),
-        LookupStatus::Unknown(why) => Err(FingerprintStatus::Unknown(format!(
-            "cannot determine whether `{mount}` has changed: {why}"
+        LookupStatus::Found(lookup) => Ok(lookup.digest),
+        LookupStatus::Underway => Err(FingerprintStatus::InProgress),
+        LookupStatus::Unknown(reason) => Err(FingerprintStatus::Unknown(format!(
+            "cannot determine whether `{mount}` has changed: {reason}"
         ))),
     }
 }
 
-fn before(
+fn previous_fingerprint(
     ctx: &ControllerContext,
-    latest: &mut CacheKeyHistory,
+    history: &mut CacheKeyHistory,
     task: &Task,
     input: &ResolvedInput,
 ) -> Result<Digest, FingerprintStatus> {
-    let unknown = |why: String| FingerprintStatus::Unknown(why);
-    let before = latest.get(ctx, &task.key);
-    let before = before.ok_or_else(|| unknown("it has not run before".to_owned()))?;
-    before
+    let unknown = |reason: String| FingerprintStatus::Unknown(reason);
+    let previous_inputs = history.get(ctx, &task.key);
+    let previous_inputs =
+        previous_inputs.ok_or_else(|| unknown("it has not run before".to_owned()))?;
+    previous_inputs
         .mounted(input)
         .ok_or_else(|| unknown(format!("`{}` is checked for changes at run time", input.from)))
 }

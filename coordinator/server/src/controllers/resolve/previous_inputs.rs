@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 use crate::controllers::context::ControllerContext;
 
 /// Number of tasks per store object.
-const TASKS: u32 = 64;
+const TASKS_PER_OBJECT: u32 = 64;
 
 /// The cache key inputs of earlier runs. Loaded on demand and persisted by
 /// [`CacheKeyHistory::store`].
 #[derive(Debug, Default)]
 pub(crate) struct CacheKeyHistory {
-    known: BTreeMap<(ProjectName, Digest), (StoredKeyInputs, bool)>,
+    /// The loaded store objects, each with whether it has unwritten changes.
+    objects: BTreeMap<(ProjectName, Digest), (StoredKeyInputs, bool)>,
 }
 
-/// The stored cache key inputs of up to `TASKS` tasks.
+/// The stored cache key inputs of up to `TASKS_PER_OBJECT` tasks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct StoredKeyInputs {
     common: CacheKeyInputs,
@@ -37,7 +38,9 @@ impl CacheKeyHistory {
         ctx: &ControllerContext,
         task: &TaskKey,
     ) -> Option<CacheKeyInputs> {
-        self.load(ctx, task).0.get(place(task).1)
+        let (object, _) = self.load(ctx, task);
+        let (_, index) = store_location(task);
+        object.get(index)
     }
 
     /// Records the cache key inputs with which the task is about to run.
@@ -48,31 +51,31 @@ impl CacheKeyHistory {
         components: &CacheKeyInputs,
     ) {
         let components = &*components.to_stored_form();
-        let (kept, changed) = self.load(ctx, task);
-        if !*changed {
-            kept.rebase(components);
+        let (object, is_dirty) = self.load(ctx, task);
+        if !*is_dirty {
+            object.rebase(components);
         }
-        *changed = true;
-        kept.set(place(task).1, components);
+        *is_dirty = true;
+        object.set(store_location(task).1, components);
     }
 
     /// Writes the changes to the store. A failure only loses the explanation of a later cache miss.
     pub(crate) fn store(self, ctx: &ControllerContext) {
-        for ((project, key), (kept, _)) in
-            self.known.into_iter().filter(|(_, (_, changed))| *changed)
+        for ((project, key), (object, _)) in
+            self.objects.into_iter().filter(|(_, (_, is_dirty))| *is_dirty)
         {
-            if let Err(error) = ctx.store.ac_put(&project, &key, &pack(&kept)) {
+            if let Err(error) = ctx.store.ac_put(&project, &key, &pack(&object)) {
                 tracing::debug!(%project, %error, "failed to store cache key inputs");
             }
         }
     }
 
     fn load(&mut self, ctx: &ControllerContext, task: &TaskKey) -> &mut (StoredKeyInputs, bool) {
-        let key = (task.project.clone(), place(task).0);
-        self.known.entry(key).or_insert_with_key(|(project, key)| {
+        let key = (task.project.clone(), store_location(task).0);
+        self.objects.entry(key).or_insert_with_key(|(project, key)| {
             let bytes = ctx.store.ac_get(project, key);
-            let kept = bytes.and_then(|bytes| unpack(&bytes));
-            (kept.unwrap_or_default(), false)
+            let object = bytes.and_then(|bytes| unpack(&bytes));
+            (object.unwrap_or_default(), false)
         })
     }
 }
@@ -91,10 +94,10 @@ impl StoredKeyInputs {
 
     fn set(&mut self, task: u32, components: &CacheKeyInputs) {
         let names = self.common.0.keys().chain(components.0.keys());
-        let differs = names
+        let differences = names
             .filter(|name| self.common.0.get(*name) != components.0.get(*name))
             .map(|name| (name.clone(), components.0.get(name).cloned()));
-        self.tasks.insert(task, differs.collect());
+        self.tasks.insert(task, differences.collect());
     }
 
     /// Makes `common` the new baseline, which usually differs least from the tasks that follow.
@@ -110,31 +113,32 @@ impl StoredKeyInputs {
 }
 
 /// Encodes and compresses an object. Long file lists would exceed the size limit uncompressed.
-fn pack(kept: &StoredKeyInputs) -> Vec<u8> {
-    let plain = encode(kept);
+fn pack(object: &StoredKeyInputs) -> Vec<u8> {
+    let plain = encode(object);
     zstd::encode_all(plain.as_slice(), zstd::DEFAULT_COMPRESSION_LEVEL).unwrap_or(plain)
 }
 
 /// Decodes what [`pack`] wrote, or the uncompressed format of earlier versions.
 fn unpack(bytes: &[u8]) -> Option<StoredKeyInputs> {
-    let plain = match bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
-        true => Cow::Owned(zstd::decode_all(bytes).ok()?),
-        false => Cow::Borrowed(bytes),
+    let plain = if bytes.starts_with(&zstd::zstd_safe::MAGICNUMBER.to_le_bytes()) {
+        Cow::Owned(zstd::decode_all(bytes).ok()?)
+    } else {
+        Cow::Borrowed(bytes)
     };
     decode("the previous cache key inputs", &plain).ok()
 }
 
 /// Returns the task's store key, which is the same for every run of its pipeline, and its index
 /// within that object.
-fn place(task: &TaskKey) -> (Digest, u32) {
+fn store_location(task: &TaskKey) -> (Digest, u32) {
     let index = task.index.unwrap_or(0);
     let name = match &task.parent {
         Parent::Stage { run, stage } => {
-            format!("latest components {} {stage} {}", run.pipeline, index / TASKS)
+            format!("latest components {} {stage} {}", run.pipeline, index / TASKS_PER_OBJECT)
         }
         Parent::Revision { .. } => format!("latest components {task}"),
     };
-    (Digest::of(name.as_bytes()), index % TASKS)
+    (Digest::of(name.as_bytes()), index % TASKS_PER_OBJECT)
 }
 
 #[cfg(test)]
@@ -191,7 +195,7 @@ mod tests {
         let of = |seed: &str| components(&[("code", &code), ("seed", seed)]);
         let mut kept = StoredKeyInputs::default();
         kept.rebase(&of("0"));
-        for seed in 0..TASKS {
+        for seed in 0..TASKS_PER_OBJECT {
             kept.set(seed, &of(&seed.to_string()));
         }
         kept.set(7, &components(&[("seed", "7"), ("file", "new")]));
@@ -199,7 +203,7 @@ mod tests {
         let read: StoredKeyInputs = decode("it", &encode(&kept)).expect("readable");
         assert_eq!(read.get(3), Some(of("3")));
         assert_eq!(read.get(7), Some(components(&[("seed", "7"), ("file", "new")])));
-        assert_eq!(read.get(TASKS), None);
+        assert_eq!(read.get(TASKS_PER_OBJECT), None);
         // The code changes and one task runs again. The others' inputs are unaffected.
         let mut next = read;
         next.rebase(&components(&[("code", "y"), ("seed", "5")]));
@@ -211,7 +215,7 @@ mod tests {
     #[test]
     fn key_inputs_slot_is_shared_across_runs_but_distinct_per_task() {
         let project = ProjectName::default_project();
-        let of = |text: &str| place(&TaskKey::parse(&project, text).expect("a key"));
+        let of = |text: &str| store_location(&TaskKey::parse(&project, text).expect("a key"));
         assert_eq!(of("d-1/train[3]"), of("d-2/train[3]"));
         assert_eq!(of("d-1/train[3]").0, of("d-1/train[4]").0);
         assert_ne!(of("d-1/train[3]"), of("d-1/train[4]"));

@@ -22,36 +22,39 @@ impl SelectedFiles {
     /// Fails if an input's patterns select nothing.
     pub(super) fn for_key<'a>(
         &mut self,
-        (store, project): (&BlobStore, &ProjectName),
+        store: &BlobStore,
+        project: &ProjectName,
         stage: &Stage,
         inputs: &'a [ResolvedInput],
     ) -> Result<Cow<'a, [ResolvedInput]>, ResolveFailure> {
-        let mut counted = Cow::Borrowed(inputs);
+        let mut key_inputs = Cow::Borrowed(inputs);
         for (position, input) in inputs.iter().enumerate() {
-            let (include, ResolvedSource::Tree(root)) =
-                (include_patterns(stage, &input.name), &input.source)
-            else {
-                continue;
-            };
+            let ResolvedSource::Tree(root) = &input.source else { continue };
+            let include = include_patterns(stage, &input.name);
             if include.is_empty() {
                 continue;
             }
-            let known = (*root, include.to_vec());
-            let digest = match self.0.get(&known) {
+
+            let selection = (*root, include.to_vec());
+            let digest = match self.0.get(&selection) {
                 Some(digest) => *digest,
                 None => {
                     let tree = store.tree(project, *root).map_err(|error| {
                         (Cause::Error, format!("failed to list input `{}`: {error}", input.name))
                     })?;
-                    selection_digest(tree, include).map_err(|why| {
-                        (Cause::Failure, format!("input `{}` ({}): {why}", input.name, input.from))
+                    selection_digest(tree, include).map_err(|reason| {
+                        (
+                            Cause::Failure,
+                            format!("input `{}` ({}): {reason}", input.name, input.from),
+                        )
                     })?
                 }
             };
-            self.0.insert(known, digest);
-            counted.to_mut()[position].source = ResolvedSource::Tree(digest);
+            self.0.insert(selection, digest);
+            key_inputs.to_mut()[position].source = ResolvedSource::Tree(digest);
         }
-        Ok(counted)
+
+        Ok(key_inputs)
     }
 }
 
@@ -61,8 +64,9 @@ fn selection_digest(mut tree: Tree, include: &[String]) -> Result<Digest, String
     if tree.files.is_empty() {
         return Err("`include` selects none of its files; check the patterns".to_owned());
     }
+
     let links: Vec<_> =
-        tree.links.iter().map(|it| (it.path.as_str(), it.target.as_str())).collect();
+        tree.links.iter().map(|link| (link.path.as_str(), link.target.as_str())).collect();
     Ok(tree.files.iter().fold(Digest::of(&encode(&links)), |digest, file| {
         let chunks: Vec<_> = file.chunks.iter().map(|chunk| chunk.id).collect();
         Digest::of(&encode(&(digest, file.path.as_str(), file.executable, chunks)))

@@ -88,11 +88,16 @@ pub(super) async fn get(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
-    let newest =
-        || model.versions().find(|it| !it.stored.outdated).filter(|_| alias.as_str() == LATEST);
-    let number = model.alias(alias.as_str()).or_else(|| Some(newest()?.stored.number));
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(fields.text("name")?)?;
+    let alias = alias_name(fields.text("alias")?)?;
+
+    let newest = || model.versions().find(|version| !version.stored.outdated);
+    let number = match model.alias(alias.as_str()) {
+        None if alias.as_str() == LATEST => newest().map(|version| version.stored.number),
+        number => number,
+    };
     let missing = || MlflowError::invalid(format!("Registered model alias {alias} not found."));
     reply(json!({ "model_version": model.version(number.ok_or_else(missing)?)?.to_json() }))
 }
@@ -102,12 +107,15 @@ pub(super) async fn set(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(fields.text("name")?)?;
+    let alias = alias_name(fields.text("alias")?)?;
     if is_reserved(alias.as_str()) {
-        let why = format!("the alias '{alias}' is reserved, because it reads as a version");
-        return Err(MlflowError::invalid(why));
+        let message = format!("the alias '{alias}' is reserved, because it reads as a version");
+        return Err(MlflowError::invalid(message));
     }
+
     let number = model.requested_version(fields)?.stored.number;
     if model.alias(alias.as_str()) != Some(number) {
         move_aliases(&ctx, &caller, &catalog, &model.id, &[(alias.as_str(), Some(number))]).await?;
@@ -120,8 +128,11 @@ pub(super) async fn delete(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    let (model, alias) = (catalog.model(fields.text("name")?)?, alias_name(fields.text("alias")?)?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(fields.text("name")?)?;
+    let alias = alias_name(fields.text("alias")?)?;
+
     if model.alias(alias.as_str()).is_some() {
         move_aliases(&ctx, &caller, &catalog, &model.id, &[(alias.as_str(), None)]).await?;
     }
@@ -133,34 +144,39 @@ pub(super) async fn transition_stage(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
-    let (model, stage) =
-        (catalog.model(fields.text("name")?)?, parse_stage(fields.text("stage")?)?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
+    let model = catalog.model(fields.text("name")?)?;
+    let stage = parse_stage(fields.text("stage")?)?;
     let number = model.requested_version(fields)?.stored.number;
     let archives_others = fields.flag("archive_existing_versions")?.unwrap_or(false);
-    let mut archived = vec![(number, stage == ARCHIVED)];
+
+    let mut archive_flags = vec![(number, stage == ARCHIVED)];
     let mut moves = Vec::new();
-    for (own, alias) in STAGE_ALIASES {
+    for (alias_stage, alias) in STAGE_ALIASES {
         let holder = model.alias(alias);
-        if own == stage && holder != Some(number) {
+        if alias_stage == stage && holder != Some(number) {
             // First, so that the version keeps its stage if this move is skipped.
             moves.insert(0, (alias, Some(number)));
-            archived.extend(holder.filter(|_| archives_others).map(|other| (other, true)));
-        } else if own != stage && holder == Some(number) {
+            if archives_others && let Some(displaced) = holder {
+                archive_flags.push((displaced, true));
+            }
+        } else if alias_stage != stage && holder == Some(number) {
             moves.push((alias, None));
         }
     }
+
     if !move_aliases(&ctx, &caller, &catalog, &model.id, &moves).await? {
         return versions::get(State(ctx), caller, request).await;
     }
 
     check_stage(&catalog.state, &caller, Role::Operator)?;
     let tracking = ctx.tracking.project(&caller.project);
-    for (number, is_archived) in archived {
-        let mark = move |old: Option<VersionDetails>| {
+    for (number, is_archived) in archive_flags {
+        let set_flag = move |old: Option<VersionDetails>| {
             Ok(Some(VersionDetails { is_archived, ..old.unwrap_or_default() }))
         };
-        details::update(&tracking, &details::version_document(&model.id, number), mark).await?;
+        details::update(&tracking, &details::version_document(&model.id, number), set_flag).await?;
     }
     versions::get(State(ctx), caller, request).await
 }

@@ -49,7 +49,7 @@ pub(super) struct RegisteredVersion<'a> {
 
 /// Returns Runyard's name for a model that MLflow calls `name`: `iris-forest` for `Iris Forest`.
 pub(super) fn model_id(name: &str) -> Result<ModelName, MlflowError> {
-    let words = || name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
+    let words = || name.split(|c: char| !c.is_ascii_alphanumeric()).filter(|word| !word.is_empty());
     let lowercase = name.to_ascii_lowercase();
     let joined = || words().collect::<Vec<_>>().join("-").to_ascii_lowercase();
     ModelName::new(&lowercase).or_else(|_| ModelName::new(&joined())).map_err(|_| {
@@ -64,7 +64,8 @@ pub(super) fn model_id(name: &str) -> Result<ModelName, MlflowError> {
 pub(super) fn parse_stage(text: &str) -> Result<&'static str, MlflowError> {
     let stages = [NO_STAGE, "Staging", "Production", ARCHIVED];
     stages.into_iter().find(|stage| stage.eq_ignore_ascii_case(text)).ok_or_else(|| {
-        let (text, valid) = (escape_invisible(text, 80), stages.join(", "));
+        let text = escape_invisible(text, 80);
+        let valid = stages.join(", ");
         MlflowError::invalid(format!(
             "Invalid Model Version stage: {text}. Value must be one of {valid}."
         ))
@@ -78,28 +79,31 @@ impl ModelCatalog {
     ) -> Result<Self, MlflowError> {
         let view = ctx.replicated.linearizable_view().await.map_err(status)?;
         let tracking = ctx.tracking.project(&caller.project).snapshot().await?;
-        let (state, project) = (Arc::clone(&view.state), caller.project.clone());
-        Ok(Self { state, tracking, project })
+        Ok(Self { state: Arc::clone(&view.state), tracking, project: caller.project.clone() })
     }
 
     pub(super) fn by_id(&self, id: ModelName) -> Option<RegisteredModel<'_>> {
         let stored = self.state.model(&self.project, &id).map(|model| &**model);
-        let created = stored.and_then(|model| model.versions.first()).map(|it| it.created_at.0);
-        let own =
+        let first_version_ms =
+            stored.and_then(|model| model.versions.first()).map(|version| version.created_at.0);
+        let default_details =
             |created_ms| ModelDetails { name: id.to_string(), created_ms, ..Default::default() };
-        let known = details::read(&self.tracking, &details::model_document(&id));
-        let mut details = known.or_else(|| created.map(own))?;
-        let moves = stored.into_iter().flat_map(|model| model.aliases.values());
-        let changes = moves.filter_map(|alias| Some(alias.moves.last()?.at.0));
-        let newest = stored.and_then(|model| model.versions.last()).map(|it| it.created_at.0);
-        details.updated_ms = changes.chain(newest).fold(details.updated_ms, u64::max);
+        let saved_details = details::read(&self.tracking, &details::model_document(&id));
+        let mut details = saved_details.or_else(|| first_version_ms.map(default_details))?;
+
+        let aliases = stored.into_iter().flat_map(|model| model.aliases.values());
+        let move_times_ms = aliases.filter_map(|alias| Some(alias.moves.last()?.at.0));
+        let newest_version_ms =
+            stored.and_then(|model| model.versions.last()).map(|version| version.created_at.0);
+        details.updated_ms =
+            move_times_ms.chain(newest_version_ms).fold(details.updated_ms, u64::max);
         Some(RegisteredModel { id, details, stored, tracking: &self.tracking })
     }
 
     /// Finds a model by the name that it was created with, or by its name in Runyard.
     pub(super) fn model(&self, name: &str) -> Result<RegisteredModel<'_>, MlflowError> {
-        let found = model_id(name).ok().and_then(|id| self.by_id(id));
-        found.filter(|model| model.has_name(name)).ok_or_else(|| {
+        let model = model_id(name).ok().and_then(|id| self.by_id(id));
+        model.filter(|model| model.has_name(name)).ok_or_else(|| {
             let name = escape_invisible(name, 250);
             MlflowError::not_found(format!("Registered Model with name={name} not found"))
         })
@@ -167,7 +171,9 @@ impl<'a> RegisteredModel<'a> {
     /// Returns the newest version in each stage, newest first.
     pub(super) fn latest_versions(&'a self) -> Vec<RegisteredVersion<'a>> {
         let mut seen = BTreeSet::new();
-        let current = self.versions().filter(|it| !it.stored.outdated || it.stage() != NO_STAGE);
+        let current = self
+            .versions()
+            .filter(|version| !version.stored.outdated || version.stage() != NO_STAGE);
         current.filter(|version| seen.insert(version.stage())).collect()
     }
 

@@ -26,21 +26,27 @@ pub(super) async fn create(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
     check_stage(&catalog.state, &caller, Role::Submitter)?;
-    let (name, tags) = (fields.text("name")?, fields.tags("tags")?);
+    let name = fields.text("name")?;
+    let tags = fields.tags("tags")?;
     if tags.get(PROMPT_TAG).is_some_and(|value| value == "true") {
         return Err(MlflowError::not_served("Runyard does not serve MLflow's prompt registry"));
     }
+
     let id = model_id(name)?;
-    let exists = format!("Registered Model (name={}) already exists.", escape_invisible(name, 250));
+    let exists_message =
+        format!("Registered Model (name={}) already exists.", escape_invisible(name, 250));
     match catalog.by_id(id.clone()) {
-        Some(model) if model.has_name(name) => return Err(MlflowError::already_exists(exists)),
-        Some(other) => {
+        Some(model) if model.has_name(name) => {
+            return Err(MlflowError::already_exists(exists_message));
+        }
+        Some(conflicting) => {
             return Err(MlflowError::invalid(format!(
                 "the name would be `{id}` in Runyard, which the model '{}' has; use that \
                  spelling, or another name",
-                escape_invisible(&other.details.name, 250)
+                escape_invisible(&conflicting.details.name, 250)
             )));
         }
         None if details::model_names(&catalog.tracking).count() >= MODELS_MAX => {
@@ -50,17 +56,19 @@ pub(super) async fn create(
         }
         None => {}
     }
+
     let description = fields.optional_text("description")?.unwrap_or_default().to_owned();
     let now = wall_ms();
-    let new =
+    let new_details =
         ModelDetails { name: name.to_owned(), description, tags, created_ms: now, updated_ms: now };
-    let (tracking, document) =
-        (ctx.tracking.project(&caller.project), details::model_document(&id));
+    let tracking = ctx.tracking.project(&caller.project);
+    let document = details::model_document(&id);
     details::update(&tracking, &document, |old| match old {
-        Some(_) => Err(TrackingError::AlreadyExists(exists)),
-        None => Ok(Some(new)),
+        Some(_) => Err(TrackingError::AlreadyExists(exists_message)),
+        None => Ok(Some(new_details)),
     })
     .await?;
+
     get(State(ctx), caller, request).await
 }
 
@@ -78,9 +86,11 @@ pub(super) async fn latest_versions(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
     let stages = fields.texts("stages")?.into_iter().map(parse_stage);
     let stages = stages.collect::<Result<Vec<_>, _>>()?;
+
     let model = catalog.model(fields.text("name")?)?;
     let mut latest = model.latest_versions();
     latest.retain(|version| stages.is_empty() || stages.contains(&version.stage()));
@@ -99,9 +109,11 @@ async fn change(
     let catalog = ModelCatalog::load(ctx, caller).await?;
     check_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(request.fields().text("name")?)?;
-    let (document, known) = (details::model_document(&model.id), model.details);
+
+    let document = details::model_document(&model.id);
+    let current = model.details;
     let change = move |old: Option<ModelDetails>| {
-        let mut details = ModelDetails { updated_ms: wall_ms(), ..old.unwrap_or(known) };
+        let mut details = ModelDetails { updated_ms: wall_ms(), ..old.unwrap_or(current) };
         edit(&mut details);
         Ok(Some(details))
     };
@@ -149,8 +161,9 @@ pub(super) async fn delete(
     if model.versions().next().is_some() {
         return refuse_permanent_change().await;
     }
-    let (tracking, document) =
-        (ctx.tracking.project(&caller.project), details::model_document(&model.id));
+
+    let tracking = ctx.tracking.project(&caller.project);
+    let document = details::model_document(&model.id);
     details::update::<ModelDetails>(&tracking, &document, |_| Ok(None)).await?;
     empty_reply()
 }

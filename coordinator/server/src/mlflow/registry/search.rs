@@ -4,6 +4,7 @@ use axum::extract::State;
 use runyard_tracking::search::{
     FieldKind, FieldValue, PageRequest, SearchField, SearchQuery, SearchSchema,
 };
+use runyard_transport::task::blocking;
 use serde_json::{Value, json};
 
 use super::catalog::{ModelCatalog, RegisteredModel, RegisteredVersion};
@@ -66,8 +67,9 @@ async fn run(
     let query = SearchQuery::parse(fields.optional_text("filter")?.unwrap_or(""), &order, schema)?;
     let token = fields.optional_text("page_token")?.unwrap_or_default().to_owned();
     let page = PageRequest { max_results: fields.integer("max_results")?, token };
-    let found = tokio::task::spawn_blocking(move || search(&catalog, query, &page)).await;
-    reply(found.map_err(task_failed("search the model registry"))??)
+
+    let result = blocking(move || search(&catalog, query, &page)).await;
+    reply(result.map_err(task_failed("search the model registry"))??)
 }
 
 pub(super) async fn models(
@@ -96,11 +98,13 @@ pub(super) async fn versions(
         if query.order.is_empty() {
             query = query.then_by("last_updated_timestamp", false);
         }
+
         let models = catalog.models();
-        let all = models.iter().flat_map(RegisteredModel::versions);
-        let found =
-            Vec::from_iter(all.filter(|it| query.matches(|field| version_field(it, field))));
-        let page = page.select(query.then_by("name", true).sort(&found, version_field))?;
+        let versions = models.iter().flat_map(RegisteredModel::versions);
+        let matching = Vec::from_iter(
+            versions.filter(|version| query.matches(|field| version_field(version, field))),
+        );
+        let page = page.select(query.then_by("name", true).sort(&matching, version_field))?;
         let items = Vec::from_iter(page.items.into_iter().map(RegisteredVersion::to_json));
         Ok(json!({ "model_versions": items, "next_page_token": page.next_token }))
     })

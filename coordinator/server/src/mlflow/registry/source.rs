@@ -20,6 +20,7 @@ pub(super) async fn resolve(
             escape_invisible(uri, 250)
         ))
     })?;
+
     let run = match owner {
         ArtifactOwner::Run(id) => Some(id),
         ArtifactOwner::Model(id) => catalog.tracking.active_model(&id)?.source_run_id.clone(),
@@ -29,25 +30,27 @@ pub(super) async fn resolve(
 }
 
 fn locate(catalog: &ModelCatalog, uri: &str) -> Result<ArtifactLocation, MlflowError> {
-    let whole = |owner| Ok(ArtifactLocation { owner, path: String::new() });
+    let top_directory = |owner| Ok(ArtifactLocation { owner, path: String::new() });
     let (scheme, rest) = uri.trim_end_matches('/').split_once(":/").unwrap_or_default();
     match (scheme, rest.split_once('/')) {
         ("mlflow-artifacts", _) => {
             ArtifactLocation::from_uri(&catalog.state, &catalog.project, uri)
         }
-        ("models", None) => whole(ArtifactOwner::Model(rest.to_owned())),
+        ("models", None) => top_directory(ArtifactOwner::Model(rest.to_owned())),
         ("models", Some((name, version))) => {
             let model = catalog.model(name)?;
-            whole(ArtifactOwner::Tree(model.version(version.parse().unwrap_or(0))?.stored.root))
+            top_directory(ArtifactOwner::Tree(
+                model.version(version.parse().unwrap_or(0))?.stored.root,
+            ))
         }
-        ("runs", None) => whole(ArtifactOwner::Run(rest.to_owned())),
+        ("runs", None) => top_directory(ArtifactOwner::Run(rest.to_owned())),
         ("runs", Some((run, path))) => {
             // MLflow 3 stores a run's model outside the run, but still accepts this form.
             let outputs = catalog.tracking.run(run)?.model_outputs.iter().rev();
             let mut logged =
-                outputs.filter_map(|it| catalog.tracking.active_model(&it.model_id).ok());
+                outputs.filter_map(|output| catalog.tracking.active_model(&output.model_id).ok());
             match logged.find(|model| model.name == path) {
-                Some(model) => whole(ArtifactOwner::Model(model.id.clone())),
+                Some(model) => top_directory(ArtifactOwner::Model(model.id.clone())),
                 None => Ok(ArtifactLocation {
                     owner: ArtifactOwner::Run(run.to_owned()),
                     path: path.to_owned(),

@@ -24,12 +24,16 @@ pub(super) async fn create(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
     check_stage(&catalog.state, &caller, Role::Submitter)?;
-    let (name, uri) = (fields.text("name")?, fields.text("source")?);
+
+    let name = fields.text("name")?;
+    let uri = fields.text("source")?;
     let id = catalog.model(name)?.id;
     let tracking = ctx.tracking.project(&caller.project);
     let (root, source_run) = source::resolve(&tracking, &catalog, uri).await?;
+
     let new_details = VersionDetails {
         source: uri.to_owned(),
         run_id: fields
@@ -44,6 +48,7 @@ pub(super) async fn create(
         description: fields.optional_text("description")?.map(str::to_owned),
         tags: fields.tags("tags")?.into_iter().map(|(key, value)| (key, Some(value))).collect(),
     };
+
     let command = |content| {
         Command::AddModelVersion(Box::new(AddModelVersion {
             project: caller.project.clone(),
@@ -56,13 +61,16 @@ pub(super) async fn create(
             task: caller.stage().map(|(attempt, _)| attempt.task.clone()),
         }))
     };
-    let (project, root) = (&caller.project, &root.to_string());
-    let new = NewVersion { project, root, in_place: None, check_only: false, key: None };
-    let added = new.add(&ctx, command).await?;
+    let project = &caller.project;
+    let root = &root.to_string();
+    let new_version = NewVersion { project, root, in_place: None, check_only: false, key: None };
+    let added = new_version.add(&ctx, command).await?;
     let (number, _) = added.ok_or_else(|| MlflowError::internal("no version was added"))?;
     caller.audit.about(format!("{id}@{number}"));
+
     let document = details::version_document(&id, number);
     details::update(&tracking, &document, |old| Ok(old.or(Some(new_details)))).await?;
+
     let catalog = ModelCatalog::load(&ctx, &caller).await?;
     reply(json!({ "model_version": catalog.model(name)?.version(number)?.to_json() }))
 }
@@ -72,7 +80,8 @@ pub(super) async fn get(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
     let model = catalog.model(fields.text("name")?)?;
     reply(json!({ "model_version": model.requested_version(fields)?.to_json() }))
 }
@@ -82,7 +91,8 @@ pub(super) async fn download_uri(
     caller: MlflowCaller,
     request: MlflowRequest,
 ) -> MlflowResult {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(&ctx, &caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(&ctx, &caller).await?;
     let model = catalog.model(fields.text("name")?)?;
     let number = model.requested_version(fields)?.stored.number;
     reply(json!({ "artifact_uri": version_uri(&model.id, number) }))
@@ -95,11 +105,13 @@ async fn change(
     request: &MlflowRequest,
     mut notes: ModelNotes,
 ) -> Result<(), MlflowError> {
-    let (fields, catalog) = (request.fields(), ModelCatalog::load(ctx, caller).await?);
+    let fields = request.fields();
+    let catalog = ModelCatalog::load(ctx, caller).await?;
     check_stage(&catalog.state, caller, Role::Submitter)?;
     let model = catalog.model(fields.text("name")?)?;
     let stored = model.requested_version(fields)?.stored;
     caller.audit.about(format!("{}@{}", model.id, stored.number));
+
     notes.tags.retain(|key, value| value.is_some() || stored.tags.contains_key(key));
     let command = Command::UpdateModelVersion(UpdateModelVersion {
         project: caller.project.clone(),

@@ -44,21 +44,24 @@ impl LineAssembler {
     /// Adds a part of `record` that has no newline.
     pub(super) fn push(&mut self, data: &[u8], record: &SegmentRecord) {
         self.length += data.len() as u64;
-        let end = data.iter().rposition(|byte| *byte != b'\r').map_or(0, |at| at + 1);
-        let mut shown = &data[..end];
-        if shown.contains(&b'\r') {
-            shown = shown.rsplit(|byte| *byte == b'\r').next().unwrap_or_default();
+        let end = data.iter().rposition(|byte| *byte != b'\r').map_or(0, |index| index + 1);
+        let mut visible = &data[..end];
+        if visible.contains(&b'\r') {
+            visible = visible.rsplit(|byte| *byte == b'\r').next().unwrap_or_default();
             self.is_after_return = true;
         }
-        if self.is_after_return && !shown.is_empty() {
+        if self.is_after_return && !visible.is_empty() {
             self.text.clear();
-            (self.origin, self.omitted, self.is_after_return) = (None, 0, false);
+            self.origin = None;
+            self.omitted = 0;
+            self.is_after_return = false;
         }
+
         self.origin.get_or_insert((record.at_ms, record.stderr));
-        let room = if self.omitted > 0 { 0 } else { self.bytes_max - self.text.len() };
-        let (kept, rest) = shown.split_at(room.min(shown.len()));
-        self.text.extend_from_slice(kept);
-        self.omitted = self.omitted.saturating_add(rest.len() as u64);
+        let capacity = if self.omitted > 0 { 0 } else { self.bytes_max - self.text.len() };
+        let (fitting, excess) = visible.split_at(capacity.min(visible.len()));
+        self.text.extend_from_slice(fitting);
+        self.omitted = self.omitted.saturating_add(excess.len() as u64);
         self.is_after_return |= end < data.len();
     }
 
@@ -93,6 +96,7 @@ impl LineAssembler {
         if line.dropped > 0 {
             text += &dropped_mark(line.dropped);
         }
+
         let (at_ms, stderr) = line.origin.unwrap_or_default();
         LogLine { text, at_ms, stderr }
     }

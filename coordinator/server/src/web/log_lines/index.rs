@@ -19,7 +19,7 @@ pub(super) const LINE_BYTES_MAX: usize = 8 << 10;
 /// How much of a line is searched.
 const SEARCHED_LINE_BYTES_MAX: usize = 256 << 10;
 /// How long one search call reads before it returns a place to continue.
-const SEARCH_TIME: Duration = Duration::from_millis(500);
+const SEARCH_TIME_MAX: Duration = Duration::from_millis(500);
 
 /// A log's segments at one moment, sealed and live.
 pub(super) struct LogIndex<'a> {
@@ -46,12 +46,18 @@ impl<'a> LogIndex<'a> {
         live: Vec<Segment>,
         load: &'a dyn Fn(Digest) -> Result<Bytes, Status>,
     ) -> Self {
-        let sealed = sealed.iter().map(|it| {
-            let extent = LogExtent { bytes: it.to.saturating_sub(it.from), newlines: it.lines };
-            (extent, SegmentData::Sealed(it.digest))
+        let sealed = sealed.iter().map(|segment| {
+            let extent = LogExtent {
+                bytes: segment.to.saturating_sub(segment.from),
+                newlines: segment.lines,
+            };
+            (extent, SegmentData::Sealed(segment.digest))
         });
-        let live = live.into_iter().map(|it| {
-            (LogExtent { bytes: it.end() - it.from(), newlines: it.lines() }, SegmentData::Live(it))
+        let live = live.into_iter().map(|segment| {
+            (
+                LogExtent { bytes: segment.end() - segment.from(), newlines: segment.lines() },
+                SegmentData::Live(segment),
+            )
         });
         Self { segments: sealed.chain(live).collect(), load }
     }
@@ -60,10 +66,13 @@ impl<'a> LogIndex<'a> {
     pub(super) fn total(&self) -> Result<u64, Status> {
         let Some((_, last)) = self.segments.last() else { return Ok(0) };
         let last = self.open(last)?;
-        let end = last.records_from(last.end().saturating_sub(1)).next().transpose();
-        let is_open = end.map_err(damaged)?.is_some_and(|it| it.cut_bytes > 0 || it.data != "\n");
+        let last_record = last.records_from(last.end().saturating_sub(1)).next().transpose();
+        let has_unfinished_line = last_record
+            .map_err(corrupt_segment)?
+            .is_some_and(|record| record.cut_bytes > 0 || record.data != "\n");
+
         let newlines = self.segments.iter().map(|(extent, _)| extent.newlines);
-        Ok(newlines.fold(u64::from(is_open), u64::saturating_add))
+        Ok(newlines.fold(u64::from(has_unfinished_line), u64::saturating_add))
     }
 
     /// Returns `count` lines from line `from`, or fewer at the end of the log.
@@ -86,21 +95,26 @@ impl<'a> LogIndex<'a> {
         from: u64,
         limit: usize,
     ) -> Result<(Vec<u64>, Option<u64>), Status> {
-        let (wanted, deadline) = (text.to_lowercase(), Instant::now() + SEARCH_TIME);
-        let (mut matches, mut next) = (Vec::new(), None);
+        let needle = text.to_lowercase();
+        let deadline = Instant::now() + SEARCH_TIME_MAX;
+        let mut matches = Vec::new();
+        let mut next_line = None;
+
         self.scan(from, SEARCHED_LINE_BYTES_MAX, |number, line| {
             if matches.len() >= limit || number > from && Instant::now() >= deadline {
-                next = Some(number);
+                next_line = Some(number);
                 return ControlFlow::Break(());
             }
-            let visible = match line.text.contains('\u{1b}') {
-                true => Sanitiser::default().push(line.text.as_bytes()),
-                false => line.text,
+
+            let visible = if line.text.contains('\u{1b}') {
+                Sanitiser::default().push(line.text.as_bytes())
+            } else {
+                line.text
             };
-            matches.extend(visible.to_lowercase().contains(&wanted).then_some(number));
+            matches.extend(visible.to_lowercase().contains(&needle).then_some(number));
             ControlFlow::Continue(())
         })?;
-        Ok((matches, next))
+        Ok((matches, next_line))
     }
 
     /// Passes each line from `from` and its number to `visit`, until that breaks.
@@ -111,19 +125,20 @@ impl<'a> LogIndex<'a> {
         mut visit: impl FnMut(u64, LogLine) -> ControlFlow<()>,
     ) -> Result<(), Status> {
         let mut scan = LineScan { from, number: 0, line: LineAssembler::new(line_bytes_max) };
-        for (at, (extent, data)) in self.segments.iter().enumerate() {
-            if scan.skips(*extent, self.segments.get(at + 1).map(|next| next.0.newlines)) {
+        for (index, (extent, data)) in self.segments.iter().enumerate() {
+            if scan.skips(*extent, self.segments.get(index + 1).map(|next| next.0.newlines)) {
                 continue;
             }
+
             let segment = self.open(data)?;
             let blocks: Vec<_> = segment.block_extents().collect();
-            for (at, (offsets, newlines)) in blocks.iter().enumerate() {
+            for (index, (offsets, newlines)) in blocks.iter().enumerate() {
                 let extent = LogExtent { bytes: offsets.end - offsets.start, newlines: *newlines };
-                if scan.skips(extent, blocks.get(at + 1).map(|next| next.1)) {
+                if scan.skips(extent, blocks.get(index + 1).map(|next| next.1)) {
                     continue;
                 }
                 for record in segment.records_from(offsets.start) {
-                    let record = record.map_err(damaged)?;
+                    let record = record.map_err(corrupt_segment)?;
                     if scan.read(&record, &mut visit).is_break() {
                         return Ok(());
                     }
@@ -133,6 +148,7 @@ impl<'a> LogIndex<'a> {
                 }
             }
         }
+
         if !scan.line.is_empty() {
             let _ = visit(scan.number, scan.line.take());
         }
@@ -141,7 +157,9 @@ impl<'a> LogIndex<'a> {
 
     fn open(&self, data: &SegmentData) -> Result<Segment, Status> {
         match data {
-            SegmentData::Sealed(digest) => Segment::open((self.load)(*digest)?).map_err(damaged),
+            SegmentData::Sealed(digest) => {
+                Segment::open((self.load)(*digest)?).map_err(corrupt_segment)
+            }
             SegmentData::Live(segment) => Ok(segment.clone()),
         }
     }
@@ -160,11 +178,12 @@ impl LineScan {
     /// Passes over `extent` if it need not be read: if it lies before the wanted lines, or in the
     /// middle of an overlong line. Such a line's end is read, for the last state of a progress bar.
     fn skips(&mut self, extent: LogExtent, next_newlines: Option<u64>) -> bool {
-        let reached = self.number.saturating_add(extent.newlines);
-        if reached < self.from {
-            self.number = reached;
+        let last_line = self.number.saturating_add(extent.newlines);
+        if last_line < self.from {
+            self.number = last_line;
             return true;
         }
+
         let is_middle = self.line.is_overlong() && extent.newlines == 0 && next_newlines == Some(0);
         if is_middle {
             self.line.omit(extent.bytes);
@@ -178,15 +197,16 @@ impl LineScan {
         visit: &mut impl FnMut(u64, LogLine) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         for piece in record.data.split_inclusive(|byte| *byte == b'\n') {
-            let ended = piece.strip_suffix(b"\n");
+            let before_newline = piece.strip_suffix(b"\n");
             if self.number >= self.from {
-                self.line.push(ended.unwrap_or(piece), record);
-                if ended.is_some() {
+                self.line.push(before_newline.unwrap_or(piece), record);
+                if before_newline.is_some() {
                     visit(self.number, self.line.take())?;
                 }
             }
-            self.number += u64::from(ended.is_some());
+            self.number += u64::from(before_newline.is_some());
         }
+
         if record.cut_bytes > 0 && self.number >= self.from {
             self.line.push(&[], record);
             self.line.note_dropped(record.cut_bytes);
@@ -195,6 +215,6 @@ impl LineScan {
     }
 }
 
-pub(super) fn damaged(error: SegmentError) -> Status {
+pub(super) fn corrupt_segment(error: SegmentError) -> Status {
     Status::data_loss(error.to_string())
 }

@@ -13,7 +13,7 @@ use runyard_types::WorkerKey;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::index::damaged;
+use super::index::corrupt_segment;
 use crate::agents::context::LogReaderContext;
 use crate::agents::logs::reader::{LogPlan, follow};
 
@@ -41,7 +41,7 @@ struct LiveTail {
     sealed_to: u64,
     segments: Vec<Segment>,
     bytes: usize,
-    fetched: Option<Instant>,
+    fetched_at: Option<Instant>,
     /// Why the tail may lack the newest output; empty if it does not.
     note: String,
 }
@@ -60,7 +60,8 @@ impl LiveTails {
         if tail.sealed_to != worker.log.to {
             *tail = LiveTail { sealed_to: worker.log.to, ..LiveTail::default() };
         }
-        if tail.fetched.is_none_or(|at| at.elapsed() >= FRESH_FOR) {
+
+        if tail.fetched_at.is_none_or(|at| at.elapsed() >= FRESH_FOR) {
             let is_current = tail.fetch(ctx, key).await?;
             tail.note = match ctx.live.session(&worker.node) {
                 None => {
@@ -69,15 +70,19 @@ impl LiveTails {
                 Some(_) if is_current => String::new(),
                 Some(_) => format!("newer output is still arriving from node {}", worker.node),
             };
-            tail.fetched = Some(Instant::now());
+            tail.fetched_at = Some(Instant::now());
         }
         Ok((tail.segments.clone(), tail.note.clone()))
     }
 
     fn entry(&self, key: &WorkerKey) -> SharedTail {
         let mut tails = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = tails.iter().position(|(own, _)| own == key).and_then(|at| tails.remove(at));
-        let tail = known.map_or_else(SharedTail::default, |(_, tail)| tail);
+        let cached = tails
+            .iter()
+            .position(|(cached_key, _)| cached_key == key)
+            .and_then(|index| tails.remove(index));
+        let tail = cached.map_or_else(SharedTail::default, |(_, tail)| tail);
+
         if tails.len() >= TAILS_MAX {
             tails.pop_front();
         }
@@ -90,29 +95,34 @@ impl LiveTail {
     /// Appends the worker's new output. Returns `false` if a limit on time or size stopped it.
     async fn fetch(&mut self, ctx: &LogReaderContext, key: &WorkerKey) -> Result<bool, Status> {
         let from = self.segments.last().map_or(self.sealed_to, Segment::end);
-        let mut writer = SegmentWriter::new(from).map_err(damaged)?;
+        let mut writer = SegmentWriter::new(from).map_err(corrupt_segment)?;
         let mut bytes = self.bytes + SEGMENT_OVERHEAD_BYTES;
-        let (send, mut receive) = mpsc::channel(16);
+
+        let (sender, mut receiver) = mpsc::channel(16);
         let plan = LogPlan { worker: key.clone(), from, since_ms: 0, follow: false };
-        let produce = async move { follow(ctx, &plan, &send).await };
+        let produce = async move { follow(ctx, &plan, &sender).await };
         let consume = async {
             while bytes < TAIL_BYTES_MAX
-                && let Some(record) = receive.recv().await
+                && let Some(record) = receiver.recv().await
             {
                 let record: LogRecord = record?;
                 bytes += record.data.len();
                 append(&mut writer, record)?;
             }
-            receive.close();
+            receiver.close();
             Ok::<_, Status>(())
         };
-        let both = async { tokio::try_join!(produce, consume) };
-        let ended = tokio::time::timeout(FETCH_TIMEOUT, both).await.ok().transpose()?;
+        let transfer = async { tokio::try_join!(produce, consume) };
+        let completion = tokio::time::timeout(FETCH_TIMEOUT, transfer).await.ok().transpose()?;
+
         if writer.end() > from {
-            self.segments.push(Segment::open(writer.finish().map_err(damaged)?).map_err(damaged)?);
+            self.segments.push(
+                Segment::open(writer.finish().map_err(corrupt_segment)?)
+                    .map_err(corrupt_segment)?,
+            );
             self.bytes = bytes;
         }
-        Ok(ended.is_some() && bytes < TAIL_BYTES_MAX)
+        Ok(completion.is_some() && bytes < TAIL_BYTES_MAX)
     }
 }
 
@@ -124,8 +134,9 @@ fn append(writer: &mut SegmentWriter, record: LogRecord) -> Result<(), Status> {
         let offset = writer.end();
         let cut_bytes = end.saturating_sub(offset + data.len() as u64);
         let record = SegmentRecord { offset, at_ms, stderr, data, cut_bytes };
-        writer.push(&record).map(|()| writer.end()).map_err(damaged)
+        writer.push(&record).map(|()| writer.end()).map_err(corrupt_segment)
     };
-    let known = (push(Bytes::new(), offset)? - offset).min(data.len() as u64);
-    push(data.slice(known as usize..), data_end.saturating_add(cut_bytes)).map(drop)
+
+    let overlap = (push(Bytes::new(), offset)? - offset).min(data.len() as u64);
+    push(data.slice(overlap as usize..), data_end.saturating_add(cut_bytes)).map(drop)
 }

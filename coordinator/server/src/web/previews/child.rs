@@ -30,11 +30,13 @@ pub(super) fn serve(
     output: impl Write + Send + 'static,
     restrict: impl FnOnce(&PreviewJob),
 ) -> io::Result<()> {
-    let (input, output) = (Mutex::new(Box::new(input) as _), Mutex::new(Box::new(output) as _));
+    let input = Mutex::new(Box::new(input) as _);
+    let output = Mutex::new(Box::new(output) as _);
     let parent = Arc::new(ParentPipes { input, output });
     let job: PreviewJob =
         decode("a preview's job", &parent.receive()?).map_err(io::Error::other)?;
     restrict(&job);
+
     let answer = match &job {
         PreviewJob::Table(job) => table(Arc::clone(&parent), job),
         PreviewJob::GateDiff(job) => job.run(&*parent),
@@ -48,15 +50,18 @@ pub(super) fn serve(
         )),
         Err(PreviewFailure(reason)) => Err(reason),
     };
+
     parent.send(&ChildMessage::Done(answer))
 }
 
 fn table(parent: Arc<ParentPipes>, job: &TableJob) -> Result<Value, PreviewFailure> {
-    let failed = |reason: String| PreviewFailure(format!("cannot show {:?}: {reason}", job.path));
-    let format = TableFormat::of_path(&job.path).ok_or_else(|| failed("unknown format".into()))?;
+    let failure = |reason: String| PreviewFailure(format!("cannot show {:?}: {reason}", job.path));
+    let format = TableFormat::of_path(&job.path).ok_or_else(|| failure("unknown format".into()))?;
     let reader = ContentReader::new(ContentRef { size: job.size, depth: job.depth, id: job.id });
     let file = Arc::new(StoredTable { parent, size: job.size, reader: Mutex::new(reader) });
-    let table = runyard_tables::preview(file, format).map_err(|error| failed(error.to_string()))?;
+
+    let table =
+        runyard_tables::preview(file, format).map_err(|error| failure(error.to_string()))?;
     Ok(json!({
         "api_version": API_VERSION,
         "columns": table.columns,
@@ -73,16 +78,16 @@ struct ParentPipes {
 
 impl ParentPipes {
     fn send(&self, message: &ChildMessage) -> io::Result<()> {
-        let (message, mut output) =
-            (encode(message), self.output.lock().unwrap_or_else(PoisonError::into_inner));
+        let message = encode(message);
+        let mut output = self.output.lock().unwrap_or_else(PoisonError::into_inner);
         output.write_all(&(message.len() as u32).to_le_bytes())?;
         output.write_all(&message)?;
         output.flush()
     }
 
     fn receive(&self) -> io::Result<Vec<u8>> {
-        let (mut length, mut input) =
-            ([0; 4], self.input.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut length = [0; 4];
+        let mut input = self.input.lock().unwrap_or_else(PoisonError::into_inner);
         input.read_exact(&mut length)?;
         let mut message = vec![0; u32::from_le_bytes(length) as usize];
         input.read_exact(&mut message)?;

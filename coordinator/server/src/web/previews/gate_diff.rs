@@ -43,13 +43,15 @@ pub(super) struct GateDiffJob {
 
 impl GateDiffJob {
     pub(super) fn new(gate: &GateView, query: &DiffQuery) -> Result<Self, Status> {
-        let (task, limit) = (gate.task.clone(), query.limit.unwrap_or(LIMIT_DEFAULT));
+        let task = gate.task.clone();
+        let limit = query.limit.unwrap_or(LIMIT_DEFAULT);
         if !(1..=LIMIT_MAX).contains(&limit) {
             return Err(Status::invalid_argument(format!("`limit` must be 1 to {LIMIT_MAX}")));
         }
         if gate.record_json.is_empty() {
             return Err(Status::not_found(format!("{task} has no decision record")));
         }
+
         let record = DecisionRecord::from_bytes(gate.record_json.as_bytes());
         let record = record.map_err(|error| grpc_status::internal(&error))?;
         let name = query.check.as_deref().filter(|name| !name.is_empty());
@@ -57,22 +59,25 @@ impl GateDiffJob {
             Status::not_found(format!("{task} has no check `{}`", name.unwrap_or_default()))
         })?;
         let checks = checks.into_iter().cloned().collect();
+
         let sources = record.sources.ok_or_else(|| {
             Status::not_found(format!(
                 "an earlier version decided {task} and did not record its results; run the pipeline \
                  again"
             ))
         })?;
-        let (role, baseline, broken, results) = match query.anchor {
-            true => ("anchor", record.anchor, record.anchor_broken, sources.anchor),
-            false => ("champion", record.champion, record.champion_broken, sources.champion),
+        let (role, baseline, failure_reason, results) = if query.anchor {
+            ("anchor", record.anchor, record.anchor_broken, sources.anchor)
+        } else {
+            ("champion", record.champion, record.champion_broken, sources.champion)
         };
         let baseline = baseline.ok_or_else(|| {
-            Status::not_found(match broken {
+            Status::not_found(match failure_reason {
                 Some(reason) => format!("the {role} could not be evaluated: {reason}"),
                 None => format!("{task} had no {role} to compare with"),
             })
         })?;
+
         Ok(Self {
             task,
             role: role.to_owned(),
@@ -89,14 +94,23 @@ impl GateDiffJob {
         &self,
         store: &impl ChunkSource<Error = PreviewFailure>,
     ) -> Result<Value, PreviewFailure> {
-        let (ours, theirs) =
-            (self.read(store, &self.candidate)?, self.read(store, &self.baseline)?);
-        let (baseline, candidate, role) = (&self.baseline.0, &self.candidate.0, &self.role);
+        let candidate_table = self.read(store, &self.candidate)?;
+        let baseline_table = self.read(store, &self.baseline)?;
+        let baseline = &self.baseline.0;
+        let candidate = &self.candidate.0;
+        let role = &self.role;
+
         let checks: Vec<&CheckSpec> = self.checks.iter().collect();
-        let (check, diff) = Diff::first_of(&ours, &theirs, &checks).map_err(|problem| {
-            PreviewFailure(format!("cannot compare {} with the {role}: {problem}", candidate.label))
-        })?;
-        let (columns, slices) = (diff.columns(), diff.slices(self.limit));
+        let (check, diff) =
+            Diff::first_of(&candidate_table, &baseline_table, &checks).map_err(|problem| {
+                PreviewFailure(format!(
+                    "cannot compare {} with the {role}: {problem}",
+                    candidate.label
+                ))
+            })?;
+
+        let columns = diff.columns();
+        let slices = diff.slices(self.limit);
         let report = DiffReport {
             task: &self.task,
             role,
@@ -107,8 +121,9 @@ impl GateDiffJob {
             slices: &slices,
             limit: self.limit,
         };
+
         let mut json = report.to_json();
-        let sides = [(&ours, candidate), (&theirs, baseline)];
+        let sides = [(&candidate_table, candidate), (&baseline_table, baseline)];
         if sides.iter().any(|(table, side)| table.digest().to_string() != side.results_digest) {
             json["warning"] = "this version reads the results differently than the gate did, so \
                                figures may differ"
@@ -123,12 +138,13 @@ impl GateDiffJob {
         store: &impl ChunkSource<Error = PreviewFailure>,
         (side, sources): &(SideRecord, Vec<ResultsSource>),
     ) -> Result<Table, PreviewFailure> {
-        let failed = |problem: String| {
+        let failure = |problem: String| {
             PreviewFailure(format!("failed to read the results of {}: {problem}", side.label))
         };
+
         let mut trees = Vec::new();
         for source in sources {
-            let root = Digest::parse(&source.root).map_err(|error| failed(error.to_string()))?;
+            let root = Digest::parse(&source.root).map_err(|error| failure(error.to_string()))?;
             let mut files = Vec::new();
             for file in read_tree(store, root, TreeLimits::default())?.files {
                 let name = format!("{}{}", source.prefix, file.path);
@@ -136,6 +152,7 @@ impl GateDiffJob {
             }
             trees.push(files);
         }
+
         let files: Vec<Vec<(&str, &[u8])>> = trees
             .iter()
             .map(|files| files.iter().map(|(name, bytes)| (name.as_str(), &bytes[..])).collect())
@@ -143,7 +160,7 @@ impl GateDiffJob {
         let parts = sources.iter().zip(&files);
         let parts: Vec<_> =
             parts.map(|(source, files)| ResultsPart { files, axes: &source.axes }).collect();
-        match parse_parts(&parts, &self.options).map_err(|error| failed(error.to_string()))? {
+        match parse_parts(&parts, &self.options).map_err(|error| failure(error.to_string()))? {
             Results::Rows(table) => Ok(table),
             _ => Err(PreviewFailure(format!(
                 "{} has no per-example rows; write one row per example, with its ID, to the stage's \

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use runyard_blobs::BlobStore;
 use runyard_transport::retry::busy;
+use runyard_transport::task::blocking;
 use runyard_types::{ProjectName, decode, encode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::process::Command;
@@ -16,7 +17,7 @@ use tonic::Status;
 
 use super::job::{ANSWER_BYTES_MAX, ChildMessage, PreviewJob};
 use crate::grpc_status;
-use crate::web::files::unreadable;
+use crate::web::files::store_error_status;
 
 /// How long a job waits for others to finish.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -33,6 +34,7 @@ pub(super) async fn run(
     let _permit = timeout(QUEUE_TIMEOUT, limits.children.acquire())
         .await
         .map_err(|_| busy("the coordinator is busy with other previews; try again in a moment"))?;
+
     let mut child = Command::new(program)
         .arg("__preview")
         .env_clear()
@@ -45,8 +47,10 @@ pub(super) async fn run(
             Status::internal(format!("failed to start the preview process: {error}"))
         })?;
     let pipes = child.stdout.take().zip(child.stdin.take());
-    let pipes = pipes.ok_or_else(|| Status::internal("the preview process has no pipes"))?;
-    timeout(limits.time, exchange(pipes, store, project, job)).await.map_err(|_| {
+    let (stdout, stdin) =
+        pipes.ok_or_else(|| Status::internal("the preview process has no pipes"))?;
+
+    timeout(limits.time, exchange(stdout, stdin, store, project, job)).await.map_err(|_| {
         let seconds = limits.time.as_secs();
         Status::failed_precondition(format!("the preview took over {seconds} s; {}", limits.remedy))
     })?
@@ -54,13 +58,14 @@ pub(super) async fn run(
 
 /// Sends `job` to a child, and serves its requests until it answers.
 pub(super) async fn exchange(
-    (mut input, mut output): (impl AsyncRead + Unpin, impl AsyncWrite + Unpin),
+    mut input: impl AsyncRead + Unpin,
+    mut output: impl AsyncWrite + Unpin,
     store: &Arc<BlobStore>,
     project: &ProjectName,
     job: &PreviewJob,
 ) -> Result<String, Status> {
     let limits = job.limits();
-    let ended = |_: io::Error| {
+    let exit_error = |_: io::Error| {
         Status::failed_precondition(format!(
             "the preview process ended without an answer, most likely at its memory limit of {} \
              GiB; {}",
@@ -68,21 +73,25 @@ pub(super) async fn exchange(
             limits.remedy
         ))
     };
-    send(&mut output, &encode(job)).await.map_err(ended)?;
+
+    send(&mut output, &encode(job)).await.map_err(exit_error)?;
     let mut bytes_read = 0;
     while bytes_read <= limits.read_bytes {
-        let message = receive(&mut input).await.map_err(ended)?;
+        let message = receive(&mut input).await.map_err(exit_error)?;
         let message = decode("a preview's message", &message);
         let id = match message.map_err(|error| grpc_status::internal(&error))? {
             ChildMessage::Done(answer) => return answer.map_err(Status::failed_precondition),
             ChildMessage::Chunk(id) => id,
         };
+
         let (store, project) = (Arc::clone(store), project.clone());
-        let chunk = tokio::task::spawn_blocking(move || store.read_chunk(&project, &id)).await;
-        let chunk = chunk.map_err(grpc_status::task_failed("read a chunk"))?.map_err(unreadable)?;
+        let chunk = blocking(move || store.read_chunk(&project, &id)).await;
+        let chunk =
+            chunk.map_err(grpc_status::task_failed("read a chunk"))?.map_err(store_error_status)?;
         bytes_read += chunk.len() as u64;
-        send(&mut output, &chunk).await.map_err(ended)?;
+        send(&mut output, &chunk).await.map_err(exit_error)?;
     }
+
     Err(Status::failed_precondition(format!(
         "the preview would read over {} MiB; {}",
         limits.read_bytes >> 20,

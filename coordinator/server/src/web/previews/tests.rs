@@ -27,8 +27,8 @@ async fn run(job: &PreviewJob, chunks: Vec<Chunk>) -> Result<Value, Status> {
     let input = theirs.try_clone().expect("a socket");
     std::thread::spawn(move || child::serve(input, theirs, |_| ()));
     ours.set_nonblocking(true).expect("a socket");
-    let pipes = tokio::net::UnixStream::from_std(ours).expect("a socket").into_split();
-    let json = supervisor::exchange(pipes, &store, &project, job).await?;
+    let (reader, writer) = tokio::net::UnixStream::from_std(ours).expect("a socket").into_split();
+    let json = supervisor::exchange(reader, writer, &store, &project, job).await?;
     Ok(serde_json::from_str(&json).expect("JSON"))
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use runyard_state::entity::{OutboxItem, OutboxKey, OutboxMessage};
 use runyard_types::{Digest, ProjectName, TimestampMs};
 
-use super::queue::{Delivery, DeliveryOutcome, DeliveryQueue};
+use crate::ci::outbox::queue::{Delivery, DeliveryOutcome, DeliveryQueue};
 use crate::repositories::problem::Problem;
 
 const HOUR_MS: u64 = 3_600_000;

@@ -4,9 +4,9 @@ use runyard_state::entity::{
     CheckOutcome, GateDecision, Objection, ObjectionKind, RunState, TaskState,
 };
 
-use super::comment::render;
-use super::run_summary::{CheckReport, HoldReason, SweepResult};
-use super::testing::{failure, follows_run, gate, name, stage, with_run, without_run};
+use crate::ci::outbox::comment::render;
+use crate::ci::outbox::run_summary::{CheckReport, HoldReason, SweepResult};
+use crate::ci::outbox::testing::{failure, follows_run, gate, name, stage, with_run, without_run};
 
 const TABLE: &str =
     "### Gate: ❌ fail\n\n| check | verdict |\n| --- | --- |\n| accuracy | ❌ fail |\n";
@@ -155,7 +155,7 @@ fn gate_that_waits_for_an_objection_is_not_called_inconclusive() {
     gate.outcome.objections.push(Objection { kind: ObjectionKind::Restores, message });
     let report = with_run(RunState::Running, |run| run.gates.push(gate));
 
-    let status = super::status::render(&report).description;
+    let status = crate::ci::outbox::status::render(&report).description;
     assert!(
         status.starts_with("restores an earlier release; waiting for `runyard gate"),
         "{status}"
@@ -173,7 +173,7 @@ fn gate_that_passes_without_moving_its_alias_says_so() {
     let report = with_run(RunState::Succeeded, |run| run.gates.push(gate));
 
     assert_eq!(
-        super::status::render(&report).description,
+        crate::ci::outbox::status::render(&report).description,
         "digits-3 succeeded, but the alias stays"
     );
     assert!(shown(&[report]).contains("Not promoted: the alias stays."));

@@ -27,7 +27,10 @@ async fn start(env: StateFixture) -> (TestServer, DropGuard) {
     let dir = tempfile::tempdir().expect("a folder");
     let server = TestServer::start_with_state(env.state, dir).await;
     let stop = CancellationToken::new();
-    drop(runyard_transport::task::spawn("outbox", super::run(server.ctx.clone(), stop.clone())));
+    drop(runyard_transport::task::spawn(
+        "outbox",
+        crate::ci::outbox::run(server.ctx.clone(), stop.clone()),
+    ));
     (server, stop.drop_guard())
 }
 

@@ -5,9 +5,9 @@ use runyard_state::entity::{CheckOutcome, GateDecision, RunState, TaskState};
 use runyard_test_state::StateFixture;
 use runyard_types::{Cause, Outcome, ProjectName};
 
-use super::run_summary::{CheckReport, HoldReason, RunSummary};
-use super::status::render;
-use super::testing::{failure, follows_run, gate, name, with_run, without_run};
+use crate::ci::outbox::run_summary::{CheckReport, HoldReason, RunSummary};
+use crate::ci::outbox::status::render;
+use crate::ci::outbox::testing::{failure, follows_run, gate, name, with_run, without_run};
 
 #[track_caller]
 fn assert_status(report: &CheckReport, state: StatusState, description: &str) {
@@ -94,7 +94,7 @@ fn summary_of_a_failed_run_names_the_failed_task() {
     let outcome = Outcome::Ended { cause: Cause::Failure, reason: "exit status 1".into() };
     env.finish(attempt, outcome, 0, Default::default());
     let run = env.state.run(&ProjectName::default_project(), &"digits-1".parse().expect("a run"));
-    let run = RunSummary::of(&env.state, run.expect("it exists"), "https://ci.example".into());
+    let run = RunSummary::new(&env.state, run.expect("it exists"), "https://ci.example".into());
     let report = CheckReport { run: Some(run), ..without_run(follows_run(None)) };
     assert_status(&report, Failure, "train failed: exit status 1");
 }

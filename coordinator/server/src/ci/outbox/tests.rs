@@ -1,0 +1,6 @@
+//! Tests of the outbox.
+
+mod comment;
+mod delivery;
+mod queue;
+mod status;
