@@ -29,16 +29,16 @@ pub(crate) fn address(extensions: &Extensions) -> Option<IpAddr> {
 
 /// Maximum number of requests processed concurrently. Committing many proposals costs little more
 /// than committing one.
-const WORKING_MAX: u64 = 512;
+const CONCURRENT_REQUESTS_MAX: u64 = 512;
 /// Memory budget per concurrent request, which lowers the limit on small machines. Eight times the
 /// maximum message size.
-const WORKING_BYTES: u64 = 32 << 20;
-const WORKING_MIN: u64 = 16;
+const BYTES_PER_REQUEST: u64 = 32 << 20;
+const CONCURRENT_REQUESTS_MIN: u64 = 16;
 /// Number of admitted requests (waiting or being processed) allowed per processing permit.
-const HERE_PER_WORKING: u64 = 4;
+const ADMITTED_PER_PERMIT: u64 = 4;
 /// Memory budget per open log or event stream. The client sets the pace of these streams, and this
 /// much may be buffered for a client that stops reading.
-const STREAM_BYTES: u64 = 8 << 20;
+const BYTES_PER_STREAM: u64 = 8 << 20;
 /// Streams allowed even when memory is scarce. This is safe because most readers keep up.
 const STREAMS_MIN: u64 = 256;
 const STREAMS_MAX: u64 = 8_192;
@@ -46,44 +46,47 @@ const STREAMS_MAX: u64 = 8_192;
 /// long waits.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Memory use, as a percentage of the limit, above which the coordinator rejects new work.
-const FULL_PERCENT: u64 = 85;
+const MEMORY_FULL_PERCENT: u64 = 85;
 /// How often memory use is sampled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One coordinator's limits on concurrent requests, open streams and memory use.
 #[derive(Debug)]
 pub(crate) struct AdmissionControl {
-    here: Arc<FairLimiter>,
-    working: Arc<Semaphore>,
+    admitted: Arc<FairLimiter>,
+    processing: Arc<Semaphore>,
     /// Open log and event streams, counted per user.
     streams: Arc<FairLimiter<String>>,
     /// This process's memory limit, in bytes.
     memory_max: u64,
     memory: Mutex<MemorySample>,
     /// Number of requests shed so far.
-    shed: AtomicU64,
+    shed_count: AtomicU64,
 }
 
 #[derive(Debug)]
 struct MemorySample {
-    looked: Option<Instant>,
+    sampled_at: Option<Instant>,
     used: u64,
 }
 
 impl AdmissionControl {
     /// Creates limits sized for `memory_max` bytes of memory.
     pub(crate) fn within(memory_max: u64) -> Self {
-        let working = (memory_max / WORKING_BYTES).clamp(WORKING_MIN, WORKING_MAX) as usize;
-        let here = working * HERE_PER_WORKING as usize;
-        let streams = (memory_max / STREAM_BYTES).clamp(STREAMS_MIN, STREAMS_MAX) as usize;
+        let processing_max = (memory_max / BYTES_PER_REQUEST)
+            .clamp(CONCURRENT_REQUESTS_MIN, CONCURRENT_REQUESTS_MAX)
+            as usize;
+        let admitted_max = processing_max * ADMITTED_PER_PERMIT as usize;
+        let streams_max = (memory_max / BYTES_PER_STREAM).clamp(STREAMS_MIN, STREAMS_MAX) as usize;
+
         Self {
             // A single address must not take every slot.
-            here: FairLimiter::new(here / 2, here),
-            working: Arc::new(Semaphore::new(working)),
-            streams: FairLimiter::new(streams / 2, streams),
+            admitted: FairLimiter::new(admitted_max / 2, admitted_max),
+            processing: Arc::new(Semaphore::new(processing_max)),
+            streams: FairLimiter::new(streams_max / 2, streams_max),
             memory_max,
-            memory: Mutex::new(MemorySample { looked: None, used: 0 }),
-            shed: AtomicU64::new(0),
+            memory: Mutex::new(MemorySample { sampled_at: None, used: 0 }),
+            shed_count: AtomicU64::new(0),
         }
     }
 
@@ -92,7 +95,7 @@ impl AdmissionControl {
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn enter(&self, ip: IpAddr) -> Result<FairPermit, Status> {
-        self.here.enter(ip).ok_or_else(|| self.shed())
+        self.admitted.enter(ip).ok_or_else(|| self.shed())
     }
 
     /// Waits for a processing permit for a request that has been admitted and received. The request
@@ -104,8 +107,8 @@ impl AdmissionControl {
     /// # Cancel safety
     /// A cancelled request loses its position in the queue.
     pub(crate) async fn turn(&self) -> Result<OwnedSemaphorePermit, Status> {
-        match timeout(PERMIT_TIMEOUT, Arc::clone(&self.working).acquire_owned()).await {
-            Ok(Ok(turn)) => Ok(turn),
+        match timeout(PERMIT_TIMEOUT, Arc::clone(&self.processing).acquire_owned()).await {
+            Ok(Ok(permit)) => Ok(permit),
             // The semaphore is never closed.
             Ok(Err(_)) | Err(_) => Err(self.shed()),
         }
@@ -118,7 +121,7 @@ impl AdmissionControl {
     /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn acquire_stream_permit(&self, user: &str) -> Result<FairPermit<String>, Status> {
         self.streams.try_acquire_for_owner(user.to_owned()).ok_or_else(|| {
-            self.count("too many open log and event streams");
+            self.record_shed("too many open log and event streams");
             busy(format!(
                 "too many log and event streams are open on this coordinator to open another for {user}; \
                  close some (`logs -f`, `events -f`, `run`), or give the coordinator more memory"
@@ -132,10 +135,11 @@ impl AdmissionControl {
     /// `ResourceExhausted`, with a retry delay.
     pub(crate) fn check_memory(&self) -> Result<(), Status> {
         let used = self.memory_used();
-        if used <= self.memory_max / 100 * FULL_PERCENT {
+        if used <= self.memory_max / 100 * MEMORY_FULL_PERCENT {
             return Ok(());
         }
-        self.count("low on memory");
+
+        self.record_shed("low on memory");
         Err(busy(format!(
             "the coordinator is using {} of {} MiB of memory and is temporarily rejecting new work; if this \
              persists, give it more memory",
@@ -146,23 +150,24 @@ impl AdmissionControl {
 
     fn memory_used(&self) -> u64 {
         let mut memory = self.memory.lock().unwrap_or_else(PoisonError::into_inner);
-        if memory.looked.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
-            (memory.looked, memory.used) = (Some(Instant::now()), memory::used().unwrap_or(0));
+        if memory.sampled_at.is_none_or(|at| at.elapsed() >= POLL_INTERVAL) {
+            memory.sampled_at = Some(Instant::now());
+            memory.used = memory::used().unwrap_or(0);
         }
         memory.used
     }
 
     fn shed(&self) -> Status {
-        self.count("too many concurrent requests");
+        self.record_shed("too many concurrent requests");
         busy("the coordinator is overloaded; try again in a moment")
     }
 
     /// Counts a shed request. Logs only the 1st, 2nd, 4th, 8th and so on, so that a flood of
     /// requests does not flood the log.
-    fn count(&self, why: &str) {
-        let count = self.shed.fetch_add(1, Ordering::Relaxed) + 1;
+    fn record_shed(&self, reason: &str) {
+        let count = self.shed_count.fetch_add(1, Ordering::Relaxed) + 1;
         if count.is_power_of_two() {
-            tracing::warn!(why, count, "shedding requests");
+            tracing::warn!(why = reason, count, "shedding requests");
         }
     }
 }
@@ -187,7 +192,7 @@ mod tests {
     #[test]
     fn f23_admitted_requests_are_limited_in_total_and_per_address() {
         let load = AdmissionControl::within(0);
-        let all = WORKING_MIN * HERE_PER_WORKING;
+        let all = CONCURRENT_REQUESTS_MIN * ADMITTED_PER_PERMIT;
         let mut here: Vec<_> = (0..all / 2).map(|_| load.enter(ip(1)).expect("a place")).collect();
         sent_away(load.enter(ip(1)));
         here.extend(std::iter::from_fn(|| load.enter(ip(2)).ok()));
@@ -219,13 +224,13 @@ mod tests {
     #[tokio::test]
     async fn f23_permit_wait_times_out_and_ends_when_caller_disconnects() {
         let load = AdmissionControl::within(0);
-        let working = join_all((0..WORKING_MIN).map(|_| load.turn())).await;
+        let working = join_all((0..CONCURRENT_REQUESTS_MIN).map(|_| load.turn())).await;
         assert!(working.iter().all(Result::is_ok));
         let (mut left, mut next) = (Box::pin(load.turn()), Box::pin(load.turn()));
         assert!(futures::poll!(&mut left).is_pending() && futures::poll!(&mut next).is_pending());
         drop((left, working));
         let held = next.await.expect("its turn has come");
-        let _others = join_all((1..WORKING_MIN).map(|_| load.turn())).await;
+        let _others = join_all((1..CONCURRENT_REQUESTS_MIN).map(|_| load.turn())).await;
         let begun = Instant::now();
         sent_away(load.turn().await);
         assert!(begun.elapsed() >= PERMIT_TIMEOUT, "its turn might have come");

@@ -26,10 +26,10 @@ use self::deduplicator::AuditDeduplicator;
 use self::files::AuditFileWriter;
 
 /// Capacity of the write queue. Records that overflow it are dropped, and their number is recorded.
-const WAITING_MAX: usize = 4_096;
+const QUEUE_CAPACITY: usize = 4_096;
 /// Records that arrive within this time are written as one batch. They may be lost if the
 /// coordinator is killed.
-const TOGETHER: Duration = Duration::from_millis(10);
+const BATCH_INTERVAL: Duration = Duration::from_millis(10);
 
 /// One line of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -41,6 +41,7 @@ pub(crate) struct AuditRecord {
     /// The token's ID.
     pub(crate) token: String,
     pub(crate) address: String,
+    /// The name of the RPC or HTTP route.
     pub(crate) call: String,
     pub(crate) project: String,
     /// The object of the request, as the caller named it.
@@ -72,17 +73,17 @@ pub(crate) struct AuditQuery {
 
 impl AuditQuery {
     fn wants(&self, record: &AuditRecord) -> bool {
-        let is = |wanted: &str, value: &str| wanted.is_empty() || wanted == value;
-        let has = |wanted: &str, value: &str| {
-            value.to_ascii_lowercase().contains(&wanted.to_ascii_lowercase())
+        let equals = |filter: &str, value: &str| filter.is_empty() || filter == value;
+        let contains = |filter: &str, value: &str| {
+            value.to_ascii_lowercase().contains(&filter.to_ascii_lowercase())
         };
         (self.since_ms..=self.last_ms()).contains(&record.at_ms)
-            && is(&self.user, &record.user)
-            && is(&self.address, &record.address)
-            && is(&self.project, &record.project)
-            && is(&self.result, &record.result)
-            && has(&self.call, &record.call)
-            && has(&self.subject, &record.subject)
+            && equals(&self.user, &record.user)
+            && equals(&self.address, &record.address)
+            && equals(&self.project, &record.project)
+            && equals(&self.result, &record.result)
+            && contains(&self.call, &record.call)
+            && contains(&self.subject, &record.subject)
     }
 
     fn last_ms(&self) -> u64 {
@@ -95,9 +96,9 @@ impl AuditQuery {
 pub(crate) struct AuditLog {
     dir: PathBuf,
     /// The write queue; `None` after shutdown.
-    send: Mutex<Option<SyncSender<AuditRecord>>>,
+    sender: Mutex<Option<SyncSender<AuditRecord>>>,
     /// Number of records dropped because the queue was full.
-    lost: std::sync::Arc<AtomicU32>,
+    dropped_count: std::sync::Arc<AtomicU32>,
     /// Signalled after each write.
     written: watch::Receiver<()>,
     writer: Option<JoinHandle<()>>,
@@ -106,21 +107,29 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     /// Starts the writer thread. `dir` is created when the first record is written.
     pub(crate) fn open(dir: PathBuf) -> std::io::Result<Self> {
-        let (send, receive) = sync_channel(WAITING_MAX);
-        let lost = std::sync::Arc::<AtomicU32>::default();
-        let (files, count) = (AuditFileWriter::new(dir.clone()), std::sync::Arc::clone(&lost));
-        let (news, written) = watch::channel(());
+        let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
+        let dropped_count = std::sync::Arc::<AtomicU32>::default();
+        let files = AuditFileWriter::new(dir.clone());
+        let writer_dropped_count = std::sync::Arc::clone(&dropped_count);
+        let (written_sender, written) = watch::channel(());
+
         let writer = std::thread::Builder::new()
             .name("audit".to_owned())
-            .spawn(move || write(files, &receive, &count, &news))?;
-        Ok(Self { dir, send: Mutex::new(Some(send)), lost, written, writer: Some(writer) })
+            .spawn(move || run_writer(files, &receiver, &writer_dropped_count, &written_sender))?;
+        Ok(Self {
+            dir,
+            sender: Mutex::new(Some(sender)),
+            dropped_count,
+            written,
+            writer: Some(writer),
+        })
     }
 
     /// Queues a record for writing. Never blocks on the disk.
     pub(crate) fn note(&self, record: AuditRecord) {
-        let send = self.send.lock().unwrap_or_else(PoisonError::into_inner);
-        if send.as_ref().is_none_or(|send| send.try_send(record).is_err()) {
-            self.lost.fetch_add(1, Ordering::Relaxed);
+        let sender = self.sender.lock().unwrap_or_else(PoisonError::into_inner);
+        if sender.as_ref().is_none_or(|sender| sender.try_send(record).is_err()) {
+            self.dropped_count.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -130,20 +139,20 @@ impl AuditLog {
     }
 }
 
-/// Passes each record in `dir` that matches `query` to `take`, oldest first, until it returns
+/// Passes each record in `dir` that matches `query` to `visit`, oldest first, until it returns
 /// `false`.
 pub(crate) fn read(
     dir: &Path,
     query: &AuditQuery,
-    mut take: impl FnMut(AuditRecord) -> bool,
+    mut visit: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
-    let wanted = |record| !query.wants(&record) || take(record);
-    files::read(dir, query.since_ms..=query.last_ms(), wanted)
+    let visit_matching = |record| !query.wants(&record) || visit(record);
+    files::read(dir, query.since_ms..=query.last_ms(), visit_matching)
 }
 
 impl Drop for AuditLog {
     fn drop(&mut self) {
-        self.send.lock().unwrap_or_else(PoisonError::into_inner).take();
+        self.sender.lock().unwrap_or_else(PoisonError::into_inner).take();
         // Flush queued records before the process exits.
         if let Some(Err(_)) = self.writer.take().map(JoinHandle::join) {
             tracing::error!("audit log writer panicked");
@@ -151,41 +160,44 @@ impl Drop for AuditLog {
     }
 }
 
-fn write(
+fn run_writer(
     mut files: AuditFileWriter,
-    receive: &Receiver<AuditRecord>,
-    lost: &AtomicU32,
-    news: &watch::Sender<()>,
+    receiver: &Receiver<AuditRecord>,
+    dropped_count: &AtomicU32,
+    written_sender: &watch::Sender<()>,
 ) {
-    let mut repeats = AuditDeduplicator::default();
+    let mut deduplicator = AuditDeduplicator::default();
     loop {
-        let next = match repeats.due() {
-            None => receive.recv().map_err(RecvTimeoutError::from),
-            Some(due) => receive.recv_timeout(due.saturating_duration_since(Instant::now())),
+        let first_record = match deduplicator.due() {
+            None => receiver.recv().map_err(RecvTimeoutError::from),
+            Some(expiry) => receiver.recv_timeout(expiry.saturating_duration_since(Instant::now())),
         };
-        let is_over = matches!(next, Err(RecvTimeoutError::Disconnected));
-        if next.is_ok() {
+        let is_closed = matches!(first_record, Err(RecvTimeoutError::Disconnected));
+        if first_record.is_ok() {
             // Collect a batch. Senders need not wake this thread in the meantime.
-            std::thread::sleep(TOGETHER);
+            std::thread::sleep(BATCH_INTERVAL);
         }
-        let (now, more) = (Instant::now(), receive.try_iter().take(WAITING_MAX));
-        let come = next.into_iter().chain(more);
+
+        let now = Instant::now();
+        let batch = first_record.into_iter().chain(receiver.try_iter().take(QUEUE_CAPACITY));
         let mut records: Vec<AuditRecord> =
-            come.filter_map(|record| repeats.take(record, now)).collect();
-        records.extend(if is_over { repeats.all() } else { repeats.over(now) });
-        let times = lost.swap(0, Ordering::Relaxed);
-        if times > 0 {
+            batch.filter_map(|record| deduplicator.take(record, now)).collect();
+        records.extend(if is_closed { deduplicator.all() } else { deduplicator.over(now) });
+
+        let dropped = dropped_count.swap(0, Ordering::Relaxed);
+        if dropped > 0 {
             records.push(AuditRecord {
                 at_ms: wall_ms(),
                 result: "failed".to_owned(),
                 message: "records were dropped: the disk could not keep up".to_owned(),
-                times,
+                times: dropped,
                 ..AuditRecord::default()
             });
         }
+
         files.write(&records);
-        news.send_replace(());
-        if is_over {
+        written_sender.send_replace(());
+        if is_closed {
             return;
         }
     }

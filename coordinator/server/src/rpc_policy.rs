@@ -10,12 +10,12 @@ use runyard_state::entity::Role;
 
 /// Returns whether a request stops work, frees resources or reports status, and so is admitted
 /// under memory pressure.
-pub(crate) fn gives_back(call: &str) -> bool {
-    let rule = match call.strip_prefix("/api/v1/rpc/") {
-        Some(name) => CALLS.iter().find(|rule| rule.name() == name),
-        None => find(CALLS, call).or_else(|| find(ROUTES, call)),
+pub(crate) fn gives_back(path: &str) -> bool {
+    let policy = match path.strip_prefix("/api/v1/rpc/") {
+        Some(name) => CALLS.iter().find(|policy| policy.name() == name),
+        None => find(CALLS, path).or_else(|| find(ROUTES, path)),
     };
-    rule.is_some_and(|rule| rule.gives_back)
+    policy.is_some_and(|policy| policy.gives_back)
 }
 
 /// The policy of one RPC or HTTP route.
@@ -129,10 +129,10 @@ pub(crate) struct ConditionalRole {
 }
 
 impl RpcPolicy {
-    const fn new(call: &'static str, whom: CallerKind) -> Self {
+    const fn new(path: &'static str, callers: CallerKind) -> Self {
         Self {
-            call,
-            whom,
+            call: path,
+            whom: callers,
             also: None,
             subject_field: 0,
             audit_fields: &[],
@@ -146,7 +146,7 @@ impl RpcPolicy {
     }
     /// Returns the display name: `Runs/Submit` for an RPC, or the path for a route.
     pub(crate) fn name(&self) -> &'static str {
-        let service = self.call.strip_prefix("/runyard.").and_then(|call| call.rsplit_once('.'));
+        let service = self.call.strip_prefix("/runyard.").and_then(|path| path.rsplit_once('.'));
         service.map_or(self.call, |(_, name)| name)
     }
     const fn subject_field(self, subject_field: u32) -> Self {
@@ -158,7 +158,7 @@ impl RpcPolicy {
     const fn exempt_from_memory_limit(self) -> Self {
         Self { gives_back: true, ..self }
     }
-    const fn long(self) -> Self {
+    const fn long_running(self) -> Self {
         Self { is_long: true, ..self }
     }
     const fn follower_read(self) -> Self {
@@ -176,19 +176,27 @@ impl RpcPolicy {
     const fn audit_fields(self, audit_fields: &'static [AuditField]) -> Self {
         Self { audit_fields, ..self }
     }
-    const fn with(self, field: u32, words: &'static str, role: Role, scope: RoleScope) -> Self {
-        let need = RequiredRole { role: Some(role), scope };
-        Self { also: Some(ConditionalRole { field, words, need }), ..self }
+    /// Requires `role` in `scope` instead if `field` is set. The docs show `condition`.
+    const fn role_if_set(
+        self,
+        field: u32,
+        condition: &'static str,
+        role: Role,
+        scope: RoleScope,
+    ) -> Self {
+        let required = RequiredRole { role: Some(role), scope };
+        Self { also: Some(ConditionalRole { field, words: condition, need: required }), ..self }
     }
 }
 
-pub(crate) const fn users(call: &'static str, role: Role, scope: RoleScope) -> RpcPolicy {
-    RpcPolicy::new(call, CallerKind::Users(RequiredRole { role: Some(role), scope }))
+/// Returns a policy that admits users who have `role` in `scope`.
+pub(crate) const fn users(path: &'static str, role: Role, scope: RoleScope) -> RpcPolicy {
+    RpcPolicy::new(path, CallerKind::Users(RequiredRole { role: Some(role), scope }))
 }
 
-const fn blobs(call: &'static str, role: Role) -> RpcPolicy {
-    let need = RequiredRole { role: Some(role), scope: RoleScope::Project };
-    RpcPolicy::new(call, CallerKind::UsersAndAgents(need)).traffic(Bulk)
+const fn blob_rpc(path: &'static str, role: Role) -> RpcPolicy {
+    let required = RequiredRole { role: Some(role), scope: RoleScope::Project };
+    RpcPolicy::new(path, CallerKind::UsersAndAgents(required)).traffic(Bulk)
 }
 
 /// Any user with a valid token, regardless of role.
@@ -228,7 +236,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
         .stale_read()
         .traffic(Stream)
         .subject_field(2)
-        .with(10, "for agent logs (`system`)", Operator, RoleScope::All),
+        .role_if_set(10, "for agent logs (`system`)", Operator, RoleScope::All),
     users("/runyard.v1.Runs/Metrics", Viewer, RoleScope::Project).stale_read(),
     // Only the leader has what MLflow clients have logged.
     users("/runyard.v1.Experiments/SearchRuns", Viewer, RoleScope::Project),
@@ -280,7 +288,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/AddModel", Submitter, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .with(7, "setting an alias (`alias`)", Operator, RoleScope::Project)
+        .role_if_set(7, "setting an alias (`alias`)", Operator, RoleScope::Project)
         .audit_fields(&[
             AuditField::Text(3, "root"),
             AuditField::Text(7, "alias"),
@@ -300,7 +308,7 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Models/SetAlias", Operator, RoleScope::Project)
         .subject_field(2)
         .audited()
-        .with(6, "overriding its gate (`override_reason`)", Admin, RoleScope::Project)
+        .role_if_set(6, "overriding its gate (`override_reason`)", Admin, RoleScope::Project)
         .audit_fields(&[
             AuditField::Text(3, "alias"),
             AuditField::Number(4, "version"),
@@ -386,21 +394,21 @@ pub(crate) const CALLS: &[RpcPolicy] = &[
     users("/runyard.v1.Storage/CheckStorage", Operator, RoleScope::ProjectOrAll(1))
         .traffic(Stream)
         .audited(),
-    blobs("/runyard.v1.Blobs/FindMissing", Viewer),
-    blobs("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
-    blobs("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
-    blobs("/runyard.v1.Blobs/PackStatus", Submitter),
-    blobs("/runyard.v1.Blobs/UploadPack", Submitter).long(),
-    blobs("/runyard.v1.Blobs/PutChunks", Submitter),
-    blobs("/runyard.v1.Blobs/BeginDirectUpload", Submitter),
-    blobs("/runyard.v1.Blobs/FinishDirectUpload", Submitter),
-    blobs("/runyard.v1.Blobs/PresignChunks", Viewer).stale_read(),
+    blob_rpc("/runyard.v1.Blobs/FindMissing", Viewer),
+    blob_rpc("/runyard.v1.Blobs/ReadChunks", Viewer).stale_read().traffic(Download),
+    blob_rpc("/runyard.v1.Blobs/LocateChunks", Viewer).stale_read(),
+    blob_rpc("/runyard.v1.Blobs/PackStatus", Submitter),
+    blob_rpc("/runyard.v1.Blobs/UploadPack", Submitter).long_running(),
+    blob_rpc("/runyard.v1.Blobs/PutChunks", Submitter),
+    blob_rpc("/runyard.v1.Blobs/BeginDirectUpload", Submitter),
+    blob_rpc("/runyard.v1.Blobs/FinishDirectUpload", Submitter),
+    blob_rpc("/runyard.v1.Blobs/PresignChunks", Viewer).stale_read(),
     // The service checks who owns the worker.
     users("/runyard.v1.Workers/Open", Submitter, RoleScope::Project)
         .traffic(Stream)
         .subject_field(2)
         .audited()
-        .long(),
+        .long_running(),
     RpcPolicy::new("/runyard.v1.Fleet/Status", ANY_USER)
         .stale_read()
         .for_recovery()
@@ -621,8 +629,8 @@ pub(crate) const ROUTES: &[RpcPolicy] = &[
 ];
 
 /// Returns the policy of an RPC or route, by exact path.
-pub(crate) fn find(rules: &'static [RpcPolicy], call: &str) -> Option<&'static RpcPolicy> {
-    rules.iter().find(|rule| rule.call == call)
+pub(crate) fn find(policies: &'static [RpcPolicy], path: &str) -> Option<&'static RpcPolicy> {
+    policies.iter().find(|policy| policy.call == path)
 }
 
 /// Returns the rule for the path of a request that has not been routed yet.
@@ -631,9 +639,9 @@ pub(crate) fn find(rules: &'static [RpcPolicy], call: &str) -> Option<&'static R
 /// must keep the default consistency and traffic class.
 pub(crate) fn for_path(path: &str) -> Option<&'static RpcPolicy> {
     find(CALLS, path).or_else(|| {
-        ROUTES.iter().find(|rule| match rule.call.split_once("{*") {
+        ROUTES.iter().find(|policy| match policy.call.split_once("{*") {
             Some((prefix, _)) => path.starts_with(prefix),
-            None => rule.call == path,
+            None => policy.call == path,
         })
     })
 }

@@ -6,52 +6,57 @@ use std::time::{Duration, Instant};
 
 use runyard_blobs::{BlobStore, StoreError};
 use runyard_support::error_chain;
+use runyard_transport::task::blocking;
 
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between probes of a healthy bucket. They write and list, which costs more.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);
 /// A request that has taken this long is reported.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What is wrong with a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct BucketTrouble {
     pub(super) is_full: bool,
     /// The cause and the remedy.
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
 #[derive(Debug)]
 pub(super) struct BucketHealth {
     pub(super) location: String,
-    last: Mutex<BucketReading>,
+    reading: Mutex<BucketReading>,
 }
 
 #[derive(Debug, Default)]
 struct BucketReading {
     trouble: Option<BucketTrouble>,
     /// When the check in progress began.
-    asked_at: Option<Instant>,
+    check_started_at: Option<Instant>,
 }
 
 impl BucketHealth {
     pub(super) fn new(location: String) -> Self {
-        Self { location, last: Mutex::default() }
+        Self { location, reading: Mutex::default() }
     }
 
-    fn last(&self) -> MutexGuard<'_, BucketReading> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reading(&self) -> MutexGuard<'_, BucketReading> {
+        self.reading.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn trouble(&self) -> Option<BucketTrouble> {
-        let last = self.last();
-        let silent = last.asked_at.map(|at| at.elapsed()).filter(|silent| *silent > SILENT_MAX);
-        last.trouble.clone().or_else(|| {
-            let why = format!(
+        let reading = self.reading();
+        let waited = reading
+            .check_started_at
+            .map(|at| at.elapsed())
+            .filter(|waited| *waited > RESPONSE_TIMEOUT);
+
+        reading.trouble.clone().or_else(|| {
+            let reason = format!(
                 "it has not answered for {} s; check its server and the network",
-                silent?.as_secs()
+                waited?.as_secs()
             );
-            Some(BucketTrouble { is_full: false, why })
+            Some(BucketTrouble { is_full: false, reason })
         })
     }
 
@@ -64,22 +69,26 @@ impl BucketHealth {
             if must_probe {
                 probed_at = Some(Instant::now());
             }
-            self.last().asked_at = Some(Instant::now());
+
+            self.reading().check_started_at = Some(Instant::now());
             let store = Arc::clone(store);
             let check = move || -> Result<(), StoreError> {
                 store.reach()?;
                 if must_probe { store.side_files().probe() } else { Ok(()) }
             };
-            let Ok(checked) = tokio::task::spawn_blocking(check).await else { return };
-            let trouble = checked
-                .err()
-                .map(|error| BucketTrouble { is_full: error.is_full(), why: error_chain(&error) });
-            if let Some(BucketTrouble { why, .. }) = &trouble
-                && self.last().trouble.is_none()
+            let Ok(result) = blocking(check).await else { return };
+
+            let trouble = result.err().map(|error| BucketTrouble {
+                is_full: error.is_full(),
+                reason: error_chain(&error),
+            });
+            if let Some(BucketTrouble { reason, .. }) = &trouble
+                && self.reading().trouble.is_none()
             {
-                tracing::warn!(%why, "the bucket of the blobs is failing");
+                tracing::warn!(why = %reason, "the bucket of the blobs is failing");
             }
-            *self.last() = BucketReading { trouble, asked_at: None };
+            *self.reading() = BucketReading { trouble, check_started_at: None };
+
             tokio::time::sleep(READ_INTERVAL).await;
         }
     }

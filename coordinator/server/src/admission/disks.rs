@@ -14,19 +14,19 @@ use runyard_blobs::store::store_exists;
 use runyard_consensus::DiskState;
 use runyard_history::read_model::store::ReadModel;
 use runyard_proto::v1::DiskRoom;
-use tokio::task::spawn_blocking;
+use runyard_transport::task::blocking;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::bucket_health::BucketHealth;
 
 /// Polling interval.
-const INTERVAL: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The blob directory is reported as unreachable if it could not be polled for this long.
-const SILENT_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The blob disk is full when a maximum-size pack no longer fits. A small disk is full when less
-/// than `1 / PART` of it is free.
-const PART: u64 = 20;
+/// than `1 / MIN_FREE_DIVISOR` of it is free.
+const MIN_FREE_DIVISOR: u64 = 20;
 
 /// Values of [`DiskRoom::state`].
 pub(crate) const OK: &str = "ok";
@@ -52,13 +52,13 @@ type CachedDiskSpace = Mutex<Option<(DiskSpace, Instant)>>;
 /// Total size of a file system and the space available to unprivileged users, in bytes.
 #[derive(Debug, Clone, Copy)]
 struct DiskSpace {
-    all: u64,
+    total: u64,
     free: u64,
 }
 
 impl DiskSpace {
     fn has_space_for_packs(self) -> bool {
-        self.free >= PACK_BYTES_MAX.min(self.all / PART)
+        self.free >= PACK_BYTES_MAX.min(self.total / MIN_FREE_DIVISOR)
     }
 }
 
@@ -66,17 +66,17 @@ impl DiskSpace {
 impl DiskMonitor {
     /// Returns a monitor that reports a full blob disk.
     pub(crate) fn with_full_blob_disk() -> Self {
-        let space = DiskSpace { all: 1 << 40, free: 0 };
+        let space = DiskSpace { total: 1 << 40, free: 0 };
         Self { blobs: Mutex::new(Some((space, Instant::now()))), ..Self::default() }
     }
 
-    /// Returns a monitor whose blob directory last responded `silent` ago.
-    pub(crate) fn with_blob_dir_unresponsive_for(silent: Duration) -> Self {
-        let at = Instant::now()
-            .checked_sub(silent)
+    /// Returns a monitor whose blob directory last responded `duration` ago.
+    pub(crate) fn with_blob_dir_unresponsive_for(duration: Duration) -> Self {
+        let read_at = Instant::now()
+            .checked_sub(duration)
             .expect("the host's uptime exceeds the silent period");
-        let space = DiskSpace { all: 1 << 40, free: 1 << 40 };
-        Self { blobs: Mutex::new(Some((space, at))), ..Self::default() }
+        let space = DiskSpace { total: 1 << 40, free: 1 << 40 };
+        Self { blobs: Mutex::new(Some((space, read_at))), ..Self::default() }
     }
 }
 
@@ -90,30 +90,31 @@ impl DiskMonitor {
     /// hang (an unreachable file server, for example).
     pub(crate) async fn keep(
         self: Arc<Self>,
-        log: PathBuf,
+        wal_dir: PathBuf,
         store: Arc<BlobStore>,
         stop: CancellationToken,
     ) {
-        let blobs = async {
-            let bucket = || BucketHealth::new(store.location().to_string());
+        let poll_blobs = async {
+            let new_health = || BucketHealth::new(store.location().to_string());
             match store.location().folder() {
-                Some(dir) => look(&self.blobs, dir.to_owned(), store_exists).await,
-                None => self.bucket.get_or_init(bucket).watch(&store).await,
+                Some(dir) => poll_disk(&self.blobs, dir.to_owned(), store_exists).await,
+                None => self.bucket.get_or_init(new_health).watch(&store).await,
             }
         };
+
         tokio::select! {
             // Cancel-safe: a hung poll is simply abandoned.
             () = stop.cancelled() => {}
             _ = futures::future::join(
-                look(&self.log, log, |_| true),
-                blobs,
+                poll_disk(&self.log, wal_dir, |_| true),
+                poll_blobs,
             ) => {}
         }
     }
 
     /// Returns the status of the WAL disk, given the `state` that consensus reports for it.
     pub(crate) fn log(&self, state: DiskState) -> Option<DiskRoom> {
-        let (space, _) = seen(&self.log)?;
+        let (space, _) = last_reading(&self.log)?;
         let rebuilt_ms = self.read_model.as_ref().map_or(0, |model| model.rebuilt_ms());
         Some(DiskRoom {
             state: state_label(state).to_owned(),
@@ -128,16 +129,23 @@ impl DiskMonitor {
         if let Some(bucket) = self.bucket.get() {
             let (state, trouble) = match bucket.trouble() {
                 None => (OK, String::new()),
-                Some(trouble) => (if trouble.is_full { FULL } else { AWAY }, trouble.why),
+                Some(trouble) => (if trouble.is_full { FULL } else { AWAY }, trouble.reason),
             };
-            let (state, bucket) = (state.to_owned(), bucket.location.clone());
-            return Some(DiskRoom { state, bucket, trouble, ..DiskRoom::default() });
+            return Some(DiskRoom {
+                state: state.to_owned(),
+                bucket: bucket.location.clone(),
+                trouble,
+                ..DiskRoom::default()
+            });
         }
-        let (space, at) = seen(&self.blobs)?;
-        let state = match space.has_space_for_packs() {
-            _ if at.elapsed() > SILENT_MAX => AWAY,
-            true => OK,
-            false => FULL,
+
+        let (space, read_at) = last_reading(&self.blobs)?;
+        let state = if read_at.elapsed() > RESPONSE_TIMEOUT {
+            AWAY
+        } else if space.has_space_for_packs() {
+            OK
+        } else {
+            FULL
         };
         Some(DiskRoom { state: state.to_owned(), free_bytes: space.free, ..DiskRoom::default() })
     }
@@ -152,22 +160,23 @@ pub(crate) fn state_label(state: DiskState) -> &'static str {
     }
 }
 
-fn seen(disk: &CachedDiskSpace) -> Option<(DiskSpace, Instant)> {
+fn last_reading(disk: &CachedDiskSpace) -> Option<(DiskSpace, Instant)> {
     *disk.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn look(disk: &CachedDiskSpace, dir: PathBuf, exists: fn(&Path) -> bool) {
+async fn poll_disk(cache: &CachedDiskSpace, dir: PathBuf, exists: fn(&Path) -> bool) {
     loop {
-        let at = dir.clone();
-        let looked = spawn_blocking(move || exists(&at).then(|| statvfs(&at))).await;
+        let dir = dir.clone();
+        let result = blocking(move || exists(&dir).then(|| statvfs(&dir))).await;
         // If the poll fails, keep the previous reading.
-        if let Ok(Some(Ok(found))) = looked {
-            let bytes = |blocks: u64| blocks.saturating_mul(found.fragment_size());
+        if let Ok(Some(Ok(stats))) = result {
+            let bytes = |blocks: u64| blocks.saturating_mul(stats.fragment_size());
             let space =
-                DiskSpace { all: bytes(found.blocks()), free: bytes(found.blocks_available()) };
-            *disk.lock().unwrap_or_else(PoisonError::into_inner) = Some((space, Instant::now()));
+                DiskSpace { total: bytes(stats.blocks()), free: bytes(stats.blocks_available()) };
+            *cache.lock().unwrap_or_else(PoisonError::into_inner) = Some((space, Instant::now()));
         }
-        sleep(INTERVAL).await;
+
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -180,7 +189,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("read-model");
         fs_err::write(&path, "it should be a folder").expect("written");
-        let log = Mutex::new(Some((DiskSpace { all: 7, free: 7 }, Instant::now())));
+        let log = Mutex::new(Some((DiskSpace { total: 7, free: 7 }, Instant::now())));
         let disks = DiskMonitor { log, ..DiskMonitor::with(&Arc::new(ReadModel::open(&path))) };
         let room = disks.log(DiskState::Ready).expect("it was looked at");
         assert_ne!(room.rebuilt_ms, 0);
@@ -188,7 +197,7 @@ mod tests {
 
     #[test]
     fn f12_blob_disk_is_reported_unreachable_when_probe_stalls() {
-        for (silent, state) in [(Duration::ZERO, OK), (SILENT_MAX * 2, AWAY)] {
+        for (silent, state) in [(Duration::ZERO, OK), (RESPONSE_TIMEOUT * 2, AWAY)] {
             let room = DiskMonitor::with_blob_dir_unresponsive_for(silent)
                 .blobs()
                 .expect("it was looked at");
@@ -198,13 +207,13 @@ mod tests {
 
     #[test]
     fn blob_disk_is_full_when_a_pack_may_not_fit() {
-        for (all, free, takes) in [
+        for (total, free, takes) in [
             (1 << 40, PACK_BYTES_MAX, true),
             (1 << 40, PACK_BYTES_MAX - 1, false),
             (64 << 20, 4 << 20, true),
             (64 << 20, 3 << 20, false),
         ] {
-            assert_eq!(DiskSpace { all, free }.has_space_for_packs(), takes, "{free} of {all}");
+            assert_eq!(DiskSpace { total, free }.has_space_for_packs(), takes, "{free} of {total}");
         }
     }
 }

@@ -9,16 +9,17 @@ const PAGE_BYTES: u64 = 4_096;
 /// Returns the memory limit in bytes: the machine's total memory or this process's lowest cgroup
 /// limit, whichever is smaller.
 pub(crate) fn limit() -> u64 {
-    let machine = fs_err::read_to_string("/proc/meminfo").ok().and_then(|text| total(&text));
-    let groups = fs_err::read_to_string("/proc/self/cgroup").unwrap_or_default();
-    let limits = groups
+    let machine_total =
+        fs_err::read_to_string("/proc/meminfo").ok().and_then(|text| parse_total_memory(&text));
+    let cgroups = fs_err::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let limits = cgroups
         .lines()
         .filter_map(|line| lowest_cgroup_memory_limit(Path::new("/sys/fs/cgroup"), line));
-    limits.chain(machine).min().unwrap_or(ASSUMED_BYTES)
+    limits.chain(machine_total).min().unwrap_or(ASSUMED_BYTES)
 }
 
 /// Parses `MemTotal` from `/proc/meminfo`, in bytes.
-fn total(meminfo: &str) -> Option<u64> {
+fn parse_total_memory(meminfo: &str) -> Option<u64> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     let kib: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib << 10)
@@ -28,17 +29,20 @@ fn total(meminfo: &str) -> Option<u64> {
 /// the root.
 fn lowest_cgroup_memory_limit(root: &Path, line: &str) -> Option<u64> {
     let (_, rest) = line.split_once(':')?;
-    let (controllers, group) = rest.split_once(':')?;
+    let (controllers, cgroup) = rest.split_once(':')?;
     let (root, file) = match controllers {
         "" => (root.to_owned(), "memory.max"),
-        _ if controllers.split(',').any(|one| one == "memory") => {
+        _ if controllers.split(',').any(|controller| controller == "memory") => {
             (root.join("memory"), "memory.limit_in_bytes")
         }
         _ => return None,
     };
-    let group = group.trim_start_matches('/');
-    let groups = Path::new(group).ancestors().map(|group| root.join(group).join(file));
-    groups.filter_map(|path: PathBuf| fs_err::read_to_string(path).ok()?.trim().parse().ok()).min()
+
+    let cgroup = cgroup.trim_start_matches('/');
+    let limit_files = Path::new(cgroup).ancestors().map(|cgroup| root.join(cgroup).join(file));
+    limit_files
+        .filter_map(|path: PathBuf| fs_err::read_to_string(path).ok()?.trim().parse().ok())
+        .min()
 }
 
 /// Returns this process's private resident memory, in bytes. File-backed pages are excluded,
@@ -76,7 +80,7 @@ mod tests {
         ] {
             assert_eq!(lowest_cgroup_memory_limit(dir.path(), line), expected, "{line}");
         }
-        assert_eq!(total("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16 << 10));
+        assert_eq!(parse_total_memory("MemTotal:       16 kB\nMemFree: 1 kB\n"), Some(16 << 10));
         let (limit, used) = (limit(), used().expect("Linux says it"));
         assert!(used > 0 && used < limit, "{used} of {limit}");
     }

@@ -8,9 +8,9 @@ use runyard_support::wall_ms;
 use super::disks::{AWAY, DiskMonitor, FULL};
 
 /// Returns one line for each certificate that expires soon.
-fn endings(group: &ClusterIdentity, now_ms: u64) -> String {
-    let ending = expiry::expiring_cluster_certificates(group, now_ms);
-    ending.iter().map(|one| expiry::describe(one, now_ms) + "\n").collect()
+fn expiry_warnings(cluster: &ClusterIdentity, now_ms: u64) -> String {
+    let expiring = expiry::expiring_cluster_certificates(cluster, now_ms);
+    expiring.iter().map(|certificate| expiry::describe(certificate, now_ms) + "\n").collect()
 }
 
 /// Returns the body of a successful readiness probe, or the reason why neither reads nor writes can
@@ -21,7 +21,7 @@ fn endings(group: &ClusterIdentity, now_ms: u64) -> String {
 pub(crate) fn readiness(
     status: &RaftStatus,
     disks: &DiskMonitor,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
 ) -> Result<String, &'static str> {
     if status.stopped {
         return Err("stopped\n");
@@ -30,29 +30,32 @@ pub(crate) fn readiness(
     } else if status.leader.is_none() {
         return Err("no known leader\n");
     }
-    let mut words = "ok\n".to_owned();
+
+    let mut body = "ok\n".to_owned();
     if status.disk != DiskState::Ready {
-        words.push_str("the WAL disk is full: new work is rejected\n");
+        body.push_str("the WAL disk is full: new work is rejected\n");
     }
+
     let blobs = disks.blobs();
-    let is_bucket = blobs.as_ref().is_some_and(|room| !room.bucket.is_empty());
-    match blobs.map(|room| room.state).as_deref() {
+    let is_bucket = blobs.as_ref().is_some_and(|disk| !disk.bucket.is_empty());
+    match blobs.map(|disk| disk.state).as_deref() {
         Some(FULL) if is_bucket => {
-            words.push_str("the blob bucket is full: code and results cannot be uploaded\n");
+            body.push_str("the blob bucket is full: code and results cannot be uploaded\n");
         }
-        Some(AWAY) if is_bucket => words.push_str(
+        Some(AWAY) if is_bucket => body.push_str(
             "the blob bucket is unusable: code and results cannot be uploaded or downloaded\n",
         ),
         Some(FULL) => {
-            words.push_str("the blob disk is full: code and results cannot be uploaded\n");
+            body.push_str("the blob disk is full: code and results cannot be uploaded\n");
         }
-        Some(AWAY) => words.push_str(
+        Some(AWAY) => body.push_str(
             "the blob directory is unreachable: code and results cannot be uploaded or downloaded\n",
         ),
         _ => {}
     }
-    words.push_str(&endings(group, wall_ms()));
-    Ok(words)
+
+    body.push_str(&expiry_warnings(cluster, wall_ms()));
+    Ok(body)
 }
 
 #[cfg(test)]
@@ -81,8 +84,8 @@ mod tests {
         let ctx = TestServer::new().await.ctx;
         let group = &ctx.group;
         let (_, end) = group.authorities().shown.earliest_chain_expiry().expect("it has one");
-        assert_eq!(endings(group, wall_ms()), "");
-        let told = endings(group, end - 86_400_000);
+        assert_eq!(expiry_warnings(group, wall_ms()), "");
+        let told = expiry_warnings(group, end - 86_400_000);
         assert_eq!(told, "the cluster's CA certificate expires in 24 hours\n");
         let trouble = Some("no random bytes".to_owned());
         ctx.group.certificates.note(

@@ -16,6 +16,10 @@ pub(crate) fn check_stored(
     store: &BlobStore,
     project: &ProjectName,
 ) -> Result<(), Status> {
-    let has = ByteSize(store.stored_bytes(project));
-    replicated.local_view().state.check_stored(project, has).map_err(|refusal| refused(&refusal))
+    let stored_size = ByteSize(store.stored_bytes(project));
+    replicated
+        .local_view()
+        .state
+        .check_stored(project, stored_size)
+        .map_err(|refusal| refused(&refusal))
 }

@@ -17,8 +17,8 @@ const PARTS_WAITING_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct PendingCallbacks<T> {
     /// Channels to the readers; `None` once an agent has claimed the channel.
-    open: Mutex<BTreeMap<String, Option<mpsc::Sender<T>>>>,
-    next: AtomicU64,
+    senders: Mutex<BTreeMap<String, Option<mpsc::Sender<T>>>>,
+    next_number: AtomicU64,
 }
 
 /// An open ticket. Dropping it tells the agent to stop sending.
@@ -31,19 +31,19 @@ pub(crate) struct PendingCallback<'a, T> {
 
 impl<T> Default for PendingCallbacks<T> {
     fn default() -> Self {
-        Self { open: Mutex::default(), next: AtomicU64::default() }
+        Self { senders: Mutex::default(), next_number: AtomicU64::default() }
     }
 }
 
 impl<T> PendingCallbacks<T> {
     /// Opens a ticket.
     pub(crate) fn open(&self) -> PendingCallback<'_, T> {
-        let (send, parts) = mpsc::channel(PARTS_WAITING_MAX);
-        let number = self.next.fetch_add(1, Ordering::Relaxed);
+        let (sender, parts) = mpsc::channel(PARTS_WAITING_MAX);
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         // The ticket is unguessable, so that an agent can only respond to requests that were sent
         // to it.
         let name = format!("{number}-{}", ulid::Ulid::generate());
-        self.with(|open| drop(open.insert(name.clone(), Some(send))));
+        self.with_senders(|senders| drop(senders.insert(name.clone(), Some(sender))));
         PendingCallback { name, parts, tickets: self }
     }
 
@@ -66,12 +66,12 @@ impl<T> PendingCallbacks<T> {
     /// that sender is dropped. Returns `None` if the reader is gone or the ticket is already
     /// claimed.
     pub(crate) fn claim(&self, ticket: &str) -> Option<mpsc::Sender<T>> {
-        self.with(|open| open.get_mut(ticket)?.take())
+        self.with_senders(|senders| senders.get_mut(ticket)?.take())
     }
 
     /// Sends a part to the ticket's reader. Returns `false` if the reader is gone.
     pub(crate) async fn deliver(&self, ticket: &str, part: T) -> bool {
-        let reader = self.with(|open| open.get(ticket).cloned().flatten());
+        let reader = self.with_senders(|senders| senders.get(ticket).cloned().flatten());
         let Some(reader) = reader else { return false };
         reader.send(part).await.is_ok()
     }
@@ -79,18 +79,21 @@ impl<T> PendingCallbacks<T> {
     /// Closes a ticket, for example when the agent's connection ends. The reader sees the end of
     /// the stream.
     pub(crate) fn finish(&self, ticket: &str) {
-        self.with(|open| drop(open.remove(ticket)));
+        self.with_senders(|senders| drop(senders.remove(ticket)));
     }
 
-    fn with<R>(&self, f: impl FnOnce(&mut BTreeMap<String, Option<mpsc::Sender<T>>>) -> R) -> R {
-        f(&mut self.open.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
+    fn with_senders<R>(
+        &self,
+        f: impl FnOnce(&mut BTreeMap<String, Option<mpsc::Sender<T>>>) -> R,
+    ) -> R {
+        f(&mut self.senders.lock().unwrap_or_else(std::sync::PoisonError::into_inner))
     }
 }
 
 impl<T> PendingCallback<'_, T> {
     /// Returns whether an agent has claimed this ticket.
     pub(crate) fn is_claimed(&self) -> bool {
-        self.tickets.with(|open| open.get(&self.name).is_some_and(Option::is_none))
+        self.tickets.with_senders(|senders| senders.get(&self.name).is_some_and(Option::is_none))
     }
 }
 

@@ -16,7 +16,7 @@ use super::context::SessionContext;
 /// The window in which alternations are counted.
 const WINDOW_MS: u64 = 60_000;
 /// Number of sessions that reveal a clone: A, B, A, B is three alternations.
-const SESSIONS: usize = 4;
+const SESSIONS_TO_DETECT: usize = 4;
 
 /// An agent process that opened a session, as described by its hello and its connection.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,6 +37,7 @@ impl fmt::Display for AgentProcess {
 /// Tracks each node's most recent sessions.
 #[derive(Debug, Default)]
 pub(super) struct CloneDetector {
+    /// When each recent session opened, in milliseconds, and its process.
     nodes: BTreeMap<NodeName, VecDeque<(u64, AgentProcess)>>,
     /// The nonce of the process currently accepted as each node.
     accepted_nonces: BTreeMap<NodeName, u64>,
@@ -45,7 +46,7 @@ pub(super) struct CloneDetector {
 impl CloneDetector {
     /// Returns whether a process other than `nonce` is currently accepted as `node`.
     pub(super) fn is_other(&self, node: &NodeName, nonce: u64) -> bool {
-        self.accepted_nonces.get(node).is_some_and(|believed| *believed != nonce)
+        self.accepted_nonces.get(node).is_some_and(|accepted_nonce| *accepted_nonce != nonce)
     }
 
     /// Accepts the process `nonce` as `node` from now on.
@@ -61,23 +62,27 @@ impl CloneDetector {
         now_ms: u64,
         process: AgentProcess,
     ) -> Option<(AgentProcess, AgentProcess)> {
-        let seen = self.nodes.entry(node.clone()).or_default();
-        match seen.back_mut() {
+        let sessions = self.nodes.entry(node.clone()).or_default();
+        match sessions.back_mut() {
             // A reconnect by the same process is not an alternation.
             Some((at_ms, last)) if last.nonce == process.nonce => *at_ms = now_ms,
-            _ => seen.push_back((now_ms, process)),
+            _ => sessions.push_back((now_ms, process)),
         }
-        while seen.len() > SESSIONS
-            || seen.front().is_some_and(|(at_ms, _)| now_ms.saturating_sub(*at_ms) > WINDOW_MS)
+        while sessions.len() > SESSIONS_TO_DETECT
+            || sessions.front().is_some_and(|(at_ms, _)| now_ms.saturating_sub(*at_ms) > WINDOW_MS)
         {
-            seen.pop_front();
+            sessions.pop_front();
         }
-        let [(_, a), (_, b), (_, c), (_, d)] = seen.make_contiguous() else { return None };
-        if a.nonce != c.nonce || b.nonce != d.nonce {
+
+        let [(_, first), (_, second), (_, third), (_, fourth)] = sessions.make_contiguous() else {
+            return None;
+        };
+        if first.nonce != third.nonce || second.nonce != fourth.nonce {
             return None;
         }
-        let pair = (c.clone().min(d.clone()), c.clone().max(d.clone()));
-        seen.clear();
+
+        let pair = (third.clone().min(fourth.clone()), third.clone().max(fourth.clone()));
+        sessions.clear();
         Some(pair)
     }
 }
@@ -86,25 +91,27 @@ impl CloneDetector {
 pub(super) async fn cordon_cloned_node(
     ctx: &SessionContext,
     node: &NodeName,
-    one: &AgentProcess,
-    other: &AgentProcess,
+    first: &AgentProcess,
+    second: &AgentProcess,
 ) {
-    tracing::error!(%node, %one, %other, "two agents claim to be this node; cordoning it");
+    tracing::error!(%node, one = %first, other = %second, "two agents claim to be this node; cordoning it");
+
     let view = ctx.replicated.local_view();
-    let Some(known) = view.state.nodes.get(node) else { return };
-    let eligibility = match known.eligibility {
+    let Some(stored_node) = view.state.nodes.get(node) else { return };
+    let eligibility = match stored_node.eligibility {
         Eligibility::Open => Eligibility::Cordoned,
-        closed @ (Eligibility::Cordoned | Eligibility::Draining) => closed,
+        current @ (Eligibility::Cordoned | Eligibility::Draining) => current,
     };
     let command = SetEligibility {
         node: node.clone(),
         eligibility,
         reason: format!(
-            "two agents claim to be this node: {one} and {other}; its state directory was copied. Stop one \
+            "two agents claim to be this node: {first} and {second}; its state directory was copied. Stop one \
              of them and give it its own directory and join token, then run `runyard nodes uncordon {node}`"
         ),
         principal: "coordinator".to_owned(),
     };
+
     if let Err(error) = ctx.replicated.propose(Command::SetEligibility(command)).await {
         // The agents keep alternating, so they will be detected again.
         tracing::warn!(%node, %error, "failed to cordon node");

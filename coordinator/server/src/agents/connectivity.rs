@@ -19,19 +19,19 @@ use tokio_util::sync::CancellationToken;
 use self::planner::{NetworkPath, PathProbeResult};
 use super::context::ConnectivityContext;
 
-/// How often to check for due probes, and (`NEXT_AFTER`) the pause between consecutive probes.
+/// How often to check for due probes.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-const NEXT_AFTER: Duration = Duration::from_millis(250);
+const PAUSE_BETWEEN_PROBES: Duration = Duration::from_millis(250);
 /// Timeout for one probe. The two agents need at most a little over three seconds.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum bandwidth for a gang, in bytes per second. Less usually means that a port on the path
 /// has fallen back to 100 Mbit/s.
-const PER_SECOND_MIN: u64 = 30_000_000;
-/// A path is reported if its bandwidth drops below `1 / PART_MIN` of its best and also below
-/// `PER_SECOND_SURE`. On faster paths, such a small probe mostly measures what else the hosts were
+const BANDWIDTH_MIN: u64 = 30_000_000;
+/// A path is reported if its bandwidth drops below `1 / DROP_FACTOR` of its best and also below
+/// `MEASURABLE_BANDWIDTH_MAX`. On faster paths, such a small probe mostly measures what else the hosts were
 /// doing in those milliseconds.
-const PART_MIN: u64 = 4;
-const PER_SECOND_SURE: u64 = 500_000_000;
+const DROP_FACTOR: u64 = 4;
+const MEASURABLE_BANDWIDTH_MAX: u64 = 500_000_000;
 
 /// This leader's probe results for the network paths between nodes.
 #[derive(Debug, Default)]
@@ -39,9 +39,9 @@ pub(crate) struct ConnectivityMonitor(Mutex<ConnectivityState>);
 
 #[derive(Debug, Default)]
 struct ConnectivityState {
-    ways: BTreeMap<NetworkPath, PathProbeResult>,
+    results: BTreeMap<NetworkPath, PathProbeResult>,
     /// Each node's bandwidth, derived from the probe results.
-    speeds: BTreeMap<NodeName, NodeBandwidth>,
+    bandwidths: BTreeMap<NodeName, NodeBandwidth>,
 }
 
 /// Bandwidth between a node and its fastest neighbour.
@@ -55,26 +55,27 @@ pub(crate) struct NodeBandwidth {
 
 impl ConnectivityMonitor {
     pub(crate) fn speed(&self, node: &NodeName) -> NodeBandwidth {
-        self.with(|known| known.speeds.get(node).copied().unwrap_or_default())
+        self.with_state(|probes| probes.bandwidths.get(node).copied().unwrap_or_default())
     }
 
-    fn with<T>(&self, f: impl FnOnce(&mut ConnectivityState) -> T) -> T {
+    fn with_state<T>(&self, f: impl FnOnce(&mut ConnectivityState) -> T) -> T {
         f(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl ConnectivityState {
-    fn note(&mut self, way: &NetworkPath, report: Option<WayReport>) {
-        let found = PathProbeResult::after(self.ways.remove(way), report, Instant::now());
-        self.ways.insert(way.clone(), found);
-        self.speeds.clear();
-        for (way, found) in &self.ways {
-            for node in [&way.from, &way.to] {
+    fn record_probe(&mut self, path: &NetworkPath, report: Option<WayReport>) {
+        let result = PathProbeResult::after(self.results.remove(path), report, Instant::now());
+        self.results.insert(path.clone(), result);
+
+        self.bandwidths.clear();
+        for (path, result) in &self.results {
+            for node in [&path.from, &path.to] {
                 // Take the maximum: a slow path may be the other end's fault, in which case this
                 // node's other paths are faster.
-                let speed = self.speeds.entry(node.clone()).or_default();
-                speed.last = speed.last.max(found.speed);
-                speed.best = speed.best.max(found.best);
+                let bandwidth = self.bandwidths.entry(node.clone()).or_default();
+                bandwidth.last = bandwidth.last.max(result.speed);
+                bandwidth.best = bandwidth.best.max(result.best);
             }
         }
     }
@@ -84,62 +85,65 @@ impl NodeBandwidth {
     /// Returns a warning for the operator, or `None` if the bandwidth is normal or unknown.
     pub(crate) fn complaint(self) -> Option<String> {
         let Self { last, best } = self;
-        let has_fallen = last < PER_SECOND_SURE.min(best / PART_MIN);
-        let is_slow = last < PER_SECOND_MIN || has_fallen;
-        let before = match has_fallen {
-            true => format!(", down from {}/s", ByteSize(best)),
-            false => String::new(),
-        };
+        let has_fallen = last < MEASURABLE_BANDWIDTH_MAX.min(best / DROP_FACTOR);
+        let is_slow = last < BANDWIDTH_MIN || has_fallen;
+
+        let drop_note =
+            if has_fallen { format!(", down from {}/s", ByteSize(best)) } else { String::new() };
         (last > 0 && is_slow)
-            .then(|| format!("bandwidth to other nodes is only {}/s{before}", ByteSize(last)))
+            .then(|| format!("bandwidth to other nodes is only {}/s{drop_note}", ByteSize(last)))
     }
 }
 
 /// Runs probes and records which nodes gangs cannot span, until `stop` is cancelled.
 pub(crate) async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
     loop {
-        let rest = tokio::select! {
+        let delay = tokio::select! {
             // Cancel-safe: the next leader starts over, and the probe's listening port closes by
             // itself.
             () = stop.cancelled() => return,
-            rest = pass(&ctx) => rest,
+            delay = probe_next_path(&ctx) => delay,
         };
         tokio::select! {
             // Both branches are cancel-safe.
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(rest) => {}
+            () = tokio::time::sleep(delay) => {}
         }
     }
 }
 
 /// Probes one path if any is due. Returns the delay until the next pass.
-async fn pass(ctx: &ConnectivityContext) -> Duration {
+async fn probe_next_path(ctx: &ConnectivityContext) -> Duration {
     let view = ctx.replicated.local_view();
     if !view.state.records_node_connectivity() {
         return POLL_INTERVAL;
     }
-    let can = |node: &NodeName| ctx.live.session(node).map(|session| session.capabilities.meet);
-    let ways = planner::ways(&view.state);
-    let due = ctx.connectivity.with(|known| {
-        known.ways.retain(|way, _| ways.contains(way));
-        planner::due(&view.state, &ways, &known.ways, can, Instant::now())
+
+    let can_probe =
+        |node: &NodeName| ctx.live.session(node).map(|session| session.capabilities.meet);
+    let paths = planner::ways(&view.state);
+    let due_probe = ctx.connectivity.with_state(|probes| {
+        probes.results.retain(|path, _| paths.contains(path));
+        planner::due(&view.state, &paths, &probes.results, can_probe, Instant::now())
     });
-    if let Some((way, bytes)) = &due {
-        let report = check(ctx, &way.from, &way.to, &way.address, *bytes).await;
-        tracing::debug!(?way, ?report, "probed connectivity between two nodes");
-        ctx.connectivity.with(|known| known.note(way, report));
+    if let Some((path, bytes)) = &due_probe {
+        let report = probe_path(ctx, &path.from, &path.to, &path.address, *bytes).await;
+        tracing::debug!(way = ?path, ?report, "probed connectivity between two nodes");
+        ctx.connectivity.with_state(|probes| probes.record_probe(path, report));
     }
+
     let view = ctx.replicated.local_view();
-    for set in ctx
-        .connectivity
-        .with(|known| planner::reachability_updates(&view.state, &ways, &known.ways, can))
-    {
+    let updates = ctx.connectivity.with_state(|probes| {
+        planner::reachability_updates(&view.state, &paths, &probes.results, can_probe)
+    });
+    for update in updates {
         // On failure, the next pass proposes the change again.
-        if let Err(error) = ctx.replicated.propose(Command::SetApart(set)).await {
+        if let Err(error) = ctx.replicated.propose(Command::SetApart(update)).await {
             tracing::debug!(%error, "failed to record node connectivity");
         }
     }
-    if due.is_some() { NEXT_AFTER } else { POLL_INTERVAL }
+
+    if due_probe.is_some() { PAUSE_BETWEEN_PROBES } else { POLL_INTERVAL }
 }
 
 /// Returns whether two consecutive probes show that `from` cannot reach `to` at `address`.
@@ -150,7 +154,8 @@ pub(super) async fn is_cut(
     address: &str,
 ) -> bool {
     for _ in 0..planner::SURE {
-        if check(ctx, from, to, address, 0).await.is_none_or(|report| report.failed.is_empty()) {
+        if probe_path(ctx, from, to, address, 0).await.is_none_or(|report| report.failed.is_empty())
+        {
             return false;
         }
     }
@@ -158,7 +163,7 @@ pub(super) async fn is_cut(
 }
 
 /// Has one agent listen and the other connect to it. Returns `None` if the probe is inconclusive.
-async fn check(
+async fn probe_path(
     ctx: &ConnectivityContext,
     from: &NodeName,
     to: &NodeName,
@@ -168,17 +173,21 @@ async fn check(
     let token = ulid::Ulid::generate().to_string();
     let mut check = WayCheck { token, address: address.to_owned(), port: 0, bytes };
     let probe = async {
-        check.port = ask(ctx, to, check.clone()).await?.port;
+        check.port = request_check(ctx, to, check.clone()).await?.port;
         if check.port == 0 {
             return None;
         }
-        ask(ctx, from, check).await
+        request_check(ctx, from, check).await
     };
-    tokio::time::timeout(TIMEOUT, probe).await.ok().flatten()
+    tokio::time::timeout(PROBE_TIMEOUT, probe).await.ok().flatten()
 }
 
-async fn ask(ctx: &ConnectivityContext, node: &NodeName, way: WayCheck) -> Option<WayReport> {
-    let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: Some(way) });
+async fn request_check(
+    ctx: &ConnectivityContext,
+    node: &NodeName,
+    check: WayCheck,
+) -> Option<WayReport> {
+    let request = |ticket| to_agent::Message::Check(CheckRequest { ticket, way: Some(check) });
     let mut ticket = ctx.checkups.ask(&ctx.live, node, request).await?;
     ticket.parts.recv().await?.way
 }

@@ -18,24 +18,27 @@ pub(super) async fn note(
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
     let state = &view.state;
-    let Some(node) = state.nodes.get(name).filter(|_| state.records_device_updates()) else {
+    if !state.records_device_updates() {
         return Ok(());
-    };
+    }
+    let Some(node) = state.nodes.get(name) else { return Ok(()) };
+
     let devices = named(state, devices);
     if is_same(&node.devices, &node.apply_device_limit(devices.clone())) {
         return Ok(());
     }
-    let set = SetDevices { node: name.clone(), devices };
-    ctx.replicated.propose(Command::SetDevices(set)).await.map_err(grpc_status::status)?;
+
+    let command = SetDevices { node: name.clone(), devices };
+    ctx.replicated.propose(Command::SetDevices(command)).await.map_err(grpc_status::status)?;
     Ok(())
 }
 
 /// Compares two device lists, ignoring which process uses a busy device: that changes constantly
 /// and affects no decision.
-fn is_same(known: &[NodeDevice], new: &[NodeDevice]) -> bool {
-    let plain = |device: &NodeDevice| NodeDevice {
+fn is_same(stored: &[NodeDevice], reported: &[NodeDevice]) -> bool {
+    let without_process = |device: &NodeDevice| NodeDevice {
         busy: device.busy.as_ref().map(|_| String::new()),
         ..device.clone()
     };
-    known.iter().map(plain).eq(new.iter().map(plain))
+    stored.iter().map(without_process).eq(reported.iter().map(without_process))
 }

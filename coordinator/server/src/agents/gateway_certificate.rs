@@ -22,12 +22,14 @@ pub(super) async fn issue(
     caller: IpAddr,
     request: &CertifyGatewayRequest,
 ) -> Result<CertifyGatewayResponse, Status> {
-    let (host, now) = (request.host.as_str(), SystemTime::now());
+    let host = request.host.as_str();
+    let now = SystemTime::now();
     let authorities = ctx.group.authorities();
     // Signing comes first because it validates the name.
     let signed = authorities.shown.sign_gateway(&request.csr_der, host, now);
     let chain_pem = signed.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let refuse = |why: &str| Err(Status::permission_denied(format!("`{host}` {why}")));
+
+    let refuse = |reason: &str| Err(Status::permission_denied(format!("`{host}` {reason}")));
     let coordinators = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
     if names_coordinator(host, &coordinators) || is_address_of(host, &coordinators).await {
         return refuse("is a coordinator's host");
@@ -35,6 +37,7 @@ pub(super) async fn issue(
     if !authorities.shown.permits(host, now) {
         return refuse("is forbidden by the name constraints of the cluster's CA");
     }
+
     let addresses = resolve((host, 0)).await;
     if addresses.is_empty() {
         return refuse("cannot be resolved on the coordinator");
@@ -42,6 +45,7 @@ pub(super) async fn issue(
     if !addresses.into_iter().any(|address| is_same_machine(address, caller)) {
         return refuse(&format!("does not lead to {caller}, from which the agent connects"));
     }
+
     Ok(CertifyGatewayResponse { chain_pem })
 }
 
@@ -51,8 +55,11 @@ fn names_coordinator(host: &str, coordinators: &[String]) -> bool {
         Ok(address) => address.to_canonical().to_string(),
         Err(_) => host.trim_end_matches('.').to_ascii_lowercase(),
     };
-    let known = coordinators.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
-    known.chain(LOCAL_HOSTS).any(|known| canonical(known) == canonical(host))
+    let coordinator_hosts =
+        coordinators.iter().filter_map(|address| Some(address.rsplit_once(':')?.0));
+    coordinator_hosts
+        .chain(LOCAL_HOSTS)
+        .any(|reserved_host| canonical(reserved_host) == canonical(host))
 }
 
 /// Returns whether `host` is an IP address to which one of the `host:port` pairs resolves. A

@@ -30,31 +30,36 @@ pub(crate) async fn run(ctx: ConnectivityContext, stop: CancellationToken) {
 }
 
 async fn watch(ctx: &ConnectivityContext) {
-    let (mut diagnoses, mut open) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut diagnoses = FuturesUnordered::new();
+    let mut in_diagnosis = BTreeSet::new();
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
-        let is_idle = open.is_empty() && ctx.replicated.local_view().state.unsettled.is_empty();
+        let is_idle =
+            in_diagnosis.is_empty() && ctx.replicated.local_view().state.unsettled.is_empty();
         if is_idle && changes.changed().await.is_err() {
             return;
         }
+
         // Cancel-safe: the diagnoses stay in their set.
         tokio::select! {
             Some(key) = diagnoses.next() => {
-                open.remove(&key);
+                in_diagnosis.remove(&key);
                 continue;
             }
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
+
         let view = ctx.replicated.local_view();
         for key in view.state.unsettled.iter() {
-            if open.len() < DIAGNOSES_MAX
+            if in_diagnosis.len() < DIAGNOSES_MAX
                 && let Some(workers) = hangs::stalled_workers(&ctx.live, &view.state, key)
-                && open.insert(key.clone())
+                && in_diagnosis.insert(key.clone())
             {
                 diagnoses.push(diagnose(ctx, key.clone(), workers));
             }
         }
+
         for command in hangs::clear_resumed(&ctx.live, &view.state) {
             propose(ctx, command).await;
         }
@@ -67,8 +72,10 @@ async fn diagnose(
     workers: Vec<(WorkerKey, NodeName)>,
 ) -> AttemptKey {
     let nodes: Vec<NodeName> = workers.iter().map(|(_, node)| node.clone()).collect();
-    let stacks = join_all(workers.into_iter().map(|(worker, node)| stacks(ctx, worker, node)));
-    let (stacks, cut_links) = tokio::join!(stacks, cut_links(ctx, &key, &nodes));
+    let stacks =
+        join_all(workers.into_iter().map(|(worker, node)| request_stacks(ctx, worker, node)));
+    let (stacks, cut_links) = tokio::join!(stacks, find_cut_links(ctx, &key, &nodes));
+
     // An agent that does not answer may also be unable to report its worker's progress.
     let command = stacks.into_iter().collect::<Option<_>>().and_then(|workers| {
         let evidence = HangEvidence { workers, cut_links };
@@ -80,25 +87,27 @@ async fn diagnose(
     key
 }
 
-async fn stacks(
+async fn request_stacks(
     ctx: &ConnectivityContext,
     worker: WorkerKey,
     node: NodeName,
 ) -> Option<(NodeName, WorkerStacks)> {
-    let (project, worker) = (worker.attempt.task.project.to_string(), worker.to_string());
+    let project = worker.attempt.task.project.to_string();
+    let worker = worker.to_string();
     let request = |ticket| to_agent::Message::Stacks(StacksRequest { ticket, project, worker });
-    let ask = async { ctx.checkups.ask(&ctx.live, &node, request).await?.parts.recv().await };
-    let stacks = timeout(STACKS_TIMEOUT, ask).await.ok()??.stacks?;
+    let response = async { ctx.checkups.ask(&ctx.live, &node, request).await?.parts.recv().await };
+    let stacks = timeout(STACKS_TIMEOUT, response).await.ok()??.stacks?;
     Some((node, stacks))
 }
 
-async fn cut_links(
+async fn find_cut_links(
     ctx: &ConnectivityContext,
     key: &AttemptKey,
     nodes: &[NodeName],
 ) -> Vec<(NodeName, NodeName)> {
     let view = ctx.replicated.local_view();
     let network = view.state.tasks.get(&key.task).and_then(|task| task.network.as_deref());
+
     let mut probes = Vec::new();
     for (from, to) in hangs::links_to_probe(nodes) {
         let Some(target) = view.state.nodes.get(&to) else { continue };
@@ -107,8 +116,9 @@ async fn cut_links(
             connectivity::is_cut(ctx, &from, &to, &address).await.then_some((from, to))
         });
     }
-    let probed: Vec<_> = stream::iter(probes).buffer_unordered(PROBES_AT_ONCE).collect().await;
-    probed.into_iter().flatten().collect()
+
+    let results: Vec<_> = stream::iter(probes).buffer_unordered(PROBES_AT_ONCE).collect().await;
+    results.into_iter().flatten().collect()
 }
 
 async fn propose(ctx: &ConnectivityContext, command: Command) {

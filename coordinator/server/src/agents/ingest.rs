@@ -21,45 +21,50 @@ use crate::{grpc_status, stage_cache};
 /// Merges queued reports into one. A worker report is complete in itself, so a later one replaces
 /// earlier ones for the same worker.
 pub(crate) fn merge_reports(reports: impl IntoIterator<Item = Report>) -> Report {
-    let mut all = Report::default();
-    let mut known: BTreeMap<(String, String), usize> = BTreeMap::new();
+    let mut merged = Report::default();
+    let mut worker_indexes: BTreeMap<(String, String), usize> = BTreeMap::new();
     for report in reports {
         for worker in report.workers {
-            match known.entry((worker.project.clone(), worker.key.clone())) {
-                Entry::Occupied(at) => all.workers[*at.get()] = worker,
-                Entry::Vacant(place) => {
-                    place.insert(all.workers.len());
-                    all.workers.push(worker);
+            match worker_indexes.entry((worker.project.clone(), worker.key.clone())) {
+                Entry::Occupied(index) => merged.workers[*index.get()] = worker,
+                Entry::Vacant(entry) => {
+                    entry.insert(merged.workers.len());
+                    merged.workers.push(worker);
                 }
             }
         }
+
         if !report.devices.is_empty() {
-            all.devices = report.devices;
+            merged.devices = report.devices;
         }
-        all.revisions.extend(report.revisions);
-        all.gateway = report.gateway.or(all.gateway);
-        all.health = report.health.or(all.health);
+        merged.revisions.extend(report.revisions);
+        merged.gateway = report.gateway.or(merged.gateway);
+        merged.health = report.health.or(merged.health);
         if !report.orphans.is_empty() {
-            all.orphans = report.orphans;
+            merged.orphans = report.orphans;
         }
     }
+
     // Agents do not report that the orphan list has become empty. A release is final, so it
     // overrides an earlier list.
-    let workers = &all.workers;
-    let is_gone = |key: &String| {
-        workers.iter().any(|one| one.phase == Phase::Released as i32 && one.key == *key)
+    let workers = &merged.workers;
+    let is_released = |key: &String| {
+        workers.iter().any(|worker| worker.phase == Phase::Released as i32 && worker.key == *key)
     };
-    all.orphans.retain(|key| !is_gone(key));
-    all
+    merged.orphans.retain(|key| !is_released(key));
+    merged
 }
 
 /// Returns whether `report` says only that workers are preparing, running or publishing.
 pub(crate) fn has_only_progress_updates(report: &Report) -> bool {
-    let begins = |worker: &WorkerReport| {
-        let begun = [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
-        begun.contains(&worker.phase) && worker.wedged.is_empty() && worker.struck.is_empty()
+    let is_progress = |worker: &WorkerReport| {
+        let progress_phases =
+            [Phase::Preparing as i32, Phase::Running as i32, Phase::Publishing as i32];
+        progress_phases.contains(&worker.phase)
+            && worker.wedged.is_empty()
+            && worker.struck.is_empty()
     };
-    report.revisions.is_empty() && report.workers.iter().all(begins)
+    report.revisions.is_empty() && report.workers.iter().all(is_progress)
 }
 
 /// Applies a report from `node`. Returns the health and device data that could not be committed.
@@ -73,18 +78,20 @@ pub(crate) async fn ingest(
     if let Some(gateway) = report.gateway.take() {
         ctx.live.set_replicas_in_use(node, gateway.replicas_in_use);
     }
+
     // Device readings arrive from every node each second and need not wake the reconcilers, which
     // read device health from the replicated state.
-    let is_news = report != Report::default();
-    let refused = ingest_host_health(ctx, node, devices, report.health.as_ref()).await;
+    let should_notify = report != Report::default();
+    let uncommitted = ingest_host_health(ctx, node, devices, report.health.as_ref()).await;
     if let Err(error) = ingest_work(ctx, node, report).await {
         // The liveness monitor retries the worker reports.
         tracing::warn!(%node, %error, "failed to apply agent report");
     }
-    if is_news {
+
+    if should_notify {
         ctx.live.notify();
     }
-    refused
+    uncommitted
 }
 
 /// Records the health of a host and its devices. Returns whatever could not be committed.
@@ -94,57 +101,63 @@ async fn ingest_host_health(
     devices: Vec<Device>,
     health: Option<&NodeHealth>,
 ) -> Option<Report> {
-    let mut refused = Report::default();
+    let mut uncommitted = Report::default();
     if !devices.is_empty() {
         if let Err(error) = devices::note(ctx, node, &devices).await {
             tracing::warn!(%node, %error, "failed to record device health; will retry");
-            refused.devices.clone_from(&devices);
+            uncommitted.devices.clone_from(&devices);
         }
         ctx.live.set_devices(node, devices);
     }
+
     if let Some(health) = health {
         ctx.live.set_health(node, health.clone());
-        if let Err(error) = note_health(ctx, node, convert::trouble(health)).await {
+        if let Err(error) = propose_health(ctx, node, convert::trouble(health)).await {
             tracing::warn!(%node, %error, "failed to record host health; will retry");
-            refused.health = Some(health.clone());
+            uncommitted.health = Some(health.clone());
         }
     }
-    (refused != Report::default()).then_some(refused)
+
+    (uncommitted != Report::default()).then_some(uncommitted)
 }
 
 /// Applies the parts of a report that concern the node's workers and revisions.
 async fn ingest_work(ctx: &ReportContext, node: &NodeName, report: Report) -> Result<(), Status> {
     record_revision_reports(&ctx.live, node, report.revisions);
     ingest_workers(ctx, node, report.workers).await?;
+
     // Evict after applying the worker reports, so that workers that already ended do not count as
     // evicted. The node's health is already recorded, so nothing new is placed there.
     if report.health.as_ref().is_some_and(|health| health.leaving) {
         evict_all(ctx, node).await?;
     }
+
     orphans::note(&ctx.live, &ctx.replicated.local_view().state, node, &report.orphans);
     super::orphans::propose_orphan_changes(ctx, node).await
 }
 
 /// Proposes the reason why `node` should get no new work, if it has changed.
-async fn note_health(
+async fn propose_health(
     ctx: &ReportContext,
     node: &NodeName,
     trouble: Option<String>,
 ) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
-    if view.state.nodes.get(node).is_some_and(|known| known.trouble == trouble) {
+    if view.state.nodes.get(node).is_some_and(|stored_node| stored_node.trouble == trouble) {
         return Ok(());
     }
-    let set = SetHealth { node: node.clone(), trouble };
-    ctx.replicated.propose(Command::SetHealth(set)).await.map_err(grpc_status::status)?;
+
+    let command = SetHealth { node: node.clone(), trouble };
+    ctx.replicated.propose(Command::SetHealth(command)).await.map_err(grpc_status::status)?;
     Ok(())
 }
 
 /// Evicts all workers from a node whose host is about to shut down.
 async fn evict_all(ctx: &ReportContext, node: &NodeName) -> Result<(), Status> {
     let view = ctx.replicated.local_view();
-    let known = view.state.nodes.get(node);
-    let commands = known.map_or_else(Vec::new, |known| drain::evict_all(&view.state, known));
+    let stored_node = view.state.nodes.get(node);
+    let commands =
+        stored_node.map_or_else(Vec::new, |stored_node| drain::evict_all(&view.state, stored_node));
     if !commands.is_empty() {
         ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
     }
@@ -176,12 +189,14 @@ pub(crate) async fn ingest_workers(
     if commands.is_empty() {
         return Ok(());
     }
-    let answers = ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
-    for answer in &answers {
-        if let Err(refusal) = &answer.outcome {
+
+    let responses = ctx.replicated.propose_all(commands).await.map_err(grpc_status::status)?;
+    for response in &responses {
+        if let Err(refusal) = &response.outcome {
             tracing::debug!(%node, %refusal, "agent report rejected");
         }
     }
+
     stage_cache::remember(&ctx.replicated, &ctx.store, &reusable).await;
     for attempt in finished {
         let commands = releases(&ctx.live, &ctx.replicated.local_view().state, &attempt);

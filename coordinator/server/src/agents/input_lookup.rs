@@ -77,21 +77,21 @@ pub(crate) struct InputFingerprint {
 /// The lookups requested by waiting stages.
 #[derive(Debug, Default)]
 pub(crate) struct FingerprintLookups {
-    asked: Mutex<BTreeMap<(StageRef, FingerprintSubject), PendingLookup>>,
+    lookups: Mutex<BTreeMap<(StageRef, FingerprintSubject), PendingLookup>>,
     /// Notified when a lookup is added.
-    more: Notify,
+    lookup_added: Notify,
     pub(crate) tickets: PendingCallbacks<SurveyReport>,
 }
 
 #[derive(Debug)]
 struct PendingLookup {
-    survey: LookupStatus,
+    status: LookupStatus,
     demand: Demand,
     /// Whether the lookup has been assigned to a round.
-    taken_up: bool,
+    is_assigned: bool,
     /// Cancelled when this entry is dropped.
-    wanted: CancellationToken,
-    _forgotten: DropGuard,
+    abandoned: CancellationToken,
+    _abandon_on_drop: DropGuard,
 }
 
 /// A query that several stages can share.
@@ -106,17 +106,18 @@ struct LookupQuery {
 /// cancelled when it no longer needs the result.
 #[derive(Debug)]
 struct LookupRound {
-    question: LookupQuery,
+    query: LookupQuery,
     stages: Vec<(StageRef, CancellationToken)>,
 }
 
 impl LookupQuery {
     /// Returns whether this query's result also applies to a stage with `subject` and `demand`.
-    fn is_of(&self, subject: &FingerprintSubject, demand: &Demand) -> bool {
-        let own = &self.demand;
+    fn applies_to(&self, subject: &FingerprintSubject, demand: &Demand) -> bool {
+        let query_demand = &self.demand;
         self.subject == *subject
-            && (&own.resources, &own.network) == (&demand.resources, &demand.network)
-            && (&own.mounts, own.container) == (&demand.mounts, demand.container)
+            && (&query_demand.resources, &query_demand.network)
+                == (&demand.resources, &demand.network)
+            && (&query_demand.mounts, query_demand.container) == (&demand.mounts, demand.container)
     }
 }
 
@@ -129,31 +130,32 @@ impl FingerprintLookups {
         subject: &FingerprintSubject,
         demand: impl FnOnce() -> Demand,
     ) -> LookupStatus {
-        self.with(|asked| {
-            if let Some(known) = asked.get(&(stage.clone(), subject.clone())) {
-                return known.survey.clone();
+        self.with_lookups(|lookups| {
+            if let Some(lookup) = lookups.get(&(stage.clone(), subject.clone())) {
+                return lookup.status.clone();
             }
-            let wanted = CancellationToken::new();
-            let new = PendingLookup {
-                survey: LookupStatus::Underway,
+
+            let abandoned = CancellationToken::new();
+            let lookup = PendingLookup {
+                status: LookupStatus::Underway,
                 demand: demand(),
-                taken_up: false,
-                _forgotten: wanted.clone().drop_guard(),
-                wanted,
+                is_assigned: false,
+                _abandon_on_drop: abandoned.clone().drop_guard(),
+                abandoned,
             };
-            asked.insert((stage.clone(), subject.clone()), new);
-            self.more.notify_one();
+            lookups.insert((stage.clone(), subject.clone()), lookup);
+            self.lookup_added.notify_one();
             LookupStatus::Underway
         })
     }
 
     /// Returns whether one of the stage's git requirements is still being resolved.
     pub(crate) fn awaits_commit(&self, stage: &StageRef) -> bool {
-        self.with(|asked| {
-            asked.iter().any(|((own, subject), lookup)| {
-                lookup.survey == LookupStatus::Underway
+        self.with_lookups(|lookups| {
+            lookups.iter().any(|((lookup_stage, subject), lookup)| {
+                lookup.status == LookupStatus::Underway
                     && matches!(subject, FingerprintSubject::Git(_))
-                    && own == stage
+                    && lookup_stage == stage
             })
         })
     }
@@ -161,26 +163,34 @@ impl FingerprintLookups {
     /// Drops the lookups of stages that are no longer waiting, so that a stage that runs again gets
     /// a fresh lookup.
     pub(crate) fn retain_waiting_lookups(&self, state: &State) {
-        self.with(|asked| asked.retain(|(stage, _), _| state.resolvable.contains(stage)));
+        self.with_lookups(|lookups| {
+            lookups.retain(|(stage, _), _| state.resolvable.contains(stage))
+        });
     }
 
     /// Groups unassigned lookups into new rounds. Lookups that match a query in `underway` wait for
     /// the next round, because a round in progress may have missed a change.
     fn take_up(&self, underway: &[LookupQuery]) -> Vec<LookupRound> {
         let mut rounds: Vec<LookupRound> = Vec::new();
-        self.with(|asked| {
-            for ((stage, subject), one) in asked.iter_mut().filter(|(_, one)| !one.taken_up) {
-                if underway.iter().any(|question| question.is_of(subject, &one.demand)) {
+        self.with_lookups(|lookups| {
+            for ((stage, subject), lookup) in
+                lookups.iter_mut().filter(|(_, lookup)| !lookup.is_assigned)
+            {
+                if underway.iter().any(|query| query.applies_to(subject, &lookup.demand)) {
                     continue;
                 }
-                one.taken_up = true;
-                let asker = (stage.clone(), one.wanted.clone());
-                match rounds.iter_mut().find(|round| round.question.is_of(subject, &one.demand)) {
-                    Some(round) => round.stages.push(asker),
+
+                lookup.is_assigned = true;
+                let waiter = (stage.clone(), lookup.abandoned.clone());
+                match rounds
+                    .iter_mut()
+                    .find(|round| round.query.applies_to(subject, &lookup.demand))
+                {
+                    Some(round) => round.stages.push(waiter),
                     None => {
-                        let (subject, demand) = (subject.clone(), one.demand.clone());
-                        let question = LookupQuery { subject, demand };
-                        rounds.push(LookupRound { question, stages: vec![asker] });
+                        let query =
+                            LookupQuery { subject: subject.clone(), demand: lookup.demand.clone() };
+                        rounds.push(LookupRound { query, stages: vec![waiter] });
                     }
                 }
             }
@@ -192,34 +202,36 @@ impl FingerprintLookups {
     fn answer(
         &self,
         key: &(StageRef, FingerprintSubject),
-        wanted: &CancellationToken,
-        survey: LookupStatus,
+        abandoned: &CancellationToken,
+        status: LookupStatus,
     ) {
-        self.with(|asked| {
-            match asked.get_mut(key) {
-                Some(one) if !wanted.is_cancelled() => one.survey = survey.clone(),
+        self.with_lookups(|lookups| {
+            match lookups.get_mut(key) {
+                Some(lookup) if !abandoned.is_cancelled() => lookup.status = status.clone(),
                 _ => return,
             }
             if !matches!(key.1, FingerprintSubject::Image(_)) {
                 return;
             }
+
             // The run's other stages must get the same image, even if the tag moves in the
             // meantime.
-            let (project, run, _) = &key.0;
-            let others = asked.iter_mut().filter(|(other, one)| {
-                other.1 == key.1 && (&other.0.0, &other.0.1) == (project, run) && !one.taken_up
-            });
-            for (_, one) in others {
-                (one.survey, one.taken_up) = (survey.clone(), true);
+            let ((project, run, _), image) = key;
+            for (((lookup_project, lookup_run, _), subject), lookup) in lookups.iter_mut() {
+                let is_same_run = lookup_project == project && lookup_run == run;
+                if subject == image && is_same_run && !lookup.is_assigned {
+                    lookup.status = status.clone();
+                    lookup.is_assigned = true;
+                }
             }
         });
     }
 
-    fn with<T>(
+    fn with_lookups<T>(
         &self,
         f: impl FnOnce(&mut BTreeMap<(StageRef, FingerprintSubject), PendingLookup>) -> T,
     ) -> T {
-        f(&mut self.asked.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut self.lookups.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -231,38 +243,41 @@ pub(crate) async fn run(ctx: InputLookupContext, stop: CancellationToken) {
         tokio::select! {
             // Cancel-safe: `Notify` stores its permit, and the set keeps unfinished futures.
             () = stop.cancelled() => return,
-            () = ctx.surveys.more.notified() => {}
-            Some(settled) = rounds.next() => underway.retain(|one| *one != settled),
+            () = ctx.surveys.lookup_added.notified() => {}
+            Some(finished_query) = rounds.next() => underway.retain(|query| *query != finished_query),
         }
+
         for round in ctx.surveys.take_up(&underway) {
-            underway.push(round.question.clone());
-            rounds.push(settle(&ctx, round));
+            underway.push(round.query.clone());
+            rounds.push(run_round(&ctx, round));
         }
     }
 }
 
 /// Runs one round, stores the result for its stages, and wakes the reconcilers.
-async fn settle(
+async fn run_round(
     ctx: &InputLookupContext,
-    LookupRound { question, stages }: LookupRound,
+    LookupRound { query, stages }: LookupRound,
 ) -> LookupQuery {
-    let nobody = join_all(stages.iter().map(|(_, wanted)| wanted.cancelled()));
-    let found = tokio::select! {
+    let all_abandoned = join_all(stages.iter().map(|(_, abandoned)| abandoned.cancelled()));
+    let result = tokio::select! {
         // Cancel-safe: on its next progress report, the agent is told that the result is no longer
         // needed.
-        _ = nobody => return question,
-        found = nodes::look_up_input_fingerprint(ctx, &question) => found,
+        _ = all_abandoned => return query,
+        result = nodes::look_up_input_fingerprint(ctx, &query) => result,
     };
-    let survey = match found {
-        Ok(found) => LookupStatus::Found(found),
-        Err(why) => {
-            tracing::info!(subject = %question.subject, why, "input lookup failed");
-            LookupStatus::Unknown(why)
+
+    let status = match result {
+        Ok(fingerprint) => LookupStatus::Found(fingerprint),
+        Err(reason) => {
+            tracing::info!(subject = %query.subject, why = reason, "input lookup failed");
+            LookupStatus::Unknown(reason)
         }
     };
-    for (stage, wanted) in stages {
-        ctx.surveys.answer(&(stage, question.subject.clone()), &wanted, survey.clone());
+    for (stage, abandoned) in stages {
+        ctx.surveys.answer(&(stage, query.subject.clone()), &abandoned, status.clone());
     }
+
     ctx.live.notify();
-    question
+    query
 }

@@ -8,6 +8,7 @@ use runyard_leader::reports::convert;
 use runyard_proto::agent::{Channel, SealRequest, SealResponse};
 use runyard_state::{Command, CommandReply, SealChannel, SealSegment};
 use runyard_support::wall_ms;
+use runyard_transport::task::blocking;
 use runyard_types::{Digest, NodeName};
 use tonic::Status;
 
@@ -25,19 +26,21 @@ pub(super) async fn seal(
         Ok(Channel::Metrics) => SealChannel::Metrics,
         _ => return Err(Status::invalid_argument("unknown channel")),
     };
+
     let _guard = ctx.store.guard();
     let view = ctx.replicated.local_view();
     let sealed = match sealed(&view.state, &node, &worker, channel, &request)? {
         ControlFlow::Continue(sealed) => sealed.clone(),
         ControlFlow::Break(sealed_to) => return Ok(SealResponse { sealed_to }),
     };
-    let chains_lists = view.state.chains_lists();
+    let chains_manifests = view.state.chains_lists();
     // Release the view first: I/O on the blob directory can block indefinitely.
     drop(view);
+
     let project = worker.attempt.task.project.clone();
     let manifest = if request.to > request.from {
         let segment = Digest::from_slice(&request.segment)
-            .map_err(|e| Status::invalid_argument(e.to_string()))?;
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
         ctx.store.check_caught_up().map_err(grpc_status::store)?;
         if !ctx.store.find_missing(&project, &[segment]).is_empty() {
             return Err(Status::failed_precondition(format!(
@@ -45,10 +48,12 @@ pub(super) async fn seal(
                 segment.short()
             )));
         }
+
         let mut manifest = match sealed.manifest {
             Some(digest) => {
                 let bytes = ctx.store.get_blob(&project, &digest).map_err(grpc_status::store)?;
-                SegmentManifest::decode(&bytes).map_err(|e| Status::data_loss(e.to_string()))?
+                SegmentManifest::decode(&bytes)
+                    .map_err(|error| Status::data_loss(error.to_string()))?
             }
             None => SegmentManifest::default(),
         };
@@ -59,14 +64,16 @@ pub(super) async fn seal(
             lines: request.lines,
             last_at_ms: wall_ms(),
         };
-        let pushed = match sealed.manifest.filter(|_| chains_lists) {
-            Some(stored) => manifest.append_chained_segment(stored, segment, request.last),
-            None => manifest.push(segment, request.last),
+        let append_result = if chains_manifests && let Some(stored_manifest) = sealed.manifest {
+            manifest.append_chained_segment(stored_manifest, segment, request.last)
+        } else {
+            manifest.push(segment, request.last)
         };
-        pushed.map_err(|e| Status::failed_precondition(e.to_string()))?;
+        append_result.map_err(|error| Status::failed_precondition(error.to_string()))?;
+
         let bytes = manifest.encode();
         let store = ctx.store.clone();
-        let digest = tokio::task::spawn_blocking(move || store.put_blob(&project, bytes))
+        let digest = blocking(move || store.put_blob(&project, bytes))
             .await
             .map_err(grpc_status::task_failed("store the log manifest"))?
             .map_err(grpc_status::shared_store)?;
@@ -74,6 +81,7 @@ pub(super) async fn seal(
     } else {
         None
     };
+
     let command = SealSegment {
         node,
         worker,
@@ -87,6 +95,7 @@ pub(super) async fn seal(
     if channel == SealChannel::Log {
         ctx.counters.timings.sealed(request.to.saturating_sub(request.from), request.cut_bytes);
     }
+
     match reply {
         CommandReply::Sealed(to) => Ok(SealResponse { sealed_to: to }),
         _ => Ok(SealResponse { sealed_to: request.to }),

@@ -12,39 +12,44 @@ use super::context::SessionContext;
 
 /// Sends the node its full desired set whenever it changes. Changes made while the connection is
 /// busy are coalesced.
-pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, send: SessionSender) {
+pub(super) async fn push_desired(ctx: SessionContext, node: NodeName, sender: SessionSender) {
     let mut changes = ctx.replicated.watch();
-    let mut pushed = PushState::default();
-    let session = ctx.live.session(&node).filter(|session| session.send.same_channel(&send));
+    let mut push_state = PushState::default();
+    let session = ctx.live.session(&node).filter(|session| session.send.same_channel(&sender));
     let capabilities = session.map(|session| session.capabilities).unwrap_or_default();
+
     loop {
-        let Ok(place) = send.reserve().await else { return };
+        let Ok(permit) = sender.reserve().await else { return };
         changes.mark_unchanged();
         let now_ms = ctx.live.age_ms();
-        if let Some(mut set) = pushed.next(
+        if let Some(mut desired_set) = push_state.next(
             &ctx.live,
             &ctx.replicated.local_view(),
             ctx.group.generation,
             &node,
             now_ms,
         ) {
-            refuse_unstarted_workers(&mut set, capabilities);
-            hide_serving_features(&mut set, capabilities);
-            place.send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(set)) }));
+            refuse_unstarted_workers(&mut desired_set, capabilities);
+            hide_serving_features(&mut desired_set, capabilities);
+            permit
+                .send(Box::new(ToAgent { message: Some(to_agent::Message::Desired(desired_set)) }));
         }
-        let wait = pushed.held_ms.map(|until| Duration::from_millis(until.saturating_sub(now_ms)));
+
+        let delay = push_state
+            .held_ms
+            .map(|until_ms| Duration::from_millis(until_ms.saturating_sub(now_ms)));
         tokio::select! {
             // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return },
-            () = sleep(wait) => {}
-            () = send.closed() => return,
+            () = sleep_or_wait_forever(delay) => {}
+            () = sender.closed() => return,
         }
     }
 }
 
-async fn sleep(wait: Option<Duration>) {
-    match wait {
-        Some(wait) => tokio::time::sleep(wait).await,
+async fn sleep_or_wait_forever(delay: Option<Duration>) {
+    match delay {
+        Some(delay) => tokio::time::sleep(delay).await,
         None => std::future::pending().await,
     }
 }

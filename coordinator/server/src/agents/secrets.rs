@@ -27,8 +27,9 @@ pub(super) async fn give(
         let key = ctx.group.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     };
-    let answer = secrets_for(&view.state, &node, &worker, key);
-    let (result, message) = match &answer {
+    let delivery = secrets_for(&view.state, &node, &worker, key);
+
+    let (result, message) = match &delivery {
         Ok(secrets) => {
             let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
             ("ok", names.join(", "))
@@ -50,5 +51,6 @@ pub(super) async fn give(
         times: 1,
         ..AuditRecord::default()
     });
-    Ok(SecretsResponse { secrets: answer? })
+
+    Ok(SecretsResponse { secrets: delivery? })
 }

@@ -49,11 +49,11 @@ const REPORT_BATCH_INTERVAL: Duration = Duration::from_millis(3);
 /// start without waiting for the reports.
 const PREFETCHED_BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// How long reports that only announce started work are held for batching.
-const BEGUN_HELD: Duration = Duration::from_millis(15);
+const PROGRESS_BATCH_INTERVAL: Duration = Duration::from_millis(15);
 /// How long the uncommitted part of a report waits for the next report before it is retried alone.
-const REFUSED_HELD: Duration = Duration::from_secs(1);
+const UNCOMMITTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of client input messages buffered for an agent in an exec tunnel.
-const INPUT_MAX: usize = 4;
+const TUNNEL_INPUT_CAPACITY: usize = 4;
 /// Maximum response size for an agent's bandwidth measurement.
 const MEASURE_BYTES_MAX: u32 = 1 << 20;
 
@@ -62,21 +62,21 @@ const MEASURE_BYTES_MAX: u32 = 1 << 20;
 pub(crate) struct AgentService {
     ctx: SessionContext,
     /// The routes that serve the MLflow calls of stages.
-    mlflow_calls: axum::Router,
-    clones: Arc<Mutex<CloneDetector>>,
+    mlflow_routes: axum::Router,
+    clone_detector: Arc<Mutex<CloneDetector>>,
     /// Origin of the monotonic clock used for clone detection.
-    begun: Instant,
+    started_at: Instant,
 }
 
 impl AgentService {
-    pub(crate) fn new(ctx: SessionContext, mlflow_calls: axum::Router) -> Self {
-        Self { ctx, mlflow_calls, clones: Arc::default(), begun: Instant::now() }
+    pub(crate) fn new(ctx: SessionContext, mlflow_routes: axum::Router) -> Self {
+        Self { ctx, mlflow_routes, clone_detector: Arc::default(), started_at: Instant::now() }
     }
 
     /// Authenticates the calling node. It must be enrolled and present an unexpired certificate for
     /// the key that it joined with.
-    fn node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
-        let node = self.known(request)?;
+    fn authenticate_node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
+        let node = self.identify_node(request)?;
         let info = ConnectInfo::of(request);
         match info.filter(|info| !info.is_over(wall_ms())) {
             Some(ConnectInfo { identity: ClientIdentity::Agent { .. }, .. }) => Ok(node),
@@ -86,7 +86,7 @@ impl AgentService {
 
     /// Identifies the calling node by its key, even if its certificate has expired. An expired
     /// certificate permits only renewal.
-    fn known<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
+    fn identify_node<T>(&self, request: &Request<T>) -> Result<NodeName, Status> {
         let identity = ConnectInfo::of(request).map(|info| &info.identity);
         let Some(
             ClientIdentity::Agent { node, fingerprint }
@@ -97,9 +97,10 @@ impl AgentService {
                 "this request requires an agent certificate; join the cluster first",
             ));
         };
+
         let view = self.ctx.replicated.local_view();
         match view.state.nodes.get(node) {
-            Some(known) if known.fingerprint == *fingerprint => Ok(node.clone()),
+            Some(enrolled) if enrolled.fingerprint == *fingerprint => Ok(node.clone()),
             Some(_) => {
                 Err(Status::permission_denied(format!("node {node} joined with a different key")))
             }
@@ -122,10 +123,11 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<FromAgent>>,
     ) -> Result<Response<ToAgentStream>, Status> {
-        let node = self.node(&request)?;
-        let seen_at = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
+        let node = self.authenticate_node(&request)?;
+        let peer_ip = ConnectInfo::of(&request).map(|info| info.peer_addr.ip().to_canonical());
         let caller = StreamOwner::connection_owner(request.extensions())
             .ok_or_else(|| authentication::certificate_expired_error(&node))?;
+
         let mut incoming = request.into_inner();
         let first = incoming.next().await.ok_or_else(|| {
             Status::invalid_argument("the session ended before its hello message")
@@ -138,20 +140,23 @@ impl Agent for AgentService {
                 "the hello message has no protocol version; upgrade the agent",
             ));
         }
+
         admit(&node, &hello, self.ctx.group.generation, self.ctx.replicated.local_view().index)?;
         let command: NodeHello =
-            convert::hello(&self.ctx.replicated.local_view().state, node.clone(), &hello, seen_at)?;
-        let has: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
+            convert::hello(&self.ctx.replicated.local_view().state, node.clone(), &hello, peer_ip)?;
+        let listed_workers: BTreeSet<WorkerKey> = command.workers.iter().cloned().collect();
         self.ctx.live.record_hello(&node);
         self.ctx.replicated.propose(Command::NodeHello(Box::new(command))).await.map_err(status)?;
-        let address = seen_at.as_ref().map_or_else(String::new, ToString::to_string);
+
+        let address = peer_ip.as_ref().map_or_else(String::new, ToString::to_string);
         let process =
             AgentProcess { nonce: hello.process_nonce, address, boot_id: hello.boot_id.clone() };
         self.detect_cloned_agents(&node, process).await;
         let nonce = hello.process_nonce;
-        let rival = self.rival(&node, nonce);
-        let (send, receive) = mpsc::channel(32);
-        let can = AgentCapabilities {
+        let rival_session = self.rival_session(&node, nonce);
+
+        let (sender, receiver) = mpsc::channel(32);
+        let capabilities = AgentCapabilities {
             survey: hello.surveys,
             enter: hello.enters,
             upgrade: hello.upgrades,
@@ -159,12 +164,13 @@ impl Agent for AgentService {
             cache_scopes: hello.cache_scopes,
             new_pipelines: hello.pipeline_version >= 2,
         };
-        let session = self.ctx.live.open_session(&node, send.clone(), can);
+        let session = self.ctx.live.open_session(&node, sender.clone(), capabilities);
         self.ctx.live.set_health(&node, hello.health.unwrap_or_default());
         if let StreamOwner::Agent { not_after_ms: Some(until_ms), .. } = &caller {
             self.ctx.live.record_session_certificate(&node, *until_ms, hello.authorities);
         }
-        if send
+
+        if sender
             .send(Box::new(welcome(&self.ctx.replicated, &self.ctx.group, session)))
             .await
             .is_err()
@@ -173,42 +179,52 @@ impl Agent for AgentService {
             return Err(Status::cancelled("the agent disconnected"));
         }
         tracing::info!(%node, session, version = hello.version, "session opened");
-        let opened = AcceptedSession { node, session, nonce, caller, has, send, incoming };
-        match rival {
-            None => self.begin(opened, hello.workers).await,
-            Some(before) => {
-                let (service, workers) = (self.clone(), hello.workers);
+
+        let accepted =
+            AcceptedSession { node, session, nonce, caller, listed_workers, sender, incoming };
+        match rival_session {
+            None => self.start_session(accepted, hello.workers).await,
+            Some(previous_session) => {
+                let service = self.clone();
+                let workers = hello.workers;
                 drop(task::spawn("session-probation", async move {
-                    tracing::info!(node = %opened.node, session, "previous session belonged to another process; waiting before takeover");
-                    if takeover::pass(&service.ctx, &opened.node, session, &before).await {
-                        service.begin(opened, workers).await;
+                    tracing::info!(node = %accepted.node, session, "previous session belonged to another process; waiting before takeover");
+                    if takeover::pass(&service.ctx, &accepted.node, session, &previous_session)
+                        .await
+                    {
+                        service.start_session(accepted, workers).await;
                     }
                 }));
             }
         }
-        Ok(Response::new(Box::pin(ReceiverStream::new(receive).map(|message| Ok(*message)))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver).map(|message| Ok(*message)))))
     }
 
     async fn heartbeat(
         &self,
         request: Request<HeartbeatRequest>,
     ) -> Result<Response<HeartbeatResponse>, Status> {
-        let node = self.node(&request)?;
+        let node = self.authenticate_node(&request)?;
         let request = request.into_inner();
         // A deposed leader must not confirm heartbeats, so use a linearizable read.
         let view = self.ctx.replicated.linearizable_view().await.map_err(status)?;
-        let is_known =
+
+        let confirm_heartbeat =
             |session| self.ctx.live.record_confirmed_heartbeat(&view.state, &node, session);
-        let known = request.session.parse().is_ok_and(is_known);
-        if known {
+        let is_known = request.session.parse().is_ok_and(confirm_heartbeat);
+        if is_known {
             self.ctx.live.set_clock(&node, request.clock_ahead_ms);
         }
-        let (sent_boottime_ms, now_ms) = (request.sent_boottime_ms, wall_ms());
-        Ok(Response::new(HeartbeatResponse { sent_boottime_ms, known, now_ms }))
+
+        Ok(Response::new(HeartbeatResponse {
+            sent_boottime_ms: request.sent_boottime_ms,
+            known: is_known,
+            now_ms: wall_ms(),
+        }))
     }
 
     async fn seal(&self, request: Request<SealRequest>) -> Result<Response<SealResponse>, Status> {
-        let node = self.node(&request)?;
+        let node = self.authenticate_node(&request)?;
         log_sealing::seal(&self.ctx.report_context(), node, request.into_inner())
             .await
             .map(Response::new)
@@ -218,7 +234,7 @@ impl Agent for AgentService {
         &self,
         request: Request<SecretsRequest>,
     ) -> Result<Response<SecretsResponse>, Status> {
-        let node = self.node(&request)?;
+        let node = self.authenticate_node(&request)?;
         let address = ConnectInfo::of(&request).map(|info| info.peer_addr.ip());
         secrets::give(&self.ctx, node, address, request.get_ref()).await.map(Response::new)
     }
@@ -227,10 +243,11 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<TailChunk>>,
     ) -> Result<Response<TailDone>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let mut chunks = request.into_inner();
         // If the tail breaks, the reader reopens it.
         let Some(Ok(first)) = chunks.next().await else { return Ok(Response::new(TailDone {})) };
+
         if let Some(reader) = self.ctx.tails.claim(&first.ticket) {
             let mut part = first.part;
             loop {
@@ -254,7 +271,7 @@ impl Agent for AgentService {
     }
 
     async fn checked(&self, request: Request<CheckReport>) -> Result<Response<CheckDone>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
         // If the requester is gone, the report is simply dropped.
@@ -266,13 +283,13 @@ impl Agent for AgentService {
         &self,
         request: Request<MeasureRequest>,
     ) -> Result<Response<MeasureResponse>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let bytes = request.get_ref().answer_bytes.min(MEASURE_BYTES_MAX) as usize;
         Ok(Response::new(MeasureResponse { payload: vec![0; bytes].into() }))
     }
 
     async fn cached(&self, request: Request<CacheReport>) -> Result<Response<CacheDone>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
         self.ctx.caches.deliver(&ticket, report).await;
@@ -283,7 +300,7 @@ impl Agent for AgentService {
         &self,
         request: Request<SurveyReport>,
     ) -> Result<Response<SurveyDone>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let report = request.into_inner();
         let ticket = report.ticket.clone();
         let unwanted = !self.ctx.surveys.tickets.deliver(&ticket, report).await;
@@ -294,17 +311,17 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<EnterOutput>>,
     ) -> Result<Response<Self::EnterStream>, Status> {
-        self.node(&request)?;
+        self.authenticate_node(&request)?;
         let mut output = request.into_inner();
         let first = output.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request has no ticket"))?;
-        let (input, receive) = mpsc::channel(INPUT_MAX);
+
+        let (input, receiver) = mpsc::channel(TUNNEL_INPUT_CAPACITY);
         let ticket = first.ticket.clone();
-        match self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
-            true => Ok(Response::new(ReceiverStream::new(receive))),
-            false => {
-                Err(Status::cancelled("the client that requested the tunnel has disconnected"))
-            }
+        if self.ctx.exec_tunnels.deliver(&ticket, AgentStream { first, output, input }).await {
+            Ok(Response::new(ReceiverStream::new(receiver)))
+        } else {
+            Err(Status::cancelled("the client that requested the tunnel has disconnected"))
         }
     }
 
@@ -312,8 +329,9 @@ impl Agent for AgentService {
         &self,
         request: Request<Streaming<TrackRequest>>,
     ) -> Result<Response<TrackResponses>, Status> {
-        let (node, connection) = (self.node(&request)?, ConnectInfo::of(&request).cloned());
-        tracking_tunnel::serve(self.mlflow_calls.clone(), node, connection, request.into_inner())
+        let node = self.authenticate_node(&request)?;
+        let connection = ConnectInfo::of(&request).cloned();
+        tracking_tunnel::serve(self.mlflow_routes.clone(), node, connection, request.into_inner())
             .await
             .map(Response::new)
     }
@@ -322,24 +340,24 @@ impl Agent for AgentService {
         &self,
         request: Request<CertifyGatewayRequest>,
     ) -> Result<Response<CertifyGatewayResponse>, Status> {
-        let node = self.node(&request)?;
+        let node = self.authenticate_node(&request)?;
         let caller = ConnectInfo::of(&request).map(|info| info.peer_addr.ip());
         let caller =
             caller.ok_or_else(|| Status::internal("the request has no connection info"))?;
-        let issued = gateway_certificate::issue(&self.ctx, caller, request.get_ref()).await?;
+        let response = gateway_certificate::issue(&self.ctx, caller, request.get_ref()).await?;
         tracing::info!(%node, host = request.get_ref().host, "gateway certificate issued");
-        Ok(Response::new(issued))
+        Ok(Response::new(response))
     }
 
     async fn renew(
         &self,
         request: Request<RenewRequest>,
     ) -> Result<Response<JoinResponse>, Status> {
-        let node = self.known(&request)?;
+        let node = self.identify_node(&request)?;
         let csr_der = request.into_inner().csr_der;
-        let renewed = enrol::certificate(&self.ctx, node.clone(), &csr_der)?;
+        let response = enrol::certificate(&self.ctx, node.clone(), &csr_der)?;
         tracing::info!(%node, "certificate renewed");
-        Ok(Response::new(renewed))
+        Ok(Response::new(response))
     }
 }
 
@@ -347,15 +365,15 @@ impl Agent for AgentService {
 /// addresses change.
 pub(crate) fn welcome(
     replicated: &ReplicatedState,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
     session: u64,
 ) -> ToAgent {
     let welcome = Welcome {
-        generation: group.generation,
+        generation: cluster.generation,
         now_ms: wall_ms(),
         session: session.to_string(),
         heartbeat_ms: HEARTBEAT_MS,
-        addresses: group.cluster_addresses(&replicated.local_view().state),
+        addresses: cluster.cluster_addresses(&replicated.local_view().state),
     };
     ToAgent { message: Some(to_agent::Message::Welcome(welcome)) }
 }
@@ -367,45 +385,53 @@ struct AcceptedSession {
     nonce: u64,
     caller: StreamOwner,
     /// The workers for which the agent has any data.
-    has: BTreeSet<WorkerKey>,
-    send: SessionSender,
+    listed_workers: BTreeSet<WorkerKey>,
+    sender: SessionSender,
     incoming: Streaming<FromAgent>,
 }
 
 impl AgentService {
     /// Returns the node's open session if it belongs to another process that is currently accepted
     /// as the node.
-    fn rival(&self, node: &NodeName, nonce: u64) -> Option<SessionHandle> {
-        let before = self.ctx.live.session(node).filter(|open| !open.send.is_closed())?;
-        self.clones().is_other(node, nonce).then_some(before)
+    fn rival_session(&self, node: &NodeName, nonce: u64) -> Option<SessionHandle> {
+        let previous_session = self
+            .ctx
+            .live
+            .session(node)
+            .filter(|session_handle| !session_handle.send.is_closed())?;
+        self.clone_detector().is_other(node, nonce).then_some(previous_session)
     }
 
-    fn clones(&self) -> MutexGuard<'_, CloneDetector> {
-        self.clones.lock().unwrap_or_else(PoisonError::into_inner)
+    fn clone_detector(&self) -> MutexGuard<'_, CloneDetector> {
+        self.clone_detector.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies the hello's worker reports, then starts receiving reports and pushing desired sets.
-    async fn begin(&self, opened: AcceptedSession, workers: Vec<WorkerReport>) {
-        let AcceptedSession { node, session, nonce, caller, has, send, incoming } = opened;
-        self.clones().accept_agent_process(&node, nonce);
+    async fn start_session(&self, accepted: AcceptedSession, workers: Vec<WorkerReport>) {
+        let AcceptedSession { node, session, nonce, caller, listed_workers, sender, incoming } =
+            accepted;
+        self.clone_detector().accept_agent_process(&node, nonce);
         if let Err(error) = ingest::ingest_hello(&self.ctx.report_context(), &node, workers).await {
             // The liveness monitor retries them.
             tracing::warn!(%node, %error, "failed to apply worker reports from hello");
         }
-        let lost = logs::missing(&self.ctx.replicated.local_view().state, &node, &has);
-        if !lost.is_empty() {
-            let settle = lost_logs::settle(
+
+        let lost_workers =
+            logs::missing(&self.ctx.replicated.local_view().state, &node, &listed_workers);
+        if !lost_workers.is_empty() {
+            let sealing = lost_logs::settle(
                 self.ctx.report_context(),
                 node.clone(),
-                lost,
+                lost_workers,
                 session,
-                send.clone(),
+                sender.clone(),
             );
-            drop(task::spawn("session-lost-logs", settle));
+            drop(task::spawn("session-lost-logs", sealing));
         }
+
         drop(task::spawn(
             "session-desired",
-            push::push_desired(self.ctx.clone(), node.clone(), send),
+            push::push_desired(self.ctx.clone(), node.clone(), sender),
         ));
         drop(task::spawn(
             "session-reports",
@@ -415,17 +441,17 @@ impl AgentService {
 
     /// Records the new session, and cordons the node if two agents are alternating as it.
     async fn detect_cloned_agents(&self, node: &NodeName, process: AgentProcess) {
-        let now_ms = self.begun.elapsed().as_millis() as u64;
-        let noted = self.clones().note(node, now_ms, process);
-        if let Some((one, other)) = noted {
-            clone_detection::cordon_cloned_node(&self.ctx, node, &one, &other).await;
+        let now_ms = self.started_at.elapsed().as_millis() as u64;
+        let clones = self.clone_detector().note(node, now_ms, process);
+        if let Some((first, second)) = clones {
+            clone_detection::cordon_cloned_node(&self.ctx, node, &first, &second).await;
         }
     }
 }
 
 /// Returns a message's encoded length and its report. Hellos are dropped here so that each agent's
 /// waiting task need not have space for one; they are much larger.
-fn told(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), Status> {
+fn extract_report(message: Result<FromAgent, Status>) -> Result<(usize, Option<Report>), Status> {
     let message = message?;
     let bytes = message.encoded_len();
     match message.message {
@@ -442,24 +468,26 @@ async fn receive_agent_reports(
     caller: StreamOwner,
     incoming: Streaming<FromAgent>,
 ) {
-    let mut incoming = incoming.map(told);
-    let mut waiting: Vec<Report> = Vec::new();
-    let mut taken_in: Option<tokio::time::Instant> = None;
+    let mut incoming = incoming.map(extract_report);
+    let mut pending_reports: Vec<Report> = Vec::new();
+    let mut last_ingested_at: Option<tokio::time::Instant> = None;
     'session: loop {
         let mut bytes = 0;
-        let mut next = match waiting.is_empty() {
-            true => Some(incoming.next().await),
+        let mut next = if pending_reports.is_empty() {
+            Some(incoming.next().await)
+        } else {
             // Part of a report awaits a retry. Cancel-safe: the stream keeps a partly received
             // message.
-            false => tokio::time::timeout(REFUSED_HELD, incoming.next()).await.ok(),
+            tokio::time::timeout(UNCOMMITTED_RETRY_DELAY, incoming.next()).await.ok()
         };
-        let is_silent = next.is_none();
-        let first = tokio::time::Instant::now();
+        let is_retry_only = next.is_none();
+        let batch_started_at = tokio::time::Instant::now();
+
         while let Some(message) = next.take() {
             match message {
                 Some(Ok((length, report))) => {
                     bytes += length;
-                    waiting.extend(report);
+                    pending_reports.extend(report);
                 }
                 Some(Err(error)) => {
                     tracing::info!(%node, session, %error, "session failed");
@@ -470,22 +498,26 @@ async fn receive_agent_reports(
                     break 'session;
                 }
             }
+
             // Batch further reports into the same log entry. A worker that just started may finish
             // soon.
-            let until = match waiting.iter().all(ingest::has_only_progress_updates) {
-                true => first + BEGUN_HELD,
-                false => taken_in.map_or(first, |at| at + between(&ctx, &node)),
+            let deadline = if pending_reports.iter().all(ingest::has_only_progress_updates) {
+                batch_started_at + PROGRESS_BATCH_INTERVAL
+            } else {
+                last_ingested_at.map_or(batch_started_at, |at| at + batch_interval(&ctx, &node))
             };
             if bytes < REPORTS_BYTES_MAX {
                 // Cancel-safe: the stream keeps a partly received message. Messages that have
                 // already arrived are taken even after the deadline.
-                next = tokio::time::timeout_at(until, incoming.next()).await.ok();
+                next = tokio::time::timeout_at(deadline, incoming.next()).await.ok();
             }
         }
+
         // If a newer session has taken over, this session's reports are stale.
-        let is_newest = match is_silent {
-            true => ctx.live.session(&node).is_some_and(|open| open.id == session),
-            false => ctx.live.record_heartbeat(&node, session),
+        let is_newest = if is_retry_only {
+            ctx.live.session(&node).is_some_and(|newest| newest.id == session)
+        } else {
+            ctx.live.record_heartbeat(&node, session)
         };
         if !is_newest {
             break;
@@ -493,17 +525,20 @@ async fn receive_agent_reports(
         // The response stream ends when the certificate expires or the node is removed; stop
         // accepting reports then too.
         if caller.check(&ctx.replicated, wall_ms()).is_err() {
-            waiting.clear();
+            pending_reports.clear();
             break;
         }
-        let report = ingest::merge_reports(waiting.drain(..));
+
+        let report = ingest::merge_reports(pending_reports.drain(..));
         // Boxed to keep this future small: there are many sessions, and they are mostly idle.
-        waiting.extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
-        taken_in = Some(tokio::time::Instant::now());
+        pending_reports
+            .extend(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
+        last_ingested_at = Some(tokio::time::Instant::now());
     }
+
     // Apply the reports that arrived just before the session ended.
-    if ctx.live.record_heartbeat(&node, session) && !waiting.is_empty() {
-        let report = ingest::merge_reports(waiting);
+    if ctx.live.record_heartbeat(&node, session) && !pending_reports.is_empty() {
+        let report = ingest::merge_reports(pending_reports);
         drop(Box::pin(ingest::ingest(&ctx.report_context(), &node, report)).await);
     }
     ctx.live.close_session(&node, session);
@@ -511,8 +546,8 @@ async fn receive_agent_reports(
 }
 
 /// Returns the batch interval for `node`'s reports.
-fn between(ctx: &SessionContext, node: &NodeName) -> Duration {
+fn batch_interval(ctx: &SessionContext, node: &NodeName) -> Duration {
     let view = ctx.replicated.local_view();
-    let chained = view.state.nodes.get(node).is_some_and(|node| !node.next.is_empty());
-    if chained { PREFETCHED_BATCH_INTERVAL } else { REPORT_BATCH_INTERVAL }
+    let has_prefetched_tasks = view.state.nodes.get(node).is_some_and(|node| !node.next.is_empty());
+    if has_prefetched_tasks { PREFETCHED_BATCH_INTERVAL } else { REPORT_BATCH_INTERVAL }
 }

@@ -15,22 +15,22 @@ use runyard_types::NodeName;
 use super::context::SessionContext;
 
 /// The grace period: two heartbeats, plus slack for a busy host.
-const TIMEOUT: Duration = Duration::from_millis(2 * HEARTBEAT_MS + 1_000);
+const GRACE_PERIOD: Duration = Duration::from_millis(2 * HEARTBEAT_MS + 1_000);
 /// Time within which a live agent reconnects after dropping a session that was taken over.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Waits out the grace period. Returns `true` if the previous process, whose session was `before`,
+/// Waits out the grace period. Returns `true` if the previous process, whose session was `previous`,
 /// did not take the session back.
 pub(super) async fn pass(
     ctx: &SessionContext,
     node: &NodeName,
     session: u64,
-    before: &SessionHandle,
+    previous: &SessionHandle,
 ) -> bool {
     // Both branches are cancel-safe.
     tokio::select! {
-        () = before.send.closed() => tokio::time::sleep(RECONNECT_TIMEOUT).await,
-        () = tokio::time::sleep(TIMEOUT) => {}
+        () = previous.send.closed() => tokio::time::sleep(RECONNECT_TIMEOUT).await,
+        () = tokio::time::sleep(GRACE_PERIOD) => {}
     }
     ctx.live.session(node).is_some_and(|newest| newest.id == session)
 }

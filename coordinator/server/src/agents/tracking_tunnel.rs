@@ -36,9 +36,9 @@ pub(crate) struct LoggedTaskMetrics;
 
 pub(crate) type TrackResponses = Pin<Box<dyn Stream<Item = Result<TrackResponse, Status>> + Send>>;
 
-/// Passes the request in `messages` to the MLflow routes `calls`, and returns their response.
+/// Passes the request in `messages` to the MLflow `routes`, and returns their response.
 pub(crate) async fn serve(
-    calls: Router,
+    routes: Router,
     node: NodeName,
     connection: Option<ConnectInfo>,
     mut messages: impl Stream<Item = Result<TrackRequest, Status>> + Send + Unpin + 'static,
@@ -48,6 +48,7 @@ pub(crate) async fn serve(
         return Err(Status::invalid_argument("a tracking request must begin with its head"));
     };
     let worker = convert::worker_key(&head.project, &head.worker)?;
+
     let mut request = Request::builder()
         .method(head.method.as_str())
         .uri(head.path_and_query)
@@ -55,8 +56,9 @@ pub(crate) async fn serve(
     if let Some(connection) = connection {
         request = request.extension(connection);
     }
+
     let response = match request.body(request_body(messages)) {
-        Ok(request) => calls.oneshot(request).await.into_response(),
+        Ok(request) => routes.oneshot(request).await.into_response(),
         Err(error) => MlflowError::invalid(format!("malformed request: {error}")).into_response(),
     };
     Ok(response_messages(response))
@@ -89,6 +91,7 @@ fn response_messages(response: Response<Body>) -> TrackResponses {
         is_task_metrics: parts.extensions.get::<LoggedTaskMetrics>().is_some(),
         content_length: header(CONTENT_LENGTH).and_then(|length| length.parse().ok()),
     };
+
     let pieces = body.into_data_stream().flat_map(|data| {
         stream::iter(match data {
             Ok(data) => split(data).map(|piece| Ok(track_response::Part::Body(piece))).collect(),

@@ -15,7 +15,7 @@ use super::files::{self, AuditFileId, FOLDER_BYTES_MAX};
 /// The blob store's directory with one subdirectory per coordinator, named by ID.
 pub(super) const FOLDER: &str = "audit";
 /// An empty object that shows that a coordinator without records has a copy.
-const PRESENT: &str = "present";
+const MARKER_OBJECT: &str = "present";
 /// The average upload rate that a growing file may cause.
 const BYTES_PER_SECOND: u64 = 256 << 10;
 
@@ -39,26 +39,26 @@ impl BucketAuditCopy {
         Ok(!self.files.list(&self.dir).map_err(io::Error::other)?.is_empty())
     }
 
-    fn key(&self, name: &AuditFileId) -> String {
-        files::path(self.dir.as_ref(), name).display().to_string()
+    fn key(&self, file_id: &AuditFileId) -> String {
+        files::path(self.dir.as_ref(), file_id).display().to_string()
     }
 
     fn sizes(&self) -> io::Result<BTreeMap<AuditFileId, u64>> {
-        let listed = self.files.list(&self.dir).map_err(io::Error::other)?.into_iter();
-        Ok(listed.filter_map(|file| Some((files::parse_name(&file.name)?, file.size))).collect())
+        let listing = self.files.list(&self.dir).map_err(io::Error::other)?.into_iter();
+        Ok(listing.filter_map(|file| Some((files::parse_name(&file.name)?, file.size))).collect())
     }
 
     /// Like [`files::read`].
     pub(super) fn read(
         &self,
         times_ms: RangeInclusive<u64>,
-        mut take: impl FnMut(AuditRecord) -> bool,
+        mut visit: impl FnMut(AuditRecord) -> bool,
     ) -> io::Result<()> {
         let days = files::day(*times_ms.start())..=files::day(*times_ms.end());
-        for name in self.sizes()?.keys().filter(|name| days.contains(&name.0)) {
-            let data = self.files.get(&self.key(name)).map_err(io::Error::other)?;
-            let gone = || io::Error::other(format!("{} has disappeared", self.key(name)));
-            if !files::read_lines(&*data.ok_or_else(gone)?, &mut take)? {
+        for file_id in self.sizes()?.keys().filter(|file_id| days.contains(&file_id.0)) {
+            let data = self.files.get(&self.key(file_id)).map_err(io::Error::other)?;
+            let disappeared = || io::Error::other(format!("{} has disappeared", self.key(file_id)));
+            if !files::read_lines(&*data.ok_or_else(disappeared)?, &mut visit)? {
                 break;
             }
         }
@@ -66,12 +66,12 @@ impl BucketAuditCopy {
     }
 
     /// Applies the retention limits to every coordinator's copy, also if it no longer exists.
-    fn make_room(&self, next: &AuditFileId) -> io::Result<()> {
+    fn apply_retention(&self, next: &AuditFileId) -> io::Result<()> {
         for peer in self.files.list_dirs(FOLDER).map_err(io::Error::other)? {
             let copy = Self { files: self.files.clone(), dir: format!("{FOLDER}/{peer}") };
-            let known: Vec<_> = copy.sizes()?.into_iter().collect();
-            for old in files::removable(&known, next, FOLDER_BYTES_MAX).0 {
-                self.files.delete(&copy.key(old)).map_err(io::Error::other)?;
+            let sizes: Vec<_> = copy.sizes()?.into_iter().collect();
+            for expired in files::removable(&sizes, next, FOLDER_BYTES_MAX).0 {
+                self.files.delete(&copy.key(expired)).map_err(io::Error::other)?;
             }
         }
         Ok(())
@@ -81,70 +81,87 @@ impl BucketAuditCopy {
 /// Keeps a [`BucketAuditCopy`] up to date.
 #[derive(Debug)]
 pub(super) struct BucketAuditMirror {
-    from: PathBuf,
-    to: BucketAuditCopy,
+    source_dir: PathBuf,
+    target: BucketAuditCopy,
     /// Bytes copied so far, per file; `None` until the copy has been listed.
-    done: Option<BTreeMap<AuditFileId, u64>>,
-    /// What the copy of the file last uploaded has from an earlier local file of the same name.
-    earlier: Option<(AuditFileId, Vec<u8>)>,
+    copied_bytes: Option<BTreeMap<AuditFileId, u64>>,
+    /// For the file last uploaded: the lines in its copy that came from an earlier local file of the
+    /// same name.
+    earlier_lines: Option<(AuditFileId, Vec<u8>)>,
 }
 
 impl BucketAuditMirror {
-    pub(super) fn new(from: PathBuf, to: BucketAuditCopy) -> Self {
-        Self { from, to, done: None, earlier: None }
+    pub(super) fn new(source_dir: PathBuf, target: BucketAuditCopy) -> Self {
+        Self { source_dir, target, copied_bytes: None, earlier_lines: None }
     }
 
     /// Uploads the files that have grown. Returns how long to wait before doing so again.
     pub(super) fn catch_up(&mut self) -> io::Result<Duration> {
         // After an error, the copy is listed again.
-        let mut done = match self.done.take() {
-            Some(done) => done,
+        let mut copied_bytes = match self.copied_bytes.take() {
+            Some(copied_bytes) => copied_bytes,
             None => {
-                let present = format!("{}/{PRESENT}", self.to.dir);
-                self.to.files.put(&present, Vec::new()).map_err(io::Error::other)?;
-                self.to.sizes()?
+                let marker_key = format!("{}/{MARKER_OBJECT}", self.target.dir);
+                self.target.files.put(&marker_key, Vec::new()).map_err(io::Error::other)?;
+                self.target.sizes()?
             }
         };
-        let mut sent = 0;
-        for name in files::list(&self.from)? {
-            let path = files::path(&self.from, &name);
+
+        let mut uploaded_bytes = 0;
+        for file_id in files::list(&self.source_dir)? {
+            let path = files::path(&self.source_dir, &file_id);
             let bytes = fs_err::metadata(&path)?.len();
-            if bytes == 0 || done.get(&name) == Some(&bytes) {
+            if bytes == 0 || copied_bytes.get(&file_id) == Some(&bytes) {
                 continue;
             }
-            if !done.contains_key(&name)
-                && let Err(error) = self.to.make_room(&name)
+
+            if !copied_bytes.contains_key(&file_id)
+                && let Err(error) = self.target.apply_retention(&file_id)
             {
                 tracing::warn!(%error, "failed to delete old copies of the audit log");
             }
+
             // Otherwise a power cut could shorten the file, and the next upload would lose records.
             let file = fs_err::File::open(path)?;
             file.sync_data()?;
-            let mut own = Vec::new();
-            file.take(bytes).read_to_end(&mut own)?;
-            let whole = [self.earlier_lines(&name, &own)?, own.as_slice()].concat();
-            sent += whole.len() as u64;
-            self.to.files.put(&self.to.key(&name), whole).map_err(io::Error::other)?;
-            done.insert(name, bytes);
+            let mut local_bytes = Vec::new();
+            file.take(bytes).read_to_end(&mut local_bytes)?;
+
+            let contents =
+                [self.earlier_lines(&file_id, &local_bytes)?, local_bytes.as_slice()].concat();
+            uploaded_bytes += contents.len() as u64;
+            self.target
+                .files
+                .put(&self.target.key(&file_id), contents)
+                .map_err(io::Error::other)?;
+            copied_bytes.insert(file_id, bytes);
         }
-        self.done = Some(done);
-        Ok(Duration::from_secs(sent / BYTES_PER_SECOND))
+
+        self.copied_bytes = Some(copied_bytes);
+        Ok(Duration::from_secs(uploaded_bytes / BYTES_PER_SECOND))
     }
 
-    /// Returns the copy's lines before those of the local file `own`, whose first line is unique.
-    fn earlier_lines(&mut self, name: &AuditFileId, own: &[u8]) -> io::Result<&[u8]> {
-        if self.earlier.as_ref().is_none_or(|(known, _)| known != name) {
-            let copy = self.to.files.get(&self.to.key(name)).map_err(io::Error::other)?;
+    /// Returns the copy's lines that precede `local_bytes`, whose first line is unique.
+    fn earlier_lines(&mut self, file_id: &AuditFileId, local_bytes: &[u8]) -> io::Result<&[u8]> {
+        if self.earlier_lines.as_ref().is_none_or(|(cached_id, _)| cached_id != file_id) {
+            let copy =
+                self.target.files.get(&self.target.key(file_id)).map_err(io::Error::other)?;
             let copy = copy.unwrap_or_default();
             let lines = copy.split_inclusive(|byte| *byte == b'\n');
-            let mut earlier: Vec<u8> =
-                lines.take_while(|line| !own.starts_with(line)).flatten().copied().collect();
-            if earlier.last().is_some_and(|last| *last != b'\n') {
-                earlier.push(b'\n');
+            let mut earlier_lines: Vec<u8> = lines
+                .take_while(|line| !local_bytes.starts_with(line))
+                .flatten()
+                .copied()
+                .collect();
+            if earlier_lines.last().is_some_and(|last| *last != b'\n') {
+                earlier_lines.push(b'\n');
             }
-            self.earlier = Some((name.clone(), earlier));
+            self.earlier_lines = Some((file_id.clone(), earlier_lines));
         }
-        Ok(self.earlier.as_ref().map_or(&[][..], |(_, earlier)| earlier.as_slice()))
+        Ok(self
+            .earlier_lines
+            .as_ref()
+            .map_or(&[][..], |(_, earlier_lines)| earlier_lines.as_slice()))
     }
 }
 

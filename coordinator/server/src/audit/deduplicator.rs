@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use super::AuditRecord;
 
 /// How long duplicates of a written record are only counted.
-const PAUSE: Duration = Duration::from_secs(60);
-/// Maximum number of distinct records from unauthenticated clients per `PAUSE`; further ones share
+const WINDOW: Duration = Duration::from_secs(60);
+/// Maximum number of distinct records from unauthenticated clients per `WINDOW`; further ones share
 /// one count. Anyone can cause these records without a token.
-const STRANGERS_MAX: usize = 32;
-/// Maximum number of distinct unsuccessful requests from users and nodes per `PAUSE`; further ones
+const UNAUTHENTICATED_MAX: usize = 32;
+/// Maximum number of distinct unsuccessful requests from users and nodes per `WINDOW`; further ones
 /// are counted per caller. Unauthenticated clients do not use up this budget.
-const KNOWN_MAX: usize = 256;
+const AUTHENTICATED_FAILURES_MAX: usize = 256;
 /// Maximum number of changes recorded individually per user, RPC and day; further ones are only
 /// counted.
-const CHANGES_MAX: u32 = 5_000;
+const DAILY_CHANGES_MAX: u32 = 5_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The fields by which records count as duplicates.
@@ -33,18 +33,18 @@ struct DedupKey {
     /// change.
     subject: String,
     /// The token and the message; set only if the request succeeded.
-    said: (String, String),
+    token_and_message: (String, String),
 }
 
 impl DedupKey {
-    fn of(record: &AuditRecord) -> Self {
+    fn for_record(record: &AuditRecord) -> Self {
         let AuditRecord { user, address, call, project, result, .. } = record.clone();
         let mut key = Self { user, address, call, project, result, ..Self::default() };
         if key.is_change() || key.result == "left" {
             key.subject.clone_from(&record.subject);
         }
         if key.is_change() {
-            key.said = (record.token.clone(), record.message.clone());
+            key.token_and_message = (record.token.clone(), record.message.clone());
         }
         key
     }
@@ -61,103 +61,116 @@ impl DedupKey {
     fn coarser_key(self) -> Self {
         let is_change = self.is_change();
         let Self { user, call, result, .. } = self;
-        let short = Self { user, ..Self::default() };
-        if is_change { Self { call, result, ..short } } else { short }
+        let user_only = Self { user, ..Self::default() };
+        if is_change { Self { call, result, ..user_only } } else { user_only }
     }
 }
 
 #[derive(Debug)]
 struct DedupEntry {
-    since: Instant,
-    last: AuditRecord,
+    written_at: Instant,
+    last_record: AuditRecord,
     /// Number of duplicates suppressed so far.
-    times: u32,
+    duplicates: u32,
 }
 
 /// Tracks recently written records and counts their duplicates.
 #[derive(Debug, Default)]
 pub(super) struct AuditDeduplicator {
-    known: BTreeMap<DedupKey, DedupEntry>,
-    /// The keys of `known`, oldest first.
+    entries: BTreeMap<DedupKey, DedupEntry>,
+    /// The keys of `entries`, oldest first.
     order: VecDeque<DedupKey>,
     /// Number of entries for unsuccessful requests: from known callers (index 0) and from
     /// unauthenticated clients (index 1).
-    refusals: [usize; 2],
-    /// Number of distinct changes per user and RPC since `day`.
+    failure_counts: [usize; 2],
+    /// Number of distinct changes per user and RPC since `day_started_at`.
     changes: BTreeMap<(String, String), u32>,
-    day: Option<Instant>,
+    day_started_at: Option<Instant>,
 }
 
 impl AuditDeduplicator {
     /// Returns `record` if it should be written now, or `None` if it was counted as a duplicate.
     pub(super) fn take(&mut self, record: AuditRecord, now: Instant) -> Option<AuditRecord> {
-        let mut key = DedupKey::of(&record);
-        if !self.known.contains_key(&key) && !self.has_room(&key, now) {
+        let mut key = DedupKey::for_record(&record);
+        if !self.entries.contains_key(&key) && !self.try_count_distinct(&key, now) {
             key = key.coarser_key();
         }
-        if let Some(known) = self.known.get_mut(&key) {
-            known.times = known.times.saturating_add(1);
-            known.last = record;
+        if let Some(entry) = self.entries.get_mut(&key) {
+            entry.duplicates = entry.duplicates.saturating_add(1);
+            entry.last_record = record;
             return None;
         }
+
         if !key.is_change() {
-            self.refusals[usize::from(key.is_unauthenticated())] += 1;
+            self.failure_counts[usize::from(key.is_unauthenticated())] += 1;
         }
         self.order.push_back(key.clone());
-        self.known.insert(key, DedupEntry { since: now, last: record.clone(), times: 0 });
+        self.entries.insert(
+            key,
+            DedupEntry { written_at: now, last_record: record.clone(), duplicates: 0 },
+        );
         Some(record)
     }
 
     /// Returns whether `key` is within the limits on distinct records. A change is counted against
     /// the daily limit.
-    fn has_room(&mut self, key: &DedupKey, now: Instant) -> bool {
+    fn try_count_distinct(&mut self, key: &DedupKey, now: Instant) -> bool {
         if !key.is_change() {
-            let most = if key.is_unauthenticated() { STRANGERS_MAX } else { KNOWN_MAX };
-            return self.refusals[usize::from(key.is_unauthenticated())] < most;
+            let limit = if key.is_unauthenticated() {
+                UNAUTHENTICATED_MAX
+            } else {
+                AUTHENTICATED_FAILURES_MAX
+            };
+            return self.failure_counts[usize::from(key.is_unauthenticated())] < limit;
         }
-        if self.day.is_none_or(|day| now.duration_since(day) >= DAY) {
-            (self.day, self.changes) = (Some(now), BTreeMap::new());
+
+        if self
+            .day_started_at
+            .is_none_or(|day_started_at| now.duration_since(day_started_at) >= DAY)
+        {
+            self.day_started_at = Some(now);
+            self.changes = BTreeMap::new();
         }
         let changes = self.changes.entry((key.user.clone(), key.call.clone())).or_default();
         *changes = changes.saturating_add(1);
-        *changes <= CHANGES_MAX
+        *changes <= DAILY_CHANGES_MAX
     }
 
     /// Returns when the oldest entry expires, at which point its count may need writing.
     pub(super) fn due(&self) -> Option<Instant> {
-        self.order.front().and_then(|key| Some(self.known.get(key)?.since + PAUSE))
+        self.order.front().and_then(|key| Some(self.entries.get(key)?.written_at + WINDOW))
     }
 
     /// Removes expired entries and returns summary records for those that had duplicates.
     pub(super) fn over(&mut self, now: Instant) -> Vec<AuditRecord> {
-        let mut over = Vec::new();
+        let mut summaries = Vec::new();
         while self.due().is_some_and(|due| due <= now) {
-            over.extend(self.first());
+            summaries.extend(self.pop_oldest());
         }
-        over
+        summaries
     }
 
     /// Removes all entries and returns summary records for those that had duplicates.
     pub(super) fn all(&mut self) -> Vec<AuditRecord> {
-        let mut all = Vec::new();
+        let mut summaries = Vec::new();
         while !self.order.is_empty() {
-            all.extend(self.first());
+            summaries.extend(self.pop_oldest());
         }
-        all
+        summaries
     }
 
     /// Removes the oldest entry and returns its summary record, if it had duplicates.
-    fn first(&mut self) -> Option<AuditRecord> {
+    fn pop_oldest(&mut self) -> Option<AuditRecord> {
         let key = self.order.pop_front()?;
         if !key.is_change() {
-            self.refusals[usize::from(key.is_unauthenticated())] -= 1;
+            self.failure_counts[usize::from(key.is_unauthenticated())] -= 1;
         }
-        counted(self.known.remove(&key)?)
+        summary_record(self.entries.remove(&key)?)
     }
 }
 
-fn counted(known: DedupEntry) -> Option<AuditRecord> {
-    (known.times > 0).then_some(AuditRecord { times: known.times, ..known.last })
+fn summary_record(entry: DedupEntry) -> Option<AuditRecord> {
+    (entry.duplicates > 0).then_some(AuditRecord { times: entry.duplicates, ..entry.last_record })
 }
 
 #[cfg(test)]
@@ -178,10 +191,10 @@ mod tests {
                 let one = record("", &format!("10.0.{}.1", n % 1_000), result);
                 lines.extend(repeats.take(one, begun));
             }
-            assert!(lines.len() <= STRANGERS_MAX + 1, "{}", lines.len());
+            assert!(lines.len() <= UNAUTHENTICATED_MAX + 1, "{}", lines.len());
             assert_eq!(repeats.over(begun), []);
-            assert_eq!(repeats.due(), Some(begun + PAUSE));
-            lines.extend(repeats.over(begun + PAUSE));
+            assert_eq!(repeats.due(), Some(begun + WINDOW));
+            lines.extend(repeats.over(begun + WINDOW));
             assert_eq!(lines.iter().map(|line| line.times).sum::<u32>(), 100_000);
             assert_eq!(repeats.due(), None);
         }
@@ -197,11 +210,11 @@ mod tests {
         };
         let mut lines: Vec<AuditRecord> =
             (0..100_000).filter_map(|_| repeats.take(change("ci", "Submit", 0), now)).collect();
-        lines.extend(repeats.over(now + PAUSE));
+        lines.extend(repeats.over(now + WINDOW));
         assert_eq!(lines.iter().map(|line| line.times).collect::<Vec<_>>(), [1, 99_999]);
         // An endless series of distinct changes is limited too.
         let noted = (0..100_000).filter_map(|n| repeats.take(change("ci", "Cancel", n), now));
-        assert_eq!(noted.count(), CHANGES_MAX as usize + 1);
+        assert_eq!(noted.count(), DAILY_CHANGES_MAX as usize + 1);
         for change in [change("ci", "SetUser", 1), change("ada", "Cancel", 1)] {
             assert_eq!(repeats.take(change.clone(), now), Some(change));
         }
@@ -220,17 +233,17 @@ mod tests {
         for n in 0..1_000 {
             repeats.take(record("", &format!("10.0.{n}.1"), "refused"), now);
         }
-        let of = |project: &str| AuditRecord {
+        let for_record = |project: &str| AuditRecord {
             project: project.to_owned(),
             ..record("bob", "10.1.0.1", "refused")
         };
         for project in ["vision", "speech"] {
-            assert_eq!(repeats.take(of(project), now), Some(of(project)));
-            assert_eq!(repeats.take(of(project), now), None);
+            assert_eq!(repeats.take(for_record(project), now), Some(for_record(project)));
+            assert_eq!(repeats.take(for_record(project), now), None);
         }
         // One user's flood does not hide another user either.
         for n in 0..1_000 {
-            repeats.take(of(&format!("p-{n}")), now);
+            repeats.take(for_record(&format!("p-{n}")), now);
         }
         let eve = record("eve", "10.1.0.1", "refused");
         assert_eq!(repeats.take(eve.clone(), now), Some(eve));

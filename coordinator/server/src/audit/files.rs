@@ -14,19 +14,19 @@ use super::AuditRecord;
 /// Size at which a day's log continues in a new file.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Retention period.
-const KEPT: Duration = Duration::from_secs(400 * 86_400);
+const RETENTION: Duration = Duration::from_secs(400 * 86_400);
 /// Maximum total size of the files. Thanks to deduplication, neither unauthenticated clients nor a
 /// single user can fill this within months.
 pub(super) const FOLDER_BYTES_MAX: u64 = 4 << 30;
 /// Maximum number of files deleted per rotation, so that a clock that briefly jumps years ahead
 /// does not delete them all.
-const REMOVED_MAX: usize = 2;
+const DELETIONS_PER_ROTATION_MAX: usize = 2;
 /// Maximum line length.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 /// Maximum number of lines per write.
-const TOGETHER_MAX: usize = 64;
+const LINES_PER_WRITE_MAX: usize = 64;
 const DAY_MS: u64 = 86_400_000;
-const ENDING: &str = ".jsonl";
+const EXTENSION: &str = ".jsonl";
 
 /// Identifies a file by its day (such as `2026-12-17`) and its sequence number within that day.
 pub(super) type AuditFileId = (String, u32);
@@ -35,110 +35,133 @@ pub(super) type AuditFileId = (String, u32);
 #[derive(Debug)]
 pub(super) struct AuditFileWriter {
     dir: PathBuf,
-    open: Option<(AuditFileId, File, u64)>,
+    /// The file being written, and its size in bytes.
+    current_file: Option<(AuditFileId, File, u64)>,
     bytes_max: u64,
     /// Whether files have been deleted because of the size limit. Used to log that only once.
     is_full: bool,
     /// Whether the last write failed. Used to log the failure only once.
-    fails: bool,
+    is_failing: bool,
 }
 
 impl AuditFileWriter {
     pub(super) fn new(dir: PathBuf) -> Self {
-        Self { dir, open: None, bytes_max: FOLDER_BYTES_MAX, is_full: false, fails: false }
+        Self {
+            dir,
+            current_file: None,
+            bytes_max: FOLDER_BYTES_MAX,
+            is_full: false,
+            is_failing: false,
+        }
     }
 
     /// Appends `records`. Write errors can only be logged.
     pub(super) fn write(&mut self, records: &[AuditRecord]) {
-        let of_days = records.chunk_by(|one, next| one.at_ms / DAY_MS == next.at_ms / DAY_MS);
-        for some in of_days.flat_map(|of_a_day| of_a_day.chunks(TOGETHER_MAX)) {
-            let written = self.append(some);
-            if let Err(error) = &written
-                && !self.fails
+        let records_by_day = records.chunk_by(|a, b| a.at_ms / DAY_MS == b.at_ms / DAY_MS);
+        for batch in records_by_day.flat_map(|day_records| day_records.chunks(LINES_PER_WRITE_MAX))
+        {
+            let result = self.append(batch);
+            if let Err(error) = &result
+                && !self.is_failing
             {
                 tracing::error!(%error, dir = %self.dir.display(), "failed to write audit log");
             }
-            self.fails = written.is_err();
+            self.is_failing = result.is_err();
         }
     }
 
     /// Appends records that all belong to the same day.
     fn append(&mut self, records: &[AuditRecord]) -> std::io::Result<()> {
         let Some(first) = records.first() else { return Ok(()) };
-        let lines = records.iter().map(line).collect::<std::io::Result<String>>()?;
+        let lines = records.iter().map(to_json_line).collect::<std::io::Result<String>>()?;
         let today = day(first.at_ms);
-        let goes_on = |(name, _, bytes): &(AuditFileId, File, u64)| {
-            name.0 == today && bytes + lines.len() as u64 <= FILE_BYTES_MAX
+
+        let can_append = |(file_id, _, bytes): &(AuditFileId, File, u64)| {
+            file_id.0 == today && bytes + lines.len() as u64 <= FILE_BYTES_MAX
         };
-        if !self.open.as_ref().is_some_and(goes_on) {
-            self.open = None;
-            self.open = Some(self.begin(today, lines.len() as u64)?);
+        if !self.current_file.as_ref().is_some_and(can_append) {
+            self.current_file = None;
+            self.current_file = Some(self.open_file(today, lines.len() as u64)?);
         }
-        let Some((_, file, bytes)) = &mut self.open else { return Ok(()) };
+
+        let Some((_, file, bytes)) = &mut self.current_file else { return Ok(()) };
         // Use a single write, so that readers see whole lines.
         if let Err(error) = file.write_all(lines.as_bytes()) {
             // The write may have been partial. Reopening the file terminates the torn line.
-            self.open = None;
+            self.current_file = None;
             return Err(error);
         }
         *bytes += lines.len() as u64;
         Ok(())
     }
 
-    /// Opens the day's last file if `room` more bytes fit in it, otherwise the next file.
-    fn begin(&mut self, today: String, room: u64) -> std::io::Result<(AuditFileId, File, u64)> {
+    /// Opens the day's last file if `needed_bytes` more bytes fit in it, otherwise the next file.
+    fn open_file(
+        &mut self,
+        today: String,
+        needed_bytes: u64,
+    ) -> std::io::Result<(AuditFileId, File, u64)> {
         fs_err::create_dir_all(&self.dir)?;
-        let known = list(&self.dir)?;
-        let last = known.iter().filter(|name| name.0 == today).map(|name| name.1).max();
-        let mut name = (today, last.unwrap_or(0));
-        if last.is_some() && fs_err::metadata(path(&self.dir, &name))?.len() + room > FILE_BYTES_MAX
+        let existing = list(&self.dir)?;
+        let last_number =
+            existing.iter().filter(|file_id| file_id.0 == today).map(|file_id| file_id.1).max();
+        let mut file_id = (today, last_number.unwrap_or(0));
+        if last_number.is_some()
+            && fs_err::metadata(path(&self.dir, &file_id))?.len() + needed_bytes > FILE_BYTES_MAX
         {
-            name.1 += 1;
+            file_id.1 += 1;
         }
-        let is_full = make_room(&self.dir, &known, &name, self.bytes_max);
+
+        let is_full = make_room(&self.dir, &existing, &file_id, self.bytes_max);
         if is_full && !std::mem::replace(&mut self.is_full, true) {
             tracing::warn!(
                 bytes_max = self.bytes_max,
                 "audit log reached its size limit; the oldest files will be deleted from now on"
             );
         }
+
         let mut options = OpenOptions::new();
         let mut file = options
             .create(true)
             .read(true)
             .append(true)
             .mode(0o600)
-            .open(path(&self.dir, &name))?;
+            .open(path(&self.dir, &file_id))?;
+
         let mut bytes = file.seek(SeekFrom::End(0))?;
         if bytes > 0 {
-            let mut end = [0];
+            let mut last_byte = [0];
             file.seek(SeekFrom::End(-1))?;
-            file.read_exact(&mut end)?;
+            file.read_exact(&mut last_byte)?;
             // Terminate a torn last line.
-            if end != *b"\n" {
+            if last_byte != *b"\n" {
                 file.write_all(b"\n")?;
                 bytes += 1;
             }
         }
-        Ok((name, file, bytes))
+        Ok((file_id, file, bytes))
     }
 }
 
-/// Deletes the oldest of the `known` files in `dir` if they have expired or the total exceeds
+/// Deletes the oldest of the `existing` files in `dir` if they have expired or the total exceeds
 /// `bytes_max`. Never deletes `next`, the file being written. Returns whether any was deleted
 /// because of the size limit.
 pub(super) fn make_room(
     dir: &Path,
-    known: &[AuditFileId],
+    existing: &[AuditFileId],
     next: &AuditFileId,
     bytes_max: u64,
 ) -> bool {
-    let bytes = |name: &AuditFileId| fs_err::metadata(path(dir, name)).map_or(0, |m| m.len());
-    let known: Vec<_> = known.iter().map(|name| (name.clone(), bytes(name))).collect();
-    let (old, is_full) = removable(&known, next, bytes_max);
-    for old in old {
+    let size_of_file = |file_id: &AuditFileId| {
+        fs_err::metadata(path(dir, file_id)).map_or(0, |metadata| metadata.len())
+    };
+    let sizes: Vec<_> =
+        existing.iter().map(|file_id| (file_id.clone(), size_of_file(file_id))).collect();
+    let (to_delete, is_full) = removable(&sizes, next, bytes_max);
+
+    for file_id in to_delete {
         // A failed deletion must not block writing.
-        if let Err(error) = fs_err::remove_file(path(dir, old)) {
+        if let Err(error) = fs_err::remove_file(path(dir, file_id)) {
             tracing::warn!(%error, "failed to delete old audit log file");
         }
     }
@@ -147,50 +170,54 @@ pub(super) fn make_room(
 
 /// Chooses the files that [`make_room`] deletes, given their sizes.
 pub(super) fn removable<'a>(
-    known: &'a [(AuditFileId, u64)],
+    sizes: &'a [(AuditFileId, u64)],
     next: &AuditFileId,
     bytes_max: u64,
 ) -> (Vec<&'a AuditFileId>, bool) {
-    let oldest = day(wall_ms().saturating_sub(KEPT.as_millis() as u64));
-    let mut total: u64 = known.iter().map(|(_, bytes)| bytes).sum();
-    let (mut chosen, mut is_full) = (Vec::new(), false);
-    for (old, bytes) in known.iter().filter(|(name, _)| name != next).take(REMOVED_MAX) {
-        let is_much = total > bytes_max;
-        if old.0 >= oldest && !is_much {
+    let oldest_retained_day = day(wall_ms().saturating_sub(RETENTION.as_millis() as u64));
+    let mut total: u64 = sizes.iter().map(|(_, bytes)| bytes).sum();
+    let mut to_delete = Vec::new();
+    let mut is_full = false;
+
+    for (file_id, bytes) in
+        sizes.iter().filter(|(file_id, _)| file_id != next).take(DELETIONS_PER_ROTATION_MAX)
+    {
+        let exceeds_limit = total > bytes_max;
+        if file_id.0 >= oldest_retained_day && !exceeds_limit {
             break;
         }
-        is_full |= is_much && old.0 >= oldest;
+        is_full |= exceeds_limit && file_id.0 >= oldest_retained_day;
         total -= bytes;
-        chosen.push(old);
+        to_delete.push(file_id);
     }
-    (chosen, is_full)
+    (to_delete, is_full)
 }
 
-/// Passes each record in the files for the days in `times_ms` to `take`, until it returns `false`.
+/// Passes each record in the files for the days in `times_ms` to `visit`, until it returns `false`.
 pub(super) fn read(
     dir: &Path,
     times_ms: RangeInclusive<u64>,
-    mut take: impl FnMut(AuditRecord) -> bool,
+    mut visit: impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<()> {
     let days = day(*times_ms.start())..=day(*times_ms.end());
-    for name in list(dir)?.into_iter().filter(|name| days.contains(&name.0)) {
-        if !read_lines(BufReader::new(File::open(path(dir, &name))?), &mut take)? {
+    for file_id in list(dir)?.into_iter().filter(|file_id| days.contains(&file_id.0)) {
+        if !read_lines(BufReader::new(File::open(path(dir, &file_id))?), &mut visit)? {
             break;
         }
     }
     Ok(())
 }
 
-/// Passes each record of one file to `take`. Returns `false` as soon as `take` does.
+/// Passes each record of one file to `visit`. Returns `false` as soon as `visit` does.
 pub(super) fn read_lines(
     mut lines: impl BufRead,
-    take: &mut impl FnMut(AuditRecord) -> bool,
+    visit: &mut impl FnMut(AuditRecord) -> bool,
 ) -> std::io::Result<bool> {
     let mut line = Vec::new();
     while (&mut lines).take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? > 0 {
         // Skip torn lines.
         if let Ok(record) = serde_json::from_slice(&line)
-            && !take(record)
+            && !visit(record)
         {
             return Ok(false);
         }
@@ -201,13 +228,14 @@ pub(super) fn read_lines(
 
 /// Serializes a record as one JSON line. Also escapes the control characters that JSON leaves
 /// alone, because these files are viewed in terminals.
-fn line(record: &AuditRecord) -> std::io::Result<String> {
+fn to_json_line(record: &AuditRecord) -> std::io::Result<String> {
     let mut json = serde_json::to_string(record)?;
     // Fast path: JSON already escapes the ASCII control characters below space.
     if json.bytes().all(|byte| byte < 0x7f) {
         json.push('\n');
         return Ok(json);
     }
+
     let mut line = String::with_capacity(json.len() + 1);
     for c in json.chars() {
         match c {
@@ -232,10 +260,10 @@ pub(super) fn day(at_ms: u64) -> String {
     humantime::format_rfc3339_seconds(at).to_string().chars().take(10).collect()
 }
 
-pub(super) fn path(dir: &Path, name: &AuditFileId) -> PathBuf {
-    match name {
-        (day, 0) => dir.join(format!("{day}{ENDING}")),
-        (day, number) => dir.join(format!("{day}.{number}{ENDING}")),
+pub(super) fn path(dir: &Path, file_id: &AuditFileId) -> PathBuf {
+    match file_id {
+        (day, 0) => dir.join(format!("{day}{EXTENSION}")),
+        (day, number) => dir.join(format!("{day}.{number}{EXTENSION}")),
     }
 }
 
@@ -246,19 +274,23 @@ pub(super) fn list(dir: &Path) -> std::io::Result<Vec<AuditFileId>> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error),
     };
-    let mut names = Vec::new();
+
+    let mut file_ids = Vec::new();
     for entry in entries {
-        names.extend(entry?.file_name().to_str().and_then(parse_name));
+        file_ids.extend(entry?.file_name().to_str().and_then(parse_name));
     }
-    names.sort();
-    Ok(names)
+    file_ids.sort();
+    Ok(file_ids)
 }
 
 pub(super) fn parse_name(name: &str) -> Option<AuditFileId> {
-    let stem = name.strip_suffix(ENDING)?;
+    let stem = name.strip_suffix(EXTENSION)?;
     let (day, number) = stem.split_once('.').unwrap_or((stem, "0"));
     let is_day = day.len() == 10 && day.bytes().all(|b| b.is_ascii_digit() || b == b'-');
-    number.parse().ok().filter(|_| is_day).map(|number| (day.to_owned(), number))
+    if !is_day {
+        return None;
+    }
+    Some((day.to_owned(), number.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -282,7 +314,7 @@ mod tests {
     #[test]
     fn audit_line_escapes_newlines_and_terminal_control_characters() {
         let evil = "x\r\n{\"user\":\"ada\"}\u{1b}[2J\u{9b}2J\u{7f}\u{2028}\u{202e}\"\\";
-        let line = line(&record(7, evil)).expect("a line");
+        let line = to_json_line(&record(7, evil)).expect("a line");
         assert_eq!(line.lines().count(), 1);
         let shown = line.trim_end_matches('\n');
         assert!(!shown.chars().any(char::is_control) && !shown.contains('\u{202e}'), "{shown:?}");
@@ -302,7 +334,7 @@ mod tests {
         assert_eq!(list(&dir).expect("a list").len(), 5);
         assert_eq!(messages(&dir)[..2], ["4 days ago", "3 days ago"]);
         for day in ["2020-01-01", "2020-01-02", "2020-01-03", "notes"] {
-            fs_err::write(dir.join(format!("{day}{ENDING}")), "{}\n").expect("written");
+            fs_err::write(dir.join(format!("{day}{EXTENSION}")), "{}\n").expect("written");
         }
         AuditFileWriter::new(dir.clone()).write(&[record(now, "one more")]);
         let left = list(&dir).expect("a list");

@@ -16,7 +16,7 @@ use super::{AuditLog, AuditRecord};
 use crate::rpc_policy::RpcPolicy;
 
 /// Maximum length of a recorded text, in characters. These texts come from callers.
-const TEXT_MAX: usize = 400;
+const TEXT_CHARS_MAX: usize = 400;
 
 /// The outcome of a request, for the audit log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,8 +42,8 @@ impl AuditOutcome {
             // Keep only the first line: the rest may quote the submitted file, whose contents are
             // private to the caller.
             Code::InvalidArgument => {
-                let first = status.message().lines().next().unwrap_or_default();
-                Self::Failed(format!("invalid argument: {first}"))
+                let first_line = status.message().lines().next().unwrap_or_default();
+                Self::Failed(format!("invalid argument: {first_line}"))
             }
             _ => Self::Failed(status.message().to_owned()),
         }
@@ -82,7 +82,7 @@ impl AuditDetails {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).subject = subject;
     }
 
-    fn words(&self) -> AuditDetailsInner {
+    fn snapshot(&self) -> AuditDetailsInner {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
@@ -90,7 +90,7 @@ impl AuditDetails {
 /// The audit record of a request in progress.
 #[derive(Debug)]
 pub(crate) struct PendingAuditRecord {
-    rule: &'static RpcPolicy,
+    policy: &'static RpcPolicy,
     address: Option<IpAddr>,
     node: Option<NodeName>,
     authorization: Option<HeaderValue>,
@@ -111,7 +111,7 @@ pub(crate) struct PendingAuditRecord {
 
 impl PendingAuditRecord {
     pub(crate) fn of<B>(
-        rule: &'static RpcPolicy,
+        policy: &'static RpcPolicy,
         request: &Request<B>,
         audit: &Arc<AuditLog>,
     ) -> Self {
@@ -122,8 +122,9 @@ impl PendingAuditRecord {
             }
             ClientIdentity::Anonymous | ClientIdentity::Peer { .. } => None,
         });
+
         Self {
-            rule,
+            policy,
             address: info.map(|info| info.peer_addr.ip()),
             node,
             authorization: request.headers().get(AUTHORIZATION).cloned(),
@@ -134,7 +135,7 @@ impl PendingAuditRecord {
             asked: String::new(),
             told: AuditDetails::default(),
             is_let_in: false,
-            audit: rule.is_audited.then(|| Arc::clone(audit)),
+            audit: policy.is_audited.then(|| Arc::clone(audit)),
         }
     }
 
@@ -142,38 +143,42 @@ impl PendingAuditRecord {
     pub(crate) fn end(mut self, audit: &AuditLog, outcome: &AuditOutcome) {
         self.audit = None;
         match outcome {
-            AuditOutcome::Ok if self.rule.is_audited => audit.note(self.record("ok", "")),
-            AuditOutcome::Failed(why) if self.rule.is_audited => {
-                audit.note(self.record("failed", why))
+            AuditOutcome::Ok if self.policy.is_audited => audit.note(self.build_record("ok", "")),
+            AuditOutcome::Failed(reason) if self.policy.is_audited => {
+                audit.note(self.build_record("failed", reason))
             }
-            AuditOutcome::Refused(why) => audit.note(self.record("refused", why)),
+            AuditOutcome::Refused(reason) => audit.note(self.build_record("refused", reason)),
             AuditOutcome::Ok | AuditOutcome::Failed(_) => {}
         }
     }
 
-    fn record(&self, result: &str, message: &str) -> AuditRecord {
+    fn build_record(&self, result: &str, message: &str) -> AuditRecord {
         // Redact before truncating: a truncated secret is no longer recognized, but still reveals a
         // lot.
-        let short = |text: &str| redact(text).chars().take(TEXT_MAX).collect::<String>();
-        let AuditDetailsInner { text, subject } = self.told.words();
+        let sanitize = |text: &str| redact(text).chars().take(TEXT_CHARS_MAX).collect::<String>();
+        let AuditDetailsInner { text, subject } = self.told.snapshot();
         let subject = if subject.is_empty() { &self.subject } else { &subject };
-        let told = [message.to_owned(), self.asked.clone(), text];
-        let told: Vec<String> = told.into_iter().filter(|text| !text.is_empty()).collect();
+        let message_parts = [message.to_owned(), self.asked.clone(), text];
+        let message_parts: Vec<String> =
+            message_parts.into_iter().filter(|text| !text.is_empty()).collect();
+
         // For an expired or invalid token, take the ID from the header.
         let header = self.authorization.as_ref().and_then(|value| value.to_str().ok());
-        let shown = header.and_then(UserToken::from_authorization);
-        let shown = || shown.map(|token| token.id.as_str().to_owned()).unwrap_or_default();
+        let header_token = header.and_then(UserToken::from_authorization);
+        let header_token_id =
+            || header_token.map(|token| token.id.as_str().to_owned()).unwrap_or_default();
         let node = || self.node.as_ref().map(|node| format!("node {node}")).unwrap_or_default();
+
         AuditRecord {
             at_ms: wall_ms(),
             user: if self.user.is_empty() { node() } else { self.user.clone() },
-            token: if self.token.is_empty() { shown() } else { self.token.clone() },
+            token: if self.token.is_empty() { header_token_id() } else { self.token.clone() },
             address: self.address.map(|ip| ip.to_canonical().to_string()).unwrap_or_default(),
-            call: self.rule.name().to_owned(),
+            call: self.policy.name().to_owned(),
             project: self.project.clone(),
-            subject: short(subject),
+            subject: sanitize(subject),
             result: result.to_owned(),
-            message: short(&told.join("; ")),
+            message: sanitize(&message_parts.join("; ")),
             request: ulid::Ulid::generate().to_string(),
             times: 1,
         }
@@ -183,8 +188,10 @@ impl PendingAuditRecord {
 impl Drop for PendingAuditRecord {
     fn drop(&mut self) {
         // Record only authorized requests; the others had no effect.
-        if let Some(audit) = self.audit.take().filter(|_| self.is_let_in) {
-            audit.note(self.record("left", "the client disconnected before the response"));
+        if let Some(audit) = self.audit.take()
+            && self.is_let_in
+        {
+            audit.note(self.build_record("left", "the client disconnected before the response"));
         }
     }
 }

@@ -1,30 +1,34 @@
 //! Redacts secrets that callers put in the wrong field, such as a whole token instead of its ID.
 
 /// Maximum length of a token ID. Secrets are longer.
-const ID_CHARS: usize = 16;
+const ID_CHARS_MAX: usize = 16;
 /// Token prefixes; see `runyard_transport::token`.
-const BEGINNINGS: [&str; 2] = ["runyard_", "ry1."];
+const TOKEN_PREFIXES: [&str; 2] = ["runyard_", "ry1."];
 
 /// Returns `text` with each token's secret replaced by `…`. Token IDs are kept.
 pub(super) fn redact(text: &str) -> String {
-    let (mut kept, mut rest) = (String::with_capacity(text.len()), text);
-    let next = |rest: &str| {
-        let ends = BEGINNINGS.iter().filter_map(|one| rest.find(one).map(|at| at + one.len()));
+    let mut redacted = String::with_capacity(text.len());
+    let mut rest = text;
+    let next_prefix_end = |rest: &str| {
+        let ends = TOKEN_PREFIXES
+            .iter()
+            .filter_map(|prefix| rest.find(prefix).map(|start| start + prefix.len()));
         ends.min()
     };
-    while let Some(begin) = next(rest) {
-        kept.push_str(&rest[..begin]);
-        let is_part = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
-        let token = &rest[begin..];
-        let end = token.find(|c| !is_part(c)).unwrap_or(token.len());
+
+    while let Some(token_start) = next_prefix_end(rest) {
+        redacted.push_str(&rest[..token_start]);
+        let is_token_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.');
+        let token = &rest[token_start..];
+        let end = token.find(|c| !is_token_char(c)).unwrap_or(token.len());
         for piece in token[..end].split_inclusive(['_', '.']) {
             let value = piece.trim_end_matches(['_', '.']);
-            kept.push_str(if value.len() > ID_CHARS { "…" } else { value });
-            kept.push_str(&piece[value.len()..]);
+            redacted.push_str(if value.len() > ID_CHARS_MAX { "…" } else { value });
+            redacted.push_str(&piece[value.len()..]);
         }
         rest = &token[end..];
     }
-    kept + rest
+    redacted + rest
 }
 
 #[cfg(test)]
@@ -42,7 +46,7 @@ mod tests {
         let text = format!("no `{}`, é {}x {}", user.expose(), user.expose(), join.expose());
         let told = redact(&text);
         for secret in [user.secret.expose(), join.secret.expose()] {
-            assert!(!told.contains(&secret[..ID_CHARS + 1]), "{told}");
+            assert!(!told.contains(&secret[..ID_CHARS_MAX + 1]), "{told}");
         }
         assert!(told.contains(&format!("`runyard_{}_…`, é", user.id)), "{told}");
         assert!(told.contains(join.id.as_str()), "{told}");

@@ -11,6 +11,7 @@ use fs_err::os::unix::fs::OpenOptionsExt as _;
 use fs_err::{File, OpenOptions};
 use runyard_blobs::store::StoreFiles;
 use runyard_datadir::store_marker::is_marked;
+use runyard_transport::task::blocking;
 use tokio_util::sync::CancellationToken;
 
 use super::bucket_copies::{BucketAuditCopy, BucketAuditMirror, FOLDER};
@@ -18,7 +19,7 @@ use super::files::{AuditFileId, FOLDER_BYTES_MAX, list, make_room, path};
 use super::{AuditLog, AuditQuery, AuditRecord};
 
 /// Records written within this time are copied together. A crash may leave this much uncopied.
-const TOGETHER: Duration = Duration::from_secs(1);
+const BATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// Retry interval while the directory is not writable.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -45,7 +46,7 @@ impl AuditLocation {
         }
     }
 
-    /// Blocks.
+    /// Returns whether the log or its copy exists. Blocks.
     pub(crate) fn exists(&self) -> std::io::Result<bool> {
         match self {
             Self::Folder(dir) => Ok(dir.is_dir()),
@@ -57,27 +58,28 @@ impl AuditLocation {
     pub(super) fn read(
         &self,
         query: &AuditQuery,
-        mut take: impl FnMut(AuditRecord) -> bool,
+        mut visit: impl FnMut(AuditRecord) -> bool,
     ) -> std::io::Result<()> {
         match self {
-            Self::Folder(dir) => super::read(dir, query, take),
+            Self::Folder(dir) => super::read(dir, query, visit),
             Self::Bucket(copy) => copy.read(query.since_ms..=query.last_ms(), |record| {
-                !query.wants(&record) || take(record)
+                !query.wants(&record) || visit(record)
             }),
         }
     }
 
-    /// Returns a blocking function that brings this copy of `from` up to date, and says how long to
+    /// Returns a blocking function that brings this copy of `source_dir` up to date, and says how long to
     /// wait before the next call.
-    fn updater(self, from: PathBuf) -> Box<dyn FnMut() -> std::io::Result<Duration> + Send> {
+    fn updater(self, source_dir: PathBuf) -> Box<dyn FnMut() -> std::io::Result<Duration> + Send> {
         match self {
-            Self::Folder(to) => {
-                let mut mirror = AuditLogMirror { from, to, done: BTreeMap::new() };
-                Box::new(move || mirror.catch_up().map(|()| TOGETHER))
+            Self::Folder(target_dir) => {
+                let mut mirror =
+                    AuditLogMirror { source_dir, target_dir, copied_bytes: BTreeMap::new() };
+                Box::new(move || mirror.catch_up().map(|()| BATCH_INTERVAL))
             }
-            Self::Bucket(to) => {
-                let mut mirror = BucketAuditMirror::new(from, to);
-                Box::new(move || mirror.catch_up().map(|pause| pause.max(TOGETHER)))
+            Self::Bucket(target) => {
+                let mut mirror = BucketAuditMirror::new(source_dir, target);
+                Box::new(move || mirror.catch_up().map(|pause| pause.max(BATCH_INTERVAL)))
             }
         }
     }
@@ -88,40 +90,44 @@ fn audit_mirror_dir(store: &Path, peer: u64) -> PathBuf {
     store.join(FOLDER).join(format!("{peer:016x}"))
 }
 
-/// Mirrors `audit` to `to` until `stop` is cancelled, then makes a final copy.
+/// Mirrors `audit` to `target` until `stop` is cancelled, then makes a final copy.
 pub(crate) fn mirror_audit_log(
     audit: &AuditLog,
-    to: AuditLocation,
+    target: AuditLocation,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + use<> {
-    let (from, mut written) = (audit.dir().to_owned(), audit.written.clone());
+    let source_dir = audit.dir().to_owned();
+    let mut written = audit.written.clone();
     async move {
-        let (mut copying, mut failed) = (to.updater(from), 0_u32);
+        let mut update_copy = target.updater(source_dir);
+        let mut failures = 0_u32;
         loop {
             written.mark_unchanged();
             // Make a final copy if the writer has exited, or if this task is stopped first.
-            let is_last = stop.is_cancelled() || written.has_changed().is_err();
-            let copied = tokio::task::spawn_blocking(move || (copying(), copying)).await;
-            let Ok((result, back)) = copied else { return };
-            copying = back;
+            let is_final_copy = stop.is_cancelled() || written.has_changed().is_err();
+            let update = blocking(move || (update_copy(), update_copy));
+            let Ok((result, returned_updater)) = update.await else { return };
+            update_copy = returned_updater;
+
             match &result {
-                Ok(_) => failed = 0,
+                Ok(_) => failures = 0,
                 Err(error) => {
-                    failed += 1;
-                    if failed.is_power_of_two() {
-                        tracing::warn!(%error, failed, "failed to copy audit log to the shared blob store");
+                    failures += 1;
+                    if failures.is_power_of_two() {
+                        tracing::warn!(%error, failed = failures, "failed to copy audit log to the shared blob store");
                     }
                 }
             }
-            if is_last {
+            if is_final_copy {
                 return;
             }
+
             tokio::select! {
                 // Both branches are cancel-safe.
                 () = stop.cancelled() => continue,
                 () = tokio::time::sleep(result.unwrap_or(RETRY_INTERVAL)) => {}
             }
-            if failed == 0 {
+            if failures == 0 {
                 tokio::select! {
                     // Both branches are cancel-safe.
                     () = stop.cancelled() => {}
@@ -135,43 +141,46 @@ pub(crate) fn mirror_audit_log(
 /// Copies append-only files incrementally.
 #[derive(Debug)]
 struct AuditLogMirror {
-    from: PathBuf,
-    to: PathBuf,
+    source_dir: PathBuf,
+    target_dir: PathBuf,
     /// Bytes copied so far, per file.
-    done: BTreeMap<AuditFileId, u64>,
+    copied_bytes: BTreeMap<AuditFileId, u64>,
 }
 
 impl AuditLogMirror {
     fn catch_up(&mut self) -> std::io::Result<()> {
         // If the store is not mounted, copying would create a local directory that no reader finds
         // and that obstructs the mount.
-        if !self.to.ancestors().nth(2).is_some_and(is_marked) {
-            let away = "the blob directory is missing; is it mounted?";
-            return Err(std::io::Error::new(std::io::ErrorKind::NotFound, away));
+        if !self.target_dir.ancestors().nth(2).is_some_and(is_marked) {
+            let message = "the blob directory is missing; is it mounted?";
+            return Err(std::io::Error::new(std::io::ErrorKind::NotFound, message));
         }
+
         // Create the directory even if there are no records yet, because readers report a missing
         // one.
-        fs_err::create_dir_all(&self.to)?;
-        let own = list(&self.from)?;
-        for name in &own {
-            let bytes = fs_err::metadata(path(&self.from, name))?.len();
-            let done = match self.done.get(name) {
-                Some(done) if *done <= bytes => *done,
+        fs_err::create_dir_all(&self.target_dir)?;
+        let local_files = list(&self.source_dir)?;
+        for file_id in &local_files {
+            let bytes = fs_err::metadata(path(&self.source_dir, file_id))?.len();
+            let offset = match self.copied_bytes.get(file_id) {
+                Some(offset) if *offset <= bytes => *offset,
                 // After a restart or an error, derive the offset from the copy.
-                _ => self.copied(name, bytes)?,
+                _ => self.find_copied_length(file_id, bytes)?,
             };
-            if done == bytes {
-                self.done.insert(name.clone(), bytes);
+            if offset == bytes {
+                self.copied_bytes.insert(file_id.clone(), bytes);
                 continue;
             }
-            if done == 0 {
-                self.make_room(name);
+
+            if offset == 0 {
+                self.apply_retention_to_mirrors(file_id);
             }
-            self.done.remove(name);
-            self.append(name, done..bytes)?;
-            self.done.insert(name.clone(), bytes);
+            self.copied_bytes.remove(file_id);
+            self.append(file_id, offset..bytes)?;
+            self.copied_bytes.insert(file_id.clone(), bytes);
         }
-        self.done.retain(|name, _| own.contains(name));
+
+        self.copied_bytes.retain(|file_id, _| local_files.contains(file_id));
         Ok(())
     }
 
@@ -179,52 +188,58 @@ impl AuditLogMirror {
     ///
     /// The copy may start with lines from an earlier file of the same name that no longer exists
     /// locally. The current file is then located by its first line, which is unique.
-    fn copied(&self, name: &AuditFileId, bytes: u64) -> std::io::Result<u64> {
-        let copy = path(&self.to, name);
+    fn find_copied_length(&self, file_id: &AuditFileId, bytes: u64) -> std::io::Result<u64> {
+        let copy = path(&self.target_dir, file_id);
         let length = fs_err::metadata(&copy).map_or(0, |copy| copy.len());
         if length == 0 || length == bytes {
             return Ok(length);
         }
-        let mut first = Vec::new();
-        BufReader::new(File::open(path(&self.from, name))?).read_until(b'\n', &mut first)?;
-        let (mut lines, mut line, mut at) = (BufReader::new(File::open(copy)?), Vec::new(), 0);
+
+        let mut first_line = Vec::new();
+        BufReader::new(File::open(path(&self.source_dir, file_id))?)
+            .read_until(b'\n', &mut first_line)?;
+
+        let mut lines = BufReader::new(File::open(copy)?);
+        let mut line = Vec::new();
+        let mut line_start = 0;
         while lines.read_until(b'\n', &mut line)? > 0 {
             // The copy may end partway through that line.
-            if first.starts_with(&line) {
-                return Ok(bytes.min(length - at));
+            if first_line.starts_with(&line) {
+                return Ok(bytes.min(length - line_start));
             }
-            at += line.len() as u64;
+            line_start += line.len() as u64;
             line.clear();
         }
         Ok(0)
     }
 
-    /// Appends the byte range `part` of a file to its copy.
-    fn append(&self, name: &AuditFileId, part: Range<u64>) -> std::io::Result<()> {
-        let mut file = File::open(path(&self.from, name))?;
+    /// Appends a byte range of a file to its copy.
+    fn append(&self, file_id: &AuditFileId, range: Range<u64>) -> std::io::Result<()> {
+        let mut file = File::open(path(&self.source_dir, file_id))?;
         // Fsync the source first. Otherwise the copy could be longer than the source after a power
         // cut, and later records would be mistaken for already copied.
         file.sync_data()?;
-        file.seek(SeekFrom::Start(part.start))?;
+        file.seek(SeekFrom::Start(range.start))?;
+
         let mut options = OpenOptions::new();
         let options = options.create(true).append(true).mode(0o600);
-        let mut copy = options.open(path(&self.to, name))?;
-        if part.start == 0 && copy.metadata()?.len() > 0 {
+        let mut copy = options.open(path(&self.target_dir, file_id))?;
+        if range.start == 0 && copy.metadata()?.len() > 0 {
             // The earlier file's last line may be torn.
             copy.write_all(b"\n")?;
         }
-        std::io::copy(&mut file.take(part.end - part.start), &mut copy)?;
+        std::io::copy(&mut file.take(range.end - range.start), &mut copy)?;
         copy.sync_data()
     }
 
     /// Applies the retention limits when a new file starts. Covers every coordinator's mirror,
     /// including those of coordinators that no longer exist.
-    fn make_room(&self, next: &AuditFileId) {
-        let all = self.to.parent().and_then(|folder| fs_err::read_dir(folder).ok());
-        for folder in all.into_iter().flatten().flatten() {
+    fn apply_retention_to_mirrors(&self, next: &AuditFileId) {
+        let mirrors = self.target_dir.parent().and_then(|folder| fs_err::read_dir(folder).ok());
+        for folder in mirrors.into_iter().flatten().flatten() {
             let folder = folder.path();
-            if let Ok(known) = list(&folder) {
-                make_room(&folder, &known, next, FOLDER_BYTES_MAX);
+            if let Ok(file_ids) = list(&folder) {
+                make_room(&folder, &file_ids, next, FOLDER_BYTES_MAX);
             }
         }
     }
@@ -258,7 +273,7 @@ mod tests {
     #[tokio::test]
     async fn audit_log_is_mirrored_to_blob_directory_and_outlives_coordinator() {
         let (own, store) = (tempfile::tempdir().expect("a folder"), store());
-        let to = audit_mirror_dir(store.path(), 7);
+        let target_dir = audit_mirror_dir(store.path(), 7);
         let note = |audit: &AuditLog, message: &str| {
             let (at_ms, result) = (wall_ms(), "ok".to_owned());
             audit.note(AuditRecord {
@@ -273,11 +288,11 @@ mod tests {
             let stop = CancellationToken::new();
             let keeping = task::spawn(
                 "copies",
-                mirror_audit_log(&audit, AuditLocation::Folder(to.clone()), stop.clone()),
+                mirror_audit_log(&audit, AuditLocation::Folder(target_dir.clone()), stop.clone()),
             );
             note(&audit, life);
             let copied = async {
-                while messages(&to).last().is_none_or(|last| last != life) {
+                while messages(&target_dir).last().is_none_or(|last| last != life) {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             };
@@ -290,15 +305,15 @@ mod tests {
         }
         drop(own);
         let all = ["first", "the end of the first", "second", "the end of the second"];
-        assert_eq!(messages(&to), all);
+        assert_eq!(messages(&target_dir), all);
     }
 
     #[test]
     fn recreated_audit_file_is_appended_to_mirror_without_duplicates() {
         let dir = store();
-        let (from, to) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
-        fs_err::create_dir_all(&from).expect("a folder");
-        let file = path(&from, &(files::day(wall_ms()), 0));
+        let (source_dir, target_dir) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
+        fs_err::create_dir_all(&source_dir).expect("a folder");
+        let file = path(&source_dir, &(files::day(wall_ms()), 0));
         // Each iteration simulates a restart. The coordinator loses its directory before the second
         // one.
         for (text, all) in [
@@ -311,23 +326,29 @@ mod tests {
         ] {
             let lines = text.chars().map(|c| format!("{{\"message\":\"{c}\"}}\n"));
             fs_err::write(&file, lines.collect::<String>()).expect("written");
-            let mut copying =
-                AuditLogMirror { from: from.clone(), to: to.clone(), done: BTreeMap::new() };
+            let mut copying = AuditLogMirror {
+                source_dir: source_dir.clone(),
+                target_dir: target_dir.clone(),
+                copied_bytes: BTreeMap::new(),
+            };
             copying.catch_up().expect("copied");
             copying.catch_up().expect("no news");
-            assert_eq!(messages(&to).concat(), all);
+            assert_eq!(messages(&target_dir).concat(), all);
         }
     }
 
     #[test]
     fn f12_audit_mirror_writes_nothing_if_blob_directory_is_unmounted() {
         let dir = tempfile::tempdir().expect("a folder");
-        let (from, store) = (dir.path().join("own"), dir.path().join("blobs"));
-        for folder in [&from, &store] {
+        let (source_dir, store) = (dir.path().join("own"), dir.path().join("blobs"));
+        for folder in [&source_dir, &store] {
             fs_err::create_dir_all(folder).expect("a folder");
         }
-        let mut copying =
-            AuditLogMirror { from, to: audit_mirror_dir(&store, 7), done: BTreeMap::new() };
+        let mut copying = AuditLogMirror {
+            source_dir,
+            target_dir: audit_mirror_dir(&store, 7),
+            copied_bytes: BTreeMap::new(),
+        };
         copying.catch_up().expect_err("it is away");
         fs_err::remove_dir(store).expect("it is empty still");
     }
@@ -335,24 +356,28 @@ mod tests {
     #[test]
     fn interrupted_audit_mirror_resumes_and_prunes_expired_files() {
         let dir = store();
-        let (from, to) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
+        let (source_dir, target_dir) = (dir.path().join("own"), audit_mirror_dir(dir.path(), 7));
         let gone = audit_mirror_dir(dir.path(), 8);
-        for folder in [&from, &to, &gone] {
+        for folder in [&source_dir, &target_dir, &gone] {
             fs_err::create_dir_all(folder).expect("a folder");
         }
         let today = (files::day(wall_ms()), 0);
-        fs_err::write(path(&from, &today), "{\"message\":\"a\"}\n{\"message\":\"b\"}\n")
+        fs_err::write(path(&source_dir, &today), "{\"message\":\"a\"}\n{\"message\":\"b\"}\n")
             .expect("written");
-        fs_err::write(path(&to, &today), "{\"mess").expect("written");
+        fs_err::write(path(&target_dir, &today), "{\"mess").expect("written");
         fs_err::write(gone.join("2020-01-01.jsonl"), "{}\n").expect("written");
-        let mut copying = AuditLogMirror { from, to: to.clone(), done: BTreeMap::new() };
+        let mut copying = AuditLogMirror {
+            source_dir,
+            target_dir: target_dir.clone(),
+            copied_bytes: BTreeMap::new(),
+        };
         copying.catch_up().expect("copied");
-        assert_eq!(messages(&to), ["a", "b"]);
+        assert_eq!(messages(&target_dir), ["a", "b"]);
         assert_eq!(list(&gone).expect("a list").len(), 1, "nothing has begun");
         let next = (today.0, 1);
-        fs_err::write(path(&copying.from, &next), "{\"message\":\"c\"}\n").expect("written");
+        fs_err::write(path(&copying.source_dir, &next), "{\"message\":\"c\"}\n").expect("written");
         copying.catch_up().expect("copied");
-        assert_eq!(messages(&to), ["a", "b", "c"]);
+        assert_eq!(messages(&target_dir), ["a", "b", "c"]);
         assert!(list(&gone).expect("a list").is_empty(), "nobody else removes them");
     }
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::path::Path;
 
 use runyard_proto::v1::{AuditEntry, AuditRequest};
+use runyard_transport::task::blocking;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -39,35 +40,37 @@ pub(crate) fn of_location(
             "the limit must be at most {NEWEST_MAX}; omit it to get all entries"
         )));
     }
-    let (send, receive) = mpsc::channel(WAITING_MAX);
+
+    let (sender, receiver) = mpsc::channel(WAITING_MAX);
     let project = request.in_project.clone();
     let query = AuditQuery { since_ms, until_ms, user, address, call, project, subject, result };
-    drop(tokio::task::spawn_blocking(move || {
-        let give = |record| send.blocking_send(Ok(shown(record, peer))).is_ok();
-        let done = match limit as usize {
-            0 => location.read(&query, give),
+
+    drop(blocking(move || {
+        let send_record = |record| sender.blocking_send(Ok(to_entry(record, peer))).is_ok();
+        let read_result = match limit as usize {
+            0 => location.read(&query, send_record),
             limit => {
                 let mut newest = VecDeque::with_capacity(limit.min(1_000));
-                let done = location.read(&query, |record| {
+                let read_result = location.read(&query, |record| {
                     if newest.len() == limit {
                         newest.pop_front();
                     }
                     newest.push_back(record);
-                    !send.is_closed()
+                    !sender.is_closed()
                 });
-                let _ = newest.into_iter().all(give);
-                done
+                let _ = newest.into_iter().all(send_record);
+                read_result
             }
         };
-        if let Err(error) = done {
+        if let Err(error) = read_result {
             let status = Status::internal(format!("failed to read the audit log: {error}"));
-            let _ = send.blocking_send(Err(status));
+            let _ = sender.blocking_send(Err(status));
         }
     }));
-    Ok(receive)
+    Ok(receiver)
 }
 
-fn shown(record: AuditRecord, peer: u64) -> AuditEntry {
+fn to_entry(record: AuditRecord, peer: u64) -> AuditEntry {
     let AuditRecord { at_ms, user, token, address, call, project, subject, .. } = record;
     let AuditRecord { result, message, request, times, .. } = record;
     let peer = format!("{peer:016x}");

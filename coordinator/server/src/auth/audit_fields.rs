@@ -6,31 +6,31 @@ use tonic::Status;
 use super::request_peek::{ProtoFieldValue, field, text};
 use crate::rpc_policy::AuditField;
 
-/// Formats the fields `tells` of an encoded message, as in `role admin, disabled no`. Unset fields
+/// Formats the `audit_fields` of an encoded message, as in `role admin, disabled no`. Unset fields
 /// are omitted.
-pub(super) fn format_fields(message: &[u8], tells: &[AuditField]) -> Result<String, Status> {
+pub(super) fn format_fields(message: &[u8], audit_fields: &[AuditField]) -> Result<String, Status> {
     let mut parts = Vec::new();
-    for tell in tells {
-        match *tell {
-            AuditField::Text(number, word) => match text(message, number)? {
+    for audit_field in audit_fields {
+        match *audit_field {
+            AuditField::Text(number, label) => match text(message, number)? {
                 "" => {}
-                value => parts.push(format!("{word} {}", plain(value))),
+                value => parts.push(format!("{label} {}", quote_unless_word(value))),
             },
-            AuditField::Number(number, word) => {
+            AuditField::Number(number, label) => {
                 if let Some(ProtoFieldValue::Number(value)) = field(message, number)? {
-                    parts.push(format!("{word} {value}"));
+                    parts.push(format!("{label} {value}"));
                 }
             }
-            AuditField::Flag(number, word) => {
+            AuditField::Flag(number, label) => {
                 if let Some(ProtoFieldValue::Number(value)) = field(message, number)? {
-                    parts.push(format!("{word} {}", if value == 0 { "no" } else { "yes" }));
+                    parts.push(format!("{label} {}", if value == 0 { "no" } else { "yes" }));
                 }
             }
-            AuditField::Either(number, yes, no) => {
-                let found = field(message, number)?;
+            AuditField::Either(number, if_set, if_unset) => {
+                let value = field(message, number)?;
                 let is_set =
-                    matches!(found, Some(ProtoFieldValue::Number(1..) | ProtoFieldValue::Bytes(_)));
-                parts.push(if is_set { yes } else { no }.to_owned());
+                    matches!(value, Some(ProtoFieldValue::Number(1..) | ProtoFieldValue::Bytes(_)));
+                parts.push(if is_set { if_set } else { if_unset }.to_owned());
             }
         }
     }
@@ -39,7 +39,7 @@ pub(super) fn format_fields(message: &[u8], tells: &[AuditField]) -> Result<Stri
 
 /// Quotes `value` unless it is a plain word, so that a caller cannot forge one field by writing it
 /// inside another.
-fn plain(value: &str) -> String {
+fn quote_unless_word(value: &str) -> String {
     let is_word = value.chars().all(|c| c.is_ascii_alphanumeric() || "-_.@".contains(c));
     if is_word { value.to_owned() } else { format!("{value:?}") }
 }

@@ -39,10 +39,10 @@ pub(crate) fn user<T>(
     replicated: &ReplicatedState,
     request: &Request<T>,
 ) -> Result<Principal, Status> {
-    let told = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
+    let audit_details = request.extensions().get::<AuditDetails>().cloned().unwrap_or_default();
     let principal = authenticate_metadata(&replicated.local_view().state, request.metadata())?;
     let key = RequestKey::of(request.metadata(), &principal.token)?;
-    Ok(Principal { told, key, ..principal })
+    Ok(Principal { told: audit_details, key, ..principal })
 }
 
 /// Authenticates the bearer token in `metadata`.
@@ -50,8 +50,8 @@ pub(crate) fn authenticate_metadata(
     state: &State,
     metadata: &MetadataMap,
 ) -> Result<Principal, Status> {
-    let value = metadata.get("authorization").and_then(|value| value.to_str().ok());
-    authenticate_header(state, value.ok_or_else(missing_token_error)?)
+    let header = metadata.get("authorization").and_then(|header| header.to_str().ok());
+    authenticate_header(state, header.ok_or_else(missing_token_error)?)
 }
 
 /// Authenticates an `Authorization` header value for the middleware. Invalid tokens are
@@ -59,22 +59,23 @@ pub(crate) fn authenticate_metadata(
 pub(crate) fn admit(
     ctx: &AuthContext,
     extensions: &Extensions,
-    value: &str,
+    header: &str,
 ) -> Result<Principal, Status> {
-    let from = address(extensions);
-    let token = UserToken::from_authorization(value);
+    let ip = address(extensions);
+    let token = UserToken::from_authorization(header);
     let id = token.as_ref().map_or("", |token| token.id.as_str());
-    ctx.auth_failures.check(from, id)?;
+    ctx.auth_failures.check(ip, id)?;
+
     let state = &ctx.replicated.local_view().state;
-    let found = authenticate_header(state, value);
-    match &found {
-        Ok(_) => ctx.auth_failures.record_success(from, id),
+    let result = authenticate_header(state, header);
+    match &result {
+        Ok(_) => ctx.auth_failures.record_success(ip, id),
         // An expired or revoked token with the right secret is not a guess; its owner has just not
         // noticed yet.
         Err(_) if token.as_ref().is_some_and(|token| verify_token(state, token).is_some()) => {}
-        Err(_) => ctx.auth_failures.record_failure(from, id),
+        Err(_) => ctx.auth_failures.record_failure(ip, id),
     }
-    found
+    result
 }
 
 pub(super) fn missing_token_error() -> Status {
@@ -82,20 +83,22 @@ pub(super) fn missing_token_error() -> Status {
 }
 
 /// Authenticates the token in an `Authorization` header value.
-pub(crate) fn authenticate_header(state: &State, value: &str) -> Result<Principal, Status> {
+pub(crate) fn authenticate_header(state: &State, header: &str) -> Result<Principal, Status> {
     // Use one message for every failure, so as not to reveal whether a token exists.
-    let refused = || {
+    let invalid_token = || {
         Status::unauthenticated(
             "the token is unknown, expired or revoked, or its user is disabled; get a new one from an admin",
         )
     };
-    let token = UserToken::from_authorization(value).ok_or_else(refused)?;
-    let known = verify_token(state, &token).filter(|known| authorization::is_good(state, known));
-    let known = known.ok_or_else(refused)?;
+
+    let token = UserToken::from_authorization(header).ok_or_else(invalid_token)?;
+    let stored_token = verify_token(state, &token)
+        .filter(|stored_token| authorization::is_good(state, stored_token));
+    let stored_token = stored_token.ok_or_else(invalid_token)?;
     Ok(Principal {
-        name: known.name.clone(),
-        token: known.id.clone(),
-        grants: state.grants_of(known),
+        name: stored_token.name.clone(),
+        token: stored_token.id.clone(),
+        grants: state.grants_of(stored_token),
         told: AuditDetails::default(),
         key: None,
     })
@@ -103,9 +106,9 @@ pub(crate) fn authenticate_header(state: &State, value: &str) -> Result<Principa
 
 /// Returns the stored user token with this ID and secret, even if it has expired or been revoked.
 fn verify_token<'a>(state: &'a State, token: &UserToken) -> Option<&'a Token> {
-    let known = state.tokens.get(token.id.as_str())?;
-    let is_right = verify(TokenPurpose::User, &token.id, &token.secret, &known.hash);
-    (known.kind == TokenKind::User && is_right).then_some(known)
+    let stored_token = state.tokens.get(token.id.as_str())?;
+    let secret_matches = verify(TokenPurpose::User, &token.id, &token.secret, &stored_token.hash);
+    (stored_token.kind == TokenKind::User && secret_matches).then_some(stored_token)
 }
 
 /// Returns the error for an agent whose certificate expired while its connection was open.

@@ -51,9 +51,9 @@ pub(crate) struct AuthzContext {
 
 /// Returns whether a user token is currently valid: not revoked, not expired, and its user enabled.
 pub(super) fn is_good(state: &State, token: &Token) -> bool {
-    let now = wall_ms();
+    let now_ms = wall_ms();
     !token.revoked
-        && token.expires_at.is_none_or(|at| at.0 > now)
+        && token.expires_at.is_none_or(|expires_at| expires_at.0 > now_ms)
         && state.users.get(&token.name).is_some_and(|user| !user.disabled)
 }
 
@@ -70,9 +70,10 @@ impl AuthzContext {
                 "the token was revoked or expired during the request; get a new one from an admin",
             )
         })?;
+
         match self.role {
             Some(role) if self.place.role(&state.grants_of(token)) < Some(role) => {
-                Err(self.refusal(state, token, role))
+                Err(self.permission_denied(state, token, role))
             }
             _ => Ok(()),
         }
@@ -80,52 +81,64 @@ impl AuthzContext {
 
     /// Returns a hint naming projects in which the caller does hold `role`, in case `--project` was
     /// forgotten.
-    fn elsewhere(&self, grants: &Grants, role: Role) -> String {
+    fn other_projects_hint(&self, grants: &Grants, role: Role) -> String {
         if !matches!(self.place, AuthzScope::Project(_)) {
             return String::new();
         }
-        let good = grants.projects.iter().filter(|(_, held)| **held >= role).take(3);
-        let good: Vec<String> = good
-            .map(|(project, held)| {
-                format!("{} in {project} (`--project {project}`)", held.as_str())
+
+        let alternatives =
+            grants.projects.iter().filter(|(_, held_role)| **held_role >= role).take(3);
+        let alternatives: Vec<String> = alternatives
+            .map(|(project, held_role)| {
+                format!("{} in {project} (`--project {project}`)", held_role.as_str())
             })
             .collect();
-        if good.is_empty() { String::new() } else { format!(", but is {}", good.join(" and ")) }
+        if alternatives.is_empty() {
+            String::new()
+        } else {
+            format!(", but is {}", alternatives.join(" and "))
+        }
     }
 
     /// Builds an error that says which role is missing and who can grant it. It never names an
     /// admin of only one project, because that would reveal that the project exists.
-    fn refusal(&self, state: &State, token: &Token, role: Role) -> Status {
-        let (name, place, role_word) = (&token.name, &self.place, role.as_str());
-        let own = state.users.get(name).and_then(|user| place.role(&user.grants));
-        if own >= Some(role) {
+    fn permission_denied(&self, state: &State, token: &Token, role: Role) -> Status {
+        let name = &token.name;
+        let scope = &self.place;
+        let role_name = role.as_str();
+        let user_role = state.users.get(name).and_then(|user| scope.role(&user.grants));
+        if user_role >= Some(role) {
             return Status::permission_denied(format!(
-                "this requires the {role_word} role {place}; {name} has it, but this token has a narrower \
+                "this requires the {role_name} role {scope}; {name} has it, but this token has a narrower \
                  scope: use a different token"
             ));
         }
-        let held = place.role(&state.grants_of(token));
-        let held =
-            held.map_or_else(|| "no role".to_owned(), |held| format!("the {} role", held.as_str()));
+
+        let token_role = scope.role(&state.grants_of(token));
+        let token_role = token_role.map_or_else(
+            || "no role".to_owned(),
+            |token_role| format!("the {} role", token_role.as_str()),
+        );
         let mut admins: Vec<&str> = state
             .users
             .values()
-            .filter(|u| u.is_admin())
-            .map(|u: &User| u.name.as_str())
+            .filter(|user| user.is_admin())
+            .map(|user: &User| user.name.as_str())
             .take(3)
             .collect();
         if admins.is_empty() {
             admins.push("an admin");
         }
-        let flag = match place {
+        let flag = match scope {
             AuthzScope::Project(project) => format!("--project {project}"),
             AuthzScope::All => "--all-projects".to_owned(),
             AuthzScope::Somewhere => "--project PROJECT".to_owned(),
         };
-        let elsewhere = self.elsewhere(&state.grants_of(token), role);
+        let other_projects_hint = self.other_projects_hint(&state.grants_of(token), role);
+
         Status::permission_denied(format!(
-            "this requires the {role_word} role {place}, and {name} has {held} there{elsewhere}; {} can \
-             grant it: `runyard user set {name} --role {role_word} {flag}`",
+            "this requires the {role_name} role {scope}, and {name} has {token_role} there{other_projects_hint}; {} can \
+             grant it: `runyard user set {name} --role {role_name} {flag}`",
             admins.join(" or ")
         ))
     }
@@ -134,7 +147,7 @@ impl AuthzContext {
 /// Returns whether a user with `grants` may see `event`. Cluster-wide events require read access to
 /// all projects; token and user events require the admin role.
 pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
-    let needed = match event.kind {
+    let required_role = match event.kind {
         EventKind::TokenCreated { .. }
         | EventKind::TokenRevoked { .. }
         | EventKind::TokenAlarm { .. }
@@ -143,7 +156,7 @@ pub(crate) fn sees(grants: &Grants, event: &Event) -> bool {
         EventKind::SecretSet { .. } | EventKind::SecretRemoved { .. } => Role::Submitter,
         _ => Role::Viewer,
     };
-    grants.role_in(event.project.as_ref()) >= Some(needed)
+    grants.role_in(event.project.as_ref()) >= Some(required_role)
 }
 
 /// Checks that the caller has at least `role` in the project.
@@ -153,8 +166,8 @@ pub(crate) fn require_project_role(
     project: &ProjectName,
     role: Role,
 ) -> Result<(), Status> {
-    let place = AuthzScope::Project(project.clone());
-    AuthzContext { token: principal.token.clone(), role: Some(role), place }.permit(state)
+    let scope = AuthzScope::Project(project.clone());
+    AuthzContext { token: principal.token.clone(), role: Some(role), place: scope }.permit(state)
 }
 
 /// Checks that the caller may add a version to a dataset. That takes the operator role if the version
@@ -187,10 +200,11 @@ pub(crate) fn authorize_pipeline_run(
             authorize_dataset_version(state, principal, project, dataset)?;
         }
     }
-    let Some(acts) = operator_action(pipeline) else { return Ok(()) };
+
+    let Some(action) = operator_action(pipeline) else { return Ok(()) };
     require_project_role(state, principal, project, Role::Operator).map_err(|status| {
         Status::permission_denied(format!(
-            "{acts}: {}; a submitter can run the pipeline without such stages (`--stage`, `--only`)",
+            "{action}: {}; a submitter can run the pipeline without such stages (`--stage`, `--only`)",
             status.message()
         ))
     })

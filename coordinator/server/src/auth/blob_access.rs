@@ -18,7 +18,7 @@ use crate::admission::storage_quota::check_stored;
 /// user's role has already been checked by the auth middleware.
 pub(crate) fn blobs(
     replicated: &ReplicatedState,
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
     store: &BlobStore,
     metadata: &MetadataMap,
     extensions: &Extensions,
@@ -33,22 +33,25 @@ pub(crate) fn blobs(
         if info.is_over(wall_ms()) {
             return Err(certificate_expired_error(node));
         }
-        let known = view.state.nodes.get(node).filter(|known| known.fingerprint == *fingerprint);
-        let Some(known) = known else {
+        let enrolled =
+            view.state.nodes.get(node).filter(|enrolled| enrolled.fingerprint == *fingerprint);
+        let Some(enrolled) = enrolled else {
             return Err(Status::permission_denied("this node is not a member of the cluster"));
         };
-        let works = known.workers.iter().any(|key| key.attempt.task.project == *project)
-            || live.is_granted(node, project);
-        let fetches = project.as_str() == PROGRAMS_PROJECT
+
+        let has_work = enrolled.workers.iter().any(|key| key.attempt.task.project == *project)
+            || soft_state.is_granted(node, project);
+        let is_fetching_upgrade = project.as_str() == PROGRAMS_PROJECT
             && access == BlobAccess::Read
             && is_downloading_binary(&view.state, node);
-        if works || fetches {
+        if has_work || is_fetching_upgrade {
             return Ok(());
         }
         return Err(Status::permission_denied(format!(
             "node {node} has no work in project {project}"
         )));
     }
+
     authenticate_metadata(&view.state, metadata)?;
     // The quota applies only to users: running work may always store its logs and results.
     if access == BlobAccess::Write { check_stored(replicated, store, project) } else { Ok(()) }

@@ -16,12 +16,13 @@ pub(crate) fn credentials(headers: &HeaderMap) -> Result<String, Status> {
             .map_err(|_| Status::unauthenticated("the authorization header is not valid text"))?;
         return Ok(text.to_owned());
     }
+
     let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
-    let found = cookies
+    let login_cookie = cookies
         .flat_map(|line| line.split(';'))
         .filter_map(|pair| pair.trim().split_once('='))
         .find(|(name, _)| *name == COOKIE_NAME);
-    match found {
+    match login_cookie {
         Some((_, token)) => Ok(format!("Bearer {token}")),
         None => Err(Status::unauthenticated(
             "log in to the web UI, or send `Authorization: Bearer` with a token",

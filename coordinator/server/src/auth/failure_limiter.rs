@@ -14,13 +14,13 @@ use runyard_transport::{network_of, retry};
 use tonic::Status;
 
 /// Number of invalid tokens that an address may send in a burst.
-const FREE: u32 = 20;
+const BURST_MAX: u32 = 20;
 /// One failure is forgotten per this interval.
-const FORGOTTEN_IN: Duration = Duration::from_secs(3);
+const DECAY_INTERVAL: Duration = Duration::from_secs(3);
 /// An address is blocked while its failures would take longer than this to be forgotten.
-const LISTENED_TO: Duration = FORGOTTEN_IN.saturating_mul(FREE - 1);
+const BLOCK_THRESHOLD: Duration = DECAY_INTERVAL.saturating_mul(BURST_MAX - 1);
 /// Maximum number of valid token IDs remembered per address.
-const AT_HOME_MAX: usize = 64;
+const EXEMPT_TOKENS_MAX: usize = 64;
 /// Maximum number of addresses tracked.
 const ADDRESSES_MAX: usize = 16_384;
 
@@ -31,15 +31,15 @@ pub(crate) struct AuthFailureLimiter(Mutex<HashMap<IpAddr, AuthFailures>>);
 #[derive(Debug)]
 struct AuthFailures {
     /// When all of the address's failures will have been forgotten.
-    forgotten: Instant,
+    decayed_at: Instant,
     /// Whether the block has been logged.
-    is_told: bool,
+    is_block_logged: bool,
     /// IDs of tokens that have authenticated from this address.
-    at_home: Vec<String>,
+    exempt_tokens: Vec<String>,
 }
 
 impl AuthFailureLimiter {
-    /// Checks whether the token `id` from address `from` may be verified at all. `from` is `None`
+    /// Checks whether the token `id` from address `client_ip` may be verified at all. `client_ip` is `None`
     /// for requests that did not arrive through a listener.
     ///
     /// A blocked address has its tokens rejected unchecked, because admitting the valid ones would
@@ -48,29 +48,31 @@ impl AuthFailureLimiter {
     ///
     /// # Errors
     /// `ResourceExhausted`, with a retry delay.
-    pub(crate) fn check(&self, from: Option<IpAddr>, id: &str) -> Result<(), Status> {
-        from.map_or(Ok(()), |ip| self.check_limit_at(ip, id, Instant::now()))
+    pub(crate) fn check(&self, client_ip: Option<IpAddr>, id: &str) -> Result<(), Status> {
+        client_ip.map_or(Ok(()), |ip| self.check_limit_at(ip, id, Instant::now()))
     }
 
     /// Records a successful authentication.
-    pub(crate) fn record_success(&self, from: Option<IpAddr>, id: &str) {
-        if let Some(ip) = from {
+    pub(crate) fn record_success(&self, client_ip: Option<IpAddr>, id: &str) {
+        if let Some(ip) = client_ip {
             self.record_success_at(ip, id, Instant::now());
         }
     }
 
     /// Records an unknown token or a wrong secret.
-    pub(crate) fn record_failure(&self, from: Option<IpAddr>, id: &str) {
-        if let Some(ip) = from {
+    pub(crate) fn record_failure(&self, client_ip: Option<IpAddr>, id: &str) {
+        if let Some(ip) = client_ip {
             self.record_failure_at(ip, id, Instant::now());
         }
     }
 
     fn check_limit_at(&self, ip: IpAddr, id: &str, now: Instant) -> Result<(), Status> {
-        let all = self.lock();
-        let Some(shown) = all.get(&network_of(ip)) else { return Ok(()) };
-        let left = shown.forgotten.saturating_duration_since(now);
-        if left <= LISTENED_TO || shown.at_home.iter().any(|known| known == id) {
+        let by_network = self.lock();
+        let Some(failures) = by_network.get(&network_of(ip)) else { return Ok(()) };
+        let decay_time = failures.decayed_at.saturating_duration_since(now);
+        if decay_time <= BLOCK_THRESHOLD
+            || failures.exempt_tokens.iter().any(|exempt_id| exempt_id == id)
+        {
             return Ok(());
         }
         Err(retry::busy(
@@ -79,28 +81,31 @@ impl AuthFailureLimiter {
     }
 
     fn record_success_at(&self, ip: IpAddr, id: &str, now: Instant) {
-        let mut all = self.lock();
-        let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
-        if shown.at_home.iter().any(|known| known == id) {
+        let mut by_network = self.lock();
+        let Some(failures) = entry(&mut by_network, network_of(ip), now) else { return };
+        if failures.exempt_tokens.iter().any(|exempt_id| exempt_id == id) {
             return;
         }
-        if shown.at_home.len() >= AT_HOME_MAX {
-            shown.at_home.remove(0);
+
+        if failures.exempt_tokens.len() >= EXEMPT_TOKENS_MAX {
+            failures.exempt_tokens.remove(0);
         }
-        shown.at_home.push(id.to_owned());
+        failures.exempt_tokens.push(id.to_owned());
     }
 
     fn record_failure_at(&self, ip: IpAddr, id: &str, now: Instant) {
-        let mut all = self.lock();
-        let Some(shown) = entry(&mut all, network_of(ip), now) else { return };
+        let mut by_network = self.lock();
+        let Some(failures) = entry(&mut by_network, network_of(ip), now) else { return };
         // Remove the exemption, so that knowing a token's ID does not allow unlimited guesses at
         // its secret.
-        shown.at_home.retain(|known| known != id);
-        let before = shown.forgotten.saturating_duration_since(now);
-        let left = (before + FORGOTTEN_IN).min(FORGOTTEN_IN * FREE);
-        shown.forgotten = now + left;
-        shown.is_told &= !before.is_zero();
-        if left > LISTENED_TO && !std::mem::replace(&mut shown.is_told, true) {
+        failures.exempt_tokens.retain(|exempt_id| exempt_id != id);
+
+        let previous_decay_time = failures.decayed_at.saturating_duration_since(now);
+        let decay_time = (previous_decay_time + DECAY_INTERVAL).min(DECAY_INTERVAL * BURST_MAX);
+        failures.decayed_at = now + decay_time;
+
+        failures.is_block_logged &= !previous_decay_time.is_zero();
+        if decay_time > BLOCK_THRESHOLD && !std::mem::replace(&mut failures.is_block_logged, true) {
             tracing::warn!(%ip, "too many invalid tokens; temporarily blocking address");
         }
     }
@@ -114,18 +119,20 @@ impl AuthFailureLimiter {
 /// Returns the entry for `network`, creating it if needed. Returns `None` if the table is full of
 /// addresses with recent failures.
 fn entry(
-    all: &mut HashMap<IpAddr, AuthFailures>,
+    by_network: &mut HashMap<IpAddr, AuthFailures>,
     network: IpAddr,
     now: Instant,
 ) -> Option<&mut AuthFailures> {
-    if all.len() >= ADDRESSES_MAX && !all.contains_key(&network) {
-        all.retain(|_, shown| shown.forgotten > now);
-        if all.len() >= ADDRESSES_MAX {
+    if by_network.len() >= ADDRESSES_MAX && !by_network.contains_key(&network) {
+        by_network.retain(|_, failures| failures.decayed_at > now);
+        if by_network.len() >= ADDRESSES_MAX {
             return None;
         }
     }
-    let new = || AuthFailures { forgotten: now, is_told: false, at_home: Vec::new() };
-    Some(all.entry(network).or_insert_with(new))
+
+    let no_failures =
+        || AuthFailures { decayed_at: now, is_block_logged: false, exempt_tokens: Vec::new() };
+    Some(by_network.entry(network).or_insert_with(no_failures))
 }
 
 #[cfg(test)]
@@ -138,7 +145,7 @@ mod tests {
         let (office, home): (IpAddr, IpAddr) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let hears = |ip, id, now| auth_failures.check_limit_at(ip, id, now).is_ok();
         auth_failures.record_success_at(office, "ada", begun);
-        for _ in 0..FREE {
+        for _ in 0..BURST_MAX {
             assert!(hears(office, "guess", begun));
             auth_failures.record_failure_at(office, "guess", begun);
         }
@@ -151,11 +158,11 @@ mod tests {
         // However many failures there were, the block ends soon; then one attempt is allowed at a
         // time.
         (0..1_000).for_each(|_| auth_failures.record_failure_at(office, "guess", begun));
-        let soon = begun + FORGOTTEN_IN;
+        let soon = begun + DECAY_INTERVAL;
         assert!(hears(office, "bob", soon));
         auth_failures.record_failure_at(office, "guess", soon);
         assert!(!hears(office, "bob", soon));
-        assert!(hears(office, "bob", begun + FORGOTTEN_IN * (FREE + 1)));
+        assert!(hears(office, "bob", begun + DECAY_INTERVAL * (BURST_MAX + 1)));
     }
 
     #[test]
@@ -166,9 +173,9 @@ mod tests {
             auth_failures.record_success_at(address(n), "ada", now);
         }
         assert!(auth_failures.lock().len() <= ADDRESSES_MAX);
-        for n in 0..2 * AT_HOME_MAX {
+        for n in 0..2 * EXEMPT_TOKENS_MAX {
             auth_failures.record_success_at(address(1), &n.to_string(), now);
         }
-        assert_eq!(auth_failures.lock()[&address(1)].at_home.len(), AT_HOME_MAX);
+        assert_eq!(auth_failures.lock()[&address(1)].exempt_tokens.len(), EXEMPT_TOKENS_MAX);
     }
 }

@@ -20,7 +20,7 @@ struct PendingLogin {
     /// The code's hash, which is compared in constant time.
     hash: blake3::Hash,
     token: UserToken,
-    expires: Instant,
+    expires_at: Instant,
 }
 
 impl fmt::Debug for LoginCodes {
@@ -34,27 +34,29 @@ impl LoginCodes {
     pub(crate) fn create(&self, token: UserToken, now: Instant) -> String {
         let code = UserToken::generate().secret.expose().to_owned();
         let mut pending = self.unexpired(now);
-        let is_own = |login: &PendingLogin| login.token.id == token.id;
-        if pending.iter().filter(|login| is_own(login)).count() >= CODES_PER_TOKEN_MAX
-            && let Some(oldest) = pending.iter().position(is_own)
+        let has_same_token = |login: &PendingLogin| login.token.id == token.id;
+        if pending.iter().filter(|login| has_same_token(login)).count() >= CODES_PER_TOKEN_MAX
+            && let Some(oldest) = pending.iter().position(has_same_token)
         {
             pending.remove(oldest);
         }
-        let (hash, expires) = (blake3::hash(code.as_bytes()), now + LOGIN_CODE_TTL);
-        pending.push_back(PendingLogin { hash, token, expires });
+
+        let hash = blake3::hash(code.as_bytes());
+        pending.push_back(PendingLogin { hash, token, expires_at: now + LOGIN_CODE_TTL });
         code
     }
 
     /// Invalidates `code` and returns its token. The caller checks that the token is still valid.
     pub(crate) fn redeem(&self, code: &str, now: Instant) -> Option<UserToken> {
-        let (mut pending, hash) = (self.unexpired(now), blake3::hash(code.as_bytes()));
-        let at = pending.iter().position(|login| login.hash == hash)?;
-        pending.remove(at).map(|login| login.token)
+        let mut pending = self.unexpired(now);
+        let hash = blake3::hash(code.as_bytes());
+        let index = pending.iter().position(|login| login.hash == hash)?;
+        pending.remove(index).map(|login| login.token)
     }
 
     fn unexpired(&self, now: Instant) -> MutexGuard<'_, VecDeque<PendingLogin>> {
         let mut pending = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        pending.retain(|login| login.expires > now);
+        pending.retain(|login| login.expires_at > now);
         pending
     }
 }

@@ -37,13 +37,13 @@ pub(crate) struct AuditedAsRpc;
 pub(crate) fn calls(ctx: &AuthContext, services: Router) -> Router {
     // Peer RPCs are served on a separate port. Route them here only so that the middleware can
     // reject them with an explanation.
-    let peers = CALLS.iter().filter(|rule| rule.whom == CallerKind::Peers);
-    let services = peers.fold(services, |services, rule| {
-        services.route(rule.call, any(async || StatusCode::NOT_FOUND))
+    let peer_rpcs = CALLS.iter().filter(|policy| policy.whom == CallerKind::Peers);
+    let services = peer_rpcs.fold(services, |services, policy| {
+        services.route(policy.call, any(async || StatusCode::NOT_FOUND))
     });
     // Wrap the context in one `Arc`, so that each request increments one reference count instead of
     // one per field.
-    services.layer(from_fn_with_state(Arc::new(ctx.clone()), call))
+    services.layer(from_fn_with_state(Arc::new(ctx.clone()), guard_rpc))
 }
 
 /// Wraps an HTTP route so that each request is checked against its policy.
@@ -52,33 +52,42 @@ pub(crate) fn route<S: Clone + Send + Sync + 'static>(
     path: &'static str,
     handler: MethodRouter<S>,
 ) -> MethodRouter<S> {
-    handler.layer(from_fn_with_state((ctx.clone(), path), visit))
+    handler.layer(from_fn_with_state((ctx.clone(), path), guard_http_request))
 }
 
-async fn call(
+async fn guard_rpc(
     State(ctx): State<Arc<AuthContext>>,
     mut request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(rule) = find(CALLS, request.uri().path()) else {
+    let Some(policy) = find(CALLS, request.uri().path()) else {
         // The client may be newer than this coordinator.
         return Status::unimplemented("this coordinator does not implement this RPC").into_http();
     };
-    let begun = Instant::now();
-    let answered = |code| ctx.counters.timings.answered(rule.name(), code, begun.elapsed());
-    let here = match enter(&ctx, rule, request.extensions()) {
-        Ok(here) => here,
+
+    let started_at = Instant::now();
+    let record_latency =
+        |code| ctx.counters.timings.answered(policy.name(), code, started_at.elapsed());
+    let admission_permit = match apply_admission_control(&ctx, policy, request.extensions()) {
+        Ok(admission_permit) => admission_permit,
         Err(status) => {
-            answered(status.code());
+            record_latency(status.code());
             return status.into_http();
         }
     };
-    let mut note = PendingAuditRecord::of(rule, &request, &ctx.audit);
-    request.extensions_mut().insert(note.told.clone());
-    let caller = match rule.whom {
-        CallerKind::Users(need) => user(&ctx, rule, need, &mut request, &mut note).await.map(Some),
-        CallerKind::UsersAndAgents(need) if !is_agent(request.extensions()) => {
-            user(&ctx, rule, need, &mut request, &mut note).await.map(Some)
+
+    let mut audit_record = PendingAuditRecord::of(policy, &request, &ctx.audit);
+    request.extensions_mut().insert(audit_record.told.clone());
+    let caller = match policy.whom {
+        CallerKind::Users(required) => {
+            authorize_rpc_user(&ctx, policy, required, &mut request, &mut audit_record)
+                .await
+                .map(Some)
+        }
+        CallerKind::UsersAndAgents(required) if !is_agent(request.extensions()) => {
+            authorize_rpc_user(&ctx, policy, required, &mut request, &mut audit_record)
+                .await
+                .map(Some)
         }
         // If the certificate is invalid from the start, the service rejects the request or allows a
         // renewal.
@@ -91,81 +100,94 @@ async fn call(
             "this RPC is only available to the cluster's coordinators, on the peer port",
         )),
     };
-    if rule.whom == CallerKind::Agents {
+
+    if policy.whom == CallerKind::Agents {
         request = request.map(|body| Body::new(SplitPrefixBody::new(body)));
     }
-    let turn = match (&here, &caller) {
-        (Some(_), Ok(_)) => turn(&ctx, &mut request).await.map(Some),
+    let processing_permit = match (&admission_permit, &caller) {
+        (Some(_), Ok(_)) => read_body_and_acquire_permit(&ctx, &mut request).await.map(Some),
         _ => Ok(None),
     };
     // The processing permit is held until the response starts.
-    let response = match caller.and_then(|caller| Ok((caller, turn?))) {
-        Ok((Some(caller), _turn)) => {
+    let response = match caller.and_then(|caller| Ok((caller, processing_permit?))) {
+        Ok((Some(caller), _processing_permit)) => {
             revocation::follow(&ctx.replicated, caller, next.run(request)).await
         }
-        Ok((None, _turn)) => next.run(request).await,
+        Ok((None, _processing_permit)) => next.run(request).await,
         Err(status) => status.into_http(),
     };
+
     let status = Status::from_header_map(response.headers());
-    answered(status.map_or(Code::Ok, |status| status.code()));
-    note.end(&ctx.audit, &AuditOutcome::for_grpc_response(response.headers()));
+    record_latency(status.map_or(Code::Ok, |status| status.code()));
+    audit_record.end(&ctx.audit, &AuditOutcome::for_grpc_response(response.headers()));
     response
 }
 
-async fn visit(
+async fn guard_http_request(
     State((ctx, path)): State<(AuthContext, &'static str)>,
     mut request: Request,
     next: Next,
 ) -> Response<Body> {
-    let Some(rule) = find(ROUTES, path) else {
+    let Some(policy) = find(ROUTES, path) else {
         return http_error::refuse(Status::permission_denied("access to this path is not allowed"));
     };
-    let _here = match enter(&ctx, rule, request.extensions()) {
-        Ok(here) => here,
+    let _admission_permit = match apply_admission_control(&ctx, policy, request.extensions()) {
+        Ok(admission_permit) => admission_permit,
         Err(status) => return http_error::refuse(status),
     };
-    let mut note = PendingAuditRecord::of(rule, &request, &ctx.audit);
-    if let Some((before, _)) = path.split_once('{') {
+
+    let mut audit_record = PendingAuditRecord::of(policy, &request, &ctx.audit);
+    if let Some((prefix, _)) = path.split_once('{') {
         // Record the path parameter: the run or the log that was requested.
-        note.subject = request.uri().path().strip_prefix(before).unwrap_or_default().to_owned();
+        audit_record.subject =
+            request.uri().path().strip_prefix(prefix).unwrap_or_default().to_owned();
     }
-    let pass = match rule.whom {
+
+    let authz = match policy.whom {
         CallerKind::Everybody => Ok(None),
-        CallerKind::Users(need) => visitor(&ctx, need, &request, &mut note).map(Some),
+        CallerKind::Users(required) => {
+            authorize_http_user(&ctx, required, &request, &mut audit_record).map(Some)
+        }
         _ => Err(Status::permission_denied("this path is not served here")),
     };
-    let pass = match pass {
-        Ok(pass) => pass,
+    let authz = match authz {
+        Ok(authz) => authz,
         Err(status) => {
             // Do not audit requests without credentials. The web UI sends them before login
             // and after its cookie expires.
             if credentials::credentials(request.headers()).is_ok() {
-                note.end(&ctx.audit, &AuditOutcome::of(&status));
+                audit_record.end(&ctx.audit, &AuditOutcome::of(&status));
             }
             return http_error::refuse(status);
         }
     };
+
     // Streaming handlers use this to recheck access.
-    if let Some(pass) = pass {
-        request.extensions_mut().insert(pass);
+    if let Some(authz) = authz {
+        request.extensions_mut().insert(authz);
     }
     let response = next.run(request).await;
     if response.extensions().get::<AuditedAsRpc>().is_some() {
         return response;
     }
+
     if let Some(principal) = login_cookie_user(&ctx, response.headers()) {
-        (note.user, note.token) = (principal.name, principal.token);
+        audit_record.user = principal.name;
+        audit_record.token = principal.token;
     }
-    note.end(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
+    audit_record.end(&ctx.audit, &AuditOutcome::for_http_status(response.status()));
     response
 }
 
 /// Returns the user whose login cookie this response sets, if any.
 fn login_cookie_user(ctx: &AuthContext, headers: &HeaderMap) -> Option<Principal> {
-    let mut given = HeaderMap::new();
-    given.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
-    authenticate_header(&ctx.replicated.local_view().state, &credentials::credentials(&given).ok()?)
-        .ok()
+    let mut request_headers = HeaderMap::new();
+    request_headers.insert(COOKIE, headers.get(SET_COOKIE)?.clone());
+    authenticate_header(
+        &ctx.replicated.local_view().state,
+        &credentials::credentials(&request_headers).ok()?,
+    )
+    .ok()
 }
 
 fn is_agent(extensions: &Extensions) -> bool {
@@ -175,30 +197,35 @@ fn is_agent(extensions: &Extensions) -> bool {
 
 /// Applies admission control to requests from users and joining hosts. Agents are exempt, and so
 /// are public routes, which are cheap.
-fn enter(
+fn apply_admission_control(
     ctx: &AuthContext,
-    rule: &RpcPolicy,
+    policy: &RpcPolicy,
     extensions: &Extensions,
 ) -> Result<Option<FairPermit>, Status> {
-    let is_counted = match rule.whom {
+    let is_limited = match policy.whom {
         CallerKind::Users(_) | CallerKind::Newcomers => true,
         CallerKind::UsersAndAgents(_) => !is_agent(extensions),
         CallerKind::Everybody | CallerKind::Agents | CallerKind::Peers => false,
     };
+
+    if !is_limited {
+        return Ok(None);
+    }
     // Only tests send requests without a peer address.
-    let Some(ip) = admission::address(extensions).filter(|_| is_counted) else { return Ok(None) };
-    if !rule.gives_back {
+    let Some(ip) = admission::address(extensions) else { return Ok(None) };
+
+    if !policy.gives_back {
         ctx.admission.check_memory()?;
     }
-    match rule.is_long {
-        true => Ok(None),
-        false => ctx.admission.enter(ip).map(Some),
-    }
+    if policy.is_long { Ok(None) } else { ctx.admission.enter(ip).map(Some) }
 }
 
 /// Reads the whole request body, then acquires a processing permit. In the other order, a client
 /// that never finishes its request would block others.
-async fn turn(ctx: &AuthContext, request: &mut Request) -> Result<OwnedSemaphorePermit, Status> {
+async fn read_body_and_acquire_permit(
+    ctx: &AuthContext,
+    request: &mut Request,
+) -> Result<OwnedSemaphorePermit, Status> {
     let body = std::mem::take(request.body_mut());
     *request.body_mut() = request_peek::whole(body).await?;
     ctx.admission.turn().await
@@ -206,92 +233,99 @@ async fn turn(ctx: &AuthContext, request: &mut Request) -> Result<OwnedSemaphore
 
 /// Authenticates and authorizes a user's gRPC request, peeking at its first message to find the
 /// required role and project.
-async fn user(
+async fn authorize_rpc_user(
     ctx: &AuthContext,
-    rule: &RpcPolicy,
-    need: RequiredRole,
+    policy: &RpcPolicy,
+    mut required: RequiredRole,
     request: &mut Request,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<StreamOwner, Status> {
     let header = request.headers().get(AUTHORIZATION).and_then(|value| value.to_str().ok());
     let header = header.ok_or_else(authentication::missing_token_error)?;
     // Authenticate before reading any of the body.
     let principal = authentication::admit(ctx, request.extensions(), header)?;
-    note.user.clone_from(&principal.name);
-    let (mut need, mut place) = (need, AuthzScope::Somewhere);
-    if rule.also.is_some()
-        || rule.subject_field > 0
-        || !rule.audit_fields.is_empty()
-        || matches!(need.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
+    audit_record.user.clone_from(&principal.name);
+
+    let mut scope = AuthzScope::Somewhere;
+    if policy.also.is_some()
+        || policy.subject_field > 0
+        || !policy.audit_fields.is_empty()
+        || matches!(required.scope, RoleScope::Project | RoleScope::ProjectOrAll(_))
     {
         let body = std::mem::take(request.body_mut());
         let (message, body) = request_peek::message(body).await?;
         *request.body_mut() = body;
-        if rule.subject_field > 0 {
-            note.subject = request_peek::text(&message, rule.subject_field)?.to_owned();
+
+        if policy.subject_field > 0 {
+            audit_record.subject = request_peek::text(&message, policy.subject_field)?.to_owned();
         }
-        note.asked = audit_fields::format_fields(&message, rule.audit_fields)?;
-        if let Some(also) = rule.also
-            && request_peek::is_set(&message, also.field)?
+        audit_record.asked = audit_fields::format_fields(&message, policy.audit_fields)?;
+
+        if let Some(conditional) = policy.also
+            && request_peek::is_set(&message, conditional.field)?
         {
-            need = also.need;
+            required = conditional.need;
         }
-        place = match need.scope {
-            RoleScope::Project => AuthzScope::Project(project(request_peek::text(&message, 1)?)?),
+        scope = match required.scope {
+            RoleScope::Project => {
+                AuthzScope::Project(parse_project(request_peek::text(&message, 1)?)?)
+            }
             RoleScope::ProjectOrAll(field) => match request_peek::text(&message, field)? {
                 "" => AuthzScope::All,
-                text => AuthzScope::Project(project(text)?),
+                text => AuthzScope::Project(parse_project(text)?),
             },
-            RoleScope::All | RoleScope::Somewhere => place,
+            RoleScope::All | RoleScope::Somewhere => scope,
         };
     }
-    if need.scope == RoleScope::All {
-        place = AuthzScope::All;
+    if required.scope == RoleScope::All {
+        scope = AuthzScope::All;
     }
-    let pass = pass(principal.token, need, place, note);
-    pass.permit(&ctx.replicated.local_view().state)?;
-    note.is_let_in = true;
-    Ok(StreamOwner::User(pass))
+
+    authorize(ctx, principal.token, required, scope, audit_record).map(StreamOwner::User)
 }
 
 /// Authenticates and authorizes a user's HTTP request.
-fn visitor(
+fn authorize_http_user(
     ctx: &AuthContext,
-    need: RequiredRole,
+    required: RequiredRole,
     request: &Request,
-    note: &mut PendingAuditRecord,
+    audit_record: &mut PendingAuditRecord,
 ) -> Result<AuthzContext, Status> {
     let header = credentials::credentials(request.headers())?;
     let principal = authentication::admit(ctx, request.extensions(), &header)?;
-    note.user = principal.name;
-    let place = match need.scope {
+    audit_record.user = principal.name;
+
+    let scope = match required.scope {
         RoleScope::Project | RoleScope::ProjectOrAll(_) => {
-            AuthzScope::Project(project(&asked(request.uri())?)?)
+            AuthzScope::Project(parse_project(&project_parameter(request.uri())?)?)
         }
         RoleScope::All => AuthzScope::All,
         RoleScope::Somewhere => AuthzScope::Somewhere,
     };
-    let pass = pass(principal.token, need, place, note);
-    pass.permit(&ctx.replicated.local_view().state)?;
-    note.is_let_in = true;
-    Ok(pass)
+    authorize(ctx, principal.token, required, scope, audit_record)
 }
 
-fn pass(
+/// Checks that `token` has the required role in `scope`, and fills in the audit record.
+fn authorize(
+    ctx: &AuthContext,
     token: String,
-    need: RequiredRole,
-    place: AuthzScope,
-    note: &mut PendingAuditRecord,
-) -> AuthzContext {
-    if let AuthzScope::Project(project) = &place {
-        note.project = project.to_string();
+    required: RequiredRole,
+    scope: AuthzScope,
+    audit_record: &mut PendingAuditRecord,
+) -> Result<AuthzContext, Status> {
+    if let AuthzScope::Project(project) = &scope {
+        audit_record.project = project.to_string();
     }
-    note.token.clone_from(&token);
-    AuthzContext { token, role: need.role, place }
+    audit_record.token.clone_from(&token);
+
+    let authz = AuthzContext { token, role: required.role, place: scope };
+    authz.permit(&ctx.replicated.local_view().state)?;
+    audit_record.is_let_in = true;
+    Ok(authz)
 }
 
 /// Returns the `project` query parameter of `uri`.
-fn asked(uri: &Uri) -> Result<String, Status> {
+fn project_parameter(uri: &Uri) -> Result<String, Status> {
     #[derive(Deserialize)]
     struct ProjectParam {
         #[serde(default)]
@@ -302,7 +336,7 @@ fn asked(uri: &Uri) -> Result<String, Status> {
 }
 
 /// Parses a project name. An empty name means `default`, as it does in the services.
-fn project(text: &str) -> Result<ProjectName, Status> {
+fn parse_project(text: &str) -> Result<ProjectName, Status> {
     match text {
         "" => Ok(ProjectName::default_project()),
         text => ProjectName::new(text).map_err(|error| Status::invalid_argument(error.to_string())),

@@ -25,37 +25,42 @@ pub(super) async fn message(body: Body) -> Result<(Bytes, Body), Status> {
 
 /// Buffers the entire body of a unary request.
 pub(super) async fn whole(body: Body) -> Result<Body, Status> {
-    let late = |_| {
+    let timed_out = |_| {
         Status::deadline_exceeded(format!(
             "timed out after {BODY_TIMEOUT:?} waiting for the request body"
         ))
     };
-    let said = Limited::new(body, PREFIX + MESSAGE_BYTES_MAX).collect();
-    let said = tokio::time::timeout(BODY_TIMEOUT, said).await.map_err(late)?;
-    said.map(Body::new).map_err(|error| match error.is::<LengthLimitError>() {
-        true => Status::out_of_range(format!(
-            "the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
-        )),
-        false => Status::cancelled(format!("failed to read the request body: {error}")),
+    let collect = Limited::new(body, PREFIX + MESSAGE_BYTES_MAX).collect();
+    let collected = tokio::time::timeout(BODY_TIMEOUT, collect).await.map_err(timed_out)?;
+
+    collected.map(Body::new).map_err(|error| {
+        if error.is::<LengthLimitError>() {
+            Status::out_of_range(format!(
+                "the message exceeds the limit of {MESSAGE_BYTES_MAX} bytes"
+            ))
+        } else {
+            Status::cancelled(format!("failed to read the request body: {error}"))
+        }
     })
 }
 
-async fn read_message_with_timeout(body: Body, limit: Duration) -> Result<(Bytes, Body), Status> {
-    let late = |_| {
+async fn read_message_with_timeout(body: Body, timeout: Duration) -> Result<(Bytes, Body), Status> {
+    let timed_out = |_| {
         Status::deadline_exceeded(format!(
-            "timed out after {limit:?} waiting for the first message"
+            "timed out after {timeout:?} waiting for the first message"
         ))
     };
-    tokio::time::timeout(limit, read(body)).await.map_err(late)?
+    tokio::time::timeout(timeout, read_first_message(body)).await.map_err(timed_out)?
 }
 
-async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
-    let mut held = BytesMut::new();
+async fn read_first_message(mut body: Body) -> Result<(Bytes, Body), Status> {
+    let mut buffered = BytesMut::new();
     let end = loop {
-        let end = end(&held)?;
-        if end.is_some_and(|end| held.len() >= end) {
+        let end = message_end(&buffered)?;
+        if end.is_some_and(|end| buffered.len() >= end) {
             break end;
         }
+
         let frame = match body.frame().await {
             Some(frame) => frame.map_err(|error| {
                 Status::cancelled(format!("failed to read the request's first message: {error}"))
@@ -64,23 +69,25 @@ async fn read(mut body: Body) -> Result<(Bytes, Body), Status> {
         };
         // A non-data frame (trailers) ends the body.
         let Ok(data) = frame.into_data() else { break None };
-        held.extend_from_slice(&data);
+        buffered.extend_from_slice(&data);
     };
-    let held = held.freeze();
-    let message = end.map_or_else(Bytes::new, |end| held.slice(PREFIX..end));
-    Ok((message, Body::new(ReplayBody { held, rest: body })))
+
+    let buffered = buffered.freeze();
+    let message = end.map_or_else(Bytes::new, |end| buffered.slice(PREFIX..end));
+    Ok((message, Body::new(ReplayBody { buffered, rest: body })))
 }
 
 /// Returns the end offset of the first message, or `None` if its prefix is incomplete.
-fn end(held: &[u8]) -> Result<Option<usize>, Status> {
-    let Some((prefix, _)) = held.split_first_chunk::<PREFIX>() else { return Ok(None) };
-    let [compressed, a, b, c, d] = *prefix;
+fn message_end(buffered: &[u8]) -> Result<Option<usize>, Status> {
+    let Some((prefix, _)) = buffered.split_first_chunk::<PREFIX>() else { return Ok(None) };
+    let [compressed, length_bytes @ ..] = *prefix;
     if compressed != 0 {
         // No service accepts compressed messages, and a message that cannot be read cannot be
         // authorized.
         return Err(Status::unimplemented("compressed messages are not supported"));
     }
-    let length = u32::from_be_bytes([a, b, c, d]) as usize;
+
+    let length = u32::from_be_bytes(length_bytes) as usize;
     if length > MESSAGE_BYTES_MAX {
         return Err(Status::out_of_range(format!(
             "the message is {length} bytes, over the limit of {MESSAGE_BYTES_MAX}"
@@ -91,7 +98,7 @@ fn end(held: &[u8]) -> Result<Option<usize>, Status> {
 
 /// A body that replays the bytes already read, then continues with the rest.
 struct ReplayBody {
-    held: Bytes,
+    buffered: Bytes,
     rest: Body,
 }
 
@@ -104,14 +111,14 @@ impl hyper::body::Body for ReplayBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        if !this.held.is_empty() {
-            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.held)))));
+        if !this.buffered.is_empty() {
+            return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut this.buffered)))));
         }
         Pin::new(&mut this.rest).poll_frame(cx)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.held.is_empty() && self.rest.is_end_stream()
+        self.buffered.is_empty() && self.rest.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
@@ -127,7 +134,7 @@ pub(super) enum ProtoFieldValue<'a> {
     Other,
 }
 
-fn garbled() -> Status {
+fn decode_error() -> Status {
     Status::invalid_argument("failed to decode the message")
 }
 
@@ -137,56 +144,49 @@ pub(super) fn field(
     mut message: &[u8],
     number: u32,
 ) -> Result<Option<ProtoFieldValue<'_>>, Status> {
-    let mut found = None;
+    let mut last_value = None;
     while !message.is_empty() {
         let key = varint(&mut message)?;
         let value = match key & 7 {
             0 => ProtoFieldValue::Number(varint(&mut message)?),
             1 => skip(&mut message, 8)?,
             2 => {
-                let length = usize::try_from(varint(&mut message)?).map_err(|_| garbled())?;
-                let bytes = message.get(..length).ok_or_else(garbled)?;
+                let length = usize::try_from(varint(&mut message)?).map_err(|_| decode_error())?;
+                let bytes = message.get(..length).ok_or_else(decode_error)?;
                 message.advance(length);
                 ProtoFieldValue::Bytes(bytes)
             }
             5 => skip(&mut message, 4)?,
             // Protobuf groups are obsolete and not used in this protocol.
-            _ => return Err(garbled()),
+            _ => return Err(decode_error()),
         };
         if key >> 3 == u64::from(number) {
-            found = Some(value);
+            last_value = Some(value);
         }
     }
-    Ok(found)
+    Ok(last_value)
 }
 
 fn skip<'a>(message: &mut &'a [u8], length: usize) -> Result<ProtoFieldValue<'a>, Status> {
     if message.len() < length {
-        return Err(garbled());
+        return Err(decode_error());
     }
     message.advance(length);
     Ok(ProtoFieldValue::Other)
 }
 
 fn varint(message: &mut &[u8]) -> Result<u64, Status> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first().ok_or_else(garbled)?;
-        *message = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Ok(value);
-        }
-    }
-    Err(garbled())
+    prost::encoding::decode_varint(message).map_err(|_| decode_error())
 }
 
 /// Returns string field `number`, or an empty string if it is absent.
 pub(super) fn text(message: &[u8], number: u32) -> Result<&str, Status> {
     match field(message, number)? {
         None => Ok(""),
-        Some(ProtoFieldValue::Bytes(bytes)) => std::str::from_utf8(bytes).map_err(|_| garbled()),
-        Some(_) => Err(garbled()),
+        Some(ProtoFieldValue::Bytes(bytes)) => {
+            std::str::from_utf8(bytes).map_err(|_| decode_error())
+        }
+        Some(_) => Err(decode_error()),
     }
 }
 

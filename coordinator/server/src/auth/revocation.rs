@@ -37,21 +37,24 @@ impl StreamOwner {
     pub(crate) fn connection_owner(extensions: &Extensions) -> Option<Self> {
         let info = extensions.get::<ConnectInfo>()?;
         let ClientIdentity::Agent { node, fingerprint } = &info.identity else { return None };
-        let (node, fingerprint) = (node.clone(), *fingerprint);
-        Some(Self::Agent { node, fingerprint, not_after_ms: info.not_after_ms })
+        Some(Self::Agent {
+            node: node.clone(),
+            fingerprint: *fingerprint,
+            not_after_ms: info.not_after_ms,
+        })
     }
 
     /// Checks that the request may continue. The secret was verified when the request started.
     pub(crate) fn check(&self, replicated: &ReplicatedState, now_ms: u64) -> Result<(), Status> {
         let view = replicated.local_view();
         match self {
-            Self::User(pass) => pass.permit(&view.state),
+            Self::User(authz) => authz.permit(&view.state),
             Self::Agent { node, fingerprint, not_after_ms } => {
                 // A certificate that had expired before the request started may still renew; the
                 // service decides that.
-                let is_over = not_after_ms.is_some_and(|end| now_ms > end);
-                let known = view.state.nodes.get(node);
-                if !is_over && known.is_some_and(|one| one.fingerprint == *fingerprint) {
+                let is_expired = not_after_ms.is_some_and(|expiry_ms| now_ms > expiry_ms);
+                let enrolled = view.state.nodes.get(node);
+                if !is_expired && enrolled.is_some_and(|node| node.fingerprint == *fingerprint) {
                     return Ok(());
                 }
                 Err(Status::unauthenticated(format!(
@@ -62,7 +65,7 @@ impl StreamOwner {
     }
 
     /// Waits until the caller loses access, and returns the error to send.
-    async fn revoked(&self, replicated: &ReplicatedState) -> Status {
+    async fn wait_for_revocation(&self, replicated: &ReplicatedState) -> Status {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if let Err(status) = self.check(replicated, wall_ms()) {
@@ -72,25 +75,32 @@ impl StreamOwner {
     }
 }
 
-/// Runs the handler future `answer`, rechecking the caller's access until the response ends.
+/// Runs `handler`, rechecking the caller's access until the response ends.
 pub(crate) async fn follow(
     replicated: &ReplicatedState,
     caller: StreamOwner,
-    answer: impl Future<Output = Response<Body>>,
+    handler: impl Future<Output = Response<Body>>,
 ) -> Response<Body> {
     let response = tokio::select! {
         // Poll the handler first, so that an immediate response needs no timer.
         biased;
         // On revocation the handler is dropped, as if the client had disconnected.
-        response = answer => response,
-        status = caller.revoked(replicated) => return status.into_http(),
+        response = handler => response,
+        status = caller.wait_for_revocation(replicated) => return status.into_http(),
     };
     if response.body().is_end_stream() {
         return response;
     }
+
     response.map(|inner| {
-        let (replicated, due) = (replicated.clone(), Instant::now() + POLL_INTERVAL);
-        Body::new(RevocableBody { inner, caller, replicated, due, timer: None, over: false })
+        Body::new(RevocableBody {
+            inner,
+            caller,
+            replicated: replicated.clone(),
+            next_check_at: Instant::now() + POLL_INTERVAL,
+            timer: None,
+            has_ended: false,
+        })
     })
 }
 
@@ -100,16 +110,16 @@ struct RevocableBody {
     caller: StreamOwner,
     replicated: ReplicatedState,
     /// Time of the next access check.
-    due: Instant,
+    next_check_at: Instant,
     /// Wakes an idle stream for the next check.
     timer: Option<Pin<Box<Sleep>>>,
-    over: bool,
+    has_ended: bool,
 }
 
 impl RevocableBody {
     /// Ends the body, and returns the trailers that carry `status`.
     fn end(&mut self, status: &Status) -> Result<Frame<Bytes>, axum::Error> {
-        self.over = true;
+        self.has_ended = true;
         self.inner = Body::empty();
         let mut trailers = HeaderMap::new();
         status.add_header(&mut trailers).map_err(axum::Error::new)?;
@@ -126,23 +136,26 @@ impl hyper::body::Body for RevocableBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        if this.over {
+        if this.has_ended {
             return Poll::Ready(None);
         }
+
         loop {
             let now = Instant::now();
-            if now >= this.due {
+            if now >= this.next_check_at {
                 // Check here so that a stream that is never idle is checked too.
-                (this.due, this.timer) = (now + POLL_INTERVAL, None);
+                this.next_check_at = now + POLL_INTERVAL;
+                this.timer = None;
                 if let Err(status) = this.caller.check(&this.replicated, wall_ms()) {
                     return Poll::Ready(Some(this.end(&status)));
                 }
             }
+
             if let Poll::Ready(frame) = Pin::new(&mut this.inner).poll_frame(cx) {
                 return Poll::Ready(frame);
             }
-            let due = this.due;
-            let timer = this.timer.get_or_insert_with(|| Box::pin(sleep_until(due)));
+            let next_check_at = this.next_check_at;
+            let timer = this.timer.get_or_insert_with(|| Box::pin(sleep_until(next_check_at)));
             if timer.as_mut().poll(cx).is_pending() {
                 return Poll::Pending;
             }
@@ -150,7 +163,7 @@ impl hyper::body::Body for RevocableBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.over || self.inner.is_end_stream()
+        self.has_ended || self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -15,33 +15,34 @@ use super::request_peek::PREFIX;
 /// with the prefix. For a message in a single frame that is twice its length. The buffer is kept
 /// until the stream ends, which for each agent can be months.
 pub(super) struct SplitPrefixBody {
-    rest: Body,
+    inner: Body,
     /// Bytes received but not yet yielded.
-    held: Bytes,
+    buffered: Bytes,
     is_prefix: bool,
     /// Bytes left in the current prefix or message.
-    left: usize,
+    remaining_bytes: usize,
     /// The message length, accumulated from the prefix bytes seen so far.
     length: u32,
 }
 
 impl SplitPrefixBody {
-    pub(super) fn new(rest: Body) -> Self {
-        Self { rest, held: Bytes::new(), is_prefix: true, left: PREFIX, length: 0 }
+    pub(super) fn new(inner: Body) -> Self {
+        Self { inner, buffered: Bytes::new(), is_prefix: true, remaining_bytes: PREFIX, length: 0 }
     }
 
     /// Takes the buffered bytes up to the end of the current prefix or message.
-    fn piece(&mut self) -> Bytes {
-        let piece = self.held.split_to(self.left.min(self.held.len()));
-        self.left -= piece.len();
+    fn take_piece(&mut self) -> Bytes {
+        let piece = self.buffered.split_to(self.remaining_bytes.min(self.buffered.len()));
+        self.remaining_bytes -= piece.len();
+
         if self.is_prefix {
             // The length is the prefix's last four bytes; earlier bytes are shifted out.
-            let more = |length: u32, byte: &u8| (length << 8) | u32::from(*byte);
-            self.length = piece.iter().fold(self.length, more);
+            let append_byte = |length: u32, byte: &u8| (length << 8) | u32::from(*byte);
+            self.length = piece.iter().fold(self.length, append_byte);
         }
-        if self.left == 0 {
+        if self.remaining_bytes == 0 {
             self.is_prefix = !self.is_prefix || self.length == 0;
-            self.left = if self.is_prefix { PREFIX } else { self.length as usize };
+            self.remaining_bytes = if self.is_prefix { PREFIX } else { self.length as usize };
         }
         piece
     }
@@ -56,20 +57,20 @@ impl hyper::body::Body for SplitPrefixBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        while this.held.is_empty() {
-            match ready!(Pin::new(&mut this.rest).poll_frame(cx)) {
+        while this.buffered.is_empty() {
+            match ready!(Pin::new(&mut this.inner).poll_frame(cx)) {
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => this.held = data,
+                    Ok(data) => this.buffered = data,
                     Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
                 },
-                ended => return Poll::Ready(ended),
+                end_or_error => return Poll::Ready(end_or_error),
             }
         }
-        Poll::Ready(Some(Ok(Frame::data(this.piece()))))
+        Poll::Ready(Some(Ok(Frame::data(this.take_piece()))))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.held.is_empty() && self.rest.is_end_stream()
+        self.buffered.is_empty() && self.inner.is_end_stream()
     }
 }
 

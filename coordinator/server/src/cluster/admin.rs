@@ -24,11 +24,11 @@ use crate::admission::disks::OK;
 use crate::grpc_status::status;
 
 /// A peer counts as silent after this long. Healthy peers send several messages per second.
-const SILENT_MS: u64 = 3_000;
+const SILENCE_THRESHOLD_MS: u64 = 3_000;
 /// How long to wait for a removal before asking the caller to retry.
-const LEAVE_MAX: Duration = Duration::from_secs(10);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a peer to renew its certificates.
-const RENEW_MAX: Duration = Duration::from_secs(15);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(15);
 /// Polling interval for Raft membership.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,7 +49,7 @@ pub(crate) fn peer_id(text: &str) -> Result<u64, Status> {
 /// that yet.
 pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
     let clocks = ctx.replicated.clocks();
-    peer == ctx.group.peer || clocks.silence_ms(peer, clocks.now()) <= SILENT_MS
+    peer == ctx.group.peer || clocks.silence_ms(peer, clocks.now()) <= SILENCE_THRESHOLD_MS
 }
 
 /// Returns how long `peer` has been silent, if messages from it are overdue.
@@ -59,14 +59,14 @@ pub(super) fn is_heard(ctx: &ClusterContext, peer: u64) -> bool {
 fn silence_ms(replicated: &ReplicatedState, status: &PeerStatus, peer: u64) -> Option<u64> {
     let clocks = replicated.clocks();
     let silent_ms = clocks.silence_ms(peer, clocks.now());
-    let awaited_ms = match (status.role, status.leader) {
+    let overdue_ms = match (status.role, status.leader) {
         (RaftRole::Leader, _) => silent_ms,
         (RaftRole::Follower | RaftRole::Candidate, Some(_)) => 0,
         (RaftRole::Follower | RaftRole::Candidate, None) => {
             silent_ms.min(replicated.leaderless_ms())
         }
     };
-    Some(awaited_ms).filter(|ms| *ms > SILENT_MS && PeerId(peer) != status.identity.peer)
+    Some(overdue_ms).filter(|ms| *ms > SILENCE_THRESHOLD_MS && PeerId(peer) != status.identity.peer)
 }
 
 fn has_known_leader(status: &PeerStatus) -> bool {
@@ -78,11 +78,11 @@ fn has_known_leader(status: &PeerStatus) -> bool {
 pub(crate) fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String> {
     let status = replicated.status();
     let voters = &status.members.voters;
-    let is_heard = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
-    let heard = voters.iter().filter(is_heard).count();
-    (!has_known_leader(&status) && heard <= voters.len() / 2).then(|| {
+    let is_reachable = |id: &&u64| silence_ms(replicated, &status, **id).is_none();
+    let reachable = voters.iter().filter(is_reachable).count();
+    (!has_known_leader(&status) && reachable <= voters.len() / 2).then(|| {
         format!(
-            "no quorum: this coordinator can reach {heard} of {} voters, including itself, so no changes \
+            "no quorum: this coordinator can reach {reachable} of {} voters, including itself, so no changes \
              are possible; restart the others or restore connectivity to them; only if they are permanently \
              lost, run `runyard cluster recover` to continue with this one alone",
             voters.len()
@@ -92,45 +92,59 @@ pub(crate) fn quorum_loss_message(replicated: &ReplicatedState) -> Option<String
 
 /// Returns the learner that will not be promoted until a third coordinator joins, even if it has
 /// caught up. A cluster with two voters cannot survive the loss of either.
-fn waiting(replicated: &ReplicatedState, state: &State, status: &PeerStatus) -> Option<u64> {
+fn waiting_learner(
+    replicated: &ReplicatedState,
+    state: &State,
+    status: &PeerStatus,
+) -> Option<u64> {
     let members = &status.members;
-    let is_heard = |id: &&u64| silence_ms(replicated, status, **id).is_none();
-    let mut heard = members.learners.iter().filter(is_heard);
-    let (first, second) = (heard.next()?, heard.next());
-    let waits = members.voters.len() == 1 && second.is_none() && !allows_two(state, members);
-    waits.then_some(*first)
+    let is_reachable = |id: &&u64| silence_ms(replicated, status, **id).is_none();
+    let mut reachable = members.learners.iter().filter(is_reachable);
+    let first = reachable.next()?;
+    let second = reachable.next();
+    let must_wait = members.voters.len() == 1 && second.is_none() && !allows_two(state, members);
+    must_wait.then_some(*first)
 }
 
 /// Returns the health of those `peers` that have reported recently.
-fn healths(ctx: &ClusterContext, peers: impl Iterator<Item = u64>) -> BTreeMap<u64, PeerHealth> {
+fn recent_healths(
+    ctx: &ClusterContext,
+    peers: impl Iterator<Item = u64>,
+) -> BTreeMap<u64, PeerHealth> {
     let now = Instant::now();
-    let of = |id: u64| match (&ctx.links, id == ctx.group.peer) {
-        (_, true) => Some(PeerHealth::own(&ctx.replicated.status(), &ctx.disks)),
-        (Some(links), false) => links.told().of(id, now),
-        (None, false) => None,
+    let health_of = |id: u64| {
+        if id == ctx.group.peer {
+            Some(PeerHealth::own(&ctx.replicated.status(), &ctx.disks))
+        } else {
+            ctx.links.as_ref()?.told().of(id, now)
+        }
     };
-    peers.filter_map(|id| Some((id, of(id)?))).collect()
+    peers.filter_map(|id| Some((id, health_of(id)?))).collect()
 }
 
 /// Returns the status of every coordinator that has ever been in the cluster, ordered by ID.
 pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
-    let (view, status) = (ctx.replicated.local_view(), ctx.replicated.status());
+    let view = ctx.replicated.local_view();
+    let status = ctx.replicated.status();
     let clocks = ctx.replicated.clocks();
-    let wall = TimestampMs(wall_ms());
+    let wall_time = TimestampMs(wall_ms());
     let offsets = clocks.offsets(ctx.group.peer, clocks.now());
     let mut peers = view.state.peers.clone();
     if !peers.contains_key(&ctx.group.peer) {
-        peers.insert_mut(ctx.group.peer, alone(&ctx.group));
+        peers.insert_mut(ctx.group.peer, standalone_peer(&ctx.group));
     }
-    let staying = peers.iter().filter(|(_, peer)| !peer.removed);
-    let healths = healths(ctx, staying.map(|(id, _)| *id));
-    let waiting = waiting(&ctx.replicated, &view.state, &status);
-    let newest = healths.values().map(|health| health.applied_index).max().unwrap_or_default();
-    let silence_ms = |id: u64, peer: &Peer| {
-        let is_awaited = !peer.removed && peer.halted_at == 0;
-        is_awaited.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
+
+    let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
+    let healths = recent_healths(ctx, remaining.map(|(id, _)| *id));
+    let waiting_learner = waiting_learner(&ctx.replicated, &view.state, &status);
+    let newest_index =
+        healths.values().map(|health| health.applied_index).max().unwrap_or_default();
+
+    let silence_of = |id: u64, peer: &Peer| {
+        let should_be_running = !peer.removed && peer.halted_at == 0;
+        should_be_running.then(|| silence_ms(&ctx.replicated, &status, id)).flatten()
     };
-    let role = |id: u64, peer: &Peer| match (peer.removed, status.members.has(PeerId(id))) {
+    let role_of = |id: u64, peer: &Peer| match (peer.removed, status.members.has(PeerId(id))) {
         // Its vote may still be needed, and an operator who saw `removed` might stop it.
         (true, true) => "leaving",
         (true, false) => "removed",
@@ -140,78 +154,97 @@ pub(crate) fn views(ctx: &ClusterContext) -> Vec<PeerView> {
         (false, true) if status.members.deciding().contains(&id) => "voter",
         (false, true) => "learner",
     };
-    let is_put_back = |id| ctx.links.as_ref().is_some_and(|links| links.heard().is_behind(id));
-    let is_untimely = |id| ctx.links.as_ref().is_some_and(|links| links.is_untimely(id));
+    let is_rolled_back =
+        |id| ctx.links.as_ref().is_some_and(|transport| transport.heard().is_behind(id));
+    let has_certificate_time_error =
+        |id| ctx.links.as_ref().is_some_and(|transport| transport.is_untimely(id));
     // Ignore a replacement whose token expired unused.
-    let replacement = |peer: &Peer| {
+    let replacement_of = |peer: &Peer| {
         let replacement = peer.replacement.clone()?;
         let token = view.state.tokens.get(&replacement.token);
-        let may_come = token.is_some_and(|token| token.why_over(wall).is_none());
-        (replacement.by.is_some() || may_come).then_some(replacement)
+        let may_join = token.is_some_and(|token| token.why_over(wall_time).is_none());
+        (replacement.by.is_some() || may_join).then_some(replacement)
     };
-    let shown = |(id, peer): (&u64, &Peer)| {
-        let (silent_ms, replacement) = (silence_ms(*id, peer), replacement(peer));
-        let (off_ms, health) = (offsets.get(id).copied(), healths.get(id));
-        let place = place(*id, replacement.is_some());
+
+    let view_of = |(id, peer): (&u64, &Peer)| {
+        let silent_ms = silence_of(*id, peer);
+        let replacement = replacement_of(peer);
+        let skew_ms = offsets.get(id).copied();
+        let health = healths.get(id);
+        let advice = replacement_advice(*id, replacement.is_some());
+
         PeerView {
             id: format!("{id:016x}"),
-            role: role(*id, peer).to_owned(),
+            role: role_of(*id, peer).to_owned(),
             address: peer.address.clone(),
             addresses: peer.addresses.clone(),
             version: peer.version.clone(),
             state_version: peer.max_state_version(),
-            clock_off_ms: off_ms.filter(|_| !peer.removed && silent_ms.is_none()),
+            clock_off_ms: if !peer.removed && silent_ms.is_none() { skew_ms } else { None },
             trouble: match silent_ms {
-                _ if !peer.removed && is_put_back(*id) => put_back(&place),
-                Some(silent_ms) if is_untimely(*id) => untimely(silent_ms),
+                _ if !peer.removed && is_rolled_back(*id) => rolled_back_message(&advice),
+                Some(silent_ms) if has_certificate_time_error(*id) => {
+                    certificate_time_message(silent_ms)
+                }
                 // A coordinator announces its addresses as soon as it starts.
                 Some(_) if peer.addresses.is_empty() => NOT_STARTED.to_owned(),
-                Some(silent_ms) if has_known_leader(&status) => lost(silent_ms, &place),
+                Some(silent_ms) if has_known_leader(&status) => {
+                    unreachable_message(silent_ms, &advice)
+                }
                 // The remedy is given once for the whole cluster; see `quorum_loss_message`.
                 Some(silent_ms) => format!("unreachable for {} s", silent_ms / 1_000),
-                None => trouble(peer, off_ms.unwrap_or_default(), health, &place),
+                None => describe_problems(peer, skew_ms.unwrap_or_default(), health, &advice),
             },
             silent_ms,
             applied_index: health.map(|health| health.applied_index),
-            behind: health.map(|health| newest - health.applied_index),
+            behind: health.map(|health| newest_index - health.applied_index),
             log_disk: health.and_then(|health| health.log_disk.clone()),
             blobs_disk: health.and_then(|health| health.blobs_disk.clone()),
             successor: replacement.map(|replacement| {
                 replacement.by.map(|by| format!("{by:016x}")).unwrap_or_default()
             }),
-            waits_for: if waiting == Some(*id) { "a third".to_owned() } else { String::new() },
+            waits_for: if waiting_learner == Some(*id) {
+                "a third".to_owned()
+            } else {
+                String::new()
+            },
         }
     };
-    peers.iter().map(shown).collect()
+    peers.iter().map(view_of).collect()
 }
 
 /// Returns the record for a coordinator that has always been standalone, and so is not in the
 /// replicated state.
-fn alone(group: &ClusterIdentity) -> Peer {
-    let (addresses, version) = (group.addresses.clone(), VERSION.to_owned());
-    Peer { addresses, version, state_version: STATE_VERSION, ..Peer::default() }
-}
-
-/// Returns advice on replacing a peer, or says that a replacement is pending.
-fn place(id: u64, is_replaced: bool) -> String {
-    match is_replaced {
-        true => "its replacement is pending".to_owned(),
-        false => format!("replace it with `runyard cluster replace {id:016x}`"),
+fn standalone_peer(cluster: &ClusterIdentity) -> Peer {
+    Peer {
+        addresses: cluster.addresses.clone(),
+        version: VERSION.to_owned(),
+        state_version: STATE_VERSION,
+        ..Peer::default()
     }
 }
 
-fn put_back(place: &str) -> String {
-    format!("its disk was rolled back to an older state, so it no longer participates: {place}")
+/// Returns advice on replacing a peer, or says that a replacement is pending.
+fn replacement_advice(id: u64, is_replaced: bool) -> String {
+    if is_replaced {
+        "its replacement is pending".to_owned()
+    } else {
+        format!("replace it with `runyard cluster replace {id:016x}`")
+    }
 }
 
-fn lost(silence_ms: u64, place: &str) -> String {
+fn rolled_back_message(advice: &str) -> String {
+    format!("its disk was rolled back to an older state, so it no longer participates: {advice}")
+}
+
+fn unreachable_message(silence_ms: u64, advice: &str) -> String {
     let seconds = silence_ms / 1_000;
-    format!("unreachable for {seconds} s: restart it; if its disk is lost, {place}")
+    format!("unreachable for {seconds} s: restart it; if its disk is lost, {advice}")
 }
 
 /// Returns the message for a peer that is silent because a certificate is outside its validity
 /// period. The peer may be healthy, so this advises against replacing it right away.
-fn untimely(silence_ms: u64) -> String {
+fn certificate_time_message(silence_ms: u64) -> String {
     format!(
         "unreachable for {} s because a certificate is expired or not yet valid: compare its clock with the \
          others' before you replace it; see docs/guide/recover.md, \"Fix clock skew\"",
@@ -220,47 +253,62 @@ fn untimely(silence_ms: u64) -> String {
 }
 
 /// Describes a peer's problems and their remedies. Empty if there are none.
-fn trouble(peer: &Peer, off_ms: i64, health: Option<&PeerHealth>, place: &str) -> String {
+fn describe_problems(
+    peer: &Peer,
+    skew_ms: i64,
+    health: Option<&PeerHealth>,
+    advice: &str,
+) -> String {
     if peer.removed {
         return String::new();
     }
     if peer.halted_at > 0 {
         return format!(
-            "it halted because its state diverged from the others' at index {}: {place}",
+            "it halted because its state diverged from the others' at index {}: {advice}",
             peer.halted_at
         );
     }
-    let clock = (off_ms.abs() > OFF_MS_MAX).then(|| {
+
+    let clock_problem = (skew_ms.abs() > OFF_MS_MAX).then(|| {
         format!(
             "its clock is {}: if a majority agrees on the time, it will not lead until this is fixed; check \
              NTP on its host",
-            describe_skew(off_ms)
+            describe_skew(skew_ms)
         )
     });
-    let room = health.and_then(|health| health.log_disk.as_ref());
-    let disk = room.filter(|room| room.state != OK).map(|_| {
+    let wal_disk = health.and_then(|health| health.log_disk.as_ref());
+    let disk_problem = wal_disk.filter(|wal_disk| wal_disk.state != OK).map(|_| {
         "its WAL disk is full: free up disk space, and it will resume automatically".to_owned()
     });
-    [clock, disk].into_iter().flatten().collect::<Vec<_>>().join("; ")
+    [clock_problem, disk_problem].into_iter().flatten().collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the reason why voter `peer` cannot be removed, if the remaining reachable voters would
 /// lack a quorum. The cluster could then commit nothing, not even a new member.
-fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<String> {
+fn removal_obstacle(
+    replicated: &ReplicatedState,
+    peer: u64,
+    allow_two_voters: bool,
+) -> Option<String> {
     let status = replicated.status();
-    let (leaving, stay): (Vec<u64>, Vec<u64>) =
+    let (leaving, remaining_voters): (Vec<u64>, Vec<u64>) =
         status.members.voters.iter().partition(|voter| **voter == peer);
-    if stay.len() == 2 && !wants_two {
+    if remaining_voters.len() == 2 && !allow_two_voters {
         // The leader becomes the only voter.
         return None;
     }
-    let silent = stay.iter().find(|id| silence_ms(replicated, &status, **id).is_some())?;
-    let heard = stay.iter().filter(|id| silence_ms(replicated, &status, **id).is_none()).count();
-    (!leaving.is_empty() && heard <= stay.len() / 2).then(|| {
+
+    let silent_voter =
+        remaining_voters.iter().find(|id| silence_ms(replicated, &status, **id).is_some())?;
+    let reachable = remaining_voters
+        .iter()
+        .filter(|id| silence_ms(replicated, &status, **id).is_none())
+        .count();
+    (!leaving.is_empty() && reachable <= remaining_voters.len() / 2).then(|| {
         format!(
-            "of the {} remaining voters only {heard} would be reachable, which is not a quorum; start or \
-             remove {silent:016x} first",
-            stay.len()
+            "of the {} remaining voters only {reachable} would be reachable, which is not a quorum; start or \
+             remove {silent_voter:016x} first",
+            remaining_voters.len()
         )
     })
 }
@@ -268,11 +316,11 @@ fn wanted(replicated: &ReplicatedState, peer: u64, wants_two: bool) -> Option<St
 /// Permanently removes a peer from the cluster. A repeated request resumes waiting for the removal.
 ///
 /// The peer may be stopped only after this succeeds. Until then its vote may be needed, for example
-/// if it is one of two voters. If two coordinators remain, both vote only if `wants_two` is set.
+/// if it is one of two voters. If two coordinators remain, both vote only if `allow_two_voters` is set.
 pub(crate) async fn remove(
     ctx: &ClusterContext,
     id: &str,
-    wants_two: bool,
+    allow_two_voters: bool,
     principal: String,
 ) -> Result<(), Status> {
     let peer = peer_id(id)?;
@@ -280,28 +328,32 @@ pub(crate) async fn remove(
     if peer == ctx.group.peer {
         // Only the leader can tell when a removal is complete, so transfer leadership first.
         let members = ctx.replicated.status().members;
-        match members.voters.len() < 2 && members.learners.iter().any(|id| is_heard(ctx, *id)) {
+        if members.voters.len() < 2 && members.learners.iter().any(|id| is_heard(ctx, *id)) {
             // Marking the only voter as removed causes a learner to be promoted.
-            true => drop(ctx.replicated.propose(command).await.map_err(status)?),
-            false => transfer(ctx, &format!("{peer:016x}"), "")?,
+            ctx.replicated.propose(command).await.map_err(status)?;
+        } else {
+            transfer(ctx, &format!("{peer:016x}"), "")?;
         }
         return Err(Status::unavailable(
             "another coordinator must become the leader before this one can be removed; try again",
         ));
     }
-    if let Some(why) = wanted(&ctx.replicated, peer, wants_two) {
+
+    if let Some(reason) = removal_obstacle(&ctx.replicated, peer, allow_two_voters) {
         return Err(Status::failed_precondition(format!(
-            "cannot remove coordinator {id} now: {why}"
+            "cannot remove coordinator {id} now: {reason}"
         )));
     }
-    set_allow_two_voters(ctx, wants_two, &principal).await?;
+
+    set_allow_two_voters(ctx, allow_two_voters, &principal).await?;
     ctx.replicated.propose(command).await.map_err(status)?;
-    let left = async {
+
+    let removal = async {
         while ctx.replicated.status().members.has(PeerId(peer)) {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     };
-    tokio::time::timeout(LEAVE_MAX, left).await.map_err(|_| {
+    tokio::time::timeout(REMOVAL_TIMEOUT, removal).await.map_err(|_| {
         Status::unavailable(format!(
             "a quorum has not yet committed the removal of {id}; keep it running and try again"
         ))
@@ -327,14 +379,15 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
     if peer == ctx.group.peer {
         return Ok(());
     }
+
     let id = format!("{peer:016x}");
-    let refused = |why: &str| {
+    let refused = |reason: &str| {
         Status::failed_precondition(format!(
-            "cannot transfer leadership to coordinator {id} now: {why}"
+            "cannot transfer leadership to coordinator {id} now: {reason}"
         ))
     };
     match views(ctx).into_iter().find(|view| view.id == id) {
-        None => Err(unknown(&id)),
+        None => Err(peer_not_found(&id)),
         Some(view) if view.role != "voter" => {
             Err(refused(&format!("it is not a voter (role: {})", view.role)))
         }
@@ -350,19 +403,23 @@ fn transfer_to(ctx: &ClusterContext, peer: u64) -> Result<(), Status> {
 pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result<u64, Status> {
     let peer = peer_id(id)?;
     if peer == ctx.group.peer {
-        return ctx.group.certificates.renew().await.map_err(|why| {
+        return ctx.group.certificates.renew().await.map_err(|reason| {
             Status::failed_precondition(format!(
-                "failed to renew the certificates of coordinator {id}: {why}"
+                "failed to renew the certificates of coordinator {id}: {reason}"
             ))
         });
     }
-    let is_here = |known: &Peer| !known.removed;
+
     let view = ctx.replicated.local_view();
-    let links = ctx.links.as_ref().filter(|_| view.state.peers.get(&peer).is_some_and(is_here));
-    let mut client = links.ok_or_else(|| unknown(id))?.client(peer)?;
-    let answer = tokio::time::timeout(RENEW_MAX, client.renew(RenewRequest {})).await;
-    let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("it is not responding")));
-    answer.map(|renewed| renewed.into_inner().until_ms).map_err(|status| match status.code() {
+    if view.state.peers.get(&peer).is_none_or(|member| member.removed) {
+        return Err(peer_not_found(id));
+    }
+
+    let mut client = ctx.links.as_ref().ok_or_else(|| peer_not_found(id))?.client(peer)?;
+    let response = tokio::time::timeout(RENEWAL_TIMEOUT, client.renew(RenewRequest {})).await;
+    let response =
+        response.unwrap_or_else(|_| Err(Status::deadline_exceeded("it is not responding")));
+    response.map(|renewal| renewal.into_inner().until_ms).map_err(|status| match status.code() {
         Code::Unimplemented => Status::failed_precondition(format!(
             "coordinator {id} runs an older version that renews its certificates only at startup; restart it"
         )),
@@ -374,7 +431,7 @@ pub(crate) async fn renew_certificates(ctx: &ClusterContext, id: &str) -> Result
     })
 }
 
-fn unknown(id: &str) -> Status {
+fn peer_not_found(id: &str) -> Status {
     Status::not_found(format!(
         "coordinator {id} not found in the cluster; list coordinators with `runyard cluster status`"
     ))

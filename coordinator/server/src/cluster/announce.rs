@@ -19,57 +19,66 @@ use super::raft_transport::PeerTransport;
 /// Retry interval. A leader may have to be elected first.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for one peer's response.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Announces this peer until the replicated state has its current details, and keeps the address
 /// book in sync with that state.
 pub(crate) async fn announce(
-    links: PeerTransport,
+    transport: PeerTransport,
     replicated: ReplicatedState,
-    group: Arc<ClusterIdentity>,
+    cluster: Arc<ClusterIdentity>,
     stop: CancellationToken,
 ) {
-    let (own, addresses) = (links.own().clone(), group.addresses.clone());
+    let local_peer = transport.own().clone();
+    let addresses = cluster.addresses.clone();
     let version = VERSION.to_owned();
     let mut changes = replicated.watch();
+
     loop {
         changes.mark_unchanged();
         let view = replicated.local_view();
         let members = replicated.status().members;
-        links.book().take(view.state.peers.iter(), |peer| members.has(PeerId(peer)));
-        let known = view.state.peers.get(&own.peer);
-        if known.is_some_and(|known| known.removed) {
+        transport.book().take(view.state.peers.iter(), |peer| members.has(PeerId(peer)));
+
+        let recorded = view.state.peers.get(&local_peer.peer);
+        if recorded.is_some_and(|recorded| recorded.removed) {
             tracing::error!(
                 "this coordinator is being removed from the cluster; once `runyard cluster remove` returns, \
                  stop it and delete its directory"
             );
             drop(view);
-            return leave(&links, &replicated, &stop).await;
+            return wait_for_removal(&transport, &replicated, &stop).await;
         }
+
         // A halted peer that has since installed the cluster's state is healthy again, and
         // announces that.
-        let is_told = known.is_some_and(|known| {
-            known.halted_at == 0
-                && (&known.address, &known.addresses, &known.version, known.max_state_version())
-                    == (&own.address, &addresses, &version, STATE_VERSION)
+        let is_announced = recorded.is_some_and(|recorded| {
+            recorded.halted_at == 0
+                && (
+                    &recorded.address,
+                    &recorded.addresses,
+                    &recorded.version,
+                    recorded.max_state_version(),
+                ) == (&local_peer.address, &addresses, &version, STATE_VERSION)
         });
         drop(view);
-        if !is_told {
+        if !is_announced {
             let command = SetPeer {
-                peer: own.peer,
-                address: own.address.clone(),
+                peer: local_peer.peer,
+                address: local_peer.address.clone(),
                 addresses: addresses.clone(),
                 version: version.clone(),
                 state_version: STATE_VERSION,
             };
-            tell(&links, &replicated, command).await;
+            send_announcement(&transport, &replicated, command).await;
         }
+
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
-        if is_told {
+        if is_announced {
             tokio::select! {
                 () = stop.cancelled() => return,
                 changed = changes.changed() => if changed.is_err() { return },
@@ -80,33 +89,42 @@ pub(crate) async fn announce(
 
 /// Waits until this peer is out of the Raft configuration. If it never receives that change, other
 /// peers tell it.
-async fn leave(links: &PeerTransport, replicated: &ReplicatedState, stop: &CancellationToken) {
-    while !has_left(replicated, links.own().peer) {
+async fn wait_for_removal(
+    transport: &PeerTransport,
+    replicated: &ReplicatedState,
+    stop: &CancellationToken,
+) {
+    while !has_left(replicated, transport.own().peer) {
         tokio::select! {
             // All branches are cancel-safe.
             () = stop.cancelled() => return,
-            () = links.left().cancelled() => return,
+            () = transport.left().cancelled() => return,
             () = tokio::time::sleep(RETRY_INTERVAL) => {}
         }
     }
-    links.note_left();
+    transport.note_left();
 }
 
 /// Delivers the announcement to the leader: proposes it locally, and otherwise tries each peer in
 /// turn.
-async fn tell(links: &PeerTransport, replicated: &ReplicatedState, command: SetPeer) {
-    let own = command.peer;
+async fn send_announcement(
+    transport: &PeerTransport,
+    replicated: &ReplicatedState,
+    command: SetPeer,
+) {
+    let local_id = command.peer;
     let SetPeer { address, addresses, version, state_version, .. } = command.clone();
     if replicated.propose(Command::SetPeer(command)).await.is_ok() {
         return;
     }
+
     let announcement = Announcement { address, addresses, version, state_version };
-    for (peer, address) in links.book().all() {
-        if peer == own {
+    for (peer, address) in transport.book().all() {
+        if peer == local_id {
             continue;
         }
-        let Ok(channel) = links.channel_to(&address) else { continue };
-        let request = retry::request(announcement.clone(), ANSWER_MAX);
+        let Ok(channel) = transport.channel_to(&address) else { continue };
+        let request = retry::request(announcement.clone(), RESPONSE_TIMEOUT);
         match PeerClient::new(channel).announce(request).await {
             Ok(_) => return,
             Err(status) => {

@@ -13,60 +13,64 @@ use tokio_util::sync::CancellationToken;
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// Minimum interval between checks. Under load the state changes constantly, and each check wakes a
 /// thread.
-const REST: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Follows the CAs in the replicated state until the coordinator stops, reissuing this
 /// coordinator's certificates after each change.
 pub(crate) async fn follow(
     replicated: ReplicatedState,
-    group: Arc<ClusterIdentity>,
+    cluster: Arc<ClusterIdentity>,
     dir: PathBuf,
     stop: CancellationToken,
 ) {
-    let (mut changes, mut is_shown) = (replicated.watch(), true);
+    let mut changes = replicated.watch();
+    let mut are_certificates_current = true;
     loop {
         changes.mark_unchanged();
-        let taken = take_over(&replicated, &group, &dir, is_shown).await;
-        is_shown = taken.is_ok();
-        let change = async {
-            match taken {
+        let result = adopt_updates(&replicated, &cluster, &dir, are_certificates_current).await;
+        are_certificates_current = result.is_ok();
+
+        let wait_for_change = async {
+            match result {
                 Ok(()) => {
-                    tokio::time::sleep(REST).await;
+                    tokio::time::sleep(CHECK_INTERVAL_MIN).await;
                     changes.changed().await.is_ok()
                 }
-                Err(why) => {
-                    tracing::error!(%why, "failed to apply the cluster's new CA or sealing key; will retry");
+                Err(reason) => {
+                    tracing::error!(why = %reason, "failed to apply the cluster's new CA or sealing key; will retry");
                     tokio::time::sleep(RETRY_INTERVAL).await;
                     true
                 }
             }
         };
         // Cancel-safe: it only sleeps and watches a value.
-        if stop.run_until_cancelled(change).await != Some(true) {
+        if stop.run_until_cancelled(wait_for_change).await != Some(true) {
             return;
         }
     }
 }
 
 /// Adopts any newer CAs and encryption key. Renews this coordinator's certificates, unless the CAs
-/// are unchanged and `is_shown` says that the certificates are up to date.
-async fn take_over(
+/// are unchanged and `are_certificates_current` is set.
+async fn adopt_updates(
     replicated: &ReplicatedState,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
     dir: &Path,
-    is_shown: bool,
+    are_certificates_current: bool,
 ) -> Result<(), String> {
-    let (held, state) = (group.authorities(), Arc::clone(&replicated.local_view().state));
+    let current_cas = cluster.authorities();
+    let state = Arc::clone(&replicated.local_view().state);
     let sealing_key =
-        group.encryption_key_for_state(&state).map_err(|error| error_chain(&error))?;
-    let newer = held.newer(&state, dir, &group.id, &sealing_key);
-    match newer.map_err(|error| error_chain(&error))? {
-        Some(newer) => group.authorities.store(Arc::new(newer)),
-        None if is_shown => return Ok(()),
+        cluster.encryption_key_for_state(&state).map_err(|error| error_chain(&error))?;
+    let newer_cas = current_cas.newer(&state, dir, &cluster.id, &sealing_key);
+    match newer_cas.map_err(|error| error_chain(&error))? {
+        Some(newer_cas) => cluster.authorities.store(Arc::new(newer_cas)),
+        None if are_certificates_current => return Ok(()),
         None => {}
     }
-    group.certificates.renew().await?;
-    tracing::info!(pins = ?group.authorities().pins(), "cluster CAs updated");
+
+    cluster.certificates.renew().await?;
+    tracing::info!(pins = ?cluster.authorities().pins(), "cluster CAs updated");
     Ok(())
 }
 

@@ -5,36 +5,48 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use runyard_blobs::BlobStore;
+use runyard_transport::task::blocking;
 use tokio_util::sync::CancellationToken;
 
 /// Minimum polling interval for the shared directory.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between scans is at least this multiple of a scan's duration, which grows with the
 /// number of packs.
-const REST: u32 = 200;
+const PAUSE_FACTOR: u32 = 200;
 /// Maximum pause between scans. A new leader must first read everything written since its last
 /// scan.
-const REST_MAX: Duration = Duration::from_secs(120);
+const PAUSE_MAX: Duration = Duration::from_secs(120);
 
 /// Polls for new packs until `stop` is cancelled. There is nothing to find while this peer is the
 /// writer.
 pub(crate) async fn follow(store: Arc<BlobStore>, stop: CancellationToken) {
-    let (mut failed, mut is_first) = (0_u32, true);
+    let mut failures = 0_u32;
+    let mut is_first_scan = true;
     loop {
-        let (began, looking) = (Instant::now(), Arc::clone(&store));
-        let looked = tokio::task::spawn_blocking(move || looking.look()).await;
-        let pause = pause(began.elapsed(), is_first);
-        match looked {
-            Ok(Ok(())) => (failed, is_first) = (0, false),
+        let started_at = Instant::now();
+        let store = Arc::clone(&store);
+        let result = blocking(move || store.look()).await;
+        let pause = pause(started_at.elapsed(), is_first_scan);
+
+        match result {
+            Ok(Ok(())) => {
+                failures = 0;
+                is_first_scan = false;
+            }
             Ok(Err(error)) => {
-                failed += 1;
-                if failed.is_power_of_two() {
+                failures += 1;
+                if failures.is_power_of_two() {
                     let error = &error as &dyn std::error::Error;
-                    tracing::warn!(error, failed, "failed to refresh the shared blob index");
+                    tracing::warn!(
+                        error,
+                        failed = failures,
+                        "failed to refresh the shared blob index"
+                    );
                 }
             }
             Err(_) => return,
         }
+
         tokio::select! {
             // Both branches are cancel-safe.
             () = stop.cancelled() => return,
@@ -43,10 +55,14 @@ pub(crate) async fn follow(store: Arc<BlobStore>, stop: CancellationToken) {
     }
 }
 
-/// Returns the pause after a scan that lasted `took`. The first scan reads every pack's index, so
+/// Returns the pause after a scan. The first scan reads every pack's index, so
 /// its duration does not predict later ones.
-fn pause(took: Duration, is_first: bool) -> Duration {
-    if is_first { POLL_INTERVAL } else { took.saturating_mul(REST).clamp(POLL_INTERVAL, REST_MAX) }
+fn pause(scan_duration: Duration, is_first_scan: bool) -> Duration {
+    if is_first_scan {
+        POLL_INTERVAL
+    } else {
+        scan_duration.saturating_mul(PAUSE_FACTOR).clamp(POLL_INTERVAL, PAUSE_MAX)
+    }
 }
 
 #[cfg(test)]
@@ -59,6 +75,6 @@ mod tests {
         assert_eq!(pause(seconds(300), true), POLL_INTERVAL, "many packs were there at the start");
         assert_eq!(pause(Duration::from_millis(1), false), POLL_INTERVAL);
         assert_eq!(pause(Duration::from_millis(100), false), seconds(20));
-        assert_eq!(pause(seconds(60), false), REST_MAX, "the file server was busy for a while");
+        assert_eq!(pause(seconds(60), false), PAUSE_MAX, "the file server was busy for a while");
     }
 }

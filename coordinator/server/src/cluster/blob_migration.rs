@@ -38,7 +38,7 @@ use crate::grpc_status;
 /// Interval between progress reports.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// How long after its restart the leader waits for the others, before it reports the move as done.
-const OTHERS_MAX: Duration = Duration::from_secs(30);
+const PEER_RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The state of this coordinator's blob migration, if one is in progress.
 #[derive(Debug)]
@@ -48,21 +48,21 @@ pub(crate) struct BlobMigration {
     peer_listen: SocketAddr,
     /// Cancelling this stops the coordinator.
     stop: CancellationToken,
-    started: Instant,
+    started_at: Instant,
     /// The number of the move that filled the store in use.
     store_number: u64,
-    way: Mutex<Option<MigrationProgress>>,
+    progress: Mutex<Option<MigrationProgress>>,
     /// Why this coordinator cannot follow a committed move.
     follow_failure: Mutex<Option<String>>,
-    is_done: AtomicBool,
+    wants_restart: AtomicBool,
 }
 
 #[derive(Debug, Clone, Default)]
 struct MigrationProgress {
-    to: String,
+    target: String,
     copied: CopyProgress,
     /// The error that ended the migration; reported once.
-    failed: Option<String>,
+    failure: Option<String>,
 }
 
 impl BlobMigration {
@@ -71,11 +71,11 @@ impl BlobMigration {
             home,
             peer_listen,
             stop,
-            started: Instant::now(),
+            started_at: Instant::now(),
             store_number: 0,
-            way: Mutex::default(),
+            progress: Mutex::default(),
             follow_failure: Mutex::default(),
-            is_done: AtomicBool::new(false),
+            wants_restart: AtomicBool::new(false),
         }
     }
 
@@ -83,20 +83,20 @@ impl BlobMigration {
         Self { store_number, ..self }
     }
 
-    /// Records that startup failed to copy the remainder. `stayed` holds the target and the error,
+    /// Records that startup failed to copy the remainder. `startup_failure` holds the target and the error,
     /// which the next migration request receives.
-    pub(crate) fn after(self, stayed: Option<(String, String)>) -> Self {
-        let way = stayed.map(|(to, why)| MigrationProgress {
-            to,
-            failed: Some(why),
+    pub(crate) fn after(self, startup_failure: Option<(String, String)>) -> Self {
+        let progress = startup_failure.map(|(target, reason)| MigrationProgress {
+            target,
+            failure: Some(reason),
             ..Default::default()
         });
-        Self { way: Mutex::new(way), ..self }
+        Self { progress: Mutex::new(progress), ..self }
     }
 
     /// Returns whether the coordinator stopped in order to restart.
     pub(crate) fn is_done(&self) -> bool {
-        self.is_done.load(Ordering::Acquire)
+        self.wants_restart.load(Ordering::Acquire)
     }
 
     /// Returns whether the blobs have left the store that this coordinator has open.
@@ -107,36 +107,42 @@ impl BlobMigration {
     fn restart(&self) {
         // A coordinator that is being stopped for another reason stays stopped.
         if !self.stop.is_cancelled() {
-            self.is_done.store(true, Ordering::Release);
+            self.wants_restart.store(true, Ordering::Release);
             self.stop.cancel();
         }
     }
 
-    fn way(&self) -> MutexGuard<'_, Option<MigrationProgress>> {
-        self.way.lock().unwrap_or_else(PoisonError::into_inner)
+    fn progress(&self) -> MutexGuard<'_, Option<MigrationProgress>> {
+        self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks a migration as in progress. Returns `false` if one already was.
-    fn begin(&self, to: String) -> bool {
-        let mut way = self.way();
-        let is_first = way.is_none();
-        way.get_or_insert(MigrationProgress { to, ..Default::default() });
+    fn begin(&self, target: String) -> bool {
+        let mut progress = self.progress();
+        let is_first = progress.is_none();
+        progress.get_or_insert(MigrationProgress { target, ..Default::default() });
         is_first
     }
 
     /// Returns the setup that reads and writes the markers of a move's target.
-    fn setup<'a>(&'a self, group: &'a str, move_number: u64) -> SharedDirSetup<'a> {
-        SharedDirSetup { home: &self.home, group, is_alone: true, has_blobs: true, move_number }
+    fn setup<'a>(&'a self, cluster_id: &'a str, move_number: u64) -> SharedDirSetup<'a> {
+        SharedDirSetup {
+            home: &self.home,
+            group: cluster_id,
+            is_alone: true,
+            has_blobs: true,
+            move_number,
+        }
     }
 }
 
-/// Runs `work` on a blocking thread. `what` names it in case it panics.
-async fn blocking<T: Send + 'static>(
-    what: &'static str,
+/// Runs `work` on a blocking thread. `operation` names it in case it panics.
+async fn run_step<T: Send + 'static>(
+    operation: &'static str,
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await;
-    done.unwrap_or_else(|error| Err(grpc_status::task_failure(what, &error)))
+    let result = task::blocking(work).await;
+    result.unwrap_or_else(|error| Err(grpc_status::task_failure(operation, &error)))
 }
 
 /// Migrates the blobs to `dir` and streams progress. The migration continues if the client
@@ -145,93 +151,104 @@ pub(crate) async fn follow(
     ctx: ClusterContext,
     dir: String,
 ) -> Result<mpsc::Receiver<Result<MoveBlobsResponse, Status>>, Status> {
-    let (send, receive) = mpsc::channel(1);
-    let mut next = Ok(ask(&ctx, &dir).await?);
+    let (sender, receiver) = mpsc::channel(1);
+    let mut next_response = Ok(start_or_poll(&ctx, &dir).await?);
     drop(task::spawn("blobs-told", async move {
         loop {
-            let is_last = next.as_ref().map_or(true, |told| told.is_done);
-            if send.send(next).await.is_err() || is_last {
+            let is_last = next_response.as_ref().map_or(true, |response| response.is_done);
+            if sender.send(next_response).await.is_err() || is_last {
                 return;
             }
             tokio::select! {
                 // Both branches are cancel-safe. The client retries, and the restarted coordinator
                 // responds.
                 () = ctx.blob_migration.stop.cancelled() => return,
-                () = tokio::time::sleep(PROGRESS_INTERVAL) => next = ask(&ctx, &dir).await,
+                () = tokio::time::sleep(PROGRESS_INTERVAL) => next_response = start_or_poll(&ctx, &dir).await,
             }
         }
     }));
-    Ok(receive)
+    Ok(receiver)
 }
 
-async fn ask(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Status> {
-    let (moving, to) = (&ctx.blob_migration, checks::parse_target(dir)?);
+async fn start_or_poll(ctx: &ClusterContext, dir: &str) -> Result<MoveBlobsResponse, Status> {
+    let migration = &ctx.blob_migration;
+    let target = checks::parse_target(dir)?;
     let recorded = ctx.replicated.local_view().state.blob_move.clone();
-    if recorded.number > moving.store_number {
-        let failure = moving.follow_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let Some(why) = failure else { return Ok(progress(moving.way().as_ref())) };
+    if recorded.number > migration.store_number {
+        let failure =
+            migration.follow_failure.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let Some(reason) = failure else {
+            return Ok(progress_response(migration.progress().as_ref()));
+        };
         return Err(Status::failed_precondition(format!(
-            "the blobs have been moved to {}, but the leader cannot use it and keeps trying: {why}",
+            "the blobs have been moved to {}, but the leader cannot use it and keeps trying: {reason}",
             recorded.to
         )));
     }
-    if ctx.store.is_shared() && is_same(ctx.store.location(), &to) {
-        let left = match recorded.number {
-            0 => Some(moved(&moving.home))
-                .filter(|left| left.exists())
-                .map(|left| left.display().to_string()),
+
+    if ctx.store.is_shared() && is_same(ctx.store.location(), &target) {
+        let old_location = match recorded.number {
+            0 => Some(moved(&migration.home))
+                .filter(|old_location| old_location.exists())
+                .map(|old_location| old_location.display().to_string()),
             _ if checks::check_peers(ctx, None).await.is_ok() => Some(recorded.from),
-            _ if moving.started.elapsed() < OTHERS_MAX => return Ok(progress(None)),
+            _ if migration.started_at.elapsed() < PEER_RESTART_TIMEOUT => {
+                return Ok(progress_response(None));
+            }
             // A coordinator that has missed the move needs the old store for one more start.
             _ => None,
         };
         return Ok(MoveBlobsResponse {
             is_done: true,
-            left: left.unwrap_or_default(),
+            left: old_location.unwrap_or_default(),
             ..Default::default()
         });
     }
-    let known = moving.way().clone();
-    match known {
-        Some(MigrationProgress { failed: Some(why), to: tried, .. }) => {
-            moving.way().take();
-            if tried == to.to_string() {
-                return Err(failed(&why));
+
+    let current = migration.progress().clone();
+    match current {
+        Some(MigrationProgress { failure: Some(reason), target: failed_target, .. }) => {
+            migration.progress().take();
+            if failed_target == target.to_string() {
+                return Err(move_failed(&reason));
             }
         }
-        Some(way) if way.to != to.to_string() => {
+        Some(progress) if progress.target != target.to_string() => {
             return Err(Status::failed_precondition(format!(
                 "the blobs are already being moved to {}",
-                way.to
+                progress.target
             )));
         }
-        Some(way) => return Ok(progress(Some(&way))),
+        Some(progress) => return Ok(progress_response(Some(&progress))),
         None => {}
     }
-    if let Some(why) = recorded.failure {
-        let told = Command::RecordBlobMove(RecordBlobMove::SetFailure(None));
-        ctx.replicated.propose(told).await.map_err(grpc_status::status)?;
-        return Err(failed(&why));
+
+    if let Some(reason) = recorded.failure {
+        let clear_failure = Command::RecordBlobMove(RecordBlobMove::SetFailure(None));
+        ctx.replicated.propose(clear_failure).await.map_err(grpc_status::status)?;
+        return Err(move_failed(&reason));
     }
     if !ctx.store.is_writer() {
         return Err(Status::unavailable("the leader is still opening the blob store; try again"));
     }
-    checks::check_locally(ctx, &to).await?;
+
+    checks::check_locally(ctx, &target).await?;
     // Of two concurrent requests, only one starts the migration.
-    if moving.begin(to.to_string()) {
-        drop(task::spawn("move-blobs", copying::carry(ctx.clone(), to)));
+    if migration.begin(target.to_string()) {
+        drop(task::spawn("move-blobs", copying::carry(ctx.clone(), target)));
     }
-    Ok(progress(None))
+    Ok(progress_response(None))
 }
 
-fn progress(way: Option<&MigrationProgress>) -> MoveBlobsResponse {
-    let CopyProgress { there, all } = way.map(|way| way.copied).unwrap_or_default();
-    MoveBlobsResponse { copied_bytes: there, all_bytes: all, ..Default::default() }
+fn progress_response(progress: Option<&MigrationProgress>) -> MoveBlobsResponse {
+    let CopyProgress { there: copied_bytes, all: total_bytes } =
+        progress.map(|progress| progress.copied).unwrap_or_default();
+    MoveBlobsResponse { copied_bytes, all_bytes: total_bytes, ..Default::default() }
 }
 
-fn failed(why: &str) -> Status {
+fn move_failed(reason: &str) -> Status {
     Status::failed_precondition(format!(
-        "failed to move the blobs: {why}; they remain in place, and repeating the command resumes the move"
+        "failed to move the blobs: {reason}; they remain in place, and repeating the command resumes the move"
     ))
 }
 
@@ -259,7 +276,7 @@ mod tests {
             ("shared", "not an absolute path"),
             (inside.as_str(), "inside the current blob directory"),
         ] {
-            let refused = ask(&ctx, to).await.expect_err(to);
+            let refused = start_or_poll(&ctx, to).await.expect_err(to);
             assert!(refused.message().contains(why), "{refused}");
         }
     }
@@ -293,26 +310,28 @@ mod tests {
             peer_listen: any,
             node_timeouts: Default::default(),
         };
-        let started = start(config, CancellationToken::new()).await.expect("it serves");
-        let ctx = started.ctx();
+        let started_at = start(config, CancellationToken::new()).await.expect("it serves");
+        let ctx = started_at.ctx();
         assert!(!ctx.store.is_shared(), "it has them to itself");
         assert_eq!(remembered(&home).expect("read"), None, "nor does the next start try it");
 
         let to = shared.display().to_string();
-        let told = ask(&ctx.cluster_context(), &to).await.expect_err("they are not there");
+        let told =
+            start_or_poll(&ctx.cluster_context(), &to).await.expect_err("they are not there");
         let parts = ["failed to move the blobs", "they remain in place", &to];
         assert!(parts.iter().all(|part| told.message().contains(part)), "{told}");
         // Nothing is copied either if the local disk has no space to record the new directory.
         let own = home.join("blobs.tmp");
         fs_err::create_dir(&own).expect("made");
-        let told = ask(&ctx.cluster_context(), &to).await.expect_err("nothing can be written");
+        let told =
+            start_or_poll(&ctx.cluster_context(), &to).await.expect_err("nothing can be written");
         assert!(told.message().contains("blobs.new"), "{told}");
         // Once there is space, the migration resumes.
         fs_err::remove_dir(own).expect("removed");
         fs_err::remove_file(in_the_way).expect("removed");
-        ask(&ctx.cluster_context(), &to).await.expect("it begins");
+        start_or_poll(&ctx.cluster_context(), &to).await.expect("it begins");
         drop(ctx);
-        assert_eq!(started.wait().await.expect("it stops"), ShutdownReason::BeginsAnew);
+        assert_eq!(started_at.wait().await.expect("it stops"), ShutdownReason::BeginsAnew);
         assert_eq!(remembered(&home).expect("read"), Some(BlobLocation::Folder(shared)));
     }
 }

@@ -26,13 +26,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(3_600);
 #[derive(Debug, thiserror::Error)]
 pub enum CertRenewalError {
     #[error("failed to create the server certificate")]
-    Make(#[from] CaError),
+    Issue(#[from] CaError),
     #[error("failed to read the server certificate")]
     Read(#[from] CertRoleError),
     #[error("failed to read the server certificate")]
     Key(#[from] PinError),
     #[error("failed to install the new server certificate on the listener")]
-    Take(#[from] TlsConfigError),
+    Install(#[from] TlsConfigError),
 }
 
 /// The purpose of a certificate.
@@ -47,21 +47,26 @@ pub(crate) enum CertificateSubject {
 /// A listener's current certificate and the means to replace it.
 #[derive(Debug)]
 pub(crate) struct ListenerCertificate {
-    holder: CertificateSubject,
-    reloader: ListenerControl,
+    subject: CertificateSubject,
+    listener: ListenerControl,
     validity: CertValidity,
     /// The status reported for this certificate.
-    held: CertificateStatus,
+    status: CertificateStatus,
 }
 
 impl ListenerCertificate {
-    /// Tracks the listener's current certificate, `identity`, which was issued for `holder`.
+    /// Tracks the listener's current certificate, `identity`, which was issued for `subject`.
     pub(crate) fn new(
-        holder: CertificateSubject,
-        reloader: ListenerControl,
+        subject: CertificateSubject,
+        listener: ListenerControl,
         identity: &TlsIdentity,
     ) -> Result<Self, CertRenewalError> {
-        Ok(Self { holder, reloader, validity: validity(identity)?, held: held(identity)? })
+        Ok(Self {
+            subject,
+            listener,
+            validity: validity(identity)?,
+            status: certificate_status(identity)?,
+        })
     }
 
     /// Renews the certificate if it is due at `now`. Returns whether it was renewed.
@@ -71,8 +76,8 @@ impl ListenerCertificate {
         now: SystemTime,
     ) -> Result<bool, CertRenewalError> {
         // Also renew a certificate that is not yet valid; it was issued while the clock was ahead.
-        let begins = UNIX_EPOCH + Duration::from_millis(self.validity.not_before_ms);
-        if (begins..self.due()).contains(&now) {
+        let valid_from = UNIX_EPOCH + Duration::from_millis(self.validity.not_before_ms);
+        if (valid_from..self.renew_at()).contains(&now) {
             return Ok(false);
         }
         self.renew(authorities, now).map(|()| true)
@@ -86,33 +91,51 @@ impl ListenerCertificate {
         authorities: &CaSet,
         now: SystemTime,
     ) -> Result<(), CertRenewalError> {
-        let identity = match &self.holder {
+        let identity = match &self.subject {
             CertificateSubject::Server(hosts) => authorities.issue_server(hosts, now)?,
-            CertificateSubject::Peer(links) => authorities.issue_peer(links.own().peer, now)?,
+            CertificateSubject::Peer(transport) => {
+                authorities.issue_peer(transport.own().peer, now)?
+            }
         };
-        let (validity, held) = (validity(&identity)?, held(&identity)?);
-        self.reloader.replace(&identity)?;
-        if let CertificateSubject::Peer(links) = &self.holder {
-            links.show(identity);
-            if self.held.trusted.iter().any(|pin| !held.trusted.contains(pin)) {
-                self.reloader.close_roaming_connections();
+        let validity = validity(&identity)?;
+        let status = certificate_status(&identity)?;
+
+        self.listener.replace(&identity)?;
+        if let CertificateSubject::Peer(transport) = &self.subject {
+            transport.show(identity);
+            if self.status.trusted.iter().any(|pin| !status.trusted.contains(pin)) {
+                self.listener.close_roaming_connections();
             }
         }
-        (self.validity, self.held) = (validity, held);
+
+        self.validity = validity;
+        self.status = status;
         Ok(())
     }
 
     /// Publishes the certificate's expiry, any renewal error, and the number of renewal requests
     /// handled.
-    fn tell(&self, group: &ClusterIdentity, trouble: Option<String>, answers: u64) {
-        let kind = match &self.holder {
+    fn publish_status(
+        &self,
+        cluster: &ClusterIdentity,
+        failure: Option<String>,
+        handled_requests: u64,
+    ) {
+        let kind = match &self.subject {
             CertificateSubject::Server(_) => USERS,
             CertificateSubject::Peer(_) => PEERS,
         };
-        group.certificates.note(kind, CertificateStatus { trouble, answers, ..self.held.clone() });
+        cluster.certificates.note(
+            kind,
+            CertificateStatus {
+                trouble: failure,
+                answers: handled_requests,
+                ..self.status.clone()
+            },
+        );
     }
 
-    fn due(&self) -> SystemTime {
+    fn renew_at(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.validity.renew_at_ms())
     }
 }
@@ -121,15 +144,15 @@ fn validity(identity: &TlsIdentity) -> Result<CertValidity, CertRoleError> {
     CertValidity::of(identity.chain.first().ok_or(CertRoleError::Unreadable)?)
 }
 
-fn held(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
+fn certificate_status(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
     let pin = |certificate| CaPin::of(certificate).map(|pin| pin.to_string());
     // The issuing CA is second in the chain.
-    let [own, authority, ..] = identity.chain.as_slice() else {
+    let [leaf, authority, ..] = identity.chain.as_slice() else {
         return Err(CertRoleError::Unreadable.into());
     };
     Ok(CertificateStatus {
-        until_ms: CertValidity::of(own)?.not_after_ms,
-        fingerprint: pin(own)?,
+        until_ms: CertValidity::of(leaf)?.not_after_ms,
+        fingerprint: pin(leaf)?,
         authority: pin(authority)?,
         trusted: identity.client_roots.iter().map(pin).collect::<Result<_, _>>()?,
         ..CertificateStatus::default()
@@ -139,24 +162,30 @@ fn held(identity: &TlsIdentity) -> Result<CertificateStatus, CertRenewalError> {
 /// Renews the certificate when it is due or on request, until the server stops.
 pub(crate) async fn run(
     mut certificate: ListenerCertificate,
-    group: Arc<ClusterIdentity>,
+    cluster: Arc<ClusterIdentity>,
     stop: CancellationToken,
 ) {
-    let (mut answered, mut pause) = (0, POLL_INTERVAL);
-    certificate.tell(&group, None, answered);
+    let mut handled_requests = 0;
+    let mut pause = POLL_INTERVAL;
+    certificate.publish_status(&cluster, None, handled_requests);
     loop {
-        let asked = tokio::select! {
+        let total_requests = tokio::select! {
             // All branches are cancel-safe.
-            () = tokio::time::sleep(pause) => answered,
-            asked = group.certificates.asked(answered) => asked,
+            () = tokio::time::sleep(pause) => handled_requests,
+            total_requests = cluster.certificates.asked(handled_requests) => total_requests,
             () = stop.cancelled() => return,
         };
+
         let now = SystemTime::now();
-        let tended = match std::mem::replace(&mut answered, asked) < asked {
-            true => certificate.renew(&group.authorities(), now).map(|()| true),
-            false => certificate.renew_certificate_if_due(&group.authorities(), now),
+        let is_requested = total_requests > handled_requests;
+        handled_requests = total_requests;
+        let result = if is_requested {
+            certificate.renew(&cluster.authorities(), now).map(|()| true)
+        } else {
+            certificate.renew_certificate_if_due(&cluster.authorities(), now)
         };
-        let trouble = match tended {
+
+        let failure = match result {
             Ok(true) => {
                 tracing::info!("server certificate renewed");
                 None
@@ -174,8 +203,9 @@ pub(crate) async fn run(
                 )
             }
         };
-        pause = if trouble.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL };
-        certificate.tell(&group, trouble, answered);
+
+        pause = if failure.is_some() { RETRY_INTERVAL } else { POLL_INTERVAL };
+        certificate.publish_status(&cluster, failure, handled_requests);
     }
 }
 
@@ -268,8 +298,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let own = LocalPeer { group: 7, generation: 1, peer: 3, address: address[0].clone() };
         let links = PeerTransport::new(own, old.clone(), dir.path());
-        let holder = CertificateSubject::Peer(links.clone());
-        let mut certificate = ListenerCertificate::new(holder, reloader, &old).expect("readable");
+        let subject = CertificateSubject::Peer(links.clone());
+        let mut certificate = ListenerCertificate::new(subject, reloader, &old).expect("readable");
         let ca = CaSet::alone(ca);
         assert!(
             certificate.renew_certificate_if_due(&ca, now).expect("tended"),

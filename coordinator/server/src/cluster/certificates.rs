@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use super::context::ClusterContext;
 
 /// Timeout for one coordinator's response.
-const ANSWER_MAX: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A coordinator and its certificates, or the reason why they could not be fetched.
 #[derive(Debug)]
@@ -33,39 +33,43 @@ pub(crate) async fn certificates(ctx: &ClusterContext) -> Vec<PeerCertificates> 
         let addresses = ctx.group.addresses.clone();
         peers.insert_mut(ctx.group.peer, Peer { addresses, ..Peer::default() });
     }
-    let staying = peers.iter().filter(|(_, peer)| !peer.removed);
-    let asked = staying.map(|(id, peer)| async move {
+
+    let remaining = peers.iter().filter(|(_, peer)| !peer.removed);
+    let requests = remaining.map(|(id, peer)| async move {
         PeerCertificates {
             id: format!("{id:016x}"),
             address: peer.addresses.first().cloned().unwrap_or_default(),
             peer_address: peer.address.clone(),
-            shown: ask(ctx, *id).await.map_err(|status| match status.code() {
+            shown: fetch_certificates(ctx, *id).await.map_err(|status| match status.code() {
                 Code::Unimplemented => "it runs an older version: upgrade it".to_owned(),
-                _ => format!("it is not responding: {}", why(&status)),
+                _ => format!("it is not responding: {}", error_message(&status)),
             }),
         }
     });
-    join_all(asked).await
+    join_all(requests).await
 }
 
 /// Returns the error's message. For a broken connection it uses the source chain, because the
 /// status itself has no details.
-fn why(status: &Status) -> String {
+fn error_message(status: &Status) -> String {
     match status.source() {
         Some(cause) if status.code() == Code::Unknown => error_chain(cause),
         _ => status.message().to_owned(),
     }
 }
 
-async fn ask(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Status> {
-    let Some(links) = ctx.links.as_ref().filter(|_| peer != ctx.group.peer) else {
-        return Ok(ctx.group.certificates.shown());
+async fn fetch_certificates(ctx: &ClusterContext, peer: u64) -> Result<ShownCertificates, Status> {
+    let transport = match &ctx.links {
+        Some(transport) if peer != ctx.group.peer => transport,
+        _ => return Ok(ctx.group.certificates.shown()),
     };
-    let mut client = links.client(peer)?;
-    let answer = tokio::time::timeout(ANSWER_MAX, client.certificates(CertificatesRequest {}));
-    match answer.await {
-        Ok(answer) => Ok(answer?.into_inner()),
-        Err(_) => Err(Status::deadline_exceeded(format!("timed out after {ANSWER_MAX:?}"))),
+
+    let mut client = transport.client(peer)?;
+    let response =
+        tokio::time::timeout(RESPONSE_TIMEOUT, client.certificates(CertificatesRequest {}));
+    match response.await {
+        Ok(response) => Ok(response?.into_inner()),
+        Err(_) => Err(Status::deadline_exceeded(format!("timed out after {RESPONSE_TIMEOUT:?}"))),
     }
 }
 
@@ -80,7 +84,7 @@ mod tests {
     fn f21_transport_error_includes_peers_tls_certificate_alert() {
         let mut broken = Status::unknown("transport error");
         broken.set_source(Arc::new(io::Error::other("received fatal alert: CertificateExpired")));
-        assert!(why(&broken).ends_with("CertificateExpired"), "{broken:?}");
-        assert_eq!(why(&Status::unavailable("it is stopping")), "it is stopping");
+        assert!(error_message(&broken).ends_with("CertificateExpired"), "{broken:?}");
+        assert_eq!(error_message(&Status::unavailable("it is stopping")), "it is stopping");
     }
 }

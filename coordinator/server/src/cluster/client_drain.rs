@@ -12,11 +12,12 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
+use self::Reachability::{Reachable, Unreachable};
 use super::raft_transport::PeerTransport;
 use super::router::LeaderInfo;
 
 /// How long to be without a leader before draining. Elections finish sooner.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const DRAIN_DELAY: Duration = Duration::from_secs(3);
 /// How often to probe the leader while drained, since no forwarded requests reveal that it has
 /// recovered.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,80 +29,95 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// existing connections, but cannot open new ones, because every certificate looks expired or not
 /// yet valid.
 pub(crate) async fn run(
-    door: ListenerControl,
+    listener: ListenerControl,
     leaders: watch::Receiver<LeaderInfo>,
-    links: PeerTransport,
+    transport: PeerTransport,
     stop: CancellationToken,
 ) {
-    let admit = |are_served| door.set_serve_roaming_clients(are_served);
-    let answers = |leader| {
-        let links = links.clone();
-        async move { links.answers(leader).await }
+    let set_serving = |should_serve| listener.set_serve_roaming_clients(should_serve);
+    let probe_leader = |leader| {
+        let transport = transport.clone();
+        async move { transport.answers(leader).await }
     };
+
     tokio::select! {
         // Cancel-safe: admission is set again below, or the listener is stopping too.
-        () = follow(admit, leaders, links.silent(), answers) => {}
+        () = follow_reachability(set_serving, leaders, transport.silent(), probe_leader) => {}
         () = stop.cancelled() => {}
-        () = links.left().cancelled() => door.set_serve_roaming_clients(false),
+        () = transport.left().cancelled() => listener.set_serve_roaming_clients(false),
     }
 }
 
-/// Calls `admit` as the leader becomes unreachable or reachable. `answers` probes a leader with
+/// Calls `set_serving` as the leader becomes unreachable or reachable. `probe_leader` probes a leader with
 /// this peer's own request.
-async fn follow<F: Future<Output = bool>>(
-    admit: impl Fn(bool),
+async fn follow_reachability<F: Future<Output = bool>>(
+    set_serving: impl Fn(bool),
     mut leaders: watch::Receiver<LeaderInfo>,
-    silent: &watch::Sender<Option<u64>>,
-    answers: impl Fn(u64) -> F,
+    silent_leader: &watch::Sender<Option<u64>>,
+    probe_leader: impl Fn(u64) -> F,
 ) {
-    let mut heard = silent.subscribe();
+    let mut silence_changes = silent_leader.subscribe();
     // An error means that consensus has stopped.
-    while until(&mut leaders, &mut heard, true).await.is_ok() {
-        if timeout(TIMEOUT, until(&mut leaders, &mut heard, false)).await.is_ok() {
+    while wait_for_leader(&mut leaders, &mut silence_changes, Unreachable).await.is_ok() {
+        if timeout(DRAIN_DELAY, wait_for_leader(&mut leaders, &mut silence_changes, Reachable))
+            .await
+            .is_ok()
+        {
             continue;
         }
-        let mut is_served = true;
+
+        let mut is_serving = true;
         loop {
             // A forwarded request may have failed because of its client. Only a failed probe shows
             // that the leader is unreachable.
             let leader = leaders.borrow().peer;
             if let Some(leader) = leader
-                && answers(leader).await
+                && probe_leader(leader).await
             {
-                silent.send_if_modified(|last| last.take_if(|last| *last == leader).is_some());
-            } else if is_served {
-                is_served = false;
-                admit(false);
+                silent_leader
+                    .send_if_modified(|peer| peer.take_if(|peer| *peer == leader).is_some());
+            } else if is_serving {
+                is_serving = false;
+                set_serving(false);
             }
-            match timeout(RETRY_INTERVAL, until(&mut leaders, &mut heard, false)).await {
+
+            let recovery = wait_for_leader(&mut leaders, &mut silence_changes, Reachable);
+            match timeout(RETRY_INTERVAL, recovery).await {
                 Ok(Ok(())) => break,
                 Ok(Err(_)) => return,
                 Err(_) => {}
             }
         }
-        if !is_served {
-            admit(true);
+        if !is_serving {
+            set_serving(true);
         }
     }
 }
 
-/// Waits until this peer is cut off from the leader (`cut` is true) or can reach it (`cut` is
-/// false).
-async fn until(
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Reachability {
+    Reachable,
+    Unreachable,
+}
+
+/// Waits until the leader's reachability is `expected`.
+async fn wait_for_leader(
     leaders: &mut watch::Receiver<LeaderInfo>,
-    silent: &mut watch::Receiver<Option<u64>>,
-    cut: bool,
+    silent_leader: &mut watch::Receiver<Option<u64>>,
+    expected: Reachability,
 ) -> Result<(), watch::error::RecvError> {
     loop {
         let leader = leaders.borrow_and_update().peer;
-        let is_silent = silent.borrow_and_update().is_some_and(|silent| Some(silent) == leader);
-        if (leader.is_none() || is_silent) == cut {
+        let is_silent = silent_leader.borrow_and_update().is_some_and(|peer| Some(peer) == leader);
+        let reachability = if leader.is_none() || is_silent { Unreachable } else { Reachable };
+        if reachability == expected {
             return Ok(());
         }
+
         // Cancel-safe: both branches only watch a value.
         tokio::select! {
             changed = leaders.changed() => changed?,
-            changed = silent.changed() => changed?,
+            changed = silent_leader.changed() => changed?,
         }
     }
 }
@@ -117,13 +133,13 @@ mod tests {
         let leader = |peer| LeaderInfo { term: 1, peer, is_own: false };
         let (leaders, mut led) = watch::channel(leader(Some(1)));
         let (silent, mut heard) = watch::channel(None);
-        until(&mut led, &mut heard, false).await.expect("it is served");
+        wait_for_leader(&mut led, &mut heard, Reachable).await.expect("it is served");
         silent.send_replace(Some(1));
-        until(&mut led, &mut heard, true).await.expect("it is cut off");
+        wait_for_leader(&mut led, &mut heard, Unreachable).await.expect("it is cut off");
         leaders.send_replace(leader(Some(2)));
-        until(&mut led, &mut heard, false).await.expect("another leads");
+        wait_for_leader(&mut led, &mut heard, Reachable).await.expect("another leads");
         leaders.send_replace(leader(None));
-        until(&mut led, &mut heard, true).await.expect("nobody leads");
+        wait_for_leader(&mut led, &mut heard, Unreachable).await.expect("nobody leads");
     }
 
     /// Simulates a failed forwarded request, and returns whether clients are still served after the
@@ -136,7 +152,7 @@ mod tests {
             served.send_replace(are_served);
         };
         tokio::select! {
-            () = follow(admit, led, &silent, |_| ready(does_answer)) => panic!("consensus lives"),
+            () = follow_reachability(admit, led, &silent, |_| ready(does_answer)) => panic!("consensus lives"),
             _ = heard.wait_for(Option::is_none) => {}
             _ = admitted.changed() => {}
         }

@@ -17,6 +17,7 @@ use runyard_replication::{ProposalError, state_digest};
 use runyard_state::{Command, HaltPeer};
 use runyard_support::VERSION;
 use runyard_transport::retry;
+use runyard_transport::task::blocking;
 use runyard_types::Digest;
 use tokio_util::sync::CancellationToken;
 
@@ -27,12 +28,12 @@ use super::raft_transport::PeerTransport;
 const INTERVAL: Duration =
     if cfg!(test) { Duration::from_millis(100) } else { Duration::from_secs(300) };
 /// Timeout for a peer's digest. Hashing a large state takes a minute.
-const ANSWER_MAX: Duration = Duration::from_secs(300);
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Runs consistency checks for as long as this peer is the leader.
-pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: CancellationToken) {
+pub(crate) async fn run(ctx: ClusterContext, transport: PeerTransport, stop: CancellationToken) {
     let mut changes = ctx.replicated.watch();
-    let mut compared = ctx.replicated.local_view().index;
+    let mut checked_index = ctx.replicated.local_view().index;
     loop {
         tokio::select! {
             // All branches are cancel-safe.
@@ -41,24 +42,26 @@ pub(crate) async fn run(ctx: ClusterContext, links: PeerTransport, stop: Cancell
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            changed = changes.wait_for(|index| *index > compared) => if changed.is_err() { return },
+            changed = changes.wait_for(|index| *index > checked_index) => if changed.is_err() { return },
         }
+
         let halt = |peer, index| Command::HaltPeer(HaltPeer { peer, index });
-        let others = ctx.replicated.status().members.voters.len() > 1;
+        let has_other_voters = ctx.replicated.status().members.voters.len() > 1;
         // A check is pointless until all peers support the `HaltPeer` command.
-        if !others || ctx.replicated.local_view().state.admits(&halt(0, 0)).is_err() {
-            compared = ctx.replicated.local_view().index;
+        if !has_other_voters || ctx.replicated.local_view().state.admits(&halt(0, 0)).is_err() {
+            checked_index = ctx.replicated.local_view().index;
             continue;
         }
-        let looked = tokio::select! {
+
+        let result = tokio::select! {
             // Cancel-safe: an abandoned check has no effect.
             () = stop.cancelled() => return,
-            looked = compare(&ctx, &links) => looked,
+            result = compare(&ctx, &transport) => result,
         };
-        match looked {
+        match result {
             Ok(Some((index, verdict))) => {
-                compared = index;
-                act(&ctx, index, verdict, halt).await;
+                checked_index = index;
+                apply_verdict(&ctx, index, verdict, halt).await;
             }
             Ok(None) => {}
             Err(error) => tracing::debug!(%error, "state consistency check skipped"),
@@ -79,52 +82,63 @@ enum ConsistencyVerdict {
 /// Has every peer compute a digest of its state at the same log index, and compares them.
 async fn compare(
     ctx: &ClusterContext,
-    links: &PeerTransport,
+    transport: &PeerTransport,
 ) -> Result<Option<(u64, ConsistencyVerdict)>, ProposalError> {
-    let Some(marked) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
-    let (own, index, members) = (ctx.group.peer, marked.index, ctx.replicated.status().members);
-    let all = members.voters.iter().chain(&members.learners);
-    let others = all.filter(|peer| **peer != own);
-    let asked = join_all(others.map(async |peer| Some((*peer, ask(links, *peer, index).await?))));
-    let made = tokio::task::spawn_blocking(move || state_digest(&marked.state));
+    let Some(snapshot) = ctx.replicated.snapshot_at_marker().await? else { return Ok(None) };
+    let local_id = ctx.group.peer;
+    let index = snapshot.index;
+    let members = ctx.replicated.status().members;
+    let peers = members.voters.iter().chain(&members.learners);
+    let other_peers = peers.filter(|peer| **peer != local_id);
+
+    let requests = join_all(
+        other_peers.map(async |peer| Some((*peer, fetch_digest(transport, *peer, index).await?))),
+    );
+    let hashing = blocking(move || state_digest(&snapshot.state));
     // A peer that does not respond is down or restarting; a later check covers it.
-    let (own_digest, answers) = tokio::join!(made, asked);
-    let Ok(own_digest) = own_digest else { return Ok(None) };
-    let mut digests: BTreeMap<u64, Digest> = answers.into_iter().flatten().collect();
-    digests.insert(own, own_digest);
+    let (local_digest, peer_digests) = tokio::join!(hashing, requests);
+    let Ok(local_digest) = local_digest else { return Ok(None) };
+
+    let mut digests: BTreeMap<u64, Digest> = peer_digests.into_iter().flatten().collect();
+    digests.insert(local_id, local_digest);
     let verdict = judge(&members.voters, &digests);
     tracing::debug!(index, peers = digests.len(), ?verdict, "state consistency check completed");
     Ok(Some((index, verdict)))
 }
 
 /// Fetches a peer's digest at `index`. Returns `None` if it is unavailable or not comparable.
-async fn ask(links: &PeerTransport, peer: u64, index: u64) -> Option<Digest> {
-    let mut client = links.client(peer).ok()?;
-    let answer = client.digest(retry::request(DigestRequest { index }, ANSWER_MAX)).await;
-    let answer = answer.ok()?.into_inner();
+async fn fetch_digest(transport: &PeerTransport, peer: u64, index: u64) -> Option<Digest> {
+    let mut client = transport.client(peer).ok()?;
+    let response = client.digest(retry::request(DigestRequest { index }, DIGEST_TIMEOUT)).await;
+    let response = response.ok()?.into_inner();
     // Another version of the binary may serialize the same state differently.
-    let is_same = answer.version == VERSION;
-    let bytes: [u8; 32] = answer.digest.as_ref().try_into().ok()?;
-    is_same.then(|| Digest::from_bytes(bytes))
+    let is_same_version = response.version == VERSION;
+    let bytes: [u8; 32] = response.digest.as_ref().try_into().ok()?;
+    is_same_version.then(|| Digest::from_bytes(bytes))
 }
 
 /// Compares the digests. A state counts as correct only if a majority of all voters share it, so
 /// halting the other peers always leaves a quorum.
 fn judge(voters: &[u64], digests: &BTreeMap<u64, Digest>) -> ConsistencyVerdict {
-    let votes = |digest: &Digest| voters.iter().filter(|p| digests.get(p) == Some(digest)).count();
-    let Some(right) = digests.values().max_by_key(|digest| votes(digest)) else {
+    let votes =
+        |digest: &Digest| voters.iter().filter(|voter| digests.get(voter) == Some(digest)).count();
+    let Some(most_common) = digests.values().max_by_key(|digest| votes(digest)) else {
         return ConsistencyVerdict::Equal;
     };
-    let odd = digests.iter().filter(|(_, digest)| *digest != right).map(|(peer, _)| *peer);
-    let odd: BTreeSet<u64> = odd.collect();
-    match votes(right) * 2 > voters.len() {
-        _ if odd.is_empty() => ConsistencyVerdict::Equal,
-        true => ConsistencyVerdict::Odd(odd),
-        false => ConsistencyVerdict::Open,
+    let diverged =
+        digests.iter().filter(|(_, digest)| *digest != most_common).map(|(peer, _)| *peer);
+    let diverged: BTreeSet<u64> = diverged.collect();
+
+    if diverged.is_empty() {
+        ConsistencyVerdict::Equal
+    } else if votes(most_common) * 2 > voters.len() {
+        ConsistencyVerdict::Odd(diverged)
+    } else {
+        ConsistencyVerdict::Open
     }
 }
 
-async fn act(
+async fn apply_verdict(
     ctx: &ClusterContext,
     index: u64,
     verdict: ConsistencyVerdict,
@@ -137,11 +151,11 @@ async fn act(
             "coordinator states diverged and no majority agrees, so none can be halted; back up each \
              coordinator and compare their responses"
         ),
-        ConsistencyVerdict::Odd(odd) => {
+        ConsistencyVerdict::Odd(diverged) => {
             // Halt this peer last, because it stops before applying its own halt entry.
-            let (own, others): (Vec<u64>, Vec<u64>) =
-                odd.into_iter().partition(|peer| *peer == ctx.group.peer);
-            for peer in others.into_iter().chain(own) {
+            let (local_peer, other_peers): (Vec<u64>, Vec<u64>) =
+                diverged.into_iter().partition(|peer| *peer == ctx.group.peer);
+            for peer in other_peers.into_iter().chain(local_peer) {
                 tracing::error!(
                     peer = format_args!("{peer:016x}"),
                     index,

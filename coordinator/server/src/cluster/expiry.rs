@@ -12,54 +12,65 @@ use runyard_transport::ca::Ca;
 
 /// Warning threshold for node certificates. They are renewed ten days before expiry, so with this
 /// little left, renewal has been failing for days.
-const NODE_MS: u64 = 5 * DAY_MS;
+const NODE_WARNING_MS: u64 = 5 * DAY_MS;
 
 /// Returns the kind, name and expiry time of every certificate that this coordinator knows.
 pub(crate) fn ends(
     replicated: &ReplicatedState,
-    live: &LeaderSoftState,
-    group: &ClusterIdentity,
+    soft_state: &LeaderSoftState,
+    cluster: &ClusterIdentity,
 ) -> Vec<(&'static str, String, u64)> {
-    let authorities = group.authorities();
+    let authorities = cluster.authorities();
     // Deduplicate by name, because a metrics scraper would reject two series with the same labels.
-    let ends: BTreeMap<String, u64> =
+    let ca_expiries: BTreeMap<String, u64> =
         authorities.all().filter_map(Ca::earliest_chain_expiry).collect();
-    let mut all: Vec<_> = ends.into_iter().map(|(name, end)| ("authority", name, end)).collect();
-    let (own, name) = (group.certificates.all(), format!("{:016x}", group.peer));
-    all.extend(own.into_iter().map(|(kind, held)| (kind, name.clone(), held.until_ms)));
-    all.extend(nodes(replicated, live).map(|(name, end)| ("node", name, end)));
-    all
+    let mut expiries: Vec<_> =
+        ca_expiries.into_iter().map(|(name, until_ms)| ("authority", name, until_ms)).collect();
+
+    let local_certificates = cluster.certificates.all();
+    let name = format!("{:016x}", cluster.peer);
+    expiries.extend(
+        local_certificates
+            .into_iter()
+            .map(|(kind, certificate)| (kind, name.clone(), certificate.until_ms)),
+    );
+    expiries.extend(
+        node_expiries(replicated, soft_state).map(|(name, until_ms)| ("node", name, until_ms)),
+    );
+    expiries
 }
 
 /// Returns the connected nodes and the expiry times of their certificates.
-fn nodes(
+fn node_expiries(
     replicated: &ReplicatedState,
-    live: &LeaderSoftState,
+    soft_state: &LeaderSoftState,
 ) -> impl Iterator<Item = (String, u64)> {
     let view = replicated.local_view();
-    let ready = view.state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
-    let ends: Vec<_> = ready
-        .map(|node| (node.name.to_string(), live.certificate_until_ms(&node.name)))
-        .filter(|(_, end)| *end > 0)
+    let ready_nodes = view.state.nodes.values().filter(|node| node.liveness == Liveness::Ready);
+    let expiries: Vec<_> = ready_nodes
+        .map(|node| (node.name.to_string(), soft_state.certificate_until_ms(&node.name)))
+        .filter(|(_, until_ms)| *until_ms > 0)
         .collect();
-    ends.into_iter()
+    expiries.into_iter()
 }
 
 /// Returns the certificates that expire soon or failed to renew. Node certificates are included
 /// only if `grants` allows listing nodes.
 pub(crate) fn ending(
     replicated: &ReplicatedState,
-    live: &LeaderSoftState,
-    group: &ClusterIdentity,
+    soft_state: &LeaderSoftState,
+    cluster: &ClusterIdentity,
     grants: &Grants,
     now_ms: u64,
 ) -> Vec<EndingCertificate> {
-    let mut ending = expiring_cluster_certificates(group, now_ms);
+    let mut expiring = expiring_cluster_certificates(cluster, now_ms);
     if grants.highest().is_none() {
-        return ending;
+        return expiring;
     }
-    let late = nodes(replicated, live).filter(|(_, end)| *end < now_ms + NODE_MS);
-    ending.extend(late.map(|(name, until_ms)| EndingCertificate {
+
+    let expiring_nodes = node_expiries(replicated, soft_state)
+        .filter(|(_, until_ms)| *until_ms < now_ms + NODE_WARNING_MS);
+    expiring.extend(expiring_nodes.map(|(name, until_ms)| EndingCertificate {
         kind: "node".into(),
         remedy: format!(
             "its agent failed to renew it: retry with `runyard cert rotate {name}`, and see `runyard logs \
@@ -68,7 +79,7 @@ pub(crate) fn ending(
         name,
         until_ms,
     }));
-    ending
+    expiring
 }
 
 #[cfg(test)]

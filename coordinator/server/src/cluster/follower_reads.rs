@@ -28,7 +28,7 @@ const AGE_MS_MAX: u64 = 86_400_000;
 pub(crate) struct FollowerReads {
     pub(crate) replicated: ReplicatedState,
     /// This peer's ID.
-    own: u64,
+    local_id: u64,
     /// Services that read this peer's local view as it is.
     pub(crate) services: Router,
     /// The router for this peer's own metrics.
@@ -36,14 +36,14 @@ pub(crate) struct FollowerReads {
 }
 
 impl FollowerReads {
-    /// `services` and `metrics` must answer from this coordinator's local state; `own` is its peer id.
+    /// `services` and `metrics` must answer from this coordinator's local state.
     pub(crate) fn new(
         replicated: ReplicatedState,
-        own: u64,
+        local_id: u64,
         services: Router,
         metrics: Router,
     ) -> Self {
-        Self { replicated, own, services, metrics }
+        Self { replicated, local_id, services, metrics }
     }
 
     /// Serves the request locally if possible. Otherwise returns it as `Err`, to be forwarded to
@@ -54,24 +54,26 @@ impl FollowerReads {
     ) -> Result<Response<Body>, Request<Body>> {
         let path = request.uri().path();
         if path == METRICS {
-            return Ok(ask(&self.metrics, request).await);
+            return Ok(dispatch(&self.metrics, request).await);
         }
-        let will_do = request.headers().contains_key(STALE);
-        let is_read_here = match rpc_policy::for_path(path).map(|rule| rule.consistency) {
+
+        let accepts_stale = request.headers().contains_key(STALE);
+        let can_serve_locally = match rpc_policy::for_path(path).map(|policy| policy.consistency) {
             Some(ReadConsistency::AnyCoordinator) => true,
-            Some(ReadConsistency::LeaderOrStale) => will_do,
+            Some(ReadConsistency::LeaderOrStale) => accepts_stale,
             Some(ReadConsistency::Leader) | None => false,
         };
-        if !is_read_here {
+        if !can_serve_locally {
             return Err(request);
         }
-        if will_do && let Err(refusal) = self.check_age(path) {
+
+        if accepts_stale && let Err(refusal) = self.check_age(path) {
             return Ok(refusal.into_http());
         }
         // Catch up before authenticating: the token may be newer than this peer's view, or may have
         // been revoked since.
-        if !will_do && let Err(denied) = self.replicated.linearizable_view().await {
-            return Ok(status(denied).into_http());
+        if !accepts_stale && let Err(error) = self.replicated.linearizable_view().await {
+            return Ok(status(error).into_http());
         }
         Ok(self.ask(request).await)
     }
@@ -79,9 +81,13 @@ impl FollowerReads {
     /// Checks that this peer is still a member, and that its state is recent enough to authorize a
     /// stale read of `path`.
     fn check_age(&self, path: &str) -> Result<(), Status> {
-        if has_left(&self.replicated, self.own) {
-            return Err(removed_members::elsewhere(&self.replicated.local_view().state, self.own));
+        if has_left(&self.replicated, self.local_id) {
+            return Err(removed_members::elsewhere(
+                &self.replicated.local_view().state,
+                self.local_id,
+            ));
         }
+
         let age_ms = self.replicated.age_ms();
         if is_too_old(path, age_ms) {
             // Not `Unavailable`, because an immediate retry would not help.
@@ -96,12 +102,12 @@ impl FollowerReads {
 
     /// Serves the request from the local state, however stale that is.
     pub(super) async fn ask(&self, request: Request<Body>) -> Response<Body> {
-        ask(&self.services, request).await
+        dispatch(&self.services, request).await
     }
 }
 
-async fn ask(of: &Router, request: Request<Body>) -> Response<Body> {
-    match of.clone().oneshot(request).await {
+async fn dispatch(router: &Router, request: Request<Body>) -> Response<Body> {
+    match router.clone().oneshot(request).await {
         Ok(response) => response,
         Err(never) => match never {},
     }
@@ -110,7 +116,7 @@ async fn ask(of: &Router, request: Request<Body>) -> Response<Body> {
 /// Returns whether a state of age `age_ms` is too stale to serve `path`. Recovery RPCs have no
 /// limit.
 fn is_too_old(path: &str, age_ms: u64) -> bool {
-    age_ms > AGE_MS_MAX && !rpc_policy::for_path(path).is_some_and(|rule| rule.is_for_recovery)
+    age_ms > AGE_MS_MAX && !rpc_policy::for_path(path).is_some_and(|policy| policy.is_for_recovery)
 }
 
 #[cfg(test)]
@@ -133,7 +139,7 @@ mod tests {
             let set = SetPeer { peer, address, addresses, version, state_version: 1 };
             stage.propose(Command::SetPeer(set)).await;
         }
-        let reads = FollowerReads { own: 9, ..follower_reads(&stage.ctx) };
+        let reads = FollowerReads { local_id: 9, ..follower_reads(&stage.ctx) };
         let ask = async || {
             let request = Request::post("/runyard.v1.Runs/List")
                 .header("content-type", "application/grpc")

@@ -22,43 +22,44 @@ use crate::rpc_policy::{self, TrafficClass};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Lane {
     /// Control traffic: agents' liveness and their instructions.
-    Pulse,
+    Control,
     /// Bulk data that the leader consumes as it arrives.
     Bulk,
-    Rest,
+    Default,
     /// Users' streams, paced by their readers. They share connections sized for that.
-    Slow,
+    UserStreams,
     /// Agents' streams to users, which are paced by those users and so have separate connections.
-    ToUsers,
+    AgentStreams,
     /// Agents' downloads, again on separate connections so that stalled users cannot block them.
-    Inputs,
+    AgentDownloads,
 }
 
 /// Number of connections per class of slow stream, used round-robin. It stays small however many
 /// streams there are, because the leader drops pending handshakes when too many arrive, and Raft
 /// uses the same port.
-const SLOW_LANES: usize = 4;
+const STREAM_POOL_SIZE: usize = 4;
 /// Number of unread streams that a connection tolerates before they block others. Their in-flight
 /// data is held in this peer's memory.
-const UNREAD_MAX: u32 = 128;
+const UNREAD_STREAMS_MAX: u32 = 128;
 
 impl Lane {
-    fn of<B>(request: &Request<B>) -> Self {
+    fn for_request<B>(request: &Request<B>) -> Self {
         let info = request.extensions().get::<ConnectInfo>();
-        let is_agents =
+        let is_agent =
             matches!(info.map(|info| &info.identity), Some(ClientIdentity::Agent { .. }));
         let path = request.uri().path();
-        let traffic = rpc_policy::for_path(path).map(|rule| rule.traffic);
+        let traffic = rpc_policy::for_path(path).map(|policy| policy.traffic);
+
         match traffic
             .or_else(|| mlflow_policy::traffic_class(path))
             .unwrap_or(TrafficClass::Default)
         {
-            TrafficClass::Default => Self::Rest,
-            TrafficClass::Control => Self::Pulse,
+            TrafficClass::Default => Self::Default,
+            TrafficClass::Control => Self::Control,
             TrafficClass::Bulk => Self::Bulk,
-            TrafficClass::Download if is_agents => Self::Inputs,
-            TrafficClass::Stream if is_agents => Self::ToUsers,
-            TrafficClass::Download | TrafficClass::Stream => Self::Slow,
+            TrafficClass::Download if is_agent => Self::AgentDownloads,
+            TrafficClass::Stream if is_agent => Self::AgentStreams,
+            TrafficClass::Download | TrafficClass::Stream => Self::UserStreams,
         }
     }
 }
@@ -70,24 +71,26 @@ struct LeaderChannels {
     address: Option<String>,
     /// The TLS identity presented to the leader.
     identity: Arc<TlsIdentity>,
-    /// One connection each for `Pulse`, `Bulk` and `Rest`, indexed by lane.
+    /// One connection each for `Control`, `Bulk` and `Default`, indexed by lane.
     channels: [Channel; 3],
-    /// Connection pools for `Slow`, `ToUsers` and `Inputs`.
-    slow: [[Channel; SLOW_LANES]; 3],
+    /// Connection pools for `UserStreams`, `AgentStreams` and `AgentDownloads`.
+    stream_pools: [[Channel; STREAM_POOL_SIZE]; 3],
     /// Number of slow streams so far, for round-robin selection.
-    streams: usize,
+    stream_count: usize,
 }
 
 impl LeaderChannels {
-    fn take(&mut self, lane: Lane) -> Channel {
-        let shared = match lane {
-            Lane::Pulse | Lane::Bulk | Lane::Rest => return self.channels[lane as usize].clone(),
-            Lane::Slow => &self.slow[0],
-            Lane::ToUsers => &self.slow[1],
-            Lane::Inputs => &self.slow[2],
+    fn channel_for(&mut self, lane: Lane) -> Channel {
+        let pool = match lane {
+            Lane::Control | Lane::Bulk | Lane::Default => {
+                return self.channels[lane as usize].clone();
+            }
+            Lane::UserStreams => &self.stream_pools[0],
+            Lane::AgentStreams => &self.stream_pools[1],
+            Lane::AgentDownloads => &self.stream_pools[2],
         };
-        self.streams = self.streams.wrapping_add(1);
-        shared[self.streams % SLOW_LANES].clone()
+        self.stream_count = self.stream_count.wrapping_add(1);
+        pool[self.stream_count % STREAM_POOL_SIZE].clone()
     }
 }
 
@@ -95,68 +98,86 @@ impl LeaderChannels {
 /// delay heartbeats.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderForwarder {
-    links: PeerTransport,
+    transport: PeerTransport,
     /// Connections to the most recently used leader.
-    known: Arc<Mutex<Option<LeaderChannels>>>,
+    cached: Arc<Mutex<Option<LeaderChannels>>>,
 }
 
 impl LeaderForwarder {
-    pub(crate) fn new(links: PeerTransport) -> Self {
-        Self { links, known: Arc::default() }
+    pub(crate) fn new(transport: PeerTransport) -> Self {
+        Self { transport, cached: Arc::default() }
     }
 
     fn channel(&self, leader: u64, lane: Lane) -> Result<Channel, Status> {
-        let (address, identity) = (self.links.book().address(leader), self.links.identity());
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = known.as_mut()
-            && (known.leader, &known.address) == (leader, &address)
-            && Arc::ptr_eq(&known.identity, &identity)
+        let address = self.transport.book().address(leader);
+        let identity = self.transport.identity();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cached.as_mut()
+            && (cached.leader, &cached.address) == (leader, &address)
+            && Arc::ptr_eq(&cached.identity, &identity)
         {
-            return Ok(known.take(lane));
+            return Ok(cached.channel_for(lane));
         }
-        let open = || self.links.channel(leader);
-        let one = || self.links.streaming_channel_to_peer(leader, UNREAD_MAX);
-        let shared = || Ok::<_, Status>([one()?, one()?, one()?, one()?]);
-        let (channels, slow) = ([open()?, open()?, open()?], [shared()?, shared()?, shared()?]);
-        let new = LeaderChannels { leader, address, identity, channels, slow, streams: 0 };
+
+        let open = || self.transport.channel(leader);
+        let open_streaming =
+            || self.transport.streaming_channel_to_peer(leader, UNREAD_STREAMS_MAX);
+        let open_pool = || {
+            Ok::<_, Status>([
+                open_streaming()?,
+                open_streaming()?,
+                open_streaming()?,
+                open_streaming()?,
+            ])
+        };
+        let channels = [open()?, open()?, open()?];
+        let stream_pools = [open_pool()?, open_pool()?, open_pool()?];
+
+        let leader_channels =
+            LeaderChannels { leader, address, identity, channels, stream_pools, stream_count: 0 };
         // Streams that are already open continue on the old connections.
-        Ok(known.insert(new).take(lane))
+        Ok(cached.insert(leader_channels).channel_for(lane))
     }
 
-    /// Forwards `request` to `leader` and returns the response, which ends early if `over` is
+    /// Forwards `request` to `leader` and returns the response, which ends early if `route_ended` is
     /// cancelled.
     pub(super) async fn forward(
         &self,
         leader: u64,
         mut request: Request<Body>,
-        over: &CancellationToken,
+        route_ended: &CancellationToken,
     ) -> Response<Body> {
         let is_grpc = is_grpc(request.headers());
-        let lane = Lane::of(&request);
+        let lane = Lane::for_request(&request);
         let channel =
             match forwarded_caller::write(&mut request).and_then(|()| self.channel(leader, lane)) {
                 Ok(channel) => channel,
                 Err(status) => return unavailable_not_executed(is_grpc, status.message()),
             };
-        let answer = channel.oneshot(request.map(tonic::body::Body::new));
-        let answer = tokio::select! {
+
+        let call = channel.oneshot(request.map(tonic::body::Body::new));
+        let result = tokio::select! {
             // Dropping the request looks like a client disconnect to the leader.
-            answer = answer => answer,
-            () = over.cancelled() => {
+            result = call => result,
+            () = route_ended.cancelled() => {
                 return unavailable(is_grpc, "the leader has changed; try again");
             }
         };
-        let silent = answer.is_err().then_some(leader);
-        self.links.silent().send_if_modified(|last| std::mem::replace(last, silent) != silent);
-        match answer {
-            Ok(response) => until(response.map(Body::new), over),
+
+        let silent_leader = result.is_err().then_some(leader);
+        self.transport.silent().send_if_modified(|previous| {
+            std::mem::replace(previous, silent_leader) != silent_leader
+        });
+        match result {
+            Ok(response) => until(response.map(Body::new), route_ended),
             Err(error) => {
                 tracing::info!(leader = format_args!("{leader:016x}"), %error, "leader is not responding");
-                let why = "the leader is not responding; a new one will be elected; try again";
-                match is_not_executed(&Status::from_error(Box::new(error))) {
+                let message = "the leader is not responding; a new one will be elected; try again";
+                if is_not_executed(&Status::from_error(Box::new(error))) {
                     // The connection was never established, so the request was not executed.
-                    true => unavailable_not_executed(is_grpc, why),
-                    false => unavailable(is_grpc, why),
+                    unavailable_not_executed(is_grpc, message)
+                } else {
+                    unavailable(is_grpc, message)
                 }
             }
         }
@@ -283,7 +304,7 @@ mod tests {
         let way = ForwarderFixture::open().await;
         // Enough streams to fill each connection's window if it had the default size.
         let mut unread = Vec::new();
-        for _ in 0..2 * SLOW_LANES {
+        for _ in 0..2 * STREAM_POOL_SIZE {
             unread.push(way.call("/runyard.v1.Blobs/ReadChunks").await);
         }
         let full = async {
@@ -298,7 +319,7 @@ mod tests {
             let heard = tokio::time::timeout(DEADLINE, heard).await.expect("it waits for nobody");
             assert_eq!(heard.expect("an answer").to_bytes(), "heard");
         }
-        for _ in 0..SLOW_LANES {
+        for _ in 0..STREAM_POOL_SIZE {
             goes_on(way.call("/runyard.v1.Blobs/ReadChunks").await).await;
         }
         // Stalled streams resume too, once they are read.
@@ -314,7 +335,7 @@ mod tests {
         let open = tokio::time::timeout(DEADLINE, asked).await.expect("all are answered");
         assert!(open.iter().all(|response| response.status().is_success()));
         let of_users = way.seen.connections.lock().expect("nobody panics").clone();
-        assert!((1..=SLOW_LANES).contains(&of_users.len()), "{} connections", of_users.len());
+        assert!((1..=STREAM_POOL_SIZE).contains(&of_users.len()), "{} connections", of_users.len());
         // Agents use other connections, so users' unread streams cannot block them.
         let agent = ClientIdentity::Agent {
             node: "gpu-7".parse().expect("a name"),

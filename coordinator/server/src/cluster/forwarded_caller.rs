@@ -18,6 +18,7 @@ const HEADER: HeaderName = HeaderName::from_static("runyard-caller");
 pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
     let info = request.extensions().get::<ConnectInfo>();
     let info = info.ok_or_else(|| Status::internal("the request has no connection info"))?;
+
     let mut caller = Caller {
         address: info.peer_addr.to_string(),
         not_after_ms: info.not_after_ms.unwrap_or_default(),
@@ -36,6 +37,7 @@ pub(super) fn write<B>(request: &mut Request<B>) -> Result<(), Status> {
             return Err(Status::permission_denied("peers must contact the leader directly"));
         }
     }
+
     let value = HeaderValue::from_str(&hex::encode(caller.encode_to_vec()));
     let value = value.map_err(|error| Status::internal(error.to_string()))?;
     request.headers_mut().insert(HEADER, value);
@@ -52,32 +54,36 @@ fn authority<B>(request: &Request<B>) -> Option<String> {
 
 /// Restores the caller's connection info and host on a forwarded request.
 pub(super) fn read<B>(request: &mut Request<B>) -> Result<(), Status> {
-    let garbled = || Status::invalid_argument("the forwarded request has no valid caller identity");
-    let value = request.headers_mut().remove(HEADER).ok_or_else(garbled)?;
-    let bytes = hex::decode(value.as_bytes()).map_err(|_| garbled())?;
-    let caller = Caller::decode(bytes.as_slice()).map_err(|_| garbled())?;
+    let malformed =
+        || Status::invalid_argument("the forwarded request has no valid caller identity");
+    let value = request.headers_mut().remove(HEADER).ok_or_else(malformed)?;
+    let bytes = hex::decode(value.as_bytes()).map_err(|_| malformed())?;
+    let caller = Caller::decode(bytes.as_slice()).map_err(|_| malformed())?;
+
     let identity = if caller.node.is_empty() {
         ClientIdentity::Anonymous
     } else {
-        let node = NodeName::new(&caller.node).map_err(|_| garbled())?;
-        let bytes: [u8; 32] = caller.fingerprint.as_ref().try_into().map_err(|_| garbled())?;
+        let node = NodeName::new(&caller.node).map_err(|_| malformed())?;
+        let bytes: [u8; 32] = caller.fingerprint.as_ref().try_into().map_err(|_| malformed())?;
         let fingerprint = Digest::from_bytes(bytes);
-        match caller.expired {
-            true => ClientIdentity::ExpiredAgent { node, fingerprint },
-            false => ClientIdentity::Agent { node, fingerprint },
+        if caller.expired {
+            ClientIdentity::ExpiredAgent { node, fingerprint }
+        } else {
+            ClientIdentity::Agent { node, fingerprint }
         }
     };
     let info = ConnectInfo {
-        peer_addr: caller.address.parse().map_err(|_| garbled())?,
+        peer_addr: caller.address.parse().map_err(|_| malformed())?,
         identity,
-        not_after_ms: Some(caller.not_after_ms).filter(|end| *end > 0),
+        not_after_ms: Some(caller.not_after_ms).filter(|expiry_ms| *expiry_ms > 0),
     };
     request.extensions_mut().insert(info);
+
     request.headers_mut().remove(HOST);
     let mut parts = std::mem::take(request.uri_mut()).into_parts();
     parts.authority = caller.authority.parse::<Authority>().ok();
     parts.scheme = parts.authority.is_some().then_some(Scheme::HTTPS);
-    *request.uri_mut() = Uri::from_parts(parts).map_err(|_| garbled())?;
+    *request.uri_mut() = Uri::from_parts(parts).map_err(|_| malformed())?;
     Ok(())
 }
 

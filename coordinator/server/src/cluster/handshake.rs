@@ -20,6 +20,7 @@ pub(super) struct PeerProgress {
     pub(super) start_count: u64,
     pub(crate) term: u64,
     /// Highest log index that is both committed and durable on that peer.
+    #[serde(rename = "kept_index")]
     pub(super) kept_index: u64,
 }
 
@@ -40,17 +41,19 @@ impl From<&RaftStatus> for PeerProgress {
 pub(super) enum PeerHandshakeError {
     #[error("the stream did not begin with a hello message")]
     NoHello,
-    #[error("the hello is from peer {said:016x}, but the certificate belongs to {certified:016x}")]
-    OtherPeer { said: u64, certified: u64 },
-    #[error("the hello is for peer {to:016x}, but this is {own:016x}; check the addresses")]
-    OtherAddressee { to: u64, own: u64 },
-    #[error("the hello is from cluster {said:032x}, but this is cluster {own:032x}")]
-    OtherGroup { said: u128, own: u128 },
     #[error(
-        "peer {peer:016x} is at generation {said}, but this cluster is at {own}: one of them has been \
+        "the hello is from peer {claimed:016x}, but the certificate belongs to {certified:016x}"
+    )]
+    WrongSender { claimed: u64, certified: u64 },
+    #[error("the hello is for peer {to:016x}, but this is {expected:016x}; check the addresses")]
+    WrongRecipient { to: u64, expected: u64 },
+    #[error("the hello is from cluster {claimed:032x}, but this is cluster {expected:032x}")]
+    WrongCluster { claimed: u128, expected: u128 },
+    #[error(
+        "peer {peer:016x} is at generation {claimed}, but this cluster is at {expected}: one of them has been \
          restored; rejoin the peer with the older generation"
     )]
-    OtherGeneration { peer: u64, said: u64, own: u64 },
+    WrongGeneration { peer: u64, claimed: u64, expected: u64 },
     #[error("peer {peer:016x} was permanently removed from the cluster")]
     Removed { peer: u64 },
     #[error(
@@ -64,8 +67,8 @@ pub(super) enum PeerHandshakeError {
 
 impl LocalPeer {
     /// Builds the hello message for peer `to`.
-    pub(super) fn hello(&self, to: u64, now: PeerProgress) -> Envelope {
-        let PeerProgress { start_count, term, kept_index: durable_index } = now;
+    pub(super) fn hello(&self, to: u64, progress: PeerProgress) -> Envelope {
+        let PeerProgress { start_count, term, kept_index: durable_index } = progress;
         Envelope {
             group: self.group.to_be_bytes().to_vec().into(),
             generation: self.generation,
@@ -88,27 +91,32 @@ impl LocalPeer {
         before: Option<PeerProgress>,
         is_removed: bool,
     ) -> Result<PeerProgress, PeerHandshakeError> {
-        let group: [u8; 16] =
+        let cluster_id: [u8; 16] =
             hello.group.as_ref().try_into().map_err(|_| PeerHandshakeError::NoHello)?;
-        let said = u128::from_be_bytes(group);
-        if said != self.group {
-            return Err(PeerHandshakeError::OtherGroup { said, own: self.group });
+        let claimed = u128::from_be_bytes(cluster_id);
+        if claimed != self.group {
+            return Err(PeerHandshakeError::WrongCluster { claimed, expected: self.group });
         }
         if hello.from != certified {
-            return Err(PeerHandshakeError::OtherPeer { said: hello.from, certified });
+            return Err(PeerHandshakeError::WrongSender { claimed: hello.from, certified });
         }
+
         // Check the generation before the addressee: a restored cluster has a different peer at the
         // old address.
         if hello.generation != self.generation {
-            let (peer, said, own) = (certified, hello.generation, self.generation);
-            return Err(PeerHandshakeError::OtherGeneration { peer, said, own });
+            return Err(PeerHandshakeError::WrongGeneration {
+                peer: certified,
+                claimed: hello.generation,
+                expected: self.generation,
+            });
         }
         if hello.to != self.peer {
-            return Err(PeerHandshakeError::OtherAddressee { to: hello.to, own: self.peer });
+            return Err(PeerHandshakeError::WrongRecipient { to: hello.to, expected: self.peer });
         }
         if is_removed {
             return Err(PeerHandshakeError::Removed { peer: certified });
         }
+
         let now = PeerProgress {
             start_count: hello.start_count,
             term: hello.term,
@@ -131,10 +139,8 @@ impl LocalPeer {
                 let kept_index = before.map_or(0, |before| before.kept_index);
                 // The second stream's hello may arrive first, with a higher term than the first
                 // stream's.
-                let term = match hello.is_second {
-                    true => before.map_or(0, |before| before.term),
-                    false => now.term,
-                };
+                let term =
+                    if hello.is_second { before.map_or(0, |before| before.term) } else { now.term };
                 Ok(PeerProgress { kept_index, term, ..now })
             }
         }
@@ -196,8 +202,8 @@ mod tests {
         // The peer learns of a new term, sends a hello, and loses power before the term is on disk.
         let status = RaftStatus { term: kept.term + 1, ..kept.clone() };
         let (one, two) = (own(1), own(2));
-        let said = two.hello(1, PeerProgress::from(&status));
-        let before = one.judge(&said, 2, None, false).expect("a peer");
+        let claimed = two.hello(1, PeerProgress::from(&status));
+        let before = one.judge(&claimed, 2, None, false).expect("a peer");
         let identity = PeerIdentity { incarnation: kept.identity.incarnation + 1, ..kept.identity };
         let back = RaftStatus { identity, ..status };
         let back = RaftStatus { term: kept.term, ..back };
@@ -215,20 +221,20 @@ mod tests {
             one.judge(hello, certified, None, removed).expect_err("refused")
         };
         assert_eq!(refused(&Envelope::default(), 2, false), PeerHandshakeError::NoHello);
-        assert!(matches!(refused(&hello, 3, false), PeerHandshakeError::OtherPeer { .. }));
+        assert!(matches!(refused(&hello, 3, false), PeerHandshakeError::WrongSender { .. }));
         assert!(matches!(
             refused(&two.hello(5, now), 2, false),
-            PeerHandshakeError::OtherAddressee { .. }
+            PeerHandshakeError::WrongRecipient { .. }
         ));
         assert!(matches!(refused(&hello, 2, true), PeerHandshakeError::Removed { peer: 2 }));
         let other = LocalPeer { group: 78, ..own(2) }.hello(1, now);
-        assert!(matches!(refused(&other, 2, false), PeerHandshakeError::OtherGroup { .. }));
+        assert!(matches!(refused(&other, 2, false), PeerHandshakeError::WrongCluster { .. }));
         for generation in [1, 3] {
             // A peer from before a restore addresses the peer that used to be there.
             let other = LocalPeer { generation, ..own(2) }.hello(9, now);
             let refused = refused(&other, 2, false);
             assert!(
-                matches!(refused, PeerHandshakeError::OtherGeneration { peer: 2, .. }),
+                matches!(refused, PeerHandshakeError::WrongGeneration { peer: 2, .. }),
                 "{refused}"
             );
         }

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 use crate::admission::disks::DiskMonitor;
 
 /// How often a peer sends its disk status.
-const INTERVAL: Duration = Duration::from_secs(2);
+const DISK_STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// Health data older than this is ignored.
-const FRESH: Duration = Duration::from_secs(10);
+const HEALTH_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// A peer's applied index and disk status.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -42,20 +42,26 @@ impl PeerHealth {
 #[derive(Debug)]
 pub(super) struct HealthGossipSender {
     disks: Arc<DiskMonitor>,
-    last: Option<Instant>,
+    disks_sent_at: Option<Instant>,
 }
 
 impl HealthGossipSender {
     pub(super) fn new(disks: Arc<DiskMonitor>) -> Self {
-        Self { disks, last: None }
+        Self { disks, disks_sent_at: None }
     }
 
     pub(super) fn add(&mut self, envelope: &mut Envelope, status: &RaftStatus, can_lead: bool) {
-        (envelope.applied_index, envelope.can_lead) = (status.applied, Some(can_lead));
-        if self.last.is_none_or(|last| last.elapsed() >= INTERVAL) {
-            self.last = Some(Instant::now());
+        envelope.applied_index = status.applied;
+        envelope.can_lead = Some(can_lead);
+
+        if self
+            .disks_sent_at
+            .is_none_or(|disks_sent_at| disks_sent_at.elapsed() >= DISK_STATUS_INTERVAL)
+        {
+            self.disks_sent_at = Some(Instant::now());
             let PeerHealth { log_disk, blobs_disk, .. } = PeerHealth::own(status, &self.disks);
-            (envelope.log_disk, envelope.blobs_disk) = (log_disk, blobs_disk);
+            envelope.log_disk = log_disk;
+            envelope.blobs_disk = blobs_disk;
         }
     }
 }
@@ -66,7 +72,7 @@ pub(super) struct PeerHealthTable(Mutex<BTreeMap<u64, PeerHealthEntry>>);
 
 #[derive(Debug)]
 struct PeerHealthEntry {
-    at: Instant,
+    reported_at: Instant,
     health: PeerHealth,
     can_lead: Option<bool>,
 }
@@ -77,15 +83,18 @@ impl PeerHealthTable {
         if envelope.applied_index == 0 {
             return;
         }
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let can_lead = envelope.can_lead;
-        let last = all.entry(peer).or_insert_with(|| PeerHealthEntry {
-            at: now,
+        let entry = entries.entry(peer).or_insert_with(|| PeerHealthEntry {
+            reported_at: now,
             health: PeerHealth::default(),
             can_lead,
         });
-        (last.at, last.can_lead) = (now, can_lead);
-        let health = &mut last.health;
+        entry.reported_at = now;
+        entry.can_lead = can_lead;
+
+        let health = &mut entry.health;
         health.applied_index = envelope.applied_index;
         if envelope.log_disk.is_some() || envelope.blobs_disk.is_some() {
             health.log_disk.clone_from(&envelope.log_disk);
@@ -95,13 +104,13 @@ impl PeerHealthTable {
 
     /// Returns a peer's health, or `None` if it has not reported recently.
     pub(super) fn of(&self, peer: u64, now: Instant) -> Option<PeerHealth> {
-        self.read_recent_health(peer, now, |last| last.health.clone())
+        self.read_recent_health(peer, now, |entry| entry.health.clone())
     }
 
     /// Returns whether a peer reports that it is able to lead. `None` if it does not report that,
     /// or has not reported recently.
     pub(super) fn can_lead(&self, peer: u64, now: Instant) -> Option<bool> {
-        self.read_recent_health(peer, now, |last| last.can_lead)?
+        self.read_recent_health(peer, now, |entry| entry.can_lead)?
     }
 
     fn read_recent_health<T>(
@@ -110,8 +119,11 @@ impl PeerHealthTable {
         now: Instant,
         read: impl Fn(&PeerHealthEntry) -> T,
     ) -> Option<T> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.get(&peer).filter(|last| now.duration_since(last.at) < FRESH).map(read)
+        let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries
+            .get(&peer)
+            .filter(|entry| now.duration_since(entry.reported_at) < HEALTH_AGE_MAX)
+            .map(read)
     }
 }
 
@@ -134,6 +146,9 @@ mod tests {
         assert_eq!(told.of(2, now), Some(health));
         told.note(3, &Envelope::default(), now);
         assert_eq!(told.of(3, now), None, "it does not say");
-        assert_eq!((told.of(2, now + FRESH), told.can_lead(2, now + FRESH)), (None, None));
+        assert_eq!(
+            (told.of(2, now + HEALTH_AGE_MAX), told.can_lead(2, now + HEALTH_AGE_MAX)),
+            (None, None)
+        );
     }
 }

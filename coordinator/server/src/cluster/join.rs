@@ -32,10 +32,10 @@ use crate::grpc_status::status;
 use crate::proposals::with_key;
 
 /// Timeout for the join request. The cluster may have to elect a leader first.
-const ANSWER_MAX: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// File in a joining coordinator's directory that holds the idempotency key of its request.
-const KEY: &str = "entering.key";
+const IDEMPOTENCY_KEY_FILE: &str = "entering.key";
 
 /// An error joining a cluster.
 #[derive(Debug, thiserror::Error)]
@@ -74,66 +74,69 @@ pub async fn join(
     clear_unfinished(dir)?;
     let ca = fetch_ca(addresses, token.pin).await?;
     let channel = ClusterTarget::user(addresses, TrustAnchor::Ca(ca.clone()))?.connect().await?;
+
     // Persist the idempotency key until the join completes. If the response is lost, this
     // coordinator alone can retry with the same token.
-    let path = dir.join(KEY);
-    let key = RequestKey::kept(&path)
-        .map_err(|source| InitError::Secret { path: path.clone(), source })?;
+    let key_path = dir.join(IDEMPOTENCY_KEY_FILE);
+    let key = RequestKey::kept(&key_path)
+        .map_err(|source| InitError::Secret { path: key_path.clone(), source })?;
     let request = EnterRequest {
         token_id: token.id.as_str().to_owned(),
         token_secret: token.secret.expose().to_owned(),
         version: VERSION.to_owned(),
         state_version: STATE_VERSION,
     };
-    let answer = retry::retry(Backoff::default(), || {
-        let mut request = retry::request(request.clone(), ANSWER_MAX);
+    let response = retry::retry(Backoff::default(), || {
+        let mut request = retry::request(request.clone(), JOIN_TIMEOUT);
         key.write(request.metadata_mut());
-        let mut group = GroupClient::new(channel.clone());
-        async move { group.enter(request).await }
+        let mut client = GroupClient::new(channel.clone());
+        async move { client.enter(request).await }
     });
-    let answer = answer.await.map_err(|status| match status.code() {
+    let response = response.await.map_err(|status| match status.code() {
         tonic::Code::Unimplemented => JoinClusterError::Alone,
         _ => JoinClusterError::Refused(Box::new(status)),
     })?;
-    let answer = answer.into_inner();
-    let known: BTreeMap<u64, String> =
-        answer.peers.into_iter().map(|known| (known.peer, known.address)).collect();
+    let response = response.into_inner();
+
+    let peer_addresses: BTreeMap<u64, String> =
+        response.peers.into_iter().map(|peer| (peer.peer, peer.address)).collect();
     // A cluster that predates encryption keys derives this same key from its CA key.
-    let older = EncryptionKey::derive_legacy_key(&answer.ca_key_der);
-    let sealing_key = EncryptionKey::parse(&answer.sealing_key).unwrap_or(older);
-    let ca_pem = match answer.ca_pem {
+    let legacy_key = EncryptionKey::derive_legacy_key(&response.ca_key_der);
+    let sealing_key = EncryptionKey::parse(&response.sealing_key).unwrap_or(legacy_key);
+    let ca_pem = if response.ca_pem.is_empty() {
         // Older versions send a single CA certificate rather than a chain.
-        none if none.is_empty() => {
-            certificate_to_pem(&CertificateDer::from(answer.ca_der.to_vec()))
-        }
-        all => all,
+        certificate_to_pem(&CertificateDer::from(response.ca_der.to_vec()))
+    } else {
+        response.ca_pem
     };
+
     // Older versions do not send the blob directory; it must then be given at startup.
-    if let Ok(blobs) = parse_location(Path::new(&answer.blobs)) {
-        remember(dir, &blobs)?;
+    if let Ok(blob_location) = parse_location(Path::new(&response.blobs)) {
+        remember(dir, &blob_location)?;
     }
-    let book: PathBuf = address_book::path(dir);
-    address_book::write(&book, &known)
-        .map_err(|source| InitError::Secret { path: book, source })?;
+    let address_book_path: PathBuf = address_book::path(dir);
+    address_book::write(&address_book_path, &peer_addresses)
+        .map_err(|source| InitError::Secret { path: address_book_path, source })?;
     init::found(
         dir,
         &PeerBootstrap {
-            group: &answer.group,
-            peer: answer.peer,
-            generation: answer.generation,
-            founders: &answer.founders,
+            group: &response.group,
+            peer: response.peer,
+            generation: response.generation,
+            founders: &response.founders,
             ca_pem,
-            ca_key: &answer.ca_key_der,
+            ca_key: &response.ca_key_der,
             first_token: None,
             sealing_key: &sealing_key,
             // Empty until the cluster's original CA is rotated.
-            authorities: decode("the cluster's CAs", &answer.authorities).ok().as_ref(),
+            authorities: decode("the cluster's CAs", &response.authorities).ok().as_ref(),
             state: None,
         },
     )?;
+
     // A leftover key file is harmless: it grants nothing once the coordinator has started.
-    let _ = fs_err::remove_file(&path);
-    Ok(JoinedCluster { group: answer.group, peer: answer.peer })
+    let _ = fs_err::remove_file(&key_path);
+    Ok(JoinedCluster { group: response.group, peer: response.peer })
 }
 
 /// Derives the joining peer's ID from its idempotency key, so that retries get the same ID.
@@ -146,7 +149,7 @@ fn derive_peer_id(key: &RequestKey) -> u64 {
 #[derive(Debug)]
 pub(crate) struct PeerJoinService {
     ctx: ClusterContext,
-    door: JoinTokenVerifier,
+    verifier: JoinTokenVerifier,
     founders: Vec<u64>,
     /// This peer's address, which may not be in the replicated state yet.
     address: String,
@@ -154,54 +157,60 @@ pub(crate) struct PeerJoinService {
 
 impl PeerJoinService {
     pub(crate) fn new(ctx: ClusterContext, founders: Vec<u64>, address: String) -> Self {
-        let door = JoinTokenVerifier::new(
+        let verifier = JoinTokenVerifier::new(
             ctx.replicated.clone(),
             Arc::clone(&ctx.auth_failures),
             TokenKind::PeerJoin,
         );
-        Self { ctx, door, founders, address }
+        Self { ctx, verifier, founders, address }
     }
 
     /// Handles a join with a token that is no longer usable. A coordinator that lost the response
     /// and retries with the same key gets it again. Any other caller is rejected, and an alarm is
     /// raised.
-    fn again(
+    fn join_with_spent_token(
         &self,
         token: &Token,
-        visitor: JoinRequester,
+        requester: JoinRequester,
         key: Option<RequestKey>,
     ) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
-        let came_in = |key: &RequestKey| {
+        let is_retry = |key: &RequestKey| {
             let peer = derive_peer_id(key);
             // A peer that has announced its address has evidently received the response.
-            let waits =
-                view.state.peers.get(&peer).is_some_and(|p| !p.removed && p.address.is_empty());
-            waits
+            let awaits_response = view
+                .state
+                .peers
+                .get(&peer)
+                .is_some_and(|member| !member.removed && member.address.is_empty());
+            awaits_response
                 && token.used_by == Some(JoinedMember::Peer(peer))
                 && view.state.has_cached_reply(&key.digest())
         };
-        match key.filter(came_in) {
-            Some(key) if !token.revoked => self.welcome(derive_peer_id(&key)),
-            _ => Err(self.door.alarm(token, visitor)),
+
+        match key.filter(is_retry) {
+            Some(key) if !token.revoked => self.join_response(derive_peer_id(&key)),
+            _ => Err(self.verifier.alarm(token, requester)),
         }
     }
 
     /// Builds the response with everything that the new peer needs.
-    fn welcome(&self, peer: u64) -> Result<Response<EnterResponse>, Status> {
+    fn join_response(&self, peer: u64) -> Result<Response<EnterResponse>, Status> {
         let view = self.ctx.replicated.local_view();
-        let known = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
+        let announced = view.state.peers.iter().filter(|(_, peer)| !peer.address.is_empty());
         let mut peers: BTreeMap<u64, String> =
-            known.map(|(id, peer)| (*id, peer.address.clone())).collect();
+            announced.map(|(id, peer)| (*id, peer.address.clone())).collect();
         peers.insert(self.ctx.group.peer, self.address.clone());
-        let group = &self.ctx.group;
-        let authorities = group.ca_set_for_state(&view.state);
+
+        let cluster = &self.ctx.group;
+        let authorities = cluster.ca_set_for_state(&view.state);
         let authorities = authorities.map_err(|error| Status::internal(error.to_string()))?;
-        let sealing_key = group.encryption_key_for_state(&view.state);
+        let sealing_key = cluster.encryption_key_for_state(&view.state);
         let sealing_key = sealing_key.map_err(|error| Status::internal(error.to_string()))?;
+
         Ok(Response::new(EnterResponse {
-            group: group.id.clone(),
-            generation: group.generation,
+            group: cluster.id.clone(),
+            generation: cluster.generation,
             peer,
             founders: self.founders.clone(),
             ca_der: authorities.shown.certificate().to_vec().into(),
@@ -221,41 +230,49 @@ impl Group for PeerJoinService {
         &self,
         request: Request<EnterRequest>,
     ) -> Result<Response<EnterResponse>, Status> {
-        let visitor = JoinRequester::of(&request, None);
-        let from = admission::address(request.extensions());
+        let requester = JoinRequester::of(&request, None);
+        let client_ip = admission::address(request.extensions());
         let key = RequestKey::of(request.metadata(), &request.get_ref().token_id)?;
         let request = request.into_inner();
-        let shown = PresentedToken::read(&request.token_id, &request.token_secret, from)?;
+        let presented = PresentedToken::read(&request.token_id, &request.token_secret, client_ip)?;
+
         // This RPC is open to anyone, so check the token before proposing anything.
-        if let Some(token) = self.door.look(&shown)? {
-            return self.again(&token, visitor, key);
+        if let Some(token) = self.verifier.look(&presented)? {
+            return self.join_with_spent_token(&token, requester, key);
         }
-        let wanted = self.ctx.replicated.local_view().state.version;
-        if request.state_version.max(1) < wanted {
+        let cluster_version = self.ctx.replicated.local_view().state.version;
+        if request.state_version.max(1) < cluster_version {
             return Err(Status::failed_precondition(format!(
-                "it runs runyard {}, which does not support the cluster's state version {wanted}; install \
+                "it runs runyard {}, which does not support the cluster's state version {cluster_version}; install \
                  the cluster's version on it; the token is still valid",
                 request.version
             )));
         }
+
         let peer = key.as_ref().map_or_else(init::generate_peer_id, derive_peer_id);
-        let (token, secret_hash) = (shown.id.as_str().to_owned(), shown.hash);
-        let command = Command::EnterPeer(JoinPeer { peer, token, secret_hash });
-        if let Err(denied) =
+        let command = Command::EnterPeer(JoinPeer {
+            peer,
+            token: presented.id.as_str().to_owned(),
+            secret_hash: presented.hash,
+        });
+        if let Err(error) =
             self.ctx.replicated.propose(with_key(&self.ctx.replicated, key, command)?).await
         {
             // Two coordinators may race with the same token, or one may send its request twice.
-            let own = Some(JoinedMember::Peer(peer));
-            return match self.door.look(&shown)? {
-                Some(token) if token.used_by != own => self.again(&token, visitor, key),
-                Some(_) | None => Err(status(denied)),
+            let this_peer = Some(JoinedMember::Peer(peer));
+            return match self.verifier.look(&presented)? {
+                Some(token) if token.used_by != this_peer => {
+                    self.join_with_spent_token(&token, requester, key)
+                }
+                Some(_) | None => Err(status(error)),
             };
         }
+
         tracing::info!(
             peer = format_args!("{peer:016x}"),
             version = request.version,
             "peer joining"
         );
-        self.welcome(peer)
+        self.join_response(peer)
     }
 }

@@ -14,6 +14,7 @@ use runyard_blobs::BlobStore;
 use runyard_blobs::store::BlobLocation;
 use runyard_consensus::{DiskState, PeerId};
 use runyard_proto::peer::ReachRequest;
+use runyard_transport::task::blocking;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -23,58 +24,65 @@ use super::raft_transport::PeerTransport;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leader may be without the blob directory before it steps down. A file server may be
 /// briefly slow.
-const TIMEOUT: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// How long another peer must have been able to use a bucket while the leader was not. A slow or
 /// recovering bucket answers the peers in no particular order, which must not move the leadership.
-const BUCKET_PATIENCE: Duration = Duration::from_secs(15);
+const BUCKET_STREAK_MIN: Duration = Duration::from_secs(15);
 /// Interval between attempts to transfer leadership.
 const STEP_DOWN_INTERVAL: Duration = Duration::from_secs(3);
 /// Timeout for asking another peer whether it can lead.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Determines whether this peer, and which other peers, are able to lead.
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderEligibility {
-    links: PeerTransport,
-    /// See [`BUCKET_PATIENCE`]; zero for a directory.
-    patience: Duration,
+    transport: PeerTransport,
+    /// See [`BUCKET_STREAK_MIN`]; zero for a directory.
+    streak_min: Duration,
 }
 
 impl LeaderEligibility {
     /// Creates the monitor for a peer that has just opened the blob store, and so is able to lead.
-    pub(crate) fn new(links: PeerTransport, store: &BlobLocation) -> Self {
-        links.record_able_to_lead(Instant::now());
-        let patience = if store.folder().is_some() { Duration::ZERO } else { BUCKET_PATIENCE };
-        Self { links, patience }
+    pub(crate) fn new(transport: PeerTransport, store: &BlobLocation) -> Self {
+        transport.record_able_to_lead(Instant::now());
+        let streak_min = if store.folder().is_some() { Duration::ZERO } else { BUCKET_STREAK_MIN };
+        Self { transport, streak_min }
     }
 
     /// Probes the blob directory until `stop` is cancelled. If the file system hangs, so does the
     /// current probe, and no new one starts.
     pub(crate) async fn keep(self, store: Arc<BlobStore>, stop: CancellationToken) {
-        let mut failed = 0_u32;
+        let mut failures = 0_u32;
         loop {
-            let (began, looking) = (Instant::now(), Arc::clone(&store));
-            let looked = tokio::select! {
+            let started_at = Instant::now();
+            let store = Arc::clone(&store);
+            let result = tokio::select! {
                 // If cancelled, the blocking thread finishes by itself.
-                looked = tokio::task::spawn_blocking(move || looking.reach()) => looked,
+                result = blocking(move || store.reach()) => result,
                 () = stop.cancelled() => return,
             };
-            match looked {
+
+            match result {
                 Ok(Ok(())) => {
-                    failed = 0;
-                    if self.has_room() {
-                        self.links.record_able_to_lead(began);
+                    failures = 0;
+                    if self.has_wal_space() {
+                        self.transport.record_able_to_lead(started_at);
                     }
                 }
                 Ok(Err(error)) => {
-                    failed += 1;
-                    if failed.is_power_of_two() {
+                    failures += 1;
+                    if failures.is_power_of_two() {
                         let error = &error as &dyn std::error::Error;
-                        tracing::warn!(error, failed, "cannot reach the shared blob directory");
+                        tracing::warn!(
+                            error,
+                            failed = failures,
+                            "cannot reach the shared blob directory"
+                        );
                     }
                 }
                 Err(_) => return,
             }
+
             tokio::select! {
                 // Both branches are cancel-safe.
                 () = stop.cancelled() => return,
@@ -84,44 +92,51 @@ impl LeaderEligibility {
     }
 
     /// Returns whether the WAL disk has space for everything that a leader may have to write.
-    fn has_room(&self) -> bool {
-        let consensus = self.links.consensus();
+    fn has_wal_space(&self) -> bool {
+        let consensus = self.transport.consensus();
         consensus.is_none_or(|consensus| consensus.status().disk == DiskState::Ready)
     }
 
     /// Returns the transport to the other peers.
     pub(crate) fn links(&self) -> &PeerTransport {
-        &self.links
+        &self.transport
     }
 
-    /// Transfers leadership whenever this peer has been unable to lead for [`TIMEOUT`] or its WAL
-    /// disk is full. `able` returns when it was last able to lead.
+    /// Transfers leadership whenever this peer has been unable to lead for [`GRACE_PERIOD`] or its WAL
+    /// disk is full. `last_eligible_at` returns when it was last able to lead.
     ///
     /// Does so only if another peer is able to lead: if the file server itself is down, a new
     /// leader would do no better.
-    pub(crate) async fn step_down_when_ineligible(&self, able: impl Fn() -> Instant) -> Infallible {
-        let (mut tries, mut able_since) = (0, BTreeMap::new());
+    pub(crate) async fn step_down_when_ineligible(
+        &self,
+        last_eligible_at: impl Fn() -> Instant,
+    ) -> Infallible {
+        let mut attempts = 0;
+        let mut eligible_since = BTreeMap::new();
         loop {
             // A full WAL disk rejects work immediately and is unlikely to recover soon, so there is
             // no grace period.
-            let due = able() + if self.has_room() { TIMEOUT } else { Duration::ZERO };
-            if Instant::now() < due {
-                able_since.clear();
-                sleep_until(due.min(Instant::now() + POLL_INTERVAL)).await;
+            let step_down_at = last_eligible_at()
+                + if self.has_wal_space() { GRACE_PERIOD } else { Duration::ZERO };
+            if Instant::now() < step_down_at {
+                eligible_since.clear();
+                sleep_until(step_down_at.min(Instant::now() + POLL_INTERVAL)).await;
                 continue;
             }
-            let patience = if self.has_room() { self.patience } else { Duration::ZERO };
-            let able = self.other_eligible_voters().await;
-            let able = steadily_able(able, &mut able_since, Instant::now(), patience);
+
+            let streak_min = if self.has_wal_space() { self.streak_min } else { Duration::ZERO };
+            let candidates = self.other_eligible_voters().await;
+            let candidates =
+                steadily_eligible(candidates, &mut eligible_since, Instant::now(), streak_min);
             // Rotate through the candidates, because the previous one may not have caught up.
-            let next = able.get(tries % able.len().max(1));
-            if let (Some(next), Some(consensus)) = (next, self.links.consensus()) {
-                tries += 1;
+            let successor = candidates.get(attempts % candidates.len().max(1));
+            if let (Some(successor), Some(consensus)) = (successor, self.transport.consensus()) {
+                attempts += 1;
                 tracing::warn!(
                     "shared blob directory is unusable or the WAL disk is full; transferring leadership to \
                      another coordinator"
                 );
-                consensus.transfer_leadership_to(*next);
+                consensus.transfer_leadership_to(*successor);
             }
             sleep(STEP_DOWN_INTERVAL).await;
         }
@@ -129,47 +144,50 @@ impl LeaderEligibility {
 
     /// Returns the other voters that are able to lead.
     async fn other_eligible_voters(&self) -> Vec<PeerId> {
-        let Some(consensus) = self.links.consensus() else { return Vec::new() };
-        let (own, members) = (self.links.own().peer, consensus.status().members);
+        let Some(consensus) = self.transport.consensus() else { return Vec::new() };
+        let local_id = self.transport.own().peer;
+        let members = consensus.status().members;
         drop(consensus);
-        let asked = in_turn(own, &members.voters)
+
+        let checks = ring_order(local_id, &members.voters)
             .into_iter()
             .map(|id| async move { self.is_eligible_to_lead(id).await.then_some(PeerId(id)) });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     async fn is_eligible_to_lead(&self, peer: u64) -> bool {
-        if let Some(can_lead) = self.links.told().can_lead(peer, Instant::now()) {
+        if let Some(can_lead) = self.transport.told().can_lead(peer, Instant::now()) {
             return can_lead;
         }
+
         // Older versions must be asked explicitly. That is only a fallback, because it needs a
         // connection and file descriptors may be exhausted.
-        let Ok(mut client) = self.links.client(peer) else { return false };
-        matches!(timeout(ANSWER_MAX, client.reach(ReachRequest {})).await, Ok(Ok(_)))
+        let Ok(mut client) = self.transport.client(peer) else { return false };
+        matches!(timeout(RESPONSE_TIMEOUT, client.reach(ReachRequest {})).await, Ok(Ok(_)))
     }
 }
 
-/// Returns the peers among `able` that have been able in every check for `patience`. `since` carries
-/// the start of each one's streak from check to check.
-fn steadily_able(
-    mut able: Vec<PeerId>,
-    since: &mut BTreeMap<u64, Instant>,
+/// Returns the `candidates` that have been eligible in every check for `streak_min`.
+/// `eligible_since` carries the start of each one's streak from check to check.
+fn steadily_eligible(
+    mut candidates: Vec<PeerId>,
+    eligible_since: &mut BTreeMap<u64, Instant>,
     now: Instant,
-    patience: Duration,
+    streak_min: Duration,
 ) -> Vec<PeerId> {
-    since.retain(|id, _| able.contains(&PeerId(*id)));
-    able.retain(|id| now - *since.entry(id.0).or_insert(now) >= patience);
-    able
+    eligible_since.retain(|id, _| candidates.contains(&PeerId(*id)));
+    candidates.retain(|id| now - *eligible_since.entry(id.0).or_insert(now) >= streak_min);
+    candidates
 }
 
-/// Returns the other voters in ring order, starting after `own`.
+/// Returns the other voters in ring order, starting after `local_id`.
 ///
 /// If several peers wrongly believe that they can lead, leadership moves around the ring until it
 /// reaches one that can. Otherwise two of them could alternate forever.
-fn in_turn(own: u64, voters: &[u64]) -> Vec<u64> {
-    let mut others: Vec<u64> = voters.iter().copied().filter(|id| *id != own).collect();
-    others.sort_unstable_by_key(|id| (*id < own, *id));
-    others
+fn ring_order(local_id: u64, voters: &[u64]) -> Vec<u64> {
+    let mut other_voters: Vec<u64> = voters.iter().copied().filter(|id| *id != local_id).collect();
+    other_voters.sort_unstable_by_key(|id| (*id < local_id, *id));
+    other_voters
 }
 
 #[cfg(test)]
@@ -185,8 +203,8 @@ mod tests {
     #[test]
     fn leadership_transfer_candidates_rotate_through_other_voters() {
         let voters = [3, 1, 2];
-        assert_eq!([1, 2, 3].map(|own| in_turn(own, &voters)[0]), [2, 3, 1]);
-        assert_eq!(in_turn(2, &voters), [3, 1]);
+        assert_eq!([1, 2, 3].map(|own| ring_order(own, &voters)[0]), [2, 3, 1]);
+        assert_eq!(ring_order(2, &voters), [3, 1]);
     }
 
     #[test]
@@ -195,7 +213,7 @@ mod tests {
         let mut check = |seconds: u64, able: &[u64]| {
             let (able, now) =
                 (able.iter().copied().map(PeerId), start + Duration::from_secs(seconds));
-            steadily_able(able.collect(), &mut since, now, BUCKET_PATIENCE)
+            steadily_eligible(able.collect(), &mut since, now, BUCKET_STREAK_MIN)
         };
         assert!(check(0, &[2, 3]).is_empty() && check(9, &[3]).is_empty());
         assert_eq!(check(15, &[2, 3]), [PeerId(3)]);

@@ -24,27 +24,31 @@ const INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
     let replicated = ctx.replicated.clone();
     let mut changes = replicated.watch();
-    let mut told = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+    let mut announced_addresses = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
+
     loop {
         changes.mark_unchanged();
         let addresses = ctx.group.cluster_addresses(&ctx.replicated.local_view().state);
-        if addresses != told {
+        if addresses != announced_addresses {
             notify_agents(&ctx);
-            told = addresses;
+            announced_addresses = addresses;
         }
-        relieve(&ctx).await;
+
+        remove_replaced_peers(&ctx).await;
         let allows_two = allows_two(&replicated.local_view().state, &replicated.status().members);
         replicated.consensus().allow_two(allows_two);
-        let due = next(&replicated);
-        if due == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
+
+        let due_change = next_change(&replicated);
+        if due_change == Some(MembershipChange::Remove(replicated.status().identity.peer)) {
             crate::tracking::prepare_hand_over(&ctx.tracking).await;
             // The next leader will remove this peer.
             replicated.consensus().hand_over();
-        } else if let Some(change) = due {
-            let (send, receive) = oneshot::channel();
-            let done = Box::new(move |changed: Result<_, _>| drop(send.send(changed.map(drop))));
-            replicated.consensus().change_members(change, done);
-            match receive.await {
+        } else if let Some(change) = due_change {
+            let (sender, receiver) = oneshot::channel();
+            let on_done =
+                Box::new(move |changed: Result<_, _>| drop(sender.send(changed.map(drop))));
+            replicated.consensus().change_members(change, on_done);
+            match receiver.await {
                 Ok(Ok(())) => tracing::info!(?change, "cluster membership changed"),
                 // Another change is in progress, or is so recent that some peers may not know of
                 // it.
@@ -54,6 +58,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
                 }
             }
         }
+
         tokio::select! {
             // Both branches are cancel-safe.
             () = stop.cancelled() => return,
@@ -61,7 +66,7 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
         }
         // Keep polling while a replacement is pending: its promotion to voter does not change the
         // replicated state.
-        if due.is_none()
+        if due_change.is_none()
             && joined_replacement_peers(&replicated.local_view().state).next().is_none()
         {
             tokio::select! {
@@ -76,17 +81,18 @@ pub(crate) async fn run(ctx: ClusterContext, stop: CancellationToken) {
 /// Stores whether the admin allows a cluster with exactly two voters.
 pub(crate) async fn set_allow_two_voters(
     ctx: &ClusterContext,
-    wants: bool,
+    allow: bool,
     principal: &str,
 ) -> Result<(), Status> {
     let settings = ctx.replicated.linearizable_view().await.map_err(status)?.state.settings;
-    if settings.allows_two == wants {
+    if settings.allows_two == allow {
         return Ok(());
     }
+
     let command = SetSettings {
         backups: settings.backups,
         oldest_agent: settings.oldest_agent,
-        allows_two: wants,
+        allows_two: allow,
         expected_revision: settings.revision,
         principal: principal.to_owned(),
     };
@@ -95,13 +101,15 @@ pub(crate) async fn set_allow_two_voters(
 }
 
 /// Removes each replaced peer whose replacement is in place and reachable.
-async fn relieve(ctx: &ClusterContext) {
-    let relieved =
+async fn remove_replaced_peers(ctx: &ClusterContext) {
+    let removals =
         replaced_peers(&ctx.replicated.local_view().state, &ctx.replicated.status().members);
-    for (by, remove) in relieved.into_iter().filter(|(by, _)| is_heard(ctx, *by)) {
-        let peer = format!("{:016x}", remove.peer);
-        match ctx.replicated.propose(Command::RemovePeer(remove)).await {
-            Ok(_) => tracing::info!(peer, by = format_args!("{by:016x}"), "peer replaced"),
+    for (successor, removal) in
+        removals.into_iter().filter(|(successor, _)| is_heard(ctx, *successor))
+    {
+        let peer = format!("{:016x}", removal.peer);
+        match ctx.replicated.propose(Command::RemovePeer(removal)).await {
+            Ok(_) => tracing::info!(peer, by = format_args!("{successor:016x}"), "peer replaced"),
             Err(error) => {
                 tracing::warn!(peer, %error, "failed to remove replaced peer; will retry")
             }
@@ -124,12 +132,13 @@ fn notify_agents(ctx: &ClusterContext) {
 /// Returns whether a peer has been removed and is also out of the Raft configuration. Until then
 /// its vote may be needed, even to commit its own removal.
 pub(super) fn has_left(replicated: &ReplicatedState, peer: u64) -> bool {
-    replicated.local_view().state.peers.get(&peer).is_some_and(|known| known.removed)
+    replicated.local_view().state.peers.get(&peer).is_some_and(|recorded| recorded.removed)
         && !replicated.status().members.has(PeerId(peer))
 }
 
-fn next(replicated: &ReplicatedState) -> Option<MembershipChange> {
-    let (view, status) = (replicated.local_view(), replicated.status());
+fn next_change(replicated: &ReplicatedState) -> Option<MembershipChange> {
+    let view = replicated.local_view();
+    let status = replicated.status();
     let members = &status.members;
     let mut peers = view.state.peers.iter();
     peers.find_map(|(id, peer)| {

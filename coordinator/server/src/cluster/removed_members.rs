@@ -14,35 +14,35 @@ use runyard_state::State;
 use tonic::Status;
 
 /// Response header that tells the calling peer that it was removed from the cluster.
-const LEFT: &str = "runyard-left";
+const REMOVED_HEADER: &str = "runyard-left";
 
-const REMOVE: &str = "/runyard.v1.Fleet/RemovePeer";
-const STATUS: &str = "/runyard.v1.Fleet/Status";
+const REMOVE_PEER_PATH: &str = "/runyard.v1.Fleet/RemovePeer";
+const STATUS_PATH: &str = "/runyard.v1.Fleet/Status";
 /// Maximum size of a `RemovePeer` request, which names just one peer.
 const REMOVAL_BYTES_MAX: usize = 4 << 10;
 /// Length of the gRPC message prefix: a compression flag and the message length.
-const FRAME_BYTES: usize = 5;
+const PREFIX_BYTES: usize = 5;
 
 /// Builds the rejection sent to a removed peer.
-pub(super) fn refusal(why: String) -> Status {
-    let mut status = Status::permission_denied(why);
-    status.metadata_mut().insert(LEFT, tonic::metadata::MetadataValue::from_static("1"));
+pub(super) fn refusal(message: String) -> Status {
+    let mut status = Status::permission_denied(message);
+    status.metadata_mut().insert(REMOVED_HEADER, tonic::metadata::MetadataValue::from_static("1"));
     status
 }
 
 /// Returns whether `headers` mark a rejection due to removal.
 pub(super) fn is_refusal(headers: &HeaderMap) -> bool {
-    headers.contains_key(LEFT)
+    headers.contains_key(REMOVED_HEADER)
 }
 
 /// Returns the error that a removed coordinator gives its clients, listing the others' addresses.
-pub(super) fn elsewhere(state: &State, own: u64) -> Status {
-    let others = state.peers.iter().filter(|(id, peer)| **id != own && !peer.removed);
-    let others: Vec<&str> =
-        others.filter_map(|(_, peer)| peer.addresses.first()).map(String::as_str).collect();
+pub(super) fn elsewhere(state: &State, local_id: u64) -> Status {
+    let other_peers = state.peers.iter().filter(|(id, peer)| **id != local_id && !peer.removed);
+    let addresses: Vec<&str> =
+        other_peers.filter_map(|(_, peer)| peer.addresses.first()).map(String::as_str).collect();
     Status::failed_precondition(format!(
         "this coordinator was permanently removed from the cluster; use another one ({})",
-        if others.is_empty() { "none known".to_owned() } else { others.join(", ") }
+        if addresses.is_empty() { "none known".to_owned() } else { addresses.join(", ") }
     ))
 }
 
@@ -50,30 +50,32 @@ pub(super) fn elsewhere(state: &State, own: u64) -> Status {
 #[derive(Debug)]
 pub(super) struct PeerRemovalRequest {
     pub(crate) peer: u64,
-    call: Parts,
+    head: Parts,
 }
 
 impl PeerRemovalRequest {
     /// Parses `request` if it is a `RemovePeer` request, and restores its body.
     pub(super) async fn read(request: &mut Request<Body>) -> Option<Self> {
-        if request.uri().path() != REMOVE {
+        if request.uri().path() != REMOVE_PEER_PATH {
             return None;
         }
-        let (call, body) = std::mem::take(request).into_parts();
+
+        let (head, body) = std::mem::take(request).into_parts();
         // An oversized or truncated body is replaced by an empty one, which the handler rejects.
         let bytes = to_bytes(body, REMOVAL_BYTES_MAX).await.unwrap_or_default();
-        *request = Request::from_parts(call.clone(), Body::from(bytes.clone()));
-        let message = RemovePeerRequest::decode(bytes.get(FRAME_BYTES..)?).ok()?;
+        *request = Request::from_parts(head.clone(), Body::from(bytes.clone()));
+
+        let message = RemovePeerRequest::decode(bytes.get(PREFIX_BYTES..)?).ok()?;
         let peer = u64::from_str_radix(&message.id, 16).ok()?;
-        Some(Self { peer, call })
+        Some(Self { peer, head })
     }
 
     /// Converts this into a `Status` request, which has the same response type.
     pub(super) fn as_status(&self) -> Request<Body> {
-        let mut call = self.call.clone();
-        call.uri = Uri::from_static(STATUS);
-        call.headers.remove(CONTENT_LENGTH);
-        Request::from_parts(call, Body::from(Bytes::from_static(&[0; FRAME_BYTES])))
+        let mut head = self.head.clone();
+        head.uri = Uri::from_static(STATUS_PATH);
+        head.headers.remove(CONTENT_LENGTH);
+        Request::from_parts(head, Body::from(Bytes::from_static(&[0; PREFIX_BYTES])))
     }
 }
 
@@ -93,13 +95,13 @@ mod tests {
             let call = Request::post(path).header("authorization", "Bearer x");
             call.body(Body::from(framed.clone())).expect("a request")
         };
-        let mut request = call(REMOVE);
+        let mut request = call(REMOVE_PEER_PATH);
         let removal = PeerRemovalRequest::read(&mut request).await.expect("it is one");
         assert_eq!(removal.peer, 255);
         let body = to_bytes(request.into_body(), 1 << 10).await.expect("a body");
         assert_eq!(body, framed);
         let question = removal.as_status();
-        assert_eq!(question.uri().path(), STATUS);
+        assert_eq!(question.uri().path(), STATUS_PATH);
         assert_eq!(question.headers()["authorization"], "Bearer x");
         assert!(
             PeerRemovalRequest::read(&mut call("/runyard.v1.Fleet/RemoveNode")).await.is_none()

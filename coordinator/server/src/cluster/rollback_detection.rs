@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use runyard_transport::task::blocking;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -21,22 +22,22 @@ use super::handshake::{PeerHandshakeError, PeerProgress};
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Response header that tells the calling peer that its disk was rolled back.
-const PUT_BACK: &str = "runyard-put-back";
+const ROLLED_BACK_HEADER: &str = "runyard-put-back";
 
 /// This coordinator's record of the other peers' log progress. A peer cannot vouch for its own log.
 #[derive(Debug)]
 pub(crate) struct PeerProgressStore {
     path: PathBuf,
-    known: Mutex<PeerProgressState>,
+    state: Mutex<PeerProgressState>,
     /// Serializes writes, so that the file never regresses.
-    writes: Mutex<()>,
+    write_lock: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct PeerProgressState {
-    kept: PeerProgressFile,
+    file: PeerProgressFile,
     /// Whether there are unsaved changes.
-    is_newer: bool,
+    is_dirty: bool,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -49,7 +50,8 @@ struct PeerProgressFile {
     behind: BTreeSet<u64>,
     /// Why this coordinator no longer takes part, if other peers have seen more of its log than it
     /// has.
-    put_back: Option<String>,
+    #[serde(rename = "put_back")]
+    rollback_reason: Option<String>,
 }
 
 impl PeerProgressStore {
@@ -57,111 +59,117 @@ impl PeerProgressStore {
     /// or unreadable file counts as empty, so that corruption does not prevent startup.
     pub(super) fn open(dir: &Path, generation: u64) -> Self {
         let path = dir.join("heard.json");
-        let kept = match fs_err::read(&path) {
+        let file = match fs_err::read(&path) {
             Ok(text) => serde_json::from_slice(&text).unwrap_or_else(|error| {
                 tracing::warn!(path = %path.display(), %error, "failed to parse peer progress file");
                 PeerProgressFile::default()
             }),
             Err(_) => PeerProgressFile::default(),
         };
-        let kept = match kept.generation == generation {
-            true => kept,
-            false => PeerProgressFile { generation, ..PeerProgressFile::default() },
+        let file = if file.generation == generation {
+            file
+        } else {
+            PeerProgressFile { generation, ..PeerProgressFile::default() }
         };
+
         Self {
             path,
-            known: Mutex::new(PeerProgressState { kept, is_newer: false }),
-            writes: Mutex::default(),
+            state: Mutex::new(PeerProgressState { file, is_dirty: false }),
+            write_lock: Mutex::default(),
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, PeerProgressState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn state(&self) -> MutexGuard<'_, PeerProgressState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Validates a peer's hello by calling `judge` with its last known progress, and records the
+    /// Validates a peer's hello by calling `validate` with its last known progress, and records the
     /// result.
     pub(super) fn greet(
         &self,
         peer: u64,
-        judge: impl FnOnce(Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError>,
+        validate: impl FnOnce(Option<PeerProgress>) -> Result<PeerProgress, PeerHandshakeError>,
     ) -> Result<(), PeerHandshakeError> {
-        let mut known = self.known();
-        let judged = judge(known.kept.peers.get(&peer).copied());
-        let mut is_news = false;
-        match &judged {
-            Ok(heard) => {
-                known.kept.behind.remove(&peer);
-                known.kept.peers.insert(peer, *heard);
+        let mut state = self.state();
+        let result = validate(state.file.peers.get(&peer).copied());
+        let mut is_new_rollback = false;
+        match &result {
+            Ok(progress) => {
+                state.file.behind.remove(&peer);
+                state.file.peers.insert(peer, *progress);
             }
-            Err(PeerHandshakeError::Behind { .. }) => is_news = known.kept.behind.insert(peer),
-            Err(_) => return judged.map(drop),
+            Err(PeerHandshakeError::Behind { .. }) => {
+                is_new_rollback = state.file.behind.insert(peer)
+            }
+            Err(_) => return result.map(drop),
         }
-        known.is_newer = true;
-        drop(known);
+        state.is_dirty = true;
+        drop(state);
+
         // Save immediately: the peer may never connect again, and operators learn of the rollback
         // from this record.
-        if is_news {
+        if is_new_rollback {
             self.save();
         }
-        judged.map(drop)
+        result.map(drop)
     }
 
     /// Advances a peer's durable index.
-    pub(super) fn note(&self, peer: u64, kept_index: u64) {
-        let mut known = self.known();
-        if let Some(heard) = known.kept.peers.get_mut(&peer)
-            && heard.kept_index < kept_index
+    pub(super) fn note(&self, peer: u64, committed_index: u64) {
+        let mut state = self.state();
+        if let Some(progress) = state.file.peers.get_mut(&peer)
+            && progress.kept_index < committed_index
         {
-            heard.kept_index = kept_index;
-            known.is_newer = true;
+            progress.kept_index = committed_index;
+            state.is_dirty = true;
         }
     }
 
     /// Returns whether a peer came back with less progress than it had before.
     pub(super) fn is_behind(&self, peer: u64) -> bool {
-        self.known().kept.behind.contains(&peer)
+        self.state().file.behind.contains(&peer)
     }
 
     /// Returns why this coordinator no longer takes part, if it was told that its disk was rolled
     /// back.
     pub(super) fn put_back(&self) -> Option<String> {
-        self.known().kept.put_back.clone()
+        self.state().file.rollback_reason.clone()
     }
 
     /// Records that this coordinator's disk was rolled back. Durable once it is
     /// [saved](Self::save).
-    pub(super) fn record_disk_rollback(&self, why: &str) {
-        let mut known = self.known();
-        known.kept.put_back = Some(why.to_owned());
-        known.is_newer = true;
+    pub(super) fn record_disk_rollback(&self, reason: &str) {
+        let mut state = self.state();
+        state.file.rollback_reason = Some(reason.to_owned());
+        state.is_dirty = true;
     }
 
     /// Writes the file if there are unsaved changes. A failed write is retried on the next call.
     pub(super) fn save(&self) {
-        let _alone = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut known = self.known();
-        if !std::mem::take(&mut known.is_newer) {
+        let _write_guard = self.write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
+        if !std::mem::take(&mut state.is_dirty) {
             return;
         }
-        let text = serde_json::to_string_pretty(&known.kept)
+        let text = serde_json::to_string_pretty(&state.file)
             .expect("numbers and strings serialize to JSON");
-        drop(known);
+        drop(state);
+
         if let Err(error) = runyard_transport::write_secret(&self.path, &text) {
             tracing::warn!(path = %self.path.display(), %error, "failed to save peer progress file");
-            self.known().is_newer = true;
+            self.state().is_dirty = true;
         }
     }
 
     /// Saves periodically until `stop` is cancelled, then saves once more.
     pub(crate) async fn keep(self: Arc<Self>, stop: CancellationToken) {
         loop {
-            let is_over =
+            let is_stopping =
                 stop.run_until_cancelled(tokio::time::sleep(SAVE_INTERVAL)).await.is_none();
-            let logs = Arc::clone(&self);
+            let store = Arc::clone(&self);
             // This fails only if the runtime is shutting down.
-            let _ = tokio::task::spawn_blocking(move || logs.save()).await;
-            if is_over {
+            let _ = blocking(move || store.save()).await;
+            if is_stopping {
                 return;
             }
         }
@@ -169,15 +177,15 @@ impl PeerProgressStore {
 }
 
 /// Builds the rejection sent to a peer whose disk was rolled back.
-pub(super) fn refusal(why: String) -> Status {
-    let mut status = Status::permission_denied(why);
-    status.metadata_mut().insert(PUT_BACK, MetadataValue::from_static("1"));
+pub(super) fn refusal(reason: String) -> Status {
+    let mut status = Status::permission_denied(reason);
+    status.metadata_mut().insert(ROLLED_BACK_HEADER, MetadataValue::from_static("1"));
     status
 }
 
 /// Returns whether `metadata` marks a rejection due to disk rollback.
 pub(super) fn is_refusal(metadata: &MetadataMap) -> bool {
-    metadata.contains_key(PUT_BACK)
+    metadata.contains_key(ROLLED_BACK_HEADER)
 }
 
 #[cfg(test)]
@@ -201,16 +209,16 @@ mod tests {
         logs.save();
 
         let again = PeerProgressStore::open(dir.path(), 1);
-        let known = PeerProgress { kept_index: 600, ..BEFORE };
+        let state = PeerProgress { kept_index: 600, ..BEFORE };
         let refused = again.greet(2, |before| {
-            assert_eq!(before, Some(known));
+            assert_eq!(before, Some(state));
             behind(before)
         });
         assert!(refused.is_err() && again.is_behind(2));
         assert!(PeerProgressStore::open(dir.path(), 1).is_behind(2));
         // A new generation has different logs.
         let anew = PeerProgressStore::open(dir.path(), 2);
-        anew.greet(2, |before| before.map_or(Ok(BEFORE), |known| panic!("{known:?}")))
+        anew.greet(2, |before| before.map_or(Ok(BEFORE), |state| panic!("{state:?}")))
             .expect("heard");
     }
 

@@ -66,7 +66,7 @@ impl std::fmt::Debug for RequestRoute {
         match self {
             Self::Local(_) => f.write_str("Leads"),
             Self::Forward(peer) => write!(f, "Follows({peer:016x})"),
-            Self::Unavailable(why) => write!(f, "Waits({why})"),
+            Self::Unavailable(reason) => write!(f, "Waits({reason})"),
         }
     }
 }
@@ -75,16 +75,16 @@ impl std::fmt::Debug for RequestRoute {
 #[derive(Debug, Clone)]
 pub(crate) struct LeaderRouter {
     /// The current route, and the token that cancels the requests started under it.
-    seat: Arc<ArcSwap<(RequestRoute, CancellationToken)>>,
+    route: Arc<ArcSwap<(RequestRoute, CancellationToken)>>,
     forwarder: LeaderForwarder,
-    links: PeerTransport,
+    transport: PeerTransport,
     reads: FollowerReads,
     replicated: ReplicatedState,
     admission: Arc<AdmissionControl>,
     disks: Arc<DiskMonitor>,
     group: Arc<ClusterIdentity>,
     /// Permits for requests that are waiting for a leader.
-    places: Arc<Semaphore>,
+    waiting_permits: Arc<Semaphore>,
 }
 
 /// How long a request waits for a new leader. This is better than rejecting it, because the client
@@ -93,58 +93,63 @@ const NEXT_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed for the listener to close the connections of clients that can fail over.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of requests waiting for a leader. Further ones do not wait.
-const WAITING_MAX: usize = 8_192;
+const WAITING_REQUESTS_MAX: usize = 8_192;
 
 impl LeaderRouter {
-    pub(crate) fn new(links: PeerTransport, reads: FollowerReads, ctx: &ClusterContext) -> Self {
-        let seat = (
+    pub(crate) fn new(
+        transport: PeerTransport,
+        reads: FollowerReads,
+        ctx: &ClusterContext,
+    ) -> Self {
+        let route = (
             RequestRoute::Unavailable("the coordinator is starting; try again"),
             CancellationToken::new(),
         );
         Self {
-            seat: Arc::new(ArcSwap::from_pointee(seat)),
-            forwarder: LeaderForwarder::new(links.clone()),
-            links,
+            route: Arc::new(ArcSwap::from_pointee(route)),
+            forwarder: LeaderForwarder::new(transport.clone()),
+            transport,
             reads,
             replicated: ctx.replicated.clone(),
             admission: Arc::clone(&ctx.admission),
             disks: Arc::clone(&ctx.disks),
             group: Arc::clone(&ctx.group),
-            places: Arc::new(Semaphore::new(WAITING_MAX)),
+            waiting_permits: Arc::new(Semaphore::new(WAITING_REQUESTS_MAX)),
         }
     }
 
     /// Switches to a new route, cancelling the requests started under the previous one.
-    pub(crate) fn take(&self, seat: RequestRoute) {
-        tracing::info!(?seat, "request routing changed");
-        let before = self.seat.swap(Arc::new((seat, CancellationToken::new())));
-        before.1.cancel();
+    pub(crate) fn take(&self, route: RequestRoute) {
+        tracing::info!(seat = ?route, "request routing changed");
+        let previous = self.route.swap(Arc::new((route, CancellationToken::new())));
+        previous.1.cancel();
     }
 
     /// Returns the service for both the client port and the peer port, on which forwarded requests
     /// arrive.
     pub(crate) fn router(&self) -> Router {
-        let switch = Arc::new(self.clone());
+        let leader_router = Arc::new(self.clone());
         Router::new().fallback_service(tower::service_fn(move |request: Request<Body>| {
-            let switch = Arc::clone(&switch);
+            let leader_router = Arc::clone(&leader_router);
             let is_mlflow = mlflow_policy::split_project(request.uri().path()).is_some();
             async move {
-                let response = switch.answer(request).await;
+                let response = leader_router.handle(request).await;
                 Ok::<_, Infallible>(if is_mlflow { from_router_error(response) } else { response })
             }
         }))
     }
 
-    async fn answer(&self, mut request: Request<Body>) -> Response<Body> {
+    async fn handle(&self, mut request: Request<Body>) -> Response<Body> {
         let is_grpc = is_grpc(request.headers());
         let info = request.extensions().get::<ConnectInfo>();
-        let by = match info.map(|info| &info.identity) {
+        let forwarding_peer = match info.map(|info| &info.identity) {
             Some(ClientIdentity::Peer { id, .. }) => Some(*id),
             _ => None,
         };
         let is_user = matches!(info.map(|info| &info.identity), Some(ClientIdentity::Anonymous));
-        let is_handed_on = by.is_some();
-        let read = match by {
+        let is_forwarded = forwarding_peer.is_some();
+
+        let caller_result = match forwarding_peer {
             Some(id) if has_left(&self.replicated, id) => Err(removed_members::refusal(
                 "the coordinator that received the request has left the cluster".into(),
             )),
@@ -154,23 +159,25 @@ impl LeaderRouter {
                 Ok(())
             }
         };
-        if let Err(status) = read {
+        if let Err(status) = caller_result {
             return refused(is_grpc, &status);
         }
+
         match request.uri().path() {
             // Health probes describe this peer, so they are never forwarded.
             "/healthz" => return Response::new(Body::from("ok\n")),
             "/readyz" => {
                 return match readiness(&self.replicated.status(), &self.disks, &self.group) {
-                    Ok(words) => Response::new(Body::from(words)),
+                    Ok(body) => Response::new(Body::from(body)),
                     Err(reason) => unavailable(false, reason.trim_end()),
                 };
             }
             _ => {}
         }
+
         let mut removal = None;
-        let leads = matches!(self.seat.load().0, RequestRoute::Local(_));
-        if !is_handed_on && !leads {
+        let is_leader = matches!(self.route.load().0, RequestRoute::Local(_));
+        if !is_forwarded && !is_leader {
             // Forwarding uses memory here too. Agents are exempt from the check.
             if is_user
                 && !gives_back(request.uri().path())
@@ -178,6 +185,7 @@ impl LeaderRouter {
             {
                 return if is_grpc { status.into_http() } else { refuse(status) };
             }
+
             removal = PeerRemovalRequest::read(&mut request).await;
             // A removed peer must not serve even stale reads, because its state may never advance.
             if let Some(removed_member_response) =
@@ -190,52 +198,65 @@ impl LeaderRouter {
                 Err(request) => request,
             };
         }
-        let seat = self.settled().await;
-        let (seat, over) = (&seat.0, &seat.1);
-        match seat {
+
+        self.dispatch(request, is_forwarded, removal).await
+    }
+
+    /// Serves or forwards a request that only the leader can answer.
+    async fn dispatch(
+        &self,
+        request: Request<Body>,
+        is_forwarded: bool,
+        removal: Option<PeerRemovalRequest>,
+    ) -> Response<Body> {
+        let is_grpc = is_grpc(request.headers());
+        let current = self.wait_for_route().await;
+        let (route, route_ended) = &*current;
+
+        match route {
             RequestRoute::Local(router) => {
-                let answer = router.clone().oneshot(request);
+                let handler = router.clone().oneshot(request);
                 tokio::select! {
                     // On cancellation the handler is dropped, as if the client had disconnected.
-                    answer = answer => match answer {
-                        Ok(response) => until(response, over),
+                    result = handler => match result {
+                        Ok(response) => until(response, route_ended),
                         Err(never) => match never {},
                     },
-                    () = over.cancelled() => {
+                    () = route_ended.cancelled() => {
                         unavailable(is_grpc, "the leader has changed; try again")
                     }
                 }
             }
             // Never forward twice: two peers that each think the other is the leader would pass the
             // request back and forth.
-            RequestRoute::Forward(_) if is_handed_on => unavailable_not_executed(
+            RequestRoute::Forward(_) if is_forwarded => unavailable_not_executed(
                 is_grpc,
                 "this coordinator is no longer the leader; try again",
             ),
             RequestRoute::Forward(leader) => {
-                let response = self.forwarder.forward(*leader, request, over).await;
+                let response = self.forwarder.forward(*leader, request, route_ended).await;
                 if removed_members::is_refusal(response.headers()) {
-                    self.links.note_left();
+                    self.transport.note_left();
                 }
                 // A removal request may have failed because the removal itself cut the connection.
-                match response.headers().contains_key("grpc-status") {
-                    true => self
-                        .removed_member_response(removal.as_ref(), is_grpc)
+                if response.headers().contains_key("grpc-status") {
+                    self.removed_member_response(removal.as_ref(), is_grpc)
                         .await
-                        .unwrap_or(response),
-                    false => response,
+                        .unwrap_or(response)
+                } else {
+                    response
                 }
             }
-            RequestRoute::Unavailable(why) if is_handed_on => {
-                unavailable_not_executed(is_grpc, why)
+            RequestRoute::Unavailable(reason) if is_forwarded => {
+                unavailable_not_executed(is_grpc, reason)
             }
-            RequestRoute::Unavailable(why) => {
+            RequestRoute::Unavailable(reason) => {
                 let removed_member_response =
                     self.removed_member_response(removal.as_ref(), is_grpc).await;
                 removed_member_response.unwrap_or_else(|| {
                     unavailable_not_executed(
                         is_grpc,
-                        quorum_loss_message(&self.replicated).as_deref().unwrap_or(why),
+                        quorum_loss_message(&self.replicated).as_deref().unwrap_or(reason),
                     )
                 })
             }
@@ -243,27 +264,29 @@ impl LeaderRouter {
     }
 
     /// Returns the current route. If there is no leader, first waits briefly for a new one.
-    async fn settled(&self) -> Arc<(RequestRoute, CancellationToken)> {
-        let (give_up, mut place) = (Instant::now() + NEXT_LEADER_TIMEOUT, None);
+    async fn wait_for_route(&self) -> Arc<(RequestRoute, CancellationToken)> {
+        let deadline = Instant::now() + NEXT_LEADER_TIMEOUT;
+        let mut permit = None;
         loop {
-            let seat = self.seat.load_full();
-            let is_vacant = match seat.0 {
+            let route = self.route.load_full();
+            let is_leaderless = match route.0 {
                 RequestRoute::Local(_) => false,
-                RequestRoute::Forward(leader) => self.links.is_gone(leader),
+                RequestRoute::Forward(leader) => self.transport.is_gone(leader),
                 RequestRoute::Unavailable(_) => true,
             };
-            if !is_vacant {
-                return seat;
+            if !is_leaderless {
+                return route;
             }
-            place = place.or_else(|| self.places.try_acquire().ok());
-            if place.is_none() {
-                return seat;
+
+            permit = permit.or_else(|| self.waiting_permits.try_acquire().ok());
+            if permit.is_none() {
+                return route;
             }
             tokio::select! {
                 // All branches are cancel-safe.
-                () = seat.1.cancelled() => {}
-                () = self.links.left().cancelled() => return seat,
-                () = sleep_until(give_up) => return seat,
+                () = route.1.cancelled() => {}
+                () = self.transport.left().cancelled() => return route,
+                () = sleep_until(deadline) => return route,
             }
         }
     }
@@ -275,22 +298,24 @@ impl LeaderRouter {
         removal: Option<&PeerRemovalRequest>,
         is_grpc: bool,
     ) -> Option<Response<Body>> {
-        let own = self.links.own().peer;
+        let local_id = self.transport.own().peer;
         let has_left = |peer| {
-            has_left(&self.replicated, peer) || (peer == own && self.links.left().is_cancelled())
+            has_left(&self.replicated, peer)
+                || (peer == local_id && self.transport.left().is_cancelled())
         };
+
         match removal {
             Some(removal) if has_left(removal.peer) => {
                 Some(self.reads.ask(removal.as_status()).await)
             }
-            _ if has_left(own) => {
+            _ if has_left(local_id) => {
                 // Delay the error so that the listener can first close the connections of
                 // multi-endpoint clients. They then retry on another coordinator.
-                self.links.note_left();
+                self.transport.note_left();
                 sleep(DISCONNECT_DELAY).await;
                 Some(refused(
                     is_grpc,
-                    &removed_members::elsewhere(&self.replicated.local_view().state, own),
+                    &removed_members::elsewhere(&self.replicated.local_view().state, local_id),
                 ))
             }
             _ => None,
@@ -299,7 +324,7 @@ impl LeaderRouter {
 }
 
 /// How long to wait for another peer to take over before this one stops.
-const HAND_OVER_MAX: Duration = Duration::from_secs(3);
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Retry interval for the leadership transfer. Raft may briefly know of no live peer.
 const HAND_OVER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -308,19 +333,21 @@ pub(crate) async fn hand_over(
     replicated: &ReplicatedState,
     leader: &mut watch::Receiver<LeaderInfo>,
 ) {
-    let others = replicated.status().members.voters.len() > 1;
-    if !others || !leader.borrow().is_own {
+    let has_other_voters = replicated.status().members.voters.len() > 1;
+    if !has_other_voters || !leader.borrow().is_own {
         return;
     }
-    let give_up = tokio::time::Instant::now() + HAND_OVER_MAX;
+
+    let deadline = tokio::time::Instant::now() + HAND_OVER_TIMEOUT;
     // If consensus has stopped, the others miss its heartbeats and elect a leader anyway.
-    while tokio::time::Instant::now() < give_up && !replicated.status().stopped {
+    while tokio::time::Instant::now() < deadline && !replicated.status().stopped {
         replicated.consensus().hand_over();
         // A leader that has just stepped down does not know its successor yet, so wait for both.
-        let led = leader.wait_for(|now| !now.is_own && now.peer.is_some());
-        match tokio::time::timeout(HAND_OVER_RETRY_INTERVAL, led).await {
-            Ok(Ok(now)) => {
-                let peer = now.peer.unwrap_or_default();
+        let successor_known =
+            leader.wait_for(|leader_info| !leader_info.is_own && leader_info.peer.is_some());
+        match tokio::time::timeout(HAND_OVER_RETRY_INTERVAL, successor_known).await {
+            Ok(Ok(leader_info)) => {
+                let peer = leader_info.peer.unwrap_or_default();
                 let peer = format_args!("{peer:016x}");
                 tracing::info!(%peer, "leadership transferred; ready to stop");
                 return;
@@ -374,14 +401,14 @@ mod tests {
         for before in [RequestRoute::Unavailable("nobody leads"), RequestRoute::Forward(2)] {
             switch.take(before);
             // The leader's exit is detected before a new leader is elected.
-            switch.links.record_peer_exit(2);
+            switch.transport.record_peer_exit(2);
             let next = async {
                 switch.take(RequestRoute::Unavailable("this one takes over"));
                 tokio::task::yield_now().await;
                 switch.take(RequestRoute::Local(Router::new().fallback(async || "led")));
             };
             // Poll the request first.
-            let (answer, ()) = tokio::join!(biased; switch.answer(call()), next);
+            let (answer, ()) = tokio::join!(biased; switch.handle(call()), next);
             let answer = answer.into_body().collect().await.expect("an answer").to_bytes();
             assert_eq!(answer, "led");
         }
@@ -393,7 +420,7 @@ mod tests {
         let switch = build_leader_router(&stage.ctx, dir.path());
         let ask = async |token: &str| {
             let call = Request::get("/metrics").header("authorization", format!("Bearer {token}"));
-            switch.answer(call.body(Body::empty()).expect("a request")).await
+            switch.handle(call.body(Body::empty()).expect("a request")).await
         };
         // The leader does not respond.
         for seat in [RequestRoute::Forward(2), RequestRoute::Unavailable("nobody leads")] {
@@ -419,12 +446,12 @@ mod tests {
     #[tokio::test]
     async fn f18_removed_peer_rejects_requests_immediately() {
         let (switch, _dir) = switch().await;
-        switch.links.note_left();
+        switch.transport.note_left();
         let mut stale = Request::post("/runyard.v1.Runs/List").body(Body::empty()).expect("a call");
         stale.headers_mut().insert("content-type", "application/grpc".parse().expect("a value"));
         stale.headers_mut().insert(STALE, "1".parse().expect("a value"));
         for call in [call(), stale] {
-            let answer = switch.answer(call).await;
+            let answer = switch.handle(call).await;
             assert_eq!(answer.headers()["grpc-status"], "9", "a failed precondition");
         }
     }

@@ -17,13 +17,13 @@ pub(super) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 /// Returns a retryable error response. The request may already have taken effect.
-pub(super) fn unavailable(is_grpc: bool, why: &str) -> Response<Body> {
-    temporary_error_response(is_grpc, Status::unavailable(why))
+pub(super) fn unavailable(is_grpc: bool, message: &str) -> Response<Body> {
+    temporary_error_response(is_grpc, Status::unavailable(message))
 }
 
 /// Returns a retryable error response which states that the request was not executed.
-pub(super) fn unavailable_not_executed(is_grpc: bool, why: &str) -> Response<Body> {
-    temporary_error_response(is_grpc, not_executed(why))
+pub(super) fn unavailable_not_executed(is_grpc: bool, message: &str) -> Response<Body> {
+    temporary_error_response(is_grpc, not_executed(message))
 }
 
 fn temporary_error_response(is_grpc: bool, status: Status) -> Response<Body> {
@@ -47,33 +47,35 @@ pub(super) fn refused(is_grpc: bool, status: &Status) -> Response<Body> {
     response
 }
 
-/// Wraps `response` so that it ends early if `over` is cancelled or its source fails. gRPC clients
+/// Wraps `response` so that it ends early if `route_ended` is cancelled or its source fails. gRPC clients
 /// then get a retryable status.
-pub(super) fn until(response: Response<Body>, over: &CancellationToken) -> Response<Body> {
+pub(super) fn until(response: Response<Body>, route_ended: &CancellationToken) -> Response<Body> {
     if response.body().is_end_stream() {
         return response;
     }
     let is_grpc = is_grpc(response.headers());
-    let over = Box::pin(over.clone().cancelled_owned());
-    response.map(|inner| Body::new(LeaderScopedBody { inner, over, is_grpc, ended: false }))
+    let route_ended = Box::pin(route_ended.clone().cancelled_owned());
+    response
+        .map(|inner| Body::new(LeaderScopedBody { inner, route_ended, is_grpc, has_ended: false }))
 }
 
 struct LeaderScopedBody {
     inner: Body,
-    over: Pin<Box<WaitForCancellationFutureOwned>>,
+    route_ended: Pin<Box<WaitForCancellationFutureOwned>>,
     is_grpc: bool,
-    ended: bool,
+    has_ended: bool,
 }
 
 impl LeaderScopedBody {
-    fn cut(&mut self, why: &str) -> Result<Frame<Bytes>, axum::Error> {
-        self.ended = true;
+    fn end_early(&mut self, message: &str) -> Result<Frame<Bytes>, axum::Error> {
+        self.has_ended = true;
         self.inner = Body::empty();
         if !self.is_grpc {
-            return Err(axum::Error::new(std::io::Error::other(why.to_owned())));
+            return Err(axum::Error::new(std::io::Error::other(message.to_owned())));
         }
+
         let mut trailers = HeaderMap::new();
-        Status::unavailable(why).add_header(&mut trailers).map_err(axum::Error::new)?;
+        Status::unavailable(message).add_header(&mut trailers).map_err(axum::Error::new)?;
         Ok(Frame::trailers(trailers))
     }
 }
@@ -87,24 +89,26 @@ impl hyper::body::Body for LeaderScopedBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
         let this = self.get_mut();
-        if this.ended {
+        if this.has_ended {
             return Poll::Ready(None);
         }
+
         match Pin::new(&mut this.inner).poll_frame(cx) {
             Poll::Ready(Some(Err(error))) => {
-                let why = format!("lost the connection to the leader during the response: {error}");
-                Poll::Ready(Some(this.cut(&why)))
+                let message =
+                    format!("lost the connection to the leader during the response: {error}");
+                Poll::Ready(Some(this.end_early(&message)))
             }
             Poll::Ready(frame) => Poll::Ready(frame),
             Poll::Pending => {
-                std::task::ready!(this.over.as_mut().poll(cx));
-                Poll::Ready(Some(this.cut("the leader has changed; try again")))
+                std::task::ready!(this.route_ended.as_mut().poll(cx));
+                Poll::Ready(Some(this.end_early("the leader has changed; try again")))
             }
         }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.ended || self.inner.is_end_stream()
+        self.has_ended || self.inner.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {

@@ -15,6 +15,7 @@ use runyard_proto::v1::{AuditEntry, AuditRequest};
 use runyard_replication::{ReplicatedState, state_digest};
 use runyard_state::{Command, SetPeer};
 use runyard_support::VERSION;
+use runyard_transport::task::blocking;
 use runyard_transport::{ClientIdentity, ConnectInfo};
 use tokio::time::{Instant, timeout};
 use tokio_stream::Stream;
@@ -33,36 +34,34 @@ use crate::grpc_status::status;
 
 /// How long a digest request waits for this peer to reach the leader's index and snapshot its state
 /// there.
-const MARK_MAX: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Implements the `Peer` service on the peer port.
 #[derive(Debug, Clone)]
 pub(crate) struct PeerService {
-    links: PeerTransport,
+    transport: PeerTransport,
     replicated: ReplicatedState,
-    clock: ClockGossipReceiver,
+    clock_gossip: ClockGossipReceiver,
     audit: Arc<AuditLog>,
     group: Arc<ClusterIdentity>,
     ctx: ClusterContext,
 }
 
 impl PeerService {
-    pub(crate) fn new(links: PeerTransport, ctx: &ClusterContext) -> Self {
-        let (replicated, audit, group) = (ctx.replicated.clone(), &ctx.audit, &ctx.group);
-        let clock = ClockGossipReceiver::new(replicated.clone());
+    pub(crate) fn new(transport: PeerTransport, ctx: &ClusterContext) -> Self {
         Self {
-            links,
-            replicated,
-            clock,
-            audit: Arc::clone(audit),
-            group: Arc::clone(group),
+            transport,
+            replicated: ctx.replicated.clone(),
+            clock_gossip: ClockGossipReceiver::new(ctx.replicated.clone()),
+            audit: Arc::clone(&ctx.audit),
+            group: Arc::clone(&ctx.group),
             ctx: ctx.clone(),
         }
     }
 
     /// Returns the calling peer's ID from its certificate. Rejects peers that have left the
     /// cluster.
-    fn caller<T>(&self, request: &Request<T>) -> Result<u64, Status> {
+    fn authenticate_peer<T>(&self, request: &Request<T>) -> Result<u64, Status> {
         let info = ConnectInfo::of(request);
         let Some(ConnectInfo { identity: ClientIdentity::Peer { id, .. }, .. }) = info else {
             return Err(Status::permission_denied(
@@ -75,22 +74,23 @@ impl PeerService {
         Ok(*id)
     }
 
-    fn greet(&self, hello: &Envelope, peer: u64) -> Result<(), PeerHandshakeError> {
+    fn accept_hello(&self, hello: &Envelope, peer: u64) -> Result<(), PeerHandshakeError> {
         let is_removed = has_left(&self.replicated, peer);
-        let judge = |before| self.links.own().judge(hello, peer, before, is_removed);
-        self.links.heard().greet(peer, judge)?;
-        self.links.record_peer_hello(peer);
-        self.links.book().note(peer, &hello.address);
+        let validate =
+            |last_progress| self.transport.own().judge(hello, peer, last_progress, is_removed);
+        self.transport.heard().greet(peer, validate)?;
+        self.transport.record_peer_hello(peer);
+        self.transport.book().note(peer, &hello.address);
         Ok(())
     }
 }
 
-fn refuse(why: &PeerHandshakeError) -> Status {
-    tracing::error!(%why, "peer rejected");
-    match why {
-        PeerHandshakeError::Removed { .. } => removed_members::refusal(why.to_string()),
-        PeerHandshakeError::Behind { .. } => rollback_detection::refusal(why.to_string()),
-        _ => Status::permission_denied(why.to_string()),
+fn refuse(error: &PeerHandshakeError) -> Status {
+    tracing::error!(why = %error, "peer rejected");
+    match error {
+        PeerHandshakeError::Removed { .. } => removed_members::refusal(error.to_string()),
+        PeerHandshakeError::Behind { .. } => rollback_detection::refusal(error.to_string()),
+        _ => Status::permission_denied(error.to_string()),
     }
 }
 
@@ -106,7 +106,7 @@ impl Peer for PeerService {
         &self,
         request: Request<HoldCollectionRequest>,
     ) -> Result<Response<Self::HoldCollectionStream>, Status> {
-        self.caller(&request)?;
+        self.authenticate_peer(&request)?;
         Ok(Response::new(Box::pin(collection_hold::grant(&self.ctx).await?)))
     }
 
@@ -114,7 +114,7 @@ impl Peer for PeerService {
         &self,
         request: Request<CheckBlobsRequest>,
     ) -> Result<Response<CheckedBlobs>, Status> {
-        self.caller(&request)?;
+        self.authenticate_peer(&request)?;
         blob_migration::answer_check(&self.ctx, request.into_inner().target)
             .await
             .map(Response::new)
@@ -124,8 +124,8 @@ impl Peer for PeerService {
         &self,
         request: Request<AuditRequest>,
     ) -> Result<Response<Self::AuditStream>, Status> {
-        self.caller(&request)?;
-        let entries = of_folder(self.audit.dir(), self.links.own().peer, request.get_ref())?;
+        self.authenticate_peer(&request)?;
+        let entries = of_folder(self.audit.dir(), self.transport.own().peer, request.get_ref())?;
         Ok(Response::new(ReceiverStream::new(entries)))
     }
 
@@ -133,22 +133,23 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<Envelope>>,
     ) -> Result<Response<Delivered>, Status> {
-        let peer = self.caller(&request)?;
+        let peer = self.authenticate_peer(&request)?;
         let mut envelopes = request.into_inner();
         let hello =
             envelopes.message().await?.ok_or_else(|| refuse(&PeerHandshakeError::NoHello))?;
-        self.greet(&hello, peer).map_err(|why| refuse(&why))?;
+        self.accept_hello(&hello, peer).map_err(|error| refuse(&error))?;
         if !hello.is_second {
             // The peer's earlier responses may have been lost with its previous stream, so have
             // Raft retransmit.
-            self.links.unreachable(peer);
+            self.transport.unreachable(peer);
         }
+
         let mut received = 0;
         while let Some(envelope) = envelopes.message().await? {
             // This peer may still be greeting the others at startup. Wait rather than reject,
             // because the caller would back off.
-            let inlet = self.links.wait_for_raft_input_sender().await;
-            let inlet = inlet.ok_or_else(|| {
+            let raft_input = self.transport.wait_for_raft_input_sender().await;
+            let raft_input = raft_input.ok_or_else(|| {
                 Status::unavailable("this coordinator is not participating in consensus")
             })?;
             // The caller may have been removed since its hello without knowing it, because no peer
@@ -156,17 +157,19 @@ impl Peer for PeerService {
             if has_left(&self.replicated, peer) {
                 return Err(refuse(&PeerHandshakeError::Removed { peer }));
             }
+
             if !hello.is_second {
-                self.links.heard().note(peer, envelope.kept_index);
-                self.clock.hear(peer, &envelope);
-                self.links.told().note(peer, &envelope, Instant::now());
+                self.transport.heard().note(peer, envelope.kept_index);
+                self.clock_gossip.hear(peer, &envelope);
+                self.transport.told().note(peer, &envelope, Instant::now());
             }
-            inlet.receive(envelope.message.into());
+            raft_input.receive(envelope.message.into());
             received += 1;
         }
+
         // A stream with only a hello is the greeting that a peer sends at startup.
         if received == 0 {
-            self.links.notify_peer_started();
+            self.transport.notify_peer_started();
         }
         Ok(Response::new(Delivered { received }))
     }
@@ -175,8 +178,8 @@ impl Peer for PeerService {
         &self,
         request: Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let peer = self.caller(&request)?;
-        let chunks = snapshots::serve(self.links.clone(), peer, request.get_ref())?;
+        let peer = self.authenticate_peer(&request)?;
+        let chunks = snapshots::serve(self.transport.clone(), peer, request.get_ref())?;
         Ok(Response::new(Box::pin(ReceiverStream::new(chunks))))
     }
 
@@ -184,7 +187,7 @@ impl Peer for PeerService {
         &self,
         request: Request<Announcement>,
     ) -> Result<Response<Announced>, Status> {
-        let peer = self.caller(&request)?;
+        let peer = self.authenticate_peer(&request)?;
         let Announcement { address, addresses, version, state_version } = request.into_inner();
         let command = SetPeer { peer, address, addresses, version, state_version };
         self.replicated.propose(Command::SetPeer(command)).await.map_err(status)?;
@@ -195,23 +198,28 @@ impl Peer for PeerService {
         &self,
         request: Request<DigestRequest>,
     ) -> Result<Response<StateDigest>, Status> {
-        self.caller(&request)?;
+        self.authenticate_peer(&request)?;
         let index = request.get_ref().index;
-        let marked = timeout(MARK_MAX, self.replicated.consistency_snapshots().take(index))
-            .await
-            .ok()
-            .flatten();
-        let marked = marked.ok_or_else(|| {
+        let snapshot =
+            timeout(SNAPSHOT_TIMEOUT, self.replicated.consistency_snapshots().take(index))
+                .await
+                .ok()
+                .flatten();
+        let snapshot = snapshot.ok_or_else(|| {
             Status::unavailable(format!("no copy of the state at index {index} is available"))
         })?;
-        let made = tokio::task::spawn_blocking(move || state_digest(&marked.state)).await;
-        let digest = made.map_err(crate::grpc_status::task_failed("compute the state digest"))?;
-        let (digest, version) = (digest.as_bytes().to_vec().into(), VERSION.to_owned());
-        Ok(Response::new(StateDigest { digest, version }))
+
+        let digest = blocking(move || state_digest(&snapshot.state))
+            .await
+            .map_err(crate::grpc_status::task_failed("compute the state digest"))?;
+        Ok(Response::new(StateDigest {
+            digest: digest.as_bytes().to_vec().into(),
+            version: VERSION.to_owned(),
+        }))
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<Renewed>, Status> {
-        self.caller(&request)?;
+        self.authenticate_peer(&request)?;
         let until_ms = self.group.certificates.renew().await.map_err(Status::unavailable)?;
         Ok(Response::new(Renewed { until_ms }))
     }
@@ -220,15 +228,16 @@ impl Peer for PeerService {
         &self,
         request: Request<CertificatesRequest>,
     ) -> Result<Response<ShownCertificates>, Status> {
-        self.caller(&request)?;
+        self.authenticate_peer(&request)?;
         Ok(Response::new(self.group.certificates.shown()))
     }
 
     async fn reach(&self, request: Request<ReachRequest>) -> Result<Response<Reached>, Status> {
-        self.caller(&request)?;
-        match self.links.can_lead(&self.replicated.status().members.voters) {
-            true => Ok(Response::new(Reached {})),
-            false => Err(Status::unavailable("this coordinator is not eligible to lead either")),
+        self.authenticate_peer(&request)?;
+        if self.transport.can_lead(&self.replicated.status().members.voters) {
+            Ok(Response::new(Reached {}))
+        } else {
+            Err(Status::unavailable("this coordinator is not eligible to lead either"))
         }
     }
 }

@@ -14,11 +14,11 @@ use tonic::Status;
 use crate::grpc_status::status;
 
 /// File in the coordinator's directory that holds the version of the binary that last ran there.
-const RAN: &str = "version";
+const VERSION_FILE: &str = "version";
 /// Subdirectory of the coordinator's directory for pre-upgrade backups.
-const KEPT: &str = "kept";
+const BACKUP_DIR: &str = "kept";
 /// Number of pre-upgrade backups to retain.
-const KEPT_MAX: usize = 3;
+const BACKUPS_MAX: usize = 3;
 
 /// The pre-upgrade backup failed, so this version cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -33,53 +33,56 @@ pub struct PreUpgradeBackupError(#[source] std::io::Error);
 pub(crate) fn pre_upgrade_backup(
     replicated: &ReplicatedState,
     store: &BlobStore,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
     dir: &Path,
 ) -> Result<(), PreUpgradeBackupError> {
-    let ran = dir.join(RAN);
-    let before = match fs_err::read_to_string(&ran) {
+    let version_path = dir.join(VERSION_FILE);
+    let previous_version = match fs_err::read_to_string(&version_path) {
         Ok(text) => Some(text.trim().to_owned()),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         Err(error) => return Err(PreUpgradeBackupError(error)),
     };
-    if before.as_deref() == Some(VERSION) {
+    if previous_version.as_deref() == Some(VERSION) {
         return Ok(());
     }
-    if let Some(before) = before {
-        let kept =
-            save(replicated, store, group, &dir.join(KEPT)).map_err(PreUpgradeBackupError)?;
+
+    if let Some(previous_version) = previous_version {
+        let backup_path = save_backup(replicated, store, cluster, &dir.join(BACKUP_DIR))
+            .map_err(PreUpgradeBackupError)?;
         tracing::info!(
-            %before, now = VERSION, kept = %kept.display(),
+            before = %previous_version, now = VERSION, kept = %backup_path.display(),
             "runyard version changed; saved a backup of the previous state"
         );
     }
-    write_atomically(&ran, &ran.with_extension("new"), 0o600, |file| {
+
+    write_atomically(&version_path, &version_path.with_extension("new"), 0o600, |file| {
         std::io::Write::write_all(file, VERSION.as_bytes())
     })
     .map_err(PreUpgradeBackupError)
 }
 
-fn save(
+fn save_backup(
     replicated: &ReplicatedState,
     store: &BlobStore,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
     folder: &Path,
 ) -> std::io::Result<PathBuf> {
     fs_err::create_dir_all(folder)?;
     let path = folder.join(format!("before-{VERSION}.backup"));
     let view = replicated.local_view();
     write_atomically(&path, &path.with_extension("new"), 0o600, |file| {
-        let out = std::io::BufWriter::new(file);
-        runyard_backup::write(store, group, &view, replicated.age_ms(), out)
+        let writer = std::io::BufWriter::new(file);
+        runyard_backup::write(store, cluster, &view, replicated.age_ms(), writer)
     })?;
-    let kept = fs_err::read_dir(folder)?.filter_map(|entry| {
+
+    let backups = fs_err::read_dir(folder)?.filter_map(|entry| {
         let entry = entry.ok()?;
         Some((entry.metadata().ok()?.modified().ok()?, entry.path()))
     });
-    let mut kept: Vec<_> = kept.collect();
-    kept.sort();
-    for (_, old) in kept.iter().take(kept.len().saturating_sub(KEPT_MAX)) {
-        fs_err::remove_file(old)?;
+    let mut backups: Vec<_> = backups.collect();
+    backups.sort();
+    for (_, old_backup) in backups.iter().take(backups.len().saturating_sub(BACKUPS_MAX)) {
+        fs_err::remove_file(old_backup)?;
     }
     Ok(path)
 }
@@ -92,6 +95,7 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
     if !is_new || view.state.version >= STATE_VERSION {
         return;
     }
+
     let command = SetVersion { version: STATE_VERSION, principal: "server init".to_owned() };
     if let Err(error) = replicated.propose(Command::SetVersion(command)).await {
         tracing::warn!(%error, "cluster starts at an older state version; raise it with `runyard cluster finalize`");
@@ -102,8 +106,8 @@ pub(crate) async fn begin(replicated: &ReplicatedState) {
 /// them supports.
 pub(crate) fn known(state: &State) -> (u32, u32) {
     let peers = state.peers.values().filter(|peer| !peer.removed && !peer.address.is_empty());
-    peers.fold((STATE_VERSION, STATE_VERSION), |(all, one), peer| {
-        (all.min(peer.max_state_version()), one.max(peer.max_state_version()))
+    peers.fold((STATE_VERSION, STATE_VERSION), |(lowest, highest), peer| {
+        (lowest.min(peer.max_state_version()), highest.max(peer.max_state_version()))
     })
 }
 
@@ -113,11 +117,11 @@ pub(crate) fn known(state: &State) -> (u32, u32) {
 /// If `oldest_agent` is given, older agents get no new work from then on.
 pub(crate) async fn finalize(
     replicated: &ReplicatedState,
-    group: &ClusterIdentity,
+    cluster: &ClusterIdentity,
     principal: String,
     oldest_agent: Option<&str>,
 ) -> Result<(), Status> {
-    let oldest_agent = oldest_agent.map(oldest).transpose()?;
+    let oldest_agent = oldest_agent.map(parse_oldest_agent).transpose()?;
     let view = replicated.linearizable_view().await.map_err(status)?;
     let (_, version) = known(&view.state);
     // This leader would halt at the first entry after the version change.
@@ -125,11 +129,13 @@ pub(crate) async fn finalize(
         return Err(Status::failed_precondition(format!(
             "the leader, {:016x}, runs runyard {VERSION}, which supports state version {STATE_VERSION} but \
              not {version}; upgrade it first",
-            group.peer
+            cluster.peer
         )));
     }
+
     let command = SetVersion { version, principal: principal.clone() };
     replicated.propose(Command::SetVersion(command)).await.map_err(status)?;
+
     if oldest_agent.is_some() {
         let ClusterSettings { revision: expected_revision, backups, allows_two, .. } =
             replicated.local_view().state.settings;
@@ -141,13 +147,13 @@ pub(crate) async fn finalize(
 }
 
 /// Parses the minimum agent version, which may not be newer than the coordinators' version.
-fn oldest(text: &str) -> Result<ReleaseVersion, Status> {
-    let own = ReleaseVersion::parse(VERSION);
+fn parse_oldest_agent(text: &str) -> Result<ReleaseVersion, Status> {
+    let coordinator_version = ReleaseVersion::parse(VERSION);
     match ReleaseVersion::parse(text) {
         None => Err(Status::invalid_argument(format!(
             "invalid runyard version `{text}`; expected a version such as {VERSION}"
         ))),
-        version if version > own => Err(Status::invalid_argument(format!(
+        version if version > coordinator_version => Err(Status::invalid_argument(format!(
             "cannot require agent version {text}: it is newer than the coordinators' version {VERSION}"
         ))),
         Some(version) => Ok(version),

@@ -16,7 +16,7 @@ use super::latency::LatencyMetrics;
 use crate::stage_cache;
 
 /// Minimum interval between counts. Events stay in the state for much longer than this.
-const INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+const COUNT_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Outcome label for an attempt that was requeued: preempted, evicted, or released before its turn.
 /// The state records these as errors although nothing went wrong.
@@ -37,22 +37,23 @@ pub(crate) struct EventCounters {
 #[derive(Debug, Default)]
 struct EventCounts {
     /// The last event counted.
-    seen: EventNumber,
+    last_counted: EventNumber,
     /// Finished runs by final state.
     runs: BTreeMap<String, u64>,
     attempts: BTreeMap<String, u64>,
-    lost: u64,
+    lost_attempts: u64,
     /// Retries, by how the previous attempt ended.
     retries: BTreeMap<&'static str, u64>,
     preemptions: u64,
     rollbacks: u64,
-    /// Tasks restored from the cache, and (`cache_misses`) tasks whose cache lookup found nothing.
+    /// Tasks restored from the cache.
     cache_hits: u64,
+    /// Tasks whose cache lookup found nothing.
     cache_misses: u64,
     /// Time from queued to placed.
-    queued: Histogram,
+    queue_waits: Histogram,
     /// Time from a task's last placement to its end.
-    took: BTreeMap<FinishedTaskLabels, Histogram>,
+    task_durations: BTreeMap<FinishedTaskLabels, Histogram>,
 }
 
 /// Labels of a finished task: pipeline, stage and final state.
@@ -70,7 +71,7 @@ pub(crate) async fn follow(
         counters.count(&replicated.local_view().state);
         tokio::select! {
             // Both branches are cancel-safe.
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = tokio::time::sleep(COUNT_INTERVAL) => {}
             () = stop.cancelled() => break,
         }
         tokio::select! {
@@ -88,85 +89,108 @@ impl EventCounters {
 
     /// Skips the events that are already in `state`.
     fn skip_existing_events(&self, state: &State) {
-        self.counts().seen = state.events.last().map_or((0, 0), |(number, _)| *number);
+        self.counts().last_counted = state.events.last().map_or((0, 0), |(number, _)| *number);
     }
 
     fn count(&self, state: &State) {
         let mut counts = self.counts();
-        let (index, number) = counts.seen;
+        let (index, number) = counts.last_counted;
         for (number, event) in state.events.range((index, number + 1)..) {
-            counts.seen = *number;
-            counts.take(&event.kind, event.at, state);
+            counts.last_counted = *number;
+            counts.count_event(&event.kind, event.at, state);
         }
     }
 
-    /// Writes the metric families to `all`.
-    pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
-        self.collections.families(all);
+    /// Writes the metric families to `encoder`.
+    pub(crate) fn families(&self, encoder: &mut PrometheusEncoder) {
+        self.collections.families(encoder);
         let counts = self.counts();
-        let by = |family: &mut runyard_telemetry::MetricFamily<'_>,
-                  label,
-                  counts: &BTreeMap<String, u64>| {
-            for (word, count) in counts {
-                family.sample(&[(label, word)], *count as f64);
+        let write_labelled = |family: &mut runyard_telemetry::MetricFamily<'_>,
+                              label,
+                              counts: &BTreeMap<String, u64>| {
+            for (label_value, count) in counts {
+                family.sample(&[(label, label_value)], *count as f64);
             }
         };
+
         let help = "Runs finished since this coordinator started, by final state.";
-        by(&mut all.counter("runyard_runs_finished_total", help), "state", &counts.runs);
+        write_labelled(
+            &mut encoder.counter("runyard_runs_finished_total", help),
+            "state",
+            &counts.runs,
+        );
+
         let help = "Attempts finished since this coordinator started, by outcome: `failure` is caused by the \
              stage, `error` by the infrastructure or Runyard, and `given_back` by preemption or a drain.";
-        by(&mut all.counter("runyard_attempts_finished_total", help), "outcome", &counts.attempts);
+        write_labelled(
+            &mut encoder.counter("runyard_attempts_finished_total", help),
+            "outcome",
+            &counts.attempts,
+        );
+
         let help = "Attempts lost because their node was unreachable for longer than the timeout.";
-        all.counter("runyard_attempts_lost_total", help).sample(&[], counts.lost as f64);
+        encoder
+            .counter("runyard_attempts_lost_total", help)
+            .sample(&[], counts.lost_attempts as f64);
+
         let help = "Retry attempts, by the outcome of the previous attempt; `asked` is a retry requested by a user.";
-        let mut family = all.counter("runyard_retries_total", help);
+        let mut family = encoder.counter("runyard_retries_total", help);
         for (reason, count) in &counts.retries {
             family.sample(&[("reason", reason)], *count as f64);
         }
+
         let help = "Attempts preempted for waiting work.";
-        all.counter("runyard_preemptions_total", help).sample(&[], counts.preemptions as f64);
+        encoder.counter("runyard_preemptions_total", help).sample(&[], counts.preemptions as f64);
+
         let help = "Deployment rollbacks to an earlier revision.";
-        all.counter("runyard_rollbacks_total", help).sample(&[], counts.rollbacks as f64);
+        encoder.counter("runyard_rollbacks_total", help).sample(&[], counts.rollbacks as f64);
+
         let help = "Stage cache lookups for tasks, by result.";
-        all.counter("runyard_cache_requests_total", help)
+        encoder
+            .counter("runyard_cache_requests_total", help)
             .sample(&[("result", "hit")], counts.cache_hits as f64)
             .sample(&[("result", "miss")], counts.cache_misses as f64);
+
         let help = "Time that tasks spent queued before placement.";
-        all.histogram("runyard_queue_wait_seconds", help)
-            .add_histogram_samples(&[], &counts.queued);
+        encoder
+            .histogram("runyard_queue_wait_seconds", help)
+            .add_histogram_samples(&[], &counts.queue_waits);
+
         let help = "Duration of finished tasks, measured from their last placement.";
-        let mut family = all.histogram("runyard_stage_duration_seconds", help);
-        for ([pipeline, stage, result], took) in &counts.took {
+        let mut family = encoder.histogram("runyard_stage_duration_seconds", help);
+        for ([pipeline, stage, result], histogram) in &counts.task_durations {
             let labels: [(&str, &str); 3] =
                 [("pipeline", pipeline), ("stage", stage), ("result", result)];
-            family.add_histogram_samples(&labels, took);
+            family.add_histogram_samples(&labels, histogram);
         }
+
         drop(counts);
-        self.timings.families(all);
+        self.timings.families(encoder);
     }
 }
 
 impl EventCounts {
-    fn take(&mut self, kind: &EventKind, at: TimestampMs, state: &State) {
-        let seconds = |since: TimestampMs| at.since(since).0 as f64 / 1_000.0;
+    fn count_event(&mut self, kind: &EventKind, at: TimestampMs, state: &State) {
+        let seconds_since = |since: TimestampMs| at.since(since).0 as f64 / 1_000.0;
         match kind {
             EventKind::RunFinished { state, .. } => {
                 *self.runs.entry(state.clone()).or_default() += 1
             }
             EventKind::AttemptFinished { attempt, task, outcome, .. } => {
-                let word = match outcome == "error" && is_given_back(state, task, attempt) {
-                    true => GIVEN_BACK,
-                    false => outcome.as_str(),
+                let label_value = if outcome == "error" && was_requeued(state, task, attempt) {
+                    GIVEN_BACK
+                } else {
+                    outcome.as_str()
                 };
-                *self.attempts.entry(word.to_owned()).or_default() += 1;
+                *self.attempts.entry(label_value.to_owned()).or_default() += 1;
             }
-            EventKind::AttemptLost { .. } => self.lost += 1,
+            EventKind::AttemptLost { .. } => self.lost_attempts += 1,
             EventKind::AttemptPreempted { .. } => self.preemptions += 1,
             EventKind::RolledBack { .. } => self.rollbacks += 1,
             EventKind::AttemptPlaced { task, attempt, .. } => {
-                let queued = state.tasks.get(task).and_then(|task| task.queued_at);
-                if let Some(since) = queued {
-                    self.queued.add(seconds(since));
+                let queued_at = state.tasks.get(task).and_then(|task| task.queued_at);
+                if let Some(since) = queued_at {
+                    self.queue_waits.add(seconds_since(since));
                 }
                 if let Some(reason) = attempt_retry_reason(state, task, attempt) {
                     *self.retries.entry(reason).or_default() += 1;
@@ -178,9 +202,10 @@ impl EventCounts {
                 self.cache_misses += u64::from(stage_cache::is_asked(state, task));
             }
             EventKind::TaskFinished { task, state: result, .. } => {
-                let last = state.tasks.get(task).and_then(|task| task.attempts.last());
-                if let Some(last) = last {
-                    self.task_duration_histogram(task, result).add(seconds(last.placed_at));
+                let last_attempt = state.tasks.get(task).and_then(|task| task.attempts.last());
+                if let Some(last_attempt) = last_attempt {
+                    self.task_duration_histogram(task, result)
+                        .add(seconds_since(last_attempt.placed_at));
                 }
             }
             _ => {}
@@ -194,10 +219,10 @@ impl EventCounts {
             Parent::Revision { .. } => Default::default(),
         };
         let mut key = [pipeline, stage, result.to_owned()];
-        if self.took.len() >= STAGES_MAX && !self.took.contains_key(&key) {
+        if self.task_durations.len() >= STAGES_MAX && !self.task_durations.contains_key(&key) {
             key = [String::new(), String::new(), result.to_owned()];
         }
-        self.took.entry(key).or_default()
+        self.task_durations.entry(key).or_default()
     }
 }
 
@@ -205,17 +230,17 @@ impl EventCounts {
 fn attempt_retry_reason(state: &State, task: &TaskKey, attempt: &str) -> Option<&'static str> {
     let key = AttemptKey::parse(&task.project, attempt).ok()?;
     let mut attempts = state.tasks.get(task)?.attempts.iter().rev();
-    let before = attempts.find(|before| before.number < key.number)?;
-    Some(match &before.outcome {
+    let previous = attempts.find(|previous| previous.number < key.number)?;
+    Some(match &previous.outcome {
         Some(Outcome::Ended { cause: Cause::Failure, .. }) => "failure",
         Some(Outcome::Succeeded | Outcome::Ended { cause: Cause::Cancelled, .. }) => "asked",
-        _ if before.stop.as_ref().is_some_and(|stop| stop.given_back) => GIVEN_BACK,
+        _ if previous.stop.as_ref().is_some_and(|stop| stop.given_back) => GIVEN_BACK,
         None | Some(Outcome::Ended { cause: Cause::Error, .. }) => "error",
     })
 }
 
 /// Returns whether an attempt ended because it was requeued, as by preemption or eviction.
-fn is_given_back(state: &State, task: &TaskKey, attempt: &str) -> bool {
+fn was_requeued(state: &State, task: &TaskKey, attempt: &str) -> bool {
     let key = AttemptKey::parse(&task.project, attempt).ok();
     let stop = key.and_then(|key| state.attempt(&key)?.1.stop.as_ref());
     stop.is_some_and(|stop| stop.given_back)

@@ -21,25 +21,25 @@ pub(crate) struct LatencyMetrics {
 
 #[derive(Debug, Clone)]
 struct LatencyMetricsInner {
-    written: Histogram,
-    scheduled: Histogram,
+    wal_writes: Histogram,
+    scheduler_passes: Histogram,
     /// Request latency by service.
-    answered: BTreeMap<&'static str, Histogram>,
+    request_latencies: BTreeMap<&'static str, Histogram>,
     /// Request counts by service and gRPC status code.
-    calls: BTreeMap<(&'static str, i32), u64>,
+    request_counts: BTreeMap<(&'static str, i32), u64>,
     log_bytes: u64,
-    log_dropped: u64,
+    dropped_log_bytes: u64,
 }
 
 impl Default for LatencyMetricsInner {
     fn default() -> Self {
         Self {
-            written: Histogram::short(),
-            scheduled: Histogram::short(),
-            answered: BTreeMap::new(),
-            calls: BTreeMap::new(),
+            wal_writes: Histogram::short(),
+            scheduler_passes: Histogram::short(),
+            request_latencies: BTreeMap::new(),
+            request_counts: BTreeMap::new(),
             log_bytes: 0,
-            log_dropped: 0,
+            dropped_log_bytes: 0,
         }
     }
 }
@@ -50,51 +50,62 @@ impl LatencyMetrics {
     }
 
     /// Records the duration of a WAL write and fsync.
-    pub(crate) fn written(&self, took: Duration) {
-        self.inner().written.add(took.as_secs_f64());
+    pub(crate) fn written(&self, duration: Duration) {
+        self.inner().wal_writes.add(duration.as_secs_f64());
     }
 
     /// Records the duration of a scheduler pass.
-    pub(crate) fn scheduled(&self, took: Duration) {
-        self.inner().scheduled.add(took.as_secs_f64());
+    pub(crate) fn scheduled(&self, duration: Duration) {
+        self.inner().scheduler_passes.add(duration.as_secs_f64());
     }
 
     /// Records the time until the response to `call`, such as `Runs/Submit`, started.
-    pub(crate) fn answered(&self, call: &'static str, code: Code, took: Duration) {
+    pub(crate) fn answered(&self, call: &'static str, code: Code, duration: Duration) {
         let service = call.split('/').next().unwrap_or(call);
         let mut inner = self.inner();
-        *inner.calls.entry((service, code as i32)).or_default() += 1;
-        inner.answered.entry(service).or_insert_with(Histogram::short).add(took.as_secs_f64());
+        *inner.request_counts.entry((service, code as i32)).or_default() += 1;
+        inner
+            .request_latencies
+            .entry(service)
+            .or_insert_with(Histogram::short)
+            .add(duration.as_secs_f64());
     }
 
     /// Records a sealed log segment that spans `bytes`, of which `dropped` were not stored.
     pub(crate) fn sealed(&self, bytes: u64, dropped: u64) {
         let mut inner = self.inner();
         inner.log_bytes += bytes.saturating_sub(dropped);
-        inner.log_dropped += dropped.min(bytes);
+        inner.dropped_log_bytes += dropped.min(bytes);
     }
 
-    /// Writes the metric families to `all`.
-    pub(crate) fn families(&self, all: &mut PrometheusEncoder) {
+    /// Writes the metric families to `encoder`.
+    pub(crate) fn families(&self, encoder: &mut PrometheusEncoder) {
         // Work on a copy, so that WAL writes do not wait for the lock during formatting.
         let inner = self.inner().clone();
+
         let help = "Time to write and fsync WAL entries.";
-        all.histogram("runyard_raft_fsync_seconds", help)
-            .add_histogram_samples(&[], &inner.written);
+        encoder
+            .histogram("runyard_raft_fsync_seconds", help)
+            .add_histogram_samples(&[], &inner.wal_writes);
+
         let help = "Duration of scheduler passes that had work to consider.";
-        all.histogram("runyard_schedule_duration_seconds", help)
-            .add_histogram_samples(&[], &inner.scheduled);
+        encoder
+            .histogram("runyard_schedule_duration_seconds", help)
+            .add_histogram_samples(&[], &inner.scheduler_passes);
+
         let help = "Requests from users and agents, by gRPC status code.";
-        let mut family = all.counter("runyard_grpc_requests_total", help);
-        for ((service, code), count) in &inner.calls {
+        let mut family = encoder.counter("runyard_grpc_requests_total", help);
+        for ((service, code), count) in &inner.request_counts {
             let code = format!("{:?}", Code::from_i32(*code));
             family.sample(&[("service", service), ("code", &code)], *count as f64);
         }
+
         let help = "Time until the response started, for requests from users and agents.";
-        let mut family = all.histogram("runyard_grpc_request_duration_seconds", help);
-        for (service, took) in &inner.answered {
-            family.add_histogram_samples(&[("service", service)], took);
+        let mut family = encoder.histogram("runyard_grpc_request_duration_seconds", help);
+        for (service, histogram) in &inner.request_latencies {
+            family.add_histogram_samples(&[("service", service)], histogram);
         }
+
         let help = "Bytes of code, inputs, outputs and logs received and sent through RPCs.";
         let BlobTraffic {
             received,
@@ -103,25 +114,31 @@ impl LatencyMetrics {
             direct_uploads_stored,
             direct_uploads_abandoned,
         } = &*self.traffic;
-        let mut family = all.counter("runyard_artifact_bytes_total", help);
+        let mut family = encoder.counter("runyard_artifact_bytes_total", help);
         for (direction, bytes) in [("received", received), ("sent", sent)] {
             family.sample(&[("direction", direction)], bytes.load(Ordering::Relaxed) as f64);
         }
+
         let help = "Bytes of chunks for which presigned download URLs were given out.";
         let presigned = presigned.load(Ordering::Relaxed) as f64;
-        all.counter("runyard_presigned_bytes_total", help).sample(&[], presigned);
+        encoder.counter("runyard_presigned_bytes_total", help).sample(&[], presigned);
+
         let help = "Packs uploaded to the object store by presigned URL.";
-        let mut family = all.counter("runyard_direct_uploads_total", help);
+        let mut family = encoder.counter("runyard_direct_uploads_total", help);
         for (result, packs) in
             [("stored", direct_uploads_stored), ("abandoned", direct_uploads_abandoned)]
         {
             family.sample(&[("result", result)], packs.load(Ordering::Relaxed) as f64);
         }
+
         let help = "Bytes of worker logs written to the store.";
-        all.counter("runyard_log_bytes_total", help).sample(&[], inner.log_bytes as f64);
+        encoder.counter("runyard_log_bytes_total", help).sample(&[], inner.log_bytes as f64);
+
         let help =
             "Bytes of worker logs dropped: over the log quota, or lost with the node's disk.";
-        all.counter("runyard_log_dropped_total", help).sample(&[], inner.log_dropped as f64);
+        encoder
+            .counter("runyard_log_dropped_total", help)
+            .sample(&[], inner.dropped_log_bytes as f64);
     }
 }
 

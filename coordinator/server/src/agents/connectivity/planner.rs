@@ -14,19 +14,19 @@ use runyard_types::{NodeName, WorkerKey};
 
 /// On each of its networks, a node is probed against this many nodes after it in name order, and as
 /// many before it. Among equivalent nodes, a gang is given adjacent ones.
-const NEXT: usize = 3;
+const NEIGHBOURS_PER_SIDE: usize = 3;
 /// Probe interval for a working path.
 const INTERVAL: Duration = Duration::from_secs(3_600);
 /// Probe interval for a path that is blocked or has no conclusive result yet.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Retry delay after a first failure, which may be transient. `SURE` consecutive failures mark the
-/// path as blocked.
-const SOON: Duration = Duration::from_secs(2);
+/// Retry delay after a first failure, which may be transient.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(2);
+/// Number of consecutive failures that mark a path as blocked.
 pub(super) const SURE: u32 = 2;
 /// Maximum stored length of the agent's failure message.
-const WHY_BYTES_MAX: usize = 200;
+const FAILURE_BYTES_MAX: usize = 200;
 /// Bytes sent to measure bandwidth: a thirtieth of a second on a gigabit link.
-const BYTES: u64 = 4_000_000;
+const PROBE_BYTES: u64 = 4_000_000;
 
 /// A directed path from one node to another, at the address that a gang's workers use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,41 +49,49 @@ impl NetworkPath {
 #[derive(Debug, Clone)]
 pub(super) struct PathProbeResult {
     /// Time of the last probe.
-    at: Instant,
+    probed_at: Instant,
     /// Number of consecutive failures; `None` until a probe is conclusive.
     failures: Option<u32>,
     /// Message of the last failure.
-    why: String,
-    /// The last measured bandwidth, and (`best`) the highest, in bytes per second; 0 if never
-    /// measured.
+    last_failure: String,
+    /// The last measured bandwidth, in bytes per second; 0 if never measured.
     pub(super) speed: u64,
+    /// The highest bandwidth measured so far.
     pub(super) best: u64,
 }
 
 impl PathProbeResult {
-    /// Returns `before` updated with a probe's `report`, which is `None` if the probe was
+    /// Returns `previous` updated with a probe's `report`, which is `None` if the probe was
     /// inconclusive.
-    pub(super) fn after(before: Option<Self>, report: Option<WayReport>, at: Instant) -> Self {
-        let new = Self { at, failures: None, why: String::new(), speed: 0, best: 0 };
-        let mut found = Self { at, ..before.unwrap_or(new) };
-        let Some(WayReport { failed, bytes_per_second, .. }) = report else { return found };
+    pub(super) fn after(
+        previous: Option<Self>,
+        report: Option<WayReport>,
+        probed_at: Instant,
+    ) -> Self {
+        let initial =
+            Self { probed_at, failures: None, last_failure: String::new(), speed: 0, best: 0 };
+        let mut result = Self { probed_at, ..previous.unwrap_or(initial) };
+        let Some(WayReport { failed, bytes_per_second, .. }) = report else { return result };
+
         if !failed.is_empty() {
-            found.failures = Some(found.failures.unwrap_or(0).saturating_add(1));
-            found.why = shortened(&failed, WHY_BYTES_MAX);
-            return found;
+            result.failures = Some(result.failures.unwrap_or(0).saturating_add(1));
+            result.last_failure = shortened(&failed, FAILURE_BYTES_MAX);
+            return result;
         }
-        found.failures = Some(0);
+
+        result.failures = Some(0);
         if bytes_per_second > 0 {
-            (found.speed, found.best) = (bytes_per_second, found.best.max(bytes_per_second));
+            result.speed = bytes_per_second;
+            result.best = result.best.max(bytes_per_second);
         }
-        found
+        result
     }
 
-    fn is_open(&self) -> bool {
+    fn is_working(&self) -> bool {
         self.failures == Some(0)
     }
 
-    fn is_closed(&self) -> bool {
+    fn is_blocked(&self) -> bool {
         self.failures >= Some(SURE)
     }
 
@@ -93,11 +101,11 @@ impl PathProbeResult {
     }
 
     /// Returns when the next probe is due.
-    fn next(&self) -> Instant {
-        self.at
+    fn next_probe_at(&self) -> Instant {
+        self.probed_at
             + match self.failures {
                 Some(0) => INTERVAL,
-                Some(1..SURE) => SOON,
+                Some(1..SURE) => CONFIRMATION_DELAY,
                 Some(_) | None => RETRY_INTERVAL,
             }
     }
@@ -105,35 +113,39 @@ impl PathProbeResult {
 
 /// Returns the paths to probe.
 pub(super) fn ways(state: &State) -> BTreeSet<NetworkPath> {
-    let mut on: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
-    for node in state.nodes.values().filter(|node| is_there(node)) {
+    let mut nodes_by_network: BTreeMap<&str, Vec<&Node>> = BTreeMap::new();
+    for node in state.nodes.values().filter(|node| is_present(node)) {
         for network in networks(node) {
-            on.entry(network).or_default().push(node);
+            nodes_by_network.entry(network).or_default().push(node);
         }
     }
-    let mut ways = BTreeSet::new();
-    for (network, nodes) in on {
-        for (at, node) in nodes.iter().enumerate() {
-            let next = nodes.iter().cycle().skip(at + 1).take(NEXT.min(nodes.len() - 1));
+
+    let mut paths = BTreeSet::new();
+    for (network, nodes) in nodes_by_network {
+        for (index, node) in nodes.iter().enumerate() {
+            let neighbours =
+                nodes.iter().cycle().skip(index + 1).take(NEIGHBOURS_PER_SIDE.min(nodes.len() - 1));
             // A node may list the same network twice.
-            for other in next.filter(|other| other.name != node.name) {
-                for (from, to) in [(node, other), (other, node)] {
-                    let way = |network: &str, address: &str| NetworkPath {
+            for neighbour in neighbours.filter(|neighbour| neighbour.name != node.name) {
+                for (from, to) in [(node, neighbour), (neighbour, node)] {
+                    let path = |network: &str, address: &str| NetworkPath {
                         from: from.name.clone(),
                         to: to.name.clone(),
                         network: network.to_owned(),
                         address: address.to_owned(),
                     };
-                    ways.insert(way("", &to.address));
-                    ways.extend(to.reach.networks.get(network).map(|own| way(network, own)));
+                    paths.insert(path("", &to.address));
+                    paths.extend(
+                        to.reach.networks.get(network).map(|address| path(network, address)),
+                    );
                 }
             }
         }
     }
-    ways
+    paths
 }
 
-fn is_there(node: &Node) -> bool {
+fn is_present(node: &Node) -> bool {
     matches!(node.liveness, Liveness::Ready | Liveness::Unreachable) && !node.address.is_empty()
 }
 
@@ -145,49 +157,51 @@ fn networks(node: &Node) -> Vec<&str> {
     node.networks.iter().map(String::as_str).collect()
 }
 
-/// Returns the path to probe now and the number of bytes to send. `can` returns whether a node's
+/// Returns the path to probe now and the number of bytes to send. `can_probe` returns whether a node's
 /// agent supports probes, or `None` if the agent is not connected.
 pub(super) fn due(
     state: &State,
-    ways: &BTreeSet<NetworkPath>,
-    known: &BTreeMap<NetworkPath, PathProbeResult>,
-    can: impl Fn(&NodeName) -> Option<bool>,
+    paths: &BTreeSet<NetworkPath>,
+    results: &BTreeMap<NetworkPath, PathProbeResult>,
+    can_probe: impl Fn(&NodeName) -> Option<bool>,
     now: Instant,
 ) -> Option<(NetworkPath, u64)> {
-    let can_look = |name: &NodeName| {
+    let is_available = |name: &NodeName| {
         let is_ready = |node: &Arc<Node>| node.liveness == Liveness::Ready;
-        state.nodes.get(name).is_some_and(is_ready) && can(name) == Some(true)
+        state.nodes.get(name).is_some_and(is_ready) && can_probe(name) == Some(true)
     };
-    let due = ways.iter().filter_map(|way| {
-        let found = known.get(way);
-        let next = found.map(PathProbeResult::next);
-        let is_due = next.is_none_or(|next| next <= now);
-        if !is_due || !can_look(&way.from) || !can_look(&way.to) {
+
+    let candidates = paths.iter().filter_map(|path| {
+        let result = results.get(path);
+        let next_probe_at = result.map(PathProbeResult::next_probe_at);
+        let is_due = next_probe_at.is_none_or(|next_probe_at| next_probe_at <= now);
+        if !is_due || !is_available(&path.from) || !is_available(&path.to) {
             return None;
         }
+
         // Recheck suspect paths first: thousands of others may be due, and a failure should be
         // confirmed before a gang is placed there.
-        let may_wait = !found.is_some_and(PathProbeResult::has_unconfirmed_failure);
-        Some((
-            (may_wait, next),
-            way,
-            room(state, way, found.is_some_and(PathProbeResult::is_open))?,
-        ))
+        let may_wait = !result.is_some_and(PathProbeResult::has_unconfirmed_failure);
+        let was_working = result.is_some_and(PathProbeResult::is_working);
+        let bytes = allowed_probe_bytes(state, path, was_working)?;
+        Some(((may_wait, next_probe_at), path, bytes))
     });
-    due.min_by_key(|(turn, _, _)| *turn).map(|(_, way, bytes)| (way.clone(), bytes))
+    candidates
+        .min_by_key(|(priority, _, _)| *priority)
+        .map(|(_, path, bytes)| (path.clone(), bytes))
 }
 
 /// Returns how many bytes a probe may send: 0 if either node runs workers.
 ///
 /// Returns `None` (skip the probe) if a gang runs on either node and the path worked last time. If
 /// it did not work, the gang may be unable to reach its workers, and the probe shows why.
-fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
-    let mut bytes = BYTES;
-    for node in [&way.from, &way.to].into_iter().filter_map(|name| state.nodes.get(name)) {
-        let is_of_gang = |worker: &WorkerKey| {
+fn allowed_probe_bytes(state: &State, path: &NetworkPath, was_working: bool) -> Option<u64> {
+    let mut bytes = PROBE_BYTES;
+    for node in [&path.from, &path.to].into_iter().filter_map(|name| state.nodes.get(name)) {
+        let is_gang_worker = |worker: &WorkerKey| {
             state.attempt(&worker.attempt).is_some_and(|(_, attempt)| attempt.workers.len() > 1)
         };
-        if was_open && node.workers.iter().any(is_of_gang) {
+        if was_working && node.workers.iter().any(is_gang_worker) {
             return None;
         }
         if !node.workers.is_empty() {
@@ -200,42 +214,47 @@ fn room(state: &State, way: &NetworkPath, was_open: bool) -> Option<u64> {
 /// Returns the commands that bring the replicated state's record of unreachable nodes up to date.
 pub(super) fn reachability_updates(
     state: &State,
-    ways: &BTreeSet<NetworkPath>,
-    known: &BTreeMap<NetworkPath, PathProbeResult>,
-    can: impl Fn(&NodeName) -> Option<bool>,
+    paths: &BTreeSet<NetworkPath>,
+    results: &BTreeMap<NetworkPath, PathProbeResult>,
+    can_probe: impl Fn(&NodeName) -> Option<bool>,
 ) -> Vec<SetUnreachableNodes> {
-    let mut apart = apart(state, known);
+    let mut exclusions = choose_exclusions(state, results);
+
     // A previous leader's finding stands until this leader has probed the path, unless an agent is
     // too old to probe.
-    let is_awaited = |way: &NetworkPath| {
-        !known.get(way).is_some_and(|found| found.is_open() || found.is_closed())
-            && can(&way.from) != Some(false)
-            && can(&way.to) != Some(false)
+    let awaits_result = |path: &NetworkPath| {
+        !results.get(path).is_some_and(|result| result.is_working() || result.is_blocked())
+            && can_probe(&path.from) != Some(false)
+            && can_probe(&path.to) != Some(false)
     };
-    let may_stand = |node: &Node| {
-        let own: Vec<&NetworkPath> = ways.iter().filter(|way| way.touches(&node.name)).collect();
-        match own.is_empty() {
+    let may_keep_finding = |node: &Node| {
+        let node_paths: Vec<&NetworkPath> =
+            paths.iter().filter(|path| path.touches(&node.name)).collect();
+        if node_paths.is_empty() {
             // Keep the finding while this node, or every other node, is offline: restarted hosts
             // come back to the same network problem.
-            true => !is_there(node) || has_neighbours(state, node),
-            false => own.into_iter().any(is_awaited),
+            !is_present(node) || has_neighbours(state, node)
+        } else {
+            node_paths.into_iter().any(awaits_result)
         }
     };
-    let news = state.nodes.values().filter_map(|node| {
-        let now = apart.remove(&node.name).unwrap_or_default();
-        if now == node.apart || now.is_empty() && may_stand(node) {
+
+    let updates = state.nodes.values().filter_map(|node| {
+        let reasons = exclusions.remove(&node.name).unwrap_or_default();
+        if reasons == node.apart || reasons.is_empty() && may_keep_finding(node) {
             return None;
         }
-        Some(SetUnreachableNodes { node: node.name.clone(), apart: now })
+        Some(SetUnreachableNodes { node: node.name.clone(), apart: reasons })
     });
-    news.collect()
+    updates.collect()
 }
 
 /// Returns whether any other node, online or not, shares a network with `node`.
 fn has_neighbours(state: &State, node: &Node) -> bool {
-    let own = networks(node);
-    state.nodes.values().any(|other| {
-        other.name != node.name && networks(other).iter().any(|network| own.contains(network))
+    let node_networks = networks(node);
+    state.nodes.values().any(|other_node| {
+        other_node.name != node.name
+            && networks(other_node).iter().any(|network| node_networks.contains(network))
     })
 }
 
@@ -244,38 +263,45 @@ fn has_neighbours(state: &State, node: &Node) -> bool {
 ///
 /// Nodes with the most blocked paths are picked first. Ties go to a node that is already excluded,
 /// then to the node that cannot be reached, because its own firewall is the usual cause.
-fn apart(
+fn choose_exclusions(
     state: &State,
-    known: &BTreeMap<NetworkPath, PathProbeResult>,
+    results: &BTreeMap<NetworkPath, PathProbeResult>,
 ) -> BTreeMap<NodeName, BTreeMap<String, String>> {
-    let is_noted = |network: &str, node: &NodeName| {
+    let is_excluded = |network: &str, node: &NodeName| {
         state.nodes.get(node).is_some_and(|node| node.apart.contains_key(network))
     };
-    let mut closed: Vec<(&NetworkPath, &PathProbeResult)> =
-        known.iter().filter(|(_, found)| found.is_closed()).collect();
-    let mut apart: BTreeMap<NodeName, BTreeMap<String, String>> = BTreeMap::new();
+    let mut blocked: Vec<(&NetworkPath, &PathProbeResult)> =
+        results.iter().filter(|(_, result)| result.is_blocked()).collect();
+
+    let mut exclusions: BTreeMap<NodeName, BTreeMap<String, String>> = BTreeMap::new();
     loop {
         let mut counts: BTreeMap<(&str, &NodeName), (u32, u32)> = BTreeMap::new();
-        for &(way, _) in &closed {
-            counts.entry((way.network.as_str(), &way.from)).or_default().0 += 1;
-            let (all, comes) = counts.entry((way.network.as_str(), &way.to)).or_default();
-            (*all, *comes) = (*all + 1, *comes + 1);
+        for &(path, _) in &blocked {
+            counts.entry((path.network.as_str(), &path.from)).or_default().0 += 1;
+            let (total, inbound) = counts.entry((path.network.as_str(), &path.to)).or_default();
+            *total += 1;
+            *inbound += 1;
         }
-        let most = counts
-            .into_iter()
-            .max_by_key(|((network, node), (all, comes))| (*all, is_noted(network, node), *comes));
-        let Some(((network, node), _)) = most else { return apart };
-        let is_own = |way: &NetworkPath| way.network == network && way.touches(node);
+        let worst_node = counts.into_iter().max_by_key(|((network, node), (total, inbound))| {
+            (*total, is_excluded(network, node), *inbound)
+        });
+        let Some(((network, node), _)) = worst_node else { return exclusions };
+
+        let involves_node = |path: &NetworkPath| path.network == network && path.touches(node);
         // Prefer an inbound failure as the reason; it is more informative than an outbound one.
-        let own = closed.iter().filter(|(way, _)| is_own(way));
-        if let Some((way, found)) = own.min_by_key(|(way, _)| way.to != *node) {
-            let why = match way.to == *node {
-                true => format!("{} cannot reach it at {}: {}", way.from, way.address, found.why),
-                false => format!("it cannot reach {} at {}: {}", way.to, way.address, found.why),
+        let node_paths = blocked.iter().filter(|(path, _)| involves_node(path));
+        if let Some((path, result)) = node_paths.min_by_key(|(path, _)| path.to != *node) {
+            let reason = if path.to == *node {
+                format!(
+                    "{} cannot reach it at {}: {}",
+                    path.from, path.address, result.last_failure
+                )
+            } else {
+                format!("it cannot reach {} at {}: {}", path.to, path.address, result.last_failure)
             };
-            apart.entry(node.clone()).or_default().insert(network.to_owned(), why);
+            exclusions.entry(node.clone()).or_default().insert(network.to_owned(), reason);
         }
-        closed.retain(|(way, _)| !is_own(way));
+        blocked.retain(|(path, _)| !involves_node(path));
     }
 }
 
@@ -303,14 +329,14 @@ mod tests {
         Some(WayReport { failed: why.into(), ..WayReport::default() })
     }
 
-    /// Returns the results of probing every path twice. `is_closed` selects the blocked paths by
+    /// Returns the results of probing every path twice. `is_blocked` selects the blocked paths by
     /// node names.
     fn tried(
         ways: &BTreeSet<NetworkPath>,
-        is_closed: impl Fn(&str, &str) -> bool,
+        is_blocked: impl Fn(&str, &str) -> bool,
     ) -> BTreeMap<NetworkPath, PathProbeResult> {
         let found = |way: &NetworkPath| {
-            let report = match is_closed(way.from.as_str(), way.to.as_str()) {
+            let report = match is_blocked(way.from.as_str(), way.to.as_str()) {
                 true => failed("no answer within 3 s"),
                 false => Some(WayReport { bytes_per_second: 100, ..WayReport::default() }),
             };
@@ -330,11 +356,12 @@ mod tests {
         known.insert(first.clone(), PathProbeResult::after(None, failed("refused"), now));
         let next = due(&env.state, &all, &known, can, now).expect("the others are");
         assert_ne!(next.0, first, "it may be better in a moment");
-        let next = due(&env.state, &all, &known, can, now + SOON).expect("it is, too");
+        let next =
+            due(&env.state, &all, &known, can, now + CONFIRMATION_DELAY).expect("it is, too");
         assert_eq!(next.0, first, "a gang may be on its way there");
         known.clear();
         while let Some((way, bytes)) = due(&env.state, &all, &known, can, now) {
-            assert_eq!(bytes, BYTES);
+            assert_eq!(bytes, PROBE_BYTES);
             let report = Some(WayReport::default());
             assert!(
                 known.insert(way, PathProbeResult::after(None, report, now)).is_none(),
@@ -357,7 +384,7 @@ mod tests {
             due(&env.state, &way, known, can, now + INTERVAL).map(|(_, bytes)| bytes)
         };
         assert_eq!(of(&env, &known, "n1", "n2"), Some(0), "somebody else needs the network");
-        assert_eq!(of(&env, &known, "n2", "n3"), Some(BYTES));
+        assert_eq!(of(&env, &known, "n2", "n3"), Some(PROBE_BYTES));
         env.queue("t-1/gang", Vec::new());
         env.place("t-1/gang", &["n2", "n3"]);
         assert_eq!(of(&env, &known, "n2", "n3"), None);
@@ -370,7 +397,10 @@ mod tests {
         let mut env = three();
         let all = ways(&env.state);
         let once = PathProbeResult::after(None, failed("refused"), Instant::now());
-        assert!(!once.is_closed() && once.next() <= Instant::now() + SOON, "it may be chance");
+        assert!(
+            !once.is_blocked() && once.next_probe_at() <= Instant::now() + CONFIRMATION_DELAY,
+            "it may be chance"
+        );
 
         let known = tried(&all, |_, to| to == "n2");
         let told = reachability_updates(&env.state, &all, &known, can);
@@ -420,8 +450,11 @@ mod tests {
     fn partition_excludes_as_few_nodes_as_possible() {
         let env = three();
         let all = ways(&env.state);
-        let of = |is_closed: fn(&str, &str) -> bool| -> Vec<String> {
-            apart(&env.state, &tried(&all, is_closed)).keys().map(ToString::to_string).collect()
+        let of = |is_blocked: fn(&str, &str) -> bool| -> Vec<String> {
+            choose_exclusions(&env.state, &tried(&all, is_blocked))
+                .keys()
+                .map(ToString::to_string)
+                .collect()
         };
         assert_eq!(of(|from, _| from == "n1"), ["n1"], "it reaches nobody");
         assert_eq!(of(|from, to| (from, to) == ("n3", "n1")), ["n1"], "it is not reached");

@@ -32,34 +32,37 @@ pub(super) async fn request(
     subject: &GitSubject,
     node: &NodeName,
 ) -> Result<GitLookup, Status> {
-    let secrets = match subject.secrets.is_empty() {
-        true => Vec::new(),
-        false => secrets(ctx, subject, node).await?,
+    let secrets = if subject.secrets.is_empty() {
+        Vec::new()
+    } else {
+        decrypt_secrets(ctx, subject, node).await?
     };
     Ok(GitLookup { requirement: subject.requirement.clone(), secrets, fork: subject.is_fork })
 }
 
 /// Decrypts the subject's secrets, and records in the audit log that `node` gets them.
-async fn secrets(
+async fn decrypt_secrets(
     ctx: &InputLookupContext,
     subject: &GitSubject,
     node: &NodeName,
 ) -> Result<Vec<Secret>, Status> {
     // A deposed leader may not know of a revoked role, so use a linearizable read.
     let view = ctx.replicated.linearizable_view().await.map_err(status)?;
-    let (project, name) = &subject.run;
-    let run = view.state.run(project, name).ok_or_else(|| Status::not_found("run not found"))?;
+    let (project, run_name) = &subject.run;
+    let run =
+        view.state.run(project, run_name).ok_or_else(|| Status::not_found("run not found"))?;
     let secrets = secrets_for_git_lookup(&view.state, run, &subject.secrets, || {
         let key = ctx.group.encryption_key_for_state(&view.state);
         key.map_err(|error| Status::internal(error_chain(&error)))
     })?;
+
     let names: Vec<&str> = secrets.iter().map(|secret| secret.name.as_str()).collect();
     ctx.audit.note(AuditRecord {
         at_ms: wall_ms(),
         user: format!("node {node}"),
         call: "Agent/Secrets".to_owned(),
         project: project.to_string(),
-        subject: name.to_string(),
+        subject: run_name.to_string(),
         result: "ok".to_owned(),
         message: format!("{}, to resolve a git requirement", names.join(", ")),
         request: ulid::Ulid::generate().to_string(),

@@ -315,7 +315,7 @@ async fn stages_arriving_during_mount_lookup_share_the_next_lookup() {
         others.push(scene.submit(READS).await);
     }
     let all_ask = async {
-        while scene.stage.ctx.surveys.with(|asked| asked.len()) < 4 {
+        while scene.stage.ctx.surveys.with_lookups(|lookups| lookups.len()) < 4 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };

@@ -16,12 +16,12 @@ pub(crate) async fn follow_agent_log(
     follow: bool,
     sink: &LogSink,
 ) -> Result<bool, Status> {
-    let mut reading = LogReadCursor { log: node.to_string(), since_ms, at: 0, sink };
+    let mut cursor = LogReadCursor { log: node.to_string(), since_ms, at: 0, sink };
     loop {
         match ctx.live.session(node).filter(|session| !session.send.is_closed()) {
             Some(session) => {
-                let ask = TailRequest { system: true, follow, ..Default::default() };
-                if !read_live(ctx, &session.send, ask, &mut reading, || false).await {
+                let request = TailRequest { system: true, follow, ..Default::default() };
+                if !read_live(ctx, &session.send, request, &mut cursor, || false).await {
                     return Ok(false);
                 }
                 if !follow {
@@ -36,6 +36,7 @@ pub(crate) async fn follow_agent_log(
             }
             None => {}
         }
+
         tokio::select! {
             // Both branches are cancel-safe.
             () = tokio::time::sleep(RETRY) => {}

@@ -9,6 +9,7 @@ use runyard_leader::soft_state::SessionSender;
 use runyard_proto::agent::{TailRequest, ToAgent, to_agent};
 use runyard_proto::v1::LogRecord;
 use runyard_state::entity::{Liveness, SealProgress};
+use runyard_transport::task::blocking;
 use runyard_types::WorkerKey;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -35,7 +36,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(500);
 /// closed.
 const IDLE_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 20 } else { 2_000 });
 /// Number of idle timeouts after which a tail request that the agent has not claimed is sent again.
-const SILENCES_MAX: u32 = 15;
+const IDLE_TIMEOUTS_BEFORE_RESEND: u32 = 15;
 
 /// A reader's position in one log.
 pub(super) struct LogReadCursor<'a> {
@@ -55,8 +56,12 @@ pub(crate) async fn follow(
     plan: &LogPlan,
     sink: &LogSink,
 ) -> Result<bool, Status> {
-    let (log, from) = (plan.worker.to_string(), plan.from);
-    let mut reading = LogReadCursor { log, since_ms: plan.since_ms, at: from, sink };
+    let mut cursor = LogReadCursor {
+        log: plan.worker.to_string(),
+        since_ms: plan.since_ms,
+        at: plan.from,
+        sink,
+    };
     let mut changes = ctx.replicated.watch();
     loop {
         changes.mark_unchanged();
@@ -65,49 +70,58 @@ pub(crate) async fn follow(
             return Err(Status::not_found(format!("worker {} not found", plan.worker)));
         };
         let sealed = worker.log.clone();
-        let (node, ended) = (worker.node.clone(), attempt.outcome.is_some());
+        let node = worker.node.clone();
+        let has_ended = attempt.outcome.is_some();
         // A removed node does not count as lost: the leader closes its logs, so wait for that.
         let liveness = view.state.nodes.get(&node).map(|node| node.liveness);
-        let lost = liveness == Some(Liveness::Lost);
+        let is_lost = liveness == Some(Liveness::Lost);
         drop(view);
-        if !read_sealed(ctx, plan, &sealed, &mut reading).await? {
+
+        if !read_sealed(ctx, plan, &sealed, &mut cursor).await? {
             return Ok(false);
         }
         if sealed.complete {
-            let (worker, offset) = (reading.log, reading.at);
-            let end = LogRecord { worker, offset, end: true, ..Default::default() };
+            let end = LogRecord {
+                worker: cursor.log,
+                offset: cursor.at,
+                end: true,
+                ..Default::default()
+            };
             return Ok(sink.send(Ok(end)).await.is_ok());
         }
+
         // After a failover, resume following as soon as the agent reconnects.
-        let session = match plan.follow && liveness.is_some() && !lost {
-            true => ctx.live.wait_for_session(&node).await,
-            false => ctx.live.session(&node),
+        let session = if plan.follow && liveness.is_some() && !is_lost {
+            ctx.live.wait_for_session(&node).await
+        } else {
+            ctx.live.session(&node)
         };
         match session {
             Some(session) => {
-                let ask = TailRequest {
+                let request = TailRequest {
                     project: plan.worker.attempt.task.project.to_string(),
                     worker: plan.worker.to_string(),
                     follow: plan.follow,
                     ..Default::default()
                 };
-                let complete = || {
+                let is_complete = || {
                     let view = ctx.replicated.local_view();
                     view.state.worker(&plan.worker).is_none_or(|(_, worker)| worker.log.complete)
                 };
-                if !read_live(ctx, &session.send, ask, &mut reading, complete).await {
+                if !read_live(ctx, &session.send, request, &mut cursor, is_complete).await {
                     return Ok(false);
                 }
                 // Do not read until no new data arrives: that never happens if the stage keeps
                 // writing.
-                if !plan.follow && (ended || reading.at >= sealed_to(ctx, plan)) {
+                if !plan.follow && (has_ended || cursor.at >= sealed_to(ctx, plan)) {
                     return Ok(true);
                 }
             }
             // Output that a lost node did not seal may never arrive.
-            None if !plan.follow || ended && lost => return Ok(true),
+            None if !plan.follow || has_ended && is_lost => return Ok(true),
             None => {}
         }
+
         tokio::select! {
             // Cancel-safe: no branch consumes data.
             changed = changes.changed() => if changed.is_err() { return Ok(false) },
@@ -127,24 +141,27 @@ async fn read_sealed(
     ctx: &LogReaderContext,
     plan: &LogPlan,
     sealed: &SealProgress,
-    reading: &mut LogReadCursor<'_>,
+    cursor: &mut LogReadCursor<'_>,
 ) -> Result<bool, Status> {
-    if reading.at >= sealed.to {
+    if cursor.at >= sealed.to {
         return Ok(true);
     }
+
     let project = plan.worker.attempt.task.project.clone();
-    let segments = segments_from(&ctx.store, &project, sealed.manifest, reading.at);
-    for reference in segments.map_err(grpc_status::list)? {
+    let segments = segments_from(&ctx.store, &project, sealed.manifest, cursor.at);
+    for segment_ref in segments.map_err(grpc_status::list)? {
         let store = ctx.store.clone();
-        let (project, digest) = (project.clone(), reference.digest);
-        let bytes = tokio::task::spawn_blocking(move || store.get_blob(&project, &digest))
+        let project = project.clone();
+        let digest = segment_ref.digest;
+        let bytes = blocking(move || store.get_blob(&project, &digest))
             .await
             .map_err(grpc_status::task_failed("read a log segment"))?
             .map_err(grpc_status::store)?;
+
         let segment = Segment::open(bytes).map_err(|error| Status::data_loss(error.to_string()))?;
-        for record in segment.records_from(reading.at) {
+        for record in segment.records_from(cursor.at) {
             let record = record.map_err(|error| Status::data_loss(error.to_string()))?;
-            if !reading.send(record).await {
+            if !cursor.send(record).await {
                 return Ok(false);
             }
         }
@@ -152,26 +169,28 @@ async fn read_sealed(
     Ok(true)
 }
 
-/// Streams the live tail that `ask` selects from the agent. Returns `false` if the reader has
+/// Streams the live tail that `template` selects from the agent. Returns `false` if the reader has
 /// disconnected.
 pub(super) async fn read_live(
     ctx: &LogReaderContext,
     session: &SessionSender,
-    ask: TailRequest,
-    reading: &mut LogReadCursor<'_>,
-    complete: impl Fn() -> bool,
+    template: TailRequest,
+    cursor: &mut LogReadCursor<'_>,
+    is_complete: impl Fn() -> bool,
 ) -> bool {
     // The agent's `Tail` request may get lost, so ask again after a timeout.
-    let mut patience = SILENCES_MAX;
+    let mut idle_timeouts_max = IDLE_TIMEOUTS_BEFORE_RESEND;
     loop {
         let mut tail = ctx.tails.open();
-        let request = TailRequest { ticket: tail.name.clone(), from: reading.at, ..ask.clone() };
+        let request =
+            TailRequest { ticket: tail.name.clone(), from: cursor.at, ..template.clone() };
         let message = ToAgent { message: Some(to_agent::Message::Tail(request)) };
         if session.send(Box::new(message)).await.is_err() {
             return true;
         }
-        let mut silences = 0;
-        while silences < patience || tail.is_claimed() {
+
+        let mut idle_timeouts = 0;
+        while idle_timeouts < idle_timeouts_max || tail.is_claimed() {
             tokio::select! {
                 // Cancel-safe: a part that was not received stays in the channel.
                 part = tail.parts.recv() => {
@@ -183,24 +202,25 @@ pub(super) async fn read_live(
                         data: part.data,
                         cut_bytes: part.cut_bytes,
                     };
-                    if !reading.send(record).await {
+                    if !cursor.send(record).await {
                         return false;
                     }
                 }
-                () = reading.sink.closed() => return false,
+                () = cursor.sink.closed() => return false,
                 // An agent that never connected, or died while connecting, must not block the
                 // reader forever.
                 () = tokio::time::sleep(IDLE_TIMEOUT) => {
-                    silences += 1;
-                    if complete() || session.is_closed() {
+                    idle_timeouts += 1;
+                    if is_complete() || session.is_closed() {
                         return true;
                     }
                 }
             }
         }
+
         // Back off: the request may instead be stuck behind data that other readers have not
         // consumed, and retries would queue there too.
-        patience = patience.saturating_mul(2);
+        idle_timeouts_max = idle_timeouts_max.saturating_mul(2);
     }
 }
 
@@ -208,15 +228,17 @@ impl LogReadCursor<'_> {
     /// Sends the part of `record` at or after the cursor, and advances the cursor to the record's
     /// end. Returns `false` if the reader has disconnected.
     async fn send(&mut self, mut record: SegmentRecord) -> bool {
-        let (at, end) = (self.at, record.end());
-        self.at = at.max(end);
-        if record.at_ms < self.since_ms || end <= at && record.cut_bytes == 0 {
+        let cursor_offset = self.at;
+        let end = record.end();
+        self.at = cursor_offset.max(end);
+        if record.at_ms < self.since_ms || end <= cursor_offset && record.cut_bytes == 0 {
             return !self.sink.is_closed();
         }
-        if record.offset < at && record.cut_bytes == 0 {
-            let skip = usize::try_from(at - record.offset).unwrap_or(usize::MAX);
+
+        if record.offset < cursor_offset && record.cut_bytes == 0 {
+            let skip = usize::try_from(cursor_offset - record.offset).unwrap_or(usize::MAX);
             record.data = record.data.slice(skip.min(record.data.len())..);
-            record.offset = at;
+            record.offset = cursor_offset;
         }
         let record = LogRecord {
             worker: self.log.clone(),
@@ -322,7 +344,8 @@ mod tests {
             assert!(ctx.tails.claim(&lost).is_none(), "it would tell all twice");
             let _way = ctx.tails.claim(&next).expect("somebody reads");
             // A stage may be silent for a long time.
-            let again = tokio::time::timeout(IDLE_TIMEOUT * SILENCES_MAX * 3, asked()).await;
+            let again =
+                tokio::time::timeout(IDLE_TIMEOUT * IDLE_TIMEOUTS_BEFORE_RESEND * 3, asked()).await;
             assert!(again.is_err(), "it was there");
         };
         let reader = ctx.log_reader_context();

@@ -12,77 +12,90 @@ use runyard_support::error_chain;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::blocking;
+use super::run_step;
 use crate::cluster::context::ClusterContext;
 
 /// Timeout for another coordinator's probe of the target, which retries failed requests.
-const PROBE_MAX: Duration = Duration::from_secs(120);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for asking another coordinator which store it uses.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses the target of a move.
 pub(super) fn parse_target(text: &str) -> Result<BlobLocation, Status> {
-    let to = text.parse::<BlobLocation>();
-    let to = to.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
-    if to.folder().is_some_and(Path::is_relative) {
+    let target = text.parse::<BlobLocation>();
+    let target = target.map_err(|error| Status::invalid_argument(error_chain(&error)))?;
+    if target.folder().is_some_and(Path::is_relative) {
         return Err(Status::invalid_argument(format!(
             "`{text}` is not an absolute path; specify a directory on the coordinator's host, or \
              s3://BUCKET/PREFIX"
         )));
     }
-    Ok(to)
+    Ok(target)
 }
 
 /// Makes the checks that need no request to a bucket or another coordinator.
-pub(super) async fn check_locally(ctx: &ClusterContext, to: &BlobLocation) -> Result<(), Status> {
-    let from = ctx.store.location();
-    if contains(from, to) {
+pub(super) async fn check_locally(
+    ctx: &ClusterContext,
+    target: &BlobLocation,
+) -> Result<(), Status> {
+    let source = ctx.store.location();
+    if contains(source, target) {
         return Err(Status::invalid_argument(format!(
-            "`{to}` is inside the current blob directory; specify a directory outside it"
+            "`{target}` is inside the current blob directory; specify a directory outside it"
         )));
     }
-    if ctx.store.is_shared() && contains(to, from) {
+    if ctx.store.is_shared() && contains(target, source) {
         return Err(Status::invalid_argument(format!(
-            "`{to}` contains the current blob store {from}; specify a location beside it"
+            "`{target}` contains the current blob store {source}; specify a location beside it"
         )));
     }
-    let is_new_kind = ctx.store.is_shared() || to.folder().is_none();
-    if is_new_kind && !ctx.replicated.local_view().state.supports_buckets_and_blob_moves() {
+
+    let needs_finalized_upgrade = ctx.store.is_shared() || target.folder().is_none();
+    if needs_finalized_upgrade
+        && !ctx.replicated.local_view().state.supports_buckets_and_blob_moves()
+    {
         return Err(Status::failed_precondition(format!(
-            "the blobs can be moved from {from} to {to} only after the upgrade is finalized; when all \
+            "the blobs can be moved from {source} to {target} only after the upgrade is finalized; when all \
              coordinators are upgraded, run `runyard cluster finalize`"
         )));
     }
-    let (ctx, to) = (ctx.clone(), to.clone());
-    let checked = blocking("check the new blob store", move || {
+
+    let ctx = ctx.clone();
+    let target = target.clone();
+    let check = run_step("check the new blob store", move || {
         // Otherwise a typo or an unmounted file server would result in a directory on a local disk.
-        if let Some(above) = to.folder().and_then(Path::parent).filter(|above| !above.is_dir()) {
+        if let Some(parent) =
+            target.folder().and_then(Path::parent).filter(|parent| !parent.is_dir())
+        {
             return Err(format!(
                 "directory {} does not exist on the coordinator's host; mount or create it first",
-                above.display()
+                parent.display()
             ));
         }
-        let moving = &ctx.blob_migration;
+
+        let migration = &ctx.blob_migration;
         if !ctx.store.is_shared() {
-            std::net::TcpListener::bind(moving.peer_listen).map_err(|error| {
+            std::net::TcpListener::bind(migration.peer_listen).map_err(|error| {
                 format!(
                     "cannot listen for other coordinators on {}: {error}; start this one with a \
                      different --peer-listen",
-                    moving.peer_listen
+                    migration.peer_listen
                 )
             })?;
         }
+
         // The local disk may be full now, or by the time everything is copied.
-        prepare(&moving.home, &to).map_err(|error| error_chain(&error))?;
-        to.folder().map_or(Ok(()), |_| claim(&ctx, &to).map(drop))
+        prepare(&migration.home, &target).map_err(|error| error_chain(&error))?;
+        target.folder().map_or(Ok(()), |_| claim(&ctx, &target).map(drop))
     });
-    checked.await.map_err(Status::failed_precondition)
+    check.await.map_err(Status::failed_precondition)
 }
 
-/// Probes `to` and marks it as the target of a move. Idempotent. Blocks.
-pub(super) fn claim(ctx: &ClusterContext, to: &BlobLocation) -> Result<StoreFiles, String> {
+/// Probes `target` and marks it as the target of a move. Idempotent. Blocks.
+pub(super) fn claim(ctx: &ClusterContext, target: &BlobLocation) -> Result<StoreFiles, String> {
     let setup = ctx.blob_migration.setup(&ctx.group.id, 0);
-    let claimed = connect(to).and_then(|to| setup.claim(ctx.store.location(), &to).map(|()| to));
+    let claimed = connect(target)
+        .and_then(|target| setup.claim(ctx.store.location(), &target).map(|()| target));
     claimed.map_err(|error| error_chain(&error))
 }
 
@@ -91,20 +104,23 @@ pub(super) async fn check_peers(
     ctx: &ClusterContext,
     target: Option<&BlobLocation>,
 ) -> Result<(), String> {
-    let Some(links) = &ctx.links else { return Ok(()) };
-    let others: Vec<(u64, String)> = {
+    let Some(transport) = &ctx.links else { return Ok(()) };
+    let other_peers: Vec<(u64, String)> = {
         let view = ctx.replicated.local_view();
-        let started = view.state.peers.iter().filter(|(_, p)| !p.removed && !p.address.is_empty());
-        let others = started.filter(|(id, _)| **id != ctx.group.peer);
-        others.map(|(id, peer)| (*id, peer.address.clone())).collect()
+        let started_peers =
+            view.state.peers.iter().filter(|(_, peer)| !peer.removed && !peer.address.is_empty());
+        let other_peers = started_peers.filter(|(id, _)| **id != ctx.group.peer);
+        other_peers.map(|(id, peer)| (*id, peer.address.clone())).collect()
     };
-    let asked = others.into_iter().map(|(id, address)| async move {
+
+    let checks = other_peers.into_iter().map(|(id, address)| async move {
         let request =
             CheckBlobsRequest { target: target.map(ToString::to_string).unwrap_or_default() };
-        let call = async { links.client(id)?.check_blobs(request).await };
-        let answer = timeout(if target.is_some() { PROBE_MAX } else { ANSWER_MAX }, call).await;
-        let why = match answer.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
-            Ok(used) if used.get_ref().move_number >= ctx.blob_migration.store_number => {
+        let call = async { transport.client(id)?.check_blobs(request).await };
+        let result =
+            timeout(if target.is_some() { PROBE_TIMEOUT } else { RESPONSE_TIMEOUT }, call).await;
+        let problem = match result.unwrap_or_else(|_| Err(Status::unavailable("timed out"))) {
+            Ok(response) if response.get_ref().move_number >= ctx.blob_migration.store_number => {
                 return Ok(());
             }
             Ok(_) => "has not followed the previous move yet; see its log".to_owned(),
@@ -115,9 +131,9 @@ pub(super) async fn check_peers(
                 format!("does not respond ({}); start, replace or remove it", status.message())
             }
         };
-        Err(format!("coordinator {id:016x} at {address} {why}"))
+        Err(format!("coordinator {id:016x} at {address} {problem}"))
     });
-    join_all(asked).await.into_iter().collect()
+    join_all(checks).await.into_iter().collect()
 }
 
 /// Answers the leader's [`check_peers`].
@@ -127,14 +143,14 @@ pub(crate) async fn answer_check(
 ) -> Result<CheckedBlobs, Status> {
     if !target.is_empty() {
         let ctx = ctx.clone();
-        let checked = blocking("check the new blob store", move || {
-            let to = parse_location(target.as_ref()).map_err(|error| error_chain(&error))?;
+        let check = run_step("check the new blob store", move || {
+            let location = parse_location(target.as_ref()).map_err(|error| error_chain(&error))?;
             let setup = ctx.blob_migration.setup(&ctx.group.id, 0);
-            connect(&to)
-                .and_then(|to| setup.check_claimed(&to))
+            connect(&location)
+                .and_then(|files| setup.check_claimed(&files))
                 .map_err(|error| error_chain(&error))
         });
-        checked.await.map_err(Status::failed_precondition)?;
+        check.await.map_err(Status::failed_precondition)?;
     }
     Ok(CheckedBlobs { move_number: ctx.blob_migration.store_number })
 }
