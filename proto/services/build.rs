@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+
     // Messages that hold secrets have a custom `Debug` that shows only the length: see
     // `src/hidden.rs`.
     let hidden = [
@@ -35,5 +36,14 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ];
     let build = tonic_prost_build::configure().bytes(".").btree_map(".").skip_debug(hidden);
     build.codec_path("crate::codec::SmallBuffers").compile_fds(descriptors)?;
+
+    // Routes unary RPCs through `src/unary.rs`, which gives the reason. If tonic's output changes,
+    // the RPCs still work, and that module is reported as dead code.
+    for package in ["runyard.v1.rs", "runyard.agent.v1.rs", "runyard.peer.v1.rs"] {
+        let source = std::fs::read_to_string(out.join(package))?
+            .replace("self.inner.unary(", "crate::unary::call(&mut self.inner, ")
+            .replace("grpc.unary(", "crate::unary::serve(&mut grpc, ");
+        std::fs::write(out.join(package), source)?;
+    }
     Ok(())
 }

@@ -8,6 +8,7 @@ mod checks;
 mod codec;
 mod hidden;
 mod json;
+mod unary;
 
 pub use json::{JsonError, JsonMethod, descriptor_set, from_json, to_json};
 

@@ -1,13 +1,16 @@
 //! The encoding of persisted messages: MessagePack with field names, so that a reader one version
 //! behind skips unknown fields and fills missing ones with their defaults.
 
+mod decoder;
+mod tokens;
+
+use std::io::{self, Write};
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// Maximum nesting depth of lists and maps. An expression's value has up to 32 levels, each nesting
-/// twice, and starts about twenty deep. Thread stacks are large enough for this limit but not for
-/// much more.
-const DEPTH_MAX: usize = 256;
+use self::decoder::Decoder;
+use self::tokens::SyntaxError;
 
 /// The bytes could not be decoded as the expected message.
 #[derive(Debug, thiserror::Error)]
@@ -15,20 +18,33 @@ const DEPTH_MAX: usize = 256;
 pub struct DecodeError {
     what: &'static str,
     #[source]
-    source: rmp_serde::decode::Error,
+    source: SyntaxError,
 }
 
 /// Encodes a persisted message.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    rmp_serde::to_vec_named(value)
-        .expect("persisted messages hold only strings, numbers, lists and maps with string keys")
+    let mut bytes = Vec::with_capacity(128);
+    encode_into(value, &mut bytes)
+        .expect("persisted messages hold only strings, numbers, lists and maps with string keys");
+    bytes
+}
+
+/// Writes the output of [`encode`] in many small pieces, so `out` should be buffered. It is `dyn`
+/// because each type of writer would compile the encoders of all messages again.
+pub fn encode_into<T: Serialize>(value: &T, out: &mut dyn Write) -> io::Result<()> {
+    rmp_serde::encode::write_named(out, value).map_err(into_io_error)
+}
+
+fn into_io_error(error: rmp_serde::encode::Error) -> io::Error {
+    if let rmp_serde::encode::Error::InvalidValueWrite(write_error) = error {
+        return write_error.into();
+    }
+    io::Error::other(error)
 }
 
 /// Decodes the output of [`encode`]. `what` names the message in the error.
 pub fn decode<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, DecodeError> {
-    let mut from = rmp_serde::Deserializer::from_read_ref(bytes);
-    from.set_max_depth(DEPTH_MAX);
-    T::deserialize(&mut from).map_err(|source| DecodeError { what, source })
+    T::deserialize(&mut Decoder::new(bytes)).map_err(|source| DecodeError { what, source })
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ mod serving;
 mod status;
 mod units;
 
-pub use codec::{DecodeError, decode, encode};
+pub use codec::{DecodeError, decode, encode, encode_into};
 pub use constraints::{
     Arch, ConstraintError, Constraints, DeviceVersions, Label, Taint, Unmet, VersionNumber,
     VersionRange,
