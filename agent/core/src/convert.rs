@@ -18,47 +18,57 @@ pub struct DecodedDesiredSet {
 
 /// Decodes a desired set received from the leader, skipping entries with malformed keys.
 pub fn parse_desired_set(set: wire::DesiredSet) -> DecodedDesiredSet {
-    let at = DesiredSetVersion { generation: set.generation, index: set.index };
+    let version = DesiredSetVersion { generation: set.generation, index: set.index };
     let mut specs = Vec::new();
     let mut workers = Vec::new();
     for worker in set.workers {
-        let Some(key) = key(&worker.project, &worker.key) else { continue };
-        let alone = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
+        let Some(key) = parse_key(&worker.project, &worker.key) else { continue };
+        let is_single_node = worker.spec.as_ref().is_none_or(|spec| spec.nnodes <= 1);
         // A worker that is not part of a gang starts as soon as it is prepared.
-        let go = worker.go || alone;
-        let after = match worker.after.as_str() {
+        let may_start = worker.go || is_single_node;
+        let predecessor = match worker.after.as_str() {
             "" => None,
-            after => match self::key(&worker.project, after) {
-                Some(after) => Some(after),
+            text => match parse_key(&worker.project, text) {
+                Some(predecessor) => Some(predecessor),
                 // Starting it without knowing its predecessor could allocate the same resources
                 // twice.
                 None => continue,
             },
         };
-        let holds_ms = worker.spec.as_ref().and_then(holds_ms);
-        let started = worker.started;
-        workers.push(DesiredWorker { key: key.clone(), go, started, after, holds_ms });
+
+        let lease_ms = worker.spec.as_ref().and_then(usable_lease_ms);
+        workers.push(DesiredWorker {
+            key: key.clone(),
+            go: may_start,
+            started: worker.started,
+            after: predecessor,
+            holds_ms: lease_ms,
+        });
         specs.push((key, Arc::new(worker)));
     }
-    let mut saves = Vec::new();
-    let tombstones = set.tombstones.into_iter().filter_map(|stop| {
-        let key = key(&stop.project, &stop.key)?;
-        saves.push((key.clone(), stop.save_ms));
-        Some(Tombstone { key, reason: stop.reason, grace_ms: stop.grace_ms })
+
+    let mut save_timeouts_ms = Vec::new();
+    let tombstones = set.tombstones.into_iter().filter_map(|tombstone| {
+        let key = parse_key(&tombstone.project, &tombstone.key)?;
+        save_timeouts_ms.push((key.clone(), tombstone.save_ms));
+        Some(Tombstone { key, reason: tombstone.reason, grace_ms: tombstone.grace_ms })
     });
     let tombstones = tombstones.collect();
-    DecodedDesiredSet { set: DesiredSet { at, workers, tombstones }, specs, saves }
+    DecodedDesiredSet {
+        set: DesiredSet { at: version, workers, tombstones },
+        specs,
+        saves: save_timeouts_ms,
+    }
 }
 
-/// See [`DesiredWorker::holds_ms`].
-fn holds_ms(spec: &wire::WorkerSpec) -> Option<u64> {
-    let holds = || lease_holds(DurationMs(spec.lease_ms), DurationMs(spec.grace_ms)).0;
-    (spec.lease_ms > 0).then(holds)
+/// Returns how long an exclusive worker may run after an acknowledged heartbeat.
+fn usable_lease_ms(spec: &wire::WorkerSpec) -> Option<u64> {
+    (spec.lease_ms > 0).then(|| lease_holds(DurationMs(spec.lease_ms), DurationMs(spec.grace_ms)).0)
 }
 
 /// Parses a worker key. A malformed key is a coordinator bug: it is logged and skipped, and the
 /// rest of the set still applies.
-fn key(project: &str, text: &str) -> Option<WorkerKey> {
+fn parse_key(project: &str, text: &str) -> Option<WorkerKey> {
     let parsed = ProjectName::new(project).map_err(|error| error.to_string());
     let parsed = parsed
         .and_then(|project| WorkerKey::parse(&project, text).map_err(|error| error.to_string()));
@@ -73,14 +83,14 @@ fn key(project: &str, text: &str) -> Option<WorkerKey> {
 
 /// Copies a worker's phase, port and outcome into its report.
 pub fn write_status(report: &mut wire::WorkerReport, status: &WorkerStatus) {
-    report.phase = phase(status.phase) as i32;
+    report.phase = phase_to_wire(status.phase) as i32;
     if status.port != 0 {
         report.port = u32::from(status.port);
     }
-    report.result = status.outcome.as_ref().map(result);
+    report.result = status.outcome.as_ref().map(outcome_to_wire);
 }
 
-fn phase(phase: ReportedPhase) -> wire::Phase {
+fn phase_to_wire(phase: ReportedPhase) -> wire::Phase {
     match phase {
         ReportedPhase::Preparing => wire::Phase::Preparing,
         ReportedPhase::Prepared => wire::Phase::Prepared,
@@ -91,7 +101,7 @@ fn phase(phase: ReportedPhase) -> wire::Phase {
     }
 }
 
-fn result(outcome: &Outcome) -> wire::Result {
+fn outcome_to_wire(outcome: &Outcome) -> wire::Result {
     match outcome {
         Outcome::Succeeded => wire::Result { succeeded: true, ..wire::Result::default() },
         Outcome::Ended { cause, reason } => {
@@ -110,6 +120,7 @@ pub fn outcome_from_wire(result: &wire::Result) -> Outcome {
     if result.succeeded {
         return Outcome::Succeeded;
     }
+
     let cause = match result.cause.as_str() {
         "failure" => Cause::Failure,
         "cancelled" => Cause::Cancelled,

@@ -9,39 +9,42 @@ use crate::{AgentCore, CoreEffect};
 
 impl AgentCore {
     /// Handles the start of a session: acknowledgements from the previous session no longer count.
-    pub(crate) fn connected(&mut self) {
-        (self.heard_ms, self.is_told) = (None, false);
+    pub(crate) fn on_connected(&mut self) {
+        self.acked_heartbeat_ms = None;
+        self.has_session_set = false;
     }
 
     /// Handles the acknowledgement of a heartbeat sent at `sent_ms`: extends leases and starts
     /// exclusive workers that are ready.
-    pub(crate) fn heard(&mut self, sent_ms: u64, effects: &mut Vec<CoreEffect>) {
-        self.heard_ms = self.heard_ms.max(Some(sent_ms));
-        if !self.is_told {
+    pub(crate) fn on_heartbeat_acked(&mut self, sent_ms: u64, effects: &mut Vec<CoreEffect>) {
+        self.acked_heartbeat_ms = self.acked_heartbeat_ms.max(Some(sent_ms));
+        if !self.has_session_set {
             return;
         }
-        let mut ready = self.ready();
+
+        let mut ready = self.ready_workers();
         ready.retain(|key| match self.workers.get_mut(key) {
-            Some(worker) if worker.holds_ms.is_some() && worker.wanted => {
+            Some(worker) if worker.holds_ms.is_some() && worker.is_desired => {
                 worker.step = LifecycleStep::Starting;
                 true
             }
             _ => false,
         });
-        self.hold(effects);
+
+        self.extend_leases(effects);
         effects.extend(ready.into_iter().map(CoreEffect::Start));
     }
 
     /// Extends the lease of each starting or running exclusive worker as far as the last
     /// acknowledged heartbeat allows.
-    pub(crate) fn hold(&self, effects: &mut Vec<CoreEffect>) {
-        let Some(heard) = self.heard_ms else { return };
+    pub(crate) fn extend_leases(&self, effects: &mut Vec<CoreEffect>) {
+        let Some(acked_ms) = self.acked_heartbeat_ms else { return };
         for (key, worker) in &self.workers {
-            let runs = matches!(worker.step, LifecycleStep::Starting | LifecycleStep::Running);
-            if let Some(holds) = worker.holds_ms
-                && (runs && worker.wanted && worker.stop.is_none())
+            let is_active = matches!(worker.step, LifecycleStep::Starting | LifecycleStep::Running);
+            if let Some(lease_ms) = worker.holds_ms
+                && (is_active && worker.is_desired && worker.stop.is_none())
             {
-                let until_ms = heard.saturating_add(holds);
+                let until_ms = acked_ms.saturating_add(lease_ms);
                 effects.push(CoreEffect::Hold { key: key.clone(), until_ms });
             }
         }

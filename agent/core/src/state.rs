@@ -13,9 +13,9 @@ pub struct AgentCore {
     /// Whether a set has been applied since startup. Until then, no worker counts as unlisted.
     pub(crate) has_set: bool,
     /// Whether a set has been applied in the current session.
-    pub(crate) is_told: bool,
+    pub(crate) has_session_set: bool,
     /// Send time of the latest heartbeat acknowledged in this session.
-    pub(crate) heard_ms: Option<u64>,
+    pub(crate) acked_heartbeat_ms: Option<u64>,
     pub(crate) workers: BTreeMap<WorkerKey, TrackedWorker>,
     pub(crate) orphans: Vec<WorkerKey>,
 }
@@ -34,13 +34,13 @@ pub(crate) struct TrackedWorker {
     /// The stop reason and grace period in ms, if the worker was asked to stop.
     pub(crate) stop: Option<(String, u64)>,
     /// Whether the last applied set lists the worker.
-    pub(crate) wanted: bool,
+    pub(crate) is_desired: bool,
     /// Whether the worker's whole log is in the store.
-    pub(crate) sealed: bool,
+    pub(crate) is_log_sealed: bool,
     /// The worker ran, but its log is gone from this node. The log is closed only once no set lists
     /// the worker. If it were closed earlier, the end of the attempt would reopen it, because a log
     /// without an exit record may still grow.
-    pub(crate) closes_later: bool,
+    pub(crate) defers_log_close: bool,
 }
 
 /// A worker's position in its lifecycle.
@@ -51,9 +51,9 @@ pub(crate) enum LifecycleStep {
     /// The start was requested; the worker may already be running.
     Starting,
     Running,
-    /// The result is being collected. `gone` means that no process remains.
+    /// The result is being collected. `all_exited` means that no process remains.
     Publishing {
-        gone: bool,
+        all_exited: bool,
     },
     /// The worker has a result, but one of its processes cannot be killed.
     Finished(Outcome),
@@ -61,14 +61,14 @@ pub(crate) enum LifecycleStep {
 }
 
 impl AgentCore {
-    /// Creates a core that ignores sets older than `seen`, the version persisted before the
+    /// Creates a core that ignores sets older than `applied_version`, the version persisted before the
     /// restart.
-    pub fn new(seen: DesiredSetVersion) -> Self {
+    pub fn new(applied_version: DesiredSetVersion) -> Self {
         Self {
-            seen,
+            seen: applied_version,
             has_set: false,
-            is_told: false,
-            heard_ms: None,
+            has_session_set: false,
+            acked_heartbeat_ms: None,
             workers: BTreeMap::new(),
             orphans: Vec::new(),
         }
@@ -87,13 +87,14 @@ impl AgentCore {
     /// Returns whether the resources that `key` waits for are free. The whole chain of predecessors
     /// is checked, because a released predecessor either held the same resources or was itself
     /// waiting for them. If the coordinator sends a cycle, no worker in it starts.
-    pub(crate) fn has_room(&self, key: &WorkerKey) -> bool {
-        let mut at = key;
+    pub(crate) fn has_free_resources(&self, key: &WorkerKey) -> bool {
+        let mut current = key;
         let mut is_free = false;
         for _ in 0..=self.workers.len() {
             // A predecessor that is no longer tracked ended long before its directory was removed.
-            let before = self.workers.get(at).and_then(|worker| worker.after.as_ref());
-            let Some((before, worker)) = before.and_then(|key| self.workers.get_key_value(key))
+            let predecessor = self.workers.get(current).and_then(|worker| worker.after.as_ref());
+            let Some((predecessor, worker)) =
+                predecessor.and_then(|key| self.workers.get_key_value(key))
             else {
                 is_free = true;
                 break;
@@ -101,21 +102,22 @@ impl AgentCore {
             if !worker.is_released() {
                 return false;
             }
-            at = before;
+            current = predecessor;
         }
+
         // A worker abandoned before an agent restart stays listed until the leader learns of its
         // end. Meanwhile a successor may be using its resources.
-        let taken = |(other, w): (&WorkerKey, &TrackedWorker)| {
-            w.occupies_resources() && self.waits_behind(other, key)
+        let is_active_successor = |(other, worker): (&WorkerKey, &TrackedWorker)| {
+            worker.occupies_resources() && self.waits_behind(other, key)
         };
-        is_free && !self.workers.iter().any(taken)
+        is_free && !self.workers.iter().any(is_active_successor)
     }
 
     /// Returns whether `key` is queued behind `other`, directly or transitively.
     fn waits_behind(&self, key: &WorkerKey, other: &WorkerKey) -> bool {
-        let after = |at: &&WorkerKey| self.workers.get(*at)?.after.as_ref();
-        let line = std::iter::successors(after(&key), after);
-        line.take(self.workers.len()).any(|before| before == other)
+        let predecessor_of = |current: &&WorkerKey| self.workers.get(*current)?.after.as_ref();
+        let chain = std::iter::successors(predecessor_of(&key), predecessor_of);
+        chain.take(self.workers.len()).any(|predecessor| predecessor == other)
     }
 
     /// Returns the status of a worker, if it is tracked.
@@ -133,9 +135,9 @@ impl TrackedWorker {
             after: None,
             holds_ms: None,
             stop: None,
-            wanted: false,
-            sealed: false,
-            closes_later: false,
+            is_desired: false,
+            is_log_sealed: false,
+            defers_log_close: false,
         }
     }
 

@@ -20,98 +20,108 @@ impl AgentCore {
     pub fn step(&mut self, input: CoreInput) -> Vec<CoreEffect> {
         let mut effects = Vec::new();
         match input {
-            CoreInput::Found(found) => {
-                found.into_iter().for_each(|one| self.found(one, &mut effects))
+            CoreInput::Found(recovered) => {
+                recovered.into_iter().for_each(|worker| self.on_recovered(worker, &mut effects))
             }
-            CoreInput::Connected => self.connected(),
-            CoreInput::Heard { sent_ms } => self.heard(sent_ms, &mut effects),
-            CoreInput::Desired(set) => self.desired(set, &mut effects),
-            CoreInput::Prepared { key, port } => self.prepared(&key, port, &mut effects),
-            CoreInput::NotStarted { key, outcome } => self.not_started(&key, outcome, &mut effects),
-            CoreInput::Started { key } => self.started(&key, &mut effects),
-            CoreInput::Wedged { key } => self.wedged(&key, &mut effects),
-            CoreInput::Ended { key } => self.ended(&key, &mut effects),
-            CoreInput::Published { key, outcome } => self.published(&key, outcome, &mut effects),
-            CoreInput::Sealed { key } => self.sealed(&key, &mut effects),
+            CoreInput::Connected => self.on_connected(),
+            CoreInput::Heard { sent_ms } => self.on_heartbeat_acked(sent_ms, &mut effects),
+            CoreInput::Desired(set) => self.on_desired_set(set, &mut effects),
+            CoreInput::Prepared { key, port } => self.on_prepared(&key, port, &mut effects),
+            CoreInput::NotStarted { key, outcome } => {
+                self.on_not_started(&key, outcome, &mut effects)
+            }
+            CoreInput::Started { key } => self.on_started(&key, &mut effects),
+            CoreInput::Wedged { key } => self.on_wedged(&key, &mut effects),
+            CoreInput::Ended { key } => self.on_ended(&key, &mut effects),
+            CoreInput::Published { key, outcome } => self.on_published(&key, outcome, &mut effects),
+            CoreInput::Sealed { key } => self.on_sealed(&key, &mut effects),
             CoreInput::Expired { key } => {
                 if self.workers.get(&key).is_some_and(TrackedWorker::is_released) {
-                    self.sealed(&key, &mut effects);
+                    self.on_sealed(&key, &mut effects);
                 }
             }
         }
         effects
     }
 
-    fn found(&mut self, found: RecoveredWorker, effects: &mut Vec<CoreEffect>) {
-        let RecoveredWorker { key, step } = found;
+    fn on_recovered(&mut self, recovered: RecoveredWorker, effects: &mut Vec<CoreEffect>) {
+        let RecoveredWorker { key, step } = recovered;
         if self.workers.contains_key(&key) {
             return;
         }
+
         let step = match step {
             RecoveredStep::Running => LifecycleStep::Running,
-            RecoveredStep::Ended => LifecycleStep::Publishing { gone: true },
+            RecoveredStep::Ended => LifecycleStep::Publishing { all_exited: true },
             RecoveredStep::Finished(outcome) => LifecycleStep::Released(outcome),
         };
-        let publishing = matches!(step, LifecycleStep::Publishing { .. });
+        let is_publishing = matches!(step, LifecycleStep::Publishing { .. });
         self.workers.insert(key.clone(), TrackedWorker::new(step));
+
         effects.push(CoreEffect::Follow(key.clone()));
-        if publishing {
+        if is_publishing {
             effects.push(CoreEffect::Publish { key: key.clone(), stopped: false });
         }
         self.report(&key, effects);
     }
 
-    fn desired(&mut self, set: DesiredSet, effects: &mut Vec<CoreEffect>) {
+    fn on_desired_set(&mut self, set: DesiredSet, effects: &mut Vec<CoreEffect>) {
         // The set is stale: it was delayed, or comes from a former leader.
         if set.at < self.seen {
             return;
         }
+
         if set.at > self.seen {
             self.seen = set.at;
             effects.push(CoreEffect::Persist(set.at));
         }
-        (self.has_set, self.is_told) = (true, true);
-        let stops: BTreeMap<&WorkerKey, &Tombstone> =
-            set.tombstones.iter().map(|stop| (&stop.key, stop)).collect();
+        self.has_set = true;
+        self.has_session_set = true;
+
+        let tombstones: BTreeMap<&WorkerKey, &Tombstone> =
+            set.tombstones.iter().map(|tombstone| (&tombstone.key, tombstone)).collect();
         // Register every worker before starting any, since another worker may hold its resources.
         for worker in &set.workers {
-            self.want(worker, stops.get(&worker.key).copied(), effects);
+            self.track_desired(worker, tombstones.get(&worker.key).copied(), effects);
         }
-        for stop in &set.tombstones {
-            self.stop(stop, effects);
+        for tombstone in &set.tombstones {
+            self.apply_tombstone(tombstone, effects);
         }
         self.start_prepared(effects);
-        let named: BTreeSet<&WorkerKey> = set.workers.iter().map(|worker| &worker.key).collect();
+
+        let listed: BTreeSet<&WorkerKey> = set.workers.iter().map(|worker| &worker.key).collect();
         for (key, worker) in &mut self.workers {
-            worker.wanted = named.contains(key);
-            if !worker.wanted && std::mem::take(&mut worker.closes_later) {
+            worker.is_desired = listed.contains(key);
+            if !worker.is_desired && std::mem::take(&mut worker.defers_log_close) {
                 effects.push(CoreEffect::CloseLog(key.clone()));
             }
         }
-        self.hold(effects);
+        self.extend_leases(effects);
+
         let absent: Vec<WorkerKey> =
-            self.workers.keys().filter(|key| !named.contains(key)).cloned().collect();
+            self.workers.keys().filter(|key| !listed.contains(key)).cloned().collect();
         for key in &absent {
             self.remove_if_done(key, effects);
         }
-        self.tell_orphans(effects);
+        self.report_orphans(effects);
     }
 
-    fn want(
+    fn track_desired(
         &mut self,
-        wanted: &DesiredWorker,
-        stop: Option<&Tombstone>,
+        desired: &DesiredWorker,
+        tombstone: Option<&Tombstone>,
         effects: &mut Vec<CoreEffect>,
     ) {
-        let key = &wanted.key;
+        let key = &desired.key;
         if let Some(worker) = self.workers.get_mut(key) {
-            worker.go |= wanted.go;
-            worker.after.clone_from(&wanted.after);
-            worker.holds_ms = wanted.holds_ms;
+            worker.go |= desired.go;
+            worker.after.clone_from(&desired.after);
+            worker.holds_ms = desired.holds_ms;
             return;
         }
-        let step = match (stop, wanted.started) {
-            (Some(stop), _) => LifecycleStep::Released(cancelled(&stop.reason)),
+
+        let step = match (tombstone, desired.started) {
+            (Some(tombstone), _) => LifecycleStep::Released(cancelled(&tombstone.reason)),
             // Starting it again would run it twice.
             (None, true) => LifecycleStep::Released(Outcome::Ended {
                 cause: Cause::Error,
@@ -119,57 +129,65 @@ impl AgentCore {
             }),
             (None, false) => LifecycleStep::Preparing,
         };
-        let starts = step == LifecycleStep::Preparing;
+        let should_prepare = step == LifecycleStep::Preparing;
+
         let mut worker = TrackedWorker::new(step);
-        worker.go = wanted.go;
-        worker.after.clone_from(&wanted.after);
-        worker.holds_ms = wanted.holds_ms;
-        worker.closes_later = wanted.started;
+        worker.go = desired.go;
+        worker.after.clone_from(&desired.after);
+        worker.holds_ms = desired.holds_ms;
+        worker.defers_log_close = desired.started;
         self.workers.insert(key.clone(), worker);
-        if starts {
+
+        if should_prepare {
             effects.push(CoreEffect::Prepare(key.clone()));
         } else {
             self.report(key, effects);
-            effects.extend((!wanted.started).then(|| CoreEffect::CloseLog(key.clone())));
+            effects.extend((!desired.started).then(|| CoreEffect::CloseLog(key.clone())));
         }
     }
 
-    fn stop(&mut self, stop: &Tombstone, effects: &mut Vec<CoreEffect>) {
-        let key = &stop.key;
+    fn apply_tombstone(&mut self, tombstone: &Tombstone, effects: &mut Vec<CoreEffect>) {
+        let key = &tombstone.key;
         let Some(worker) = self.workers.get_mut(key) else { return };
         if worker.step == LifecycleStep::Running && planted(Bug::TombstoneIgnored) {
             return;
         }
-        let asked_before = match &worker.stop {
+
+        let was_stopping = match &worker.stop {
             // Every set repeats its tombstones; only a shorter grace period changes anything.
-            Some((_, grace_ms)) if *grace_ms <= stop.grace_ms => return,
-            asked => asked.is_some(),
+            Some((_, grace_ms)) if *grace_ms <= tombstone.grace_ms => return,
+            previous => previous.is_some(),
         };
-        worker.stop = Some((stop.reason.clone(), stop.grace_ms));
+        worker.stop = Some((tombstone.reason.clone(), tombstone.grace_ms));
+
         match worker.step {
-            LifecycleStep::Preparing if asked_before => {}
+            LifecycleStep::Preparing if was_stopping => {}
             LifecycleStep::Preparing => effects.push(CoreEffect::CancelPrepare(key.clone())),
             LifecycleStep::Prepared => {
-                self.release_unstarted(key, cancelled(&stop.reason), effects)
+                self.release_unstarted(key, cancelled(&tombstone.reason), effects)
             }
             // The stop is sent when `Started` arrives.
             LifecycleStep::Starting => {}
             LifecycleStep::Running => {
-                effects.push(CoreEffect::Stop { key: key.clone(), grace_ms: stop.grace_ms });
+                effects.push(CoreEffect::Stop { key: key.clone(), grace_ms: tombstone.grace_ms });
             }
             LifecycleStep::Publishing { .. } => effects.push(CoreEffect::Hurry(key.clone())),
             LifecycleStep::Finished(_) | LifecycleStep::Released(_) => {}
         }
     }
 
-    fn prepared(&mut self, key: &WorkerKey, port: u16, effects: &mut Vec<CoreEffect>) {
-        let Some(worker) = self.at(key, |step| *step == LifecycleStep::Preparing) else { return };
+    fn on_prepared(&mut self, key: &WorkerKey, port: u16, effects: &mut Vec<CoreEffect>) {
+        let Some(worker) = self.worker_in_step(key, |step| *step == LifecycleStep::Preparing)
+        else {
+            return;
+        };
         worker.port = port;
         if let Some((reason, _)) = &worker.stop {
             let outcome = cancelled(reason);
             self.release_unstarted(key, outcome, effects);
             return;
         }
+
         worker.step = LifecycleStep::Prepared;
         if !worker.go {
             // The gang waits for this report. A worker that only waits for resources need not
@@ -181,7 +199,7 @@ impl AgentCore {
 
     /// Starts the workers that are ready. For an exclusive worker, requests a heartbeat instead.
     fn start_prepared(&mut self, effects: &mut Vec<CoreEffect>) {
-        for key in self.ready() {
+        for key in self.ready_workers() {
             match self.workers.get_mut(&key) {
                 Some(worker) if worker.holds_ms.is_some() => effects.push(CoreEffect::Beat),
                 Some(worker) => {
@@ -195,23 +213,23 @@ impl AgentCore {
 
     /// Returns the prepared workers that nothing blocks. Exclusive workers among them still need an
     /// acknowledged heartbeat.
-    pub(crate) fn ready(&self) -> Vec<WorkerKey> {
-        let due = |(key, worker): (&WorkerKey, &TrackedWorker)| {
-            let ready =
+    pub(crate) fn ready_workers(&self) -> Vec<WorkerKey> {
+        let key_if_ready = |(key, worker): (&WorkerKey, &TrackedWorker)| {
+            let is_ready =
                 worker.step == LifecycleStep::Prepared && worker.go && worker.stop.is_none();
-            (ready && self.has_room(key)).then(|| key.clone())
+            (is_ready && self.has_free_resources(key)).then(|| key.clone())
         };
-        self.workers.iter().filter_map(due).collect()
+        self.workers.iter().filter_map(key_if_ready).collect()
     }
 
-    fn not_started(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
-        let here = |step: &LifecycleStep| {
+    fn on_not_started(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
+        let is_unstarted = |step: &LifecycleStep| {
             matches!(
                 step,
                 LifecycleStep::Preparing | LifecycleStep::Prepared | LifecycleStep::Starting
             )
         };
-        let Some(worker) = self.at(key, here) else { return };
+        let Some(worker) = self.worker_in_step(key, is_unstarted) else { return };
         let outcome = match &worker.stop {
             Some((reason, _)) => cancelled(reason),
             None => outcome,
@@ -219,10 +237,13 @@ impl AgentCore {
         self.release_unstarted(key, outcome, effects);
     }
 
-    fn started(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
-        let Some(worker) = self.at(key, |step| *step == LifecycleStep::Starting) else { return };
+    fn on_started(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+        let Some(worker) = self.worker_in_step(key, |step| *step == LifecycleStep::Starting) else {
+            return;
+        };
         worker.step = LifecycleStep::Running;
         let stop = worker.stop.clone();
+
         self.report(key, effects);
         effects.push(CoreEffect::Follow(key.clone()));
         if let Some((_, grace_ms)) = stop {
@@ -230,20 +251,20 @@ impl AgentCore {
         }
     }
 
-    fn wedged(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
-        if self.at(key, |step| *step == LifecycleStep::Running).is_some() {
+    fn on_wedged(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+        if self.worker_in_step(key, |step| *step == LifecycleStep::Running).is_some() {
             self.publish(key, false, effects);
         }
     }
 
-    fn ended(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+    fn on_ended(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
         match &mut worker.step {
             LifecycleStep::Running => self.publish(key, true, effects),
-            LifecycleStep::Publishing { gone } => *gone = true,
+            LifecycleStep::Publishing { all_exited } => *all_exited = true,
             LifecycleStep::Finished(outcome) => {
                 worker.step = LifecycleStep::Released(outcome.clone());
-                self.released(key, effects);
+                self.on_released(key, effects);
             }
             LifecycleStep::Preparing
             | LifecycleStep::Prepared
@@ -252,42 +273,44 @@ impl AgentCore {
         }
     }
 
-    fn publish(&mut self, key: &WorkerKey, gone: bool, effects: &mut Vec<CoreEffect>) {
+    fn publish(&mut self, key: &WorkerKey, all_exited: bool, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        worker.step = LifecycleStep::Publishing { gone };
+        worker.step = LifecycleStep::Publishing { all_exited };
         let stopped = worker.stop.is_some();
         self.report(key, effects);
         effects.push(CoreEffect::Publish { key: key.clone(), stopped });
     }
 
-    fn published(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
+    fn on_published(&mut self, key: &WorkerKey, outcome: Outcome, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        let LifecycleStep::Publishing { gone } = worker.step else { return };
+        let LifecycleStep::Publishing { all_exited } = worker.step else { return };
+
         let outcome = match (&worker.stop, outcome) {
             // The worker succeeded before the stop reached it, so the success stands.
             (_, Outcome::Succeeded) => Outcome::Succeeded,
             (Some((reason, _)), Outcome::Ended { .. }) => cancelled(reason),
             (None, ended) => ended,
         };
-        if gone {
+
+        if all_exited {
             worker.step = LifecycleStep::Released(outcome);
-            self.released(key, effects);
+            self.on_released(key, effects);
         } else {
             worker.step = LifecycleStep::Finished(outcome);
             self.report(key, effects);
         }
     }
 
-    fn released(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+    fn on_released(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         self.report(key, effects);
         self.start_prepared(effects);
         self.remove_if_done(key, effects);
-        self.tell_orphans(effects);
+        self.report_orphans(effects);
     }
 
-    fn sealed(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
+    fn on_sealed(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get_mut(key) else { return };
-        worker.sealed = true;
+        worker.is_log_sealed = true;
         self.remove_if_done(key, effects);
     }
 
@@ -303,38 +326,40 @@ impl AgentCore {
         self.report(key, effects);
         effects.push(CoreEffect::CloseLog(key.clone()));
         self.start_prepared(effects);
-        self.tell_orphans(effects);
+        self.report_orphans(effects);
     }
 
     /// Removes a worker's directory once the worker is released, its log is in the store, and the
     /// desired set no longer lists it.
     fn remove_if_done(&mut self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
         let Some(worker) = self.workers.get(key) else { return };
-        if worker.is_released() && worker.sealed && self.has_set && !worker.wanted {
+        if worker.is_released() && worker.is_log_sealed && self.has_set && !worker.is_desired {
             self.workers.remove(key);
             effects.push(CoreEffect::Remove(key.clone()));
         }
     }
 
-    fn tell_orphans(&mut self, effects: &mut Vec<CoreEffect>) {
+    fn report_orphans(&mut self, effects: &mut Vec<CoreEffect>) {
         if !self.has_set {
             return;
         }
-        let unnamed = self.workers.iter().filter(|(_, w)| !w.wanted && !w.is_released());
-        let orphans: Vec<WorkerKey> = unnamed.map(|(key, _)| key.clone()).collect();
+
+        let unlisted =
+            self.workers.iter().filter(|(_, worker)| !worker.is_desired && !worker.is_released());
+        let orphans: Vec<WorkerKey> = unlisted.map(|(key, _)| key.clone()).collect();
         if orphans != self.orphans {
             self.orphans.clone_from(&orphans);
             effects.push(CoreEffect::Orphans(orphans));
         }
     }
 
-    /// Returns the worker if its step satisfies `fits`. This filters out late and duplicate inputs.
-    fn at(
+    /// Returns the worker if its step satisfies `is_expected`. This filters out late and duplicate inputs.
+    fn worker_in_step(
         &mut self,
         key: &WorkerKey,
-        fits: impl Fn(&LifecycleStep) -> bool,
+        is_expected: impl Fn(&LifecycleStep) -> bool,
     ) -> Option<&mut TrackedWorker> {
-        self.workers.get_mut(key).filter(|worker| fits(&worker.step))
+        self.workers.get_mut(key).filter(|worker| is_expected(&worker.step))
     }
 
     fn report(&self, key: &WorkerKey, effects: &mut Vec<CoreEffect>) {
