@@ -21,88 +21,95 @@ const SLOTS: u32 = 2;
 const ROUNDS: usize = 5;
 
 /// Microseconds spent in create, launch, wait and remove, over all shims.
-static STEPS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
+static STEP_MICROS: [AtomicU64; 4] = [const { AtomicU64::new(0) }; 4];
 
 fn main() {
     runyard_runtime::dispatch();
     let mut args = std::env::args().skip(1);
-    let mut number = |or: u32| args.next().map_or(or, |a| a.parse().expect("a number"));
-    let (count, megabytes) = (number(1000), number(500));
+    let mut next_number =
+        |default: u32| args.next().map_or(default, |arg| arg.parse().expect("a number"));
+    let (count, megabytes) = (next_number(1000), next_number(500));
+
     // Create the cgroup before starting the zygote, so that the zygote and its shims are inside it.
-    let meter = Meter::new();
+    let meter = CpuMeter::new();
     let launcher = match args.next() {
         Some(binary) => Launcher::new(Path::new(&binary)),
         None => Launcher::from_this_binary(),
     };
     let launcher = launcher.expect("a launcher");
     let root = tempfile::tempdir().expect("a folder");
-    let spares = WorkerDirPool::open(root.path()).expect("spares");
+    let pool = WorkerDirPool::open(root.path()).expect("spares");
     let kinds = [
         ("no namespaces", IsolationMode::None, false),
         ("PID and mount namespace", IsolationMode::Auto, false),
         ("the same, private /tmp and /dev/shm, limit of processes", IsolationMode::Auto, true),
     ];
-    let mut bare = Vec::new();
-    let mut shims = kinds.map(|_| Vec::new());
+
+    let mut bare_costs = Vec::new();
+    let mut shim_costs = kinds.map(|_| Vec::new());
     for _ in 0..ROUNDS {
-        bare.push(measure(count, &meter, |_| {
+        bare_costs.push(measure(count, &meter, |_| {
             Command::new("/bin/true").stdin(Stdio::null()).status().expect("true");
         }));
-        for (costs, (_, isolate, private)) in shims.iter_mut().zip(kinds) {
+        for (costs, (_, isolate, private)) in shim_costs.iter_mut().zip(kinds) {
             costs.push(measure(count, &meter, |n| {
-                one(&launcher, &spares, root.path(), n, isolate, private);
+                run_worker(&launcher, &pool, root.path(), n, isolate, private);
             }));
         }
     }
+
     println!(
         "{count} x /bin/true, {SLOTS} slots (median of {ROUNDS} interleaved, lowest to highest):"
     );
-    let line = |name: &str, costs: &[Cost]| {
+    let print_costs = |name: &str, costs: &[Cost]| {
         println!("{name}");
-        spread("a second", costs.iter().map(|c| c.rate));
-        spread("us of CPU each", costs.iter().filter_map(|c| c.cpu_us));
-        spread("of these the caller's", costs.iter().map(|c| c.own_us));
+        print_spread("a second", costs.iter().map(|cost| cost.rate));
+        print_spread("us of CPU each", costs.iter().filter_map(|cost| cost.cpu_us));
+        print_spread("of these the caller's", costs.iter().map(|cost| cost.process_cpu_us));
     };
-    line("spawn loop, no shim", &bare);
-    for (costs, (name, ..)) in shims.iter().zip(kinds) {
-        line(&format!("shim, {name}"), costs);
+    print_costs("spawn loop, no shim", &bare_costs);
+    for (costs, (name, ..)) in shim_costs.iter().zip(kinds) {
+        print_costs(&format!("shim, {name}"), costs);
     }
-    let shims = u64::from(count) * (ROUNDS * kinds.len()) as u64;
-    let mean = STEPS.each_ref().map(|s| s.load(Ordering::Relaxed) / shims);
+
+    let shim_count = u64::from(count) * (ROUNDS * kinds.len()) as u64;
+    let mean = STEP_MICROS.each_ref().map(|total| total.load(Ordering::Relaxed) / shim_count);
     println!(
         "mean us of a shim: create {}, launch {}, wait {}, remove {}",
         mean[0], mean[1], mean[2], mean[3]
     );
+
     if megabytes > 0 {
-        log_rates(&launcher, root.path(), megabytes);
+        print_log_rates(&launcher, root.path(), megabytes);
     }
 }
 
 /// Prints the median, minimum and maximum of `values`.
-fn spread(what: &str, values: impl Iterator<Item = f64>) {
+fn print_spread(label: &str, values: impl Iterator<Item = f64>) {
     let mut values: Vec<f64> = values.collect();
     values.sort_by(f64::total_cmp);
     if let (Some(low), Some(high)) = (values.first(), values.last()) {
-        println!("{:10.0} {what}   ({low:.0} to {high:.0})", values[values.len() / 2]);
+        println!("{:10.0} {label}   ({low:.0} to {high:.0})", values[values.len() / 2]);
     }
 }
 
-fn log_rates(launcher: &Launcher, root: &Path, megabytes: u32) {
+fn print_log_rates(launcher: &Launcher, root: &Path, megabytes: u32) {
     println!("{megabytes} MB through shim, spool and a following reader:");
     let blocks = format!("head -c {megabytes}000000 /dev/zero");
     let lines = format!("yes {} | head -c {megabytes}000000", "x".repeat(99));
     // One `write` call per line, like a process that flushes every line.
-    let single = format!(
+    let unbuffered_lines = format!(
         "exec python3 -c 'import os\nl = b\"x\" * 99 + b\"\\n\"\nfor _ in range({}): os.write(1, l)'",
         megabytes * 10_000
     );
+
     for (name, script) in [
         ("in blocks", &blocks),
         ("100-byte lines, buffered", &lines),
-        ("100-byte lines, one write each", &single),
+        ("100-byte lines, one write each", &unbuffered_lines),
     ] {
         let rates = (0..ROUNDS).map(|_| f64::from(megabytes) / log_seconds(launcher, root, script));
-        spread(&format!("MB/s {name}"), rates);
+        print_spread(&format!("MB/s {name}"), rates);
     }
 }
 
@@ -113,26 +120,26 @@ struct Cost {
     /// CPU time of all processes, if available.
     cpu_us: Option<f64>,
     /// CPU time of this process.
-    own_us: f64,
+    process_cpu_us: f64,
 }
 
-fn measure(count: u32, meter: &Option<Meter>, one: impl Fn(u32) + Sync) -> Cost {
-    let cpu = || meter.as_ref().map(Meter::cpu_us);
-    let (before, own_before) = (cpu(), own_us());
-    let rate = rate(count, one);
-    let (after, own_after) = (cpu(), own_us());
-    let each = |us: u64| us as f64 / f64::from(count);
-    let cpu_us = before.zip(after).map(|(before, after)| each(after - before));
-    Cost { rate, cpu_us, own_us: each(own_after - own_before) }
+fn measure(count: u32, meter: &Option<CpuMeter>, iteration: impl Fn(u32) + Sync) -> Cost {
+    let cpu = || meter.as_ref().map(CpuMeter::cpu_us);
+    let (before, process_before) = (cpu(), process_cpu_us());
+    let rate = rate(count, iteration);
+    let (after, process_after) = (cpu(), process_cpu_us());
+    let per_iteration = |us: u64| us as f64 / f64::from(count);
+    let cpu_us = before.zip(after).map(|(before, after)| per_iteration(after - before));
+    Cost { rate, cpu_us, process_cpu_us: per_iteration(process_after - process_before) }
 }
 
 /// A cgroup that accounts for this process and all its descendants, regardless of which process
 /// reaps them.
-struct Meter {
+struct CpuMeter {
     dir: PathBuf,
 }
 
-impl Meter {
+impl CpuMeter {
     fn new() -> Option<Self> {
         let roots = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(Path::new);
         let root = roots.into_iter().find(|root| root.join("cgroup.procs").exists())?;
@@ -150,7 +157,7 @@ impl Meter {
     }
 }
 
-impl Drop for Meter {
+impl Drop for CpuMeter {
     fn drop(&mut self) {
         if let Some(root) = self.dir.parent() {
             let _ = std::fs::write(root.join("cgroup.procs"), "0");
@@ -159,15 +166,15 @@ impl Drop for Meter {
     }
 }
 
-fn own_us() -> u64 {
+fn process_cpu_us() -> u64 {
     let clock = nix::time::ClockId::CLOCK_PROCESS_CPUTIME_ID;
     let time = Duration::from(nix::time::clock_gettime(clock).expect("every kernel has it"));
     u64::try_from(time.as_micros()).expect("less than an age")
 }
 
-fn rate(count: u32, one: impl Fn(u32) + Sync) -> f64 {
+fn rate(count: u32, iteration: impl Fn(u32) + Sync) -> f64 {
     let next = AtomicU32::new(0);
-    let begin = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..SLOTS {
             scope.spawn(|| {
@@ -176,19 +183,19 @@ fn rate(count: u32, one: impl Fn(u32) + Sync) -> f64 {
                     if n >= count {
                         return;
                     }
-                    one(n);
+                    iteration(n);
                 }
             });
         }
     });
-    f64::from(count) / begin.elapsed().as_secs_f64()
+    f64::from(count) / started.elapsed().as_secs_f64()
 }
 
 /// Runs one worker as an agent does for a task: creates its directory and spec, launches it, waits,
 /// reads the status and cleans up.
-fn one(
+fn run_worker(
     launcher: &Launcher,
-    spares: &WorkerDirPool,
+    pool: &WorkerDirPool,
     root: &Path,
     n: u32,
     isolation: IsolationMode,
@@ -209,22 +216,24 @@ fn one(
         limits: CgroupLimits { pids: private.then_some(32_768), ..CgroupLimits::default() },
         ..WorkerSpec::default()
     };
-    let begin = Instant::now();
+
+    let started = Instant::now();
     let mut last = Duration::ZERO;
-    let mut spent = |step: usize| {
-        let now = begin.elapsed();
-        STEPS[step].fetch_add((now - last).as_micros() as u64, Ordering::Relaxed);
+    let mut record_step = |step: usize| {
+        let now = started.elapsed();
+        STEP_MICROS[step].fetch_add((now - last).as_micros() as u64, Ordering::Relaxed);
         last = now;
     };
-    let worker = spares.create(&spec).expect("a worker");
-    spent(0);
+
+    let worker = pool.create(&spec).expect("a worker");
+    record_step(0);
     launcher.launch(worker.path(), &[]).expect("launched");
-    spent(1);
+    record_step(1);
     worker.wait(Duration::from_secs(10)).expect("ended");
-    spent(2);
+    record_step(2);
     assert!(worker.status().expect("readable").expect("a status").success());
-    spares.take_back(&worker).expect("taken back");
-    spent(3);
+    pool.take_back(&worker).expect("taken back");
+    record_step(3);
 }
 
 fn log_seconds(launcher: &Launcher, root: &Path, script: &str) -> f64 {
@@ -236,30 +245,33 @@ fn log_seconds(launcher: &Launcher, root: &Path, script: &str) -> f64 {
         ..WorkerSpec::default()
     };
     let worker = WorkerDir::create(root, &spec).expect("a worker");
-    let begin = Instant::now();
+
+    let started = Instant::now();
     launcher.launch(worker.path(), &[]).expect("launched");
-    let mut watch = runyard_runtime::notify::WorkerDirWatcher::new().expect("inotify");
-    watch.worker(&worker).expect("watched");
+    let mut watcher = runyard_runtime::notify::WorkerDirWatcher::new().expect("inotify");
+    watcher.worker(&worker).expect("watched");
     let mut reader: SpoolReader = worker.output();
-    let mut cut = 0;
+
+    let mut dropped_bytes = 0;
     while !reader.ended() {
         let records = reader.poll_new(4 << 20).expect("readable");
-        for r in &records {
-            if let RecordBody::Cut { len, .. } = r.body {
-                cut += len;
+        for record in &records {
+            if let RecordBody::Cut { len, .. } = record.body {
+                dropped_bytes += len;
             }
         }
         let _ = reader.prune(reader.offset());
         if records.is_empty() {
-            watch.wait(Duration::from_millis(100)).expect("waited");
-            watch.events().expect("read");
+            watcher.wait(Duration::from_millis(100)).expect("waited");
+            watcher.events().expect("read");
         }
     }
-    let took = begin.elapsed().as_secs_f64();
-    if cut > 0 {
-        println!("    the reader fell behind the quota: {cut} bytes were cut");
+    let seconds = started.elapsed().as_secs_f64();
+
+    if dropped_bytes > 0 {
+        println!("    the reader fell behind the quota: {dropped_bytes} bytes were cut");
     }
     worker.wait(Duration::from_secs(10)).expect("ended");
     worker.remove().expect("removed");
-    took
+    seconds
 }

@@ -23,18 +23,19 @@ impl Account {
     /// # Errors
     /// Fails if the host's user or group database cannot be queried.
     pub fn find(name: &str) -> io::Result<Option<Self>> {
-        let mut found = nix::unistd::User::from_name(name)?;
-        if let (None, Ok(number)) = (&found, name.parse()) {
-            found = nix::unistd::User::from_uid(Uid::from_raw(number))?;
+        let mut entry = nix::unistd::User::from_name(name)?;
+        if let (None, Ok(uid)) = (&entry, name.parse()) {
+            entry = nix::unistd::User::from_uid(Uid::from_raw(uid))?;
         }
-        let Some(found) = found else { return Ok(None) };
-        let groups = getgrouplist(&CString::new(found.name.as_str())?, found.gid)?;
+        let Some(entry) = entry else { return Ok(None) };
+
+        let groups = getgrouplist(&CString::new(entry.name.as_str())?, entry.gid)?;
         let user = UnixUser {
-            uid: found.uid.as_raw(),
-            gid: found.gid.as_raw(),
+            uid: entry.uid.as_raw(),
+            gid: entry.gid.as_raw(),
             groups: groups.into_iter().map(Gid::as_raw).collect(),
         };
-        Ok(Some(Self { name: found.name, user }))
+        Ok(Some(Self { name: entry.name, user }))
     }
 
     /// Runs `work` on a separate thread that has this user's file system identity. It can read
@@ -44,10 +45,10 @@ impl Account {
     /// Fails if this process cannot assume the user's identity.
     pub fn reading<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().name("reading".into());
-            let reading =
-                thread.spawn_scoped(scope, || self.assume_fs_identity().map(|()| work()))?;
-            reading.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            let builder = std::thread::Builder::new().name("reading".into());
+            let handle =
+                builder.spawn_scoped(scope, || self.assume_fs_identity().map(|()| work()))?;
+            handle.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         })
     }
 

@@ -13,9 +13,9 @@ pub fn utc_ms() -> u64 {
 /// Returns the milliseconds since boot, including time spent suspended. Deadlines use this clock
 /// because it cannot be set and keeps running during suspend.
 pub fn boottime_ms() -> u64 {
-    let t =
+    let time =
         clock_gettime(ClockId::CLOCK_BOOTTIME).expect("CLOCK_BOOTTIME exists since Linux 2.6.39");
-    (t.tv_sec() as u64) * 1000 + (t.tv_nsec() as u64) / 1_000_000
+    (time.tv_sec() as u64) * 1000 + (time.tv_nsec() as u64) / 1_000_000
 }
 
 /// Returns the kernel's boot ID, or an empty string without `/proc`.

@@ -20,7 +20,7 @@ mod tests;
 
 const SCHEMES: [&str; 5] = ["https", "http", "ssh", "git", "file"];
 /// Parts of git's messages for failures that may not recur, in lower case.
-const TRANSIENT: [&str; 7] = [
+const TRANSIENT_MESSAGES: [&str; 7] = [
     "could not resolve host",
     "unable to look up",
     "failed to connect",
@@ -65,30 +65,36 @@ impl GitRefQuery {
                 self.error(&format!("the URL's scheme must be one of {}", SCHEMES.join(", ")))
             );
         }
+
         // A branch takes precedence over a tag, as in pip. `^{}` is the commit of an annotated tag.
-        let refs = match name == "HEAD" || name.starts_with("refs/") {
-            true => vec![format!("{name}^{{}}"), name],
-            false => vec![
+        let refs = if name == "HEAD" || name.starts_with("refs/") {
+            vec![format!("{name}^{{}}"), name]
+        } else {
+            vec![
                 format!("refs/heads/{name}"),
                 format!("refs/tags/{name}^{{}}"),
                 format!("refs/tags/{name}"),
-            ],
+            ]
         };
-        let (begun, mut listed) = (Instant::now(), BTreeMap::new());
+
+        let started = Instant::now();
+        let mut commits_by_rank = BTreeMap::new();
         let mut read_line = |line: &str| {
-            if let Some((commit, found)) = line.split_once('\t')
-                && let Some(rank) = refs.iter().position(|wanted| wanted == found)
+            if let Some((commit, ref_name)) = line.split_once('\t')
+                && let Some(rank) = refs.iter().position(|candidate| candidate == ref_name)
                 && is_hexadecimal(commit)
             {
-                listed.insert(rank, commit.to_owned());
+                commits_by_rank.insert(rank, commit.to_owned());
             }
-            match is_cancelled() || begun.elapsed() > self.timeout {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if is_cancelled() || started.elapsed() > self.timeout {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         };
         let stdin = File::open("/dev/null").map_err(|error| self.error(&error.to_string()))?;
         let outcome = step::run(self.command(&url).args(&refs), &stdin, &mut read_line);
+
         match outcome {
             Err(error) => {
                 Err(self.error(&format!("{error}: {}; install git on the node", error.source)))
@@ -96,10 +102,10 @@ impl GitRefQuery {
             Ok(StepOutcome::Cancelled) => {
                 Err(self.error(&format!("git timed out after {} s", self.timeout.as_secs())))
             }
-            Ok(StepOutcome::Status(status, said)) if !status.success() => {
-                Err(self.error(&format!("git failed: {said}")))
+            Ok(StepOutcome::Status(status, output)) if !status.success() => {
+                Err(self.error(&format!("git failed: {output}")))
             }
-            Ok(StepOutcome::Status(..)) => match listed.pop_first() {
+            Ok(StepOutcome::Status(..)) => match commits_by_rank.pop_first() {
                 Some((_, commit)) => Ok(commit),
                 // An abbreviated commit ID is already pinned, and the installer will check it.
                 None if self.name.len() >= 4 && is_hexadecimal(&self.name) => Ok(self.name.clone()),
@@ -114,11 +120,12 @@ impl GitRefQuery {
     fn command(&self, url: &str) -> Command {
         let mut command = Command::new("git");
         let is_inherited = |name: &str| {
-            let starts = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
+            let has_prefix =
+                |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
             name == "PATH"
                 || name.to_ascii_uppercase().ends_with("_PROXY")
-                || starts(&["SSL_CERT_", "GIT_SSL_CA"])
-                || self.is_trusted && starts(&["GIT_CONFIG_", "GIT_SS", "SSH_AUTH_SOCK"])
+                || has_prefix(&["SSL_CERT_", "GIT_SSL_CA"])
+                || self.is_trusted && has_prefix(&["GIT_CONFIG_", "GIT_SS", "SSH_AUTH_SOCK"])
                 || self.is_trusted
                     && self.user.is_none()
                     && ["HOME", "XDG_CONFIG_HOME"].contains(&name)
@@ -126,6 +133,7 @@ impl GitRefQuery {
         let inherited =
             std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
         command.env_clear().envs(inherited).current_dir("/");
+
         command.env("GIT_ALLOW_PROTOCOL", SCHEMES.join(":")).env("GIT_TERMINAL_PROMPT", "0");
         // With an empty `GIT_ASKPASS`, git does not fall back to `SSH_ASKPASS`.
         command.env("GIT_ASKPASS", "");
@@ -136,18 +144,23 @@ impl GitRefQuery {
         if !self.is_trusted {
             command.env("HOME", "/nonexistent").env("GIT_SSH_COMMAND", "false");
         }
+
         let has_secrets = !self.secrets.is_empty();
         let mut url = url.to_owned();
-        let login = logins(&url).next().filter(|_| has_secrets && url.starts_with("http"));
-        if let Some(login) = login {
+        let login = logins(&url).next();
+        if has_secrets
+            && url.starts_with("http")
+            && let Some(login) = login
+        {
             // Every user of the node can read a command line.
             let login: String = url.drain(login.start..=login.end).collect();
-            let count = std::env::var("GIT_CONFIG_COUNT").ok().filter(|_| self.is_trusted);
+            let count = if self.is_trusted { std::env::var("GIT_CONFIG_COUNT").ok() } else { None };
             command.envs(git_login_variables(&url, login.trim_end_matches('@'), count.as_deref()));
         } else if !self.is_trusted || has_secrets {
             // A credential helper would offer its credentials, and store those in the URL.
             command.args(["-c", "credential.helper="]);
         }
+
         command.args(["ls-remote", "--", &url]);
         command
     }
@@ -165,6 +178,7 @@ impl GitRefQuery {
             self.secrets.iter().map(|(name, value)| (name, value.trim())).collect();
         // One value may contain another.
         secrets.sort_by_key(|(_, value)| std::cmp::Reverse(value.len()));
+
         let mut message = text.to_owned();
         for (name, value) in secrets.into_iter().filter(|(_, value)| !value.is_empty()) {
             // git prints parts of a URL separately, and a secret may be `USER:PASSWORD` or a whole URL.
@@ -173,7 +187,8 @@ impl GitRefQuery {
                 message = message.replace(part, &format!("${{{name}}}"));
             }
         }
-        let is_transient = TRANSIENT.iter().any(|part| text.to_lowercase().contains(part));
+
+        let is_transient = TRANSIENT_MESSAGES.iter().any(|part| text.to_lowercase().contains(part));
         let message = message.split_whitespace().collect::<Vec<_>>().join(" ");
         GitRefError { message: message.chars().take(500).collect(), is_transient }
     }

@@ -15,7 +15,7 @@ pub const PIDS_BY_NAMESPACE_MIN: u64 = 300;
 
 /// Features that need a mount namespace and have their own warning. Each entry is the shim's status
 /// word, the feature's name, and the consequence of lacking it.
-const MOUNTED: [(&str, &str, &str); 2] = [
+const MOUNT_FEATURES: [(&str, &str, &str); 2] = [
     (
         "read-only-mounts",
         "read-only mounts",
@@ -75,11 +75,12 @@ impl Isolation {
         scratch: &Path,
         cgroups: CgroupLayout,
     ) -> Result<Self, ProbeError> {
-        let uid = name();
+        let uid = probe_uid();
         let tmp = scratch.join(format!("{uid}.tmp"));
-        let fixed = scratch.join(format!("{uid}.ro"));
+        let read_only_dir = scratch.join(format!("{uid}.ro"));
         fs_err::create_dir(&tmp).map_err(WorkerError::from)?;
-        fs_err::create_dir(&fixed).map_err(WorkerError::from)?;
+        fs_err::create_dir(&read_only_dir).map_err(WorkerError::from)?;
+
         let spec = WorkerSpec {
             uid,
             argv: vec!["true".into()],
@@ -87,16 +88,17 @@ impl Isolation {
             tmp: Some(tmp.clone()),
             private_shm: true,
             // The directory may be under the host's `/tmp`, which is hidden from the worker.
-            keep: vec![fixed.clone()],
-            read_only: vec![(fixed.clone(), fixed.clone())],
+            keep: vec![read_only_dir.clone()],
+            read_only: vec![(read_only_dir.clone(), read_only_dir.clone())],
             closed: vec!["/dev/full".into()],
             limits: CgroupLimits { pids: Some(PIDS_BY_NAMESPACE_MIN), ..CgroupLimits::default() },
             ..WorkerSpec::default()
         };
-        let status = run(launcher, scratch, &spec)?;
+
+        let status = run_probe(launcher, scratch, &spec)?;
         let _ = fs_err::remove_dir_all(&tmp);
-        let _ = fs_err::remove_dir(&fixed);
-        Ok(Self::read(&status.isolation, cgroups))
+        let _ = fs_err::remove_dir(&read_only_dir);
+        Ok(Self::from_report(&status.isolation, cgroups))
     }
 
     /// Checks whether stages can run as `user` in `folder`, by running a no-op worker. Returns the
@@ -108,15 +110,16 @@ impl Isolation {
         folder: &Path,
     ) -> Result<Option<String>, ProbeError> {
         let spec = WorkerSpec {
-            uid: name(),
+            uid: probe_uid(),
             argv: vec!["true".into()],
             cwd: folder.to_path_buf(),
             user: Some(user.clone()),
             ..WorkerSpec::default()
         };
-        let status = run(launcher, scratch, &spec)?;
-        let is_well = status.reason == ExitReason::Exit && status.code == Some(0);
-        Ok((!is_well).then(|| {
+        let status = run_probe(launcher, scratch, &spec)?;
+
+        let succeeded = status.reason == ExitReason::Exit && status.code == Some(0);
+        Ok((!succeeded).then(|| {
             status.error.unwrap_or_else(|| match (status.code, status.signal) {
                 (Some(code), _) => format!("`true` exited with status {code}"),
                 (None, Some(signal)) => format!("`true` was killed by signal {signal}"),
@@ -125,41 +128,47 @@ impl Isolation {
         }))
     }
 
-    fn read(words: &str, cgroups: CgroupLayout) -> Self {
-        let has = |w: &str| words.split(' ').any(|x| x == w);
+    fn from_report(report: &str, cgroups: CgroupLayout) -> Self {
+        let has = |feature: &str| report.split(' ').any(|entry| entry == feature);
+        let failure_reason = |feature: &str| {
+            report.split(' ').find_map(|entry| {
+                entry.strip_prefix("no-")?.strip_prefix(feature)?.strip_prefix(':')
+            })
+        };
         // A namespace that cannot enforce the process limit matters only if no cgroup can either,
         // which is reported below.
-        let refused = |word: &str| {
-            words
-                .split(' ')
-                .find_map(|w| w.strip_prefix("no-")?.strip_prefix(word)?.strip_prefix(':'))
+        let is_reported_separately = |entry: &str| {
+            let (feature, _) = entry.split_once(':').unwrap_or((entry, ""));
+            feature == "pids"
+                || MOUNT_FEATURES.iter().any(|(name_in_report, ..)| *name_in_report == feature)
         };
-        let has_own_words = |w: &str| {
-            let (word, _) = w.split_once(':').unwrap_or((w, ""));
-            word == "pids" || MOUNTED.iter().any(|(own, ..)| *own == word)
-        };
-        let failed = words.split(' ').filter_map(|w| w.strip_prefix("no-"));
-        let failed = failed.filter(|w| !has_own_words(w));
+
+        let failed = report.split(' ').filter_map(|entry| entry.strip_prefix("no-"));
+        let failed = failed.filter(|entry| !is_reported_separately(entry));
         let mut missing: Vec<String> =
-            failed.map(|w| w.replacen(':', ": ", 1).replace('-', " ")).collect();
-        for (word, name, means) in MOUNTED.into_iter().filter(|(word, ..)| !has(word)) {
-            let why = refused(word).unwrap_or("no mount namespace available");
-            missing.push(format!("{name}: {why}; {means}"));
-        }
-        for (controller, why) in
-            cgroups.refused.iter().filter(|(c, _)| *c != "pids" || !has("pids"))
+            failed.map(|entry| entry.replacen(':', ": ", 1).replace('-', " ")).collect();
+        for (feature, name, consequence) in
+            MOUNT_FEATURES.into_iter().filter(|(feature, ..)| !has(feature))
         {
-            missing.push(format!("cgroup {controller}: {why}"));
+            let reason = failure_reason(feature).unwrap_or("no mount namespace available");
+            missing.push(format!("{name}: {reason}; {consequence}"));
         }
-        let by_namespace = |controller| controller == "pids" && has("pids");
+
+        for (controller, reason) in
+            cgroups.refused.iter().filter(|(name, _)| *name != "pids" || !has("pids"))
+        {
+            missing.push(format!("cgroup {controller}: {reason}"));
+        }
+        let is_enforced_by_namespace = |controller| controller == "pids" && has("pids");
         for controller in ["memory", "pids", "cpu"] {
-            if by_namespace(controller) {
+            if is_enforced_by_namespace(controller) {
                 continue;
             }
             if !cgroups.limits(controller) && !cgroups.refused.contains_key(controller) {
                 missing.push(format!("cgroup {controller}: controller not available"));
             }
         }
+
         Self {
             root: nix::unistd::Uid::effective().is_root(),
             pid_namespace: has("pid-namespace"),
@@ -186,12 +195,16 @@ impl Isolation {
     }
 }
 
-fn name() -> String {
+fn probe_uid() -> String {
     format!("probe-{}-{}", std::process::id(), crate::clock::boottime_ms())
 }
 
 /// Runs a test worker to completion.
-fn run(launcher: &Launcher, scratch: &Path, spec: &WorkerSpec) -> Result<ExitStatus, ProbeError> {
+fn run_probe(
+    launcher: &Launcher,
+    scratch: &Path,
+    spec: &WorkerSpec,
+) -> Result<ExitStatus, ProbeError> {
     let worker = WorkerDir::create(scratch, spec)?;
     launcher.launch(worker.path(), &[])?;
     worker.wait(Duration::from_secs(10))?;
@@ -207,24 +220,26 @@ mod tests {
     #[test]
     fn isolation_report_is_parsed_and_lists_missing_features() {
         let words = "no-root-namespaces:EPERM pid-namespace mount-namespace user-namespace no-private-tmp:EACCES";
-        let got = Isolation::read(words, CgroupLayout::default());
+        let got = Isolation::from_report(words, CgroupLayout::default());
         assert!(got.pid_namespace && got.user_namespace && !got.private_tmp);
         assert!(got.missing.contains(&"root namespaces: EPERM".to_string()), "{:?}", got.missing);
         assert!(got.missing.iter().any(|m| m.starts_with("cgroup memory")), "{:?}", got.missing);
-        assert!(Isolation::read("", CgroupLayout::default()).promise().starts_with("WEAKER"));
+        assert!(
+            Isolation::from_report("", CgroupLayout::default()).promise().starts_with("WEAKER")
+        );
     }
 
     #[test]
     fn missing_read_only_mounts_are_reported_with_reason() {
-        let said = |words: &str| {
-            let got = Isolation::read(words, CgroupLayout::default());
+        let missing_features = |words: &str| {
+            let got = Isolation::from_report(words, CgroupLayout::default());
             let of_mounts = got.missing.iter().filter(|m| m.starts_with("read-only mounts"));
             (got.read_only_mounts, of_mounts.cloned().collect::<Vec<_>>().join("|"))
         };
-        let (no, why) = said("pid-namespace no-read-only-mounts:EPERM");
+        let (no, why) = missing_features("pid-namespace no-read-only-mounts:EPERM");
         assert!(!no && why.starts_with("read-only mounts: EPERM; a stage could write"), "{why}");
-        let (no, why) = said("no-root-namespaces:EPERM");
+        let (no, why) = missing_features("no-root-namespaces:EPERM");
         assert!(!no && why.starts_with("read-only mounts: no mount namespace"), "{why}");
-        assert_eq!(said("pid-namespace read-only-mounts"), (true, String::new()));
+        assert_eq!(missing_features("pid-namespace read-only-mounts"), (true, String::new()));
     }
 }

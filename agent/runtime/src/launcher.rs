@@ -21,15 +21,15 @@ use nix::unistd::pipe2;
 
 use crate::exec_helper;
 use crate::secrets::{SECRETS_MAX, StageSecrets, create_secret_memfd};
-use crate::shim::FREE;
+use crate::shim::{FREE, PATH_MAX};
 use crate::spec::IsolationMode;
 use crate::worker::WorkerDir;
-use crate::zygote::{PATH_MAX, ZYGOTE};
+use crate::zygote::ZYGOTE;
 
 /// Maximum number of attempts per launch. An exiting keeper may cost one attempt, and a dying
 /// zygote two: a killed zygote still consumes the request that it was waiting for, and may close
 /// that request's descriptors before its socket, so that it is sent another.
-const TRIES_MAX: u32 = 4;
+const ATTEMPTS_MAX: u32 = 4;
 
 /// Why a worker could not be launched.
 #[derive(Debug, thiserror::Error)]
@@ -61,12 +61,12 @@ pub enum LaunchError {
     },
     /// The request is invalid, for example because the path is too long or the secrets are too
     /// large.
-    #[error("cannot launch {dir}: {why}")]
+    #[error("cannot launch {dir}: {reason}")]
     Request {
         /// The worker's directory.
         dir: PathBuf,
         /// Why the request is invalid.
-        why: String,
+        reason: String,
     },
 }
 
@@ -84,7 +84,7 @@ pub struct Launcher {
     /// Sockets to all keepers that this launcher has started, whether busy or idle.
     keepers: Mutex<Vec<OwnedFd>>,
     /// The `cgroup.procs` file that each zygote is moved into. Its descendants inherit that cgroup.
-    home: OnceLock<PathBuf>,
+    shim_cgroup_procs: OnceLock<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -102,15 +102,16 @@ impl Launcher {
 
     /// Creates a launcher that runs `binary`, whose `main` must call [`crate::dispatch`] first.
     pub fn new(binary: &Path) -> Result<Self, LaunchError> {
-        let failed = |source| LaunchError::Zygote { binary: binary.to_path_buf(), source };
-        let executable = File::open(binary).map_err(failed)?;
+        let zygote_error = |source| LaunchError::Zygote { binary: binary.to_path_buf(), source };
+        let executable = File::open(binary).map_err(zygote_error)?;
         let launcher = Self {
             binary: binary.to_path_buf(),
             executable,
             zygote: Mutex::new(None),
             keepers: Mutex::default(),
-            home: OnceLock::new(),
+            shim_cgroup_procs: OnceLock::new(),
         };
+
         let zygote = launcher.start_zygote()?;
         *launcher.lock() = Some(zygote);
         Ok(launcher)
@@ -122,8 +123,8 @@ impl Launcher {
     /// # Errors
     /// Fails if the kernel rejects the move. Shims then stay in the agent's cgroup.
     pub fn set_shim_cgroup(&self, cgroup: &Path) -> io::Result<()> {
-        let home = self.home.get_or_init(|| cgroup.join("cgroup.procs"));
-        self.lock().as_ref().map_or(Ok(()), |zygote| zygote.enter(home))
+        let shim_cgroup_procs = self.shim_cgroup_procs.get_or_init(|| cgroup.join("cgroup.procs"));
+        self.lock().as_ref().map_or(Ok(()), |zygote| zygote.move_to_cgroup(shim_cgroup_procs))
     }
 
     /// Starts the shim for the worker in `dir`. On success the shim holds the lock and has read its
@@ -131,30 +132,33 @@ impl Launcher {
     ///
     /// `secrets` are added to the stage's environment and masked in its output.
     pub fn launch(&self, dir: &Path, secrets: &[(String, String)]) -> Result<(), LaunchError> {
-        let request = |why: String| LaunchError::Request { dir: dir.to_path_buf(), why };
+        let invalid_request =
+            |reason: String| LaunchError::Request { dir: dir.to_path_buf(), reason };
         if dir.as_os_str().len() >= PATH_MAX || !dir.is_absolute() {
-            return Err(request("the path is relative or longer than 4095 bytes".into()));
+            return Err(invalid_request("the path is relative or longer than 4095 bytes".into()));
         }
+
         // Read the isolation mode here, because namespaces are created when the shim is forked,
         // before it reads its spec.
-        let isolate = IsolationMode::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
+        let isolation = IsolationMode::of(&std::fs::read(dir.join("spec")).unwrap_or_default());
         let mut tries = 0;
         loop {
-            let secrets = secret_file(secrets).map_err(&request)?;
-            let source = match self.ask(isolate, dir, secrets.as_ref(), tries > 0) {
-                Ok(answer) if answer == "ok\n" => return Ok(()),
-                Ok(answer) if answer.is_empty() => io::ErrorKind::UnexpectedEof.into(),
-                Ok(answer) => {
-                    let why = answer.trim_start_matches("error ").trim_end().to_string();
-                    return Err(LaunchError::Refused { dir: dir.to_path_buf(), why });
+            let secrets = secret_file(secrets).map_err(&invalid_request)?;
+            let source = match self.send_request(isolation, dir, secrets.as_ref(), tries > 0) {
+                Ok(response) if response == "ok\n" => return Ok(()),
+                Ok(response) if response.is_empty() => io::ErrorKind::UnexpectedEof.into(),
+                Ok(response) => {
+                    let reason = response.trim_start_matches("error ").trim_end().to_string();
+                    return Err(LaunchError::Refused { dir: dir.to_path_buf(), why: reason });
                 }
                 Err(source) => source,
             };
+
             // No response means that the zygote or the shim died. Retrying is safe, because a
             // worker directory can be started only once.
             tries += 1;
             tracing::debug!(%source, tries, dir = %dir.display(), "no response to launch request");
-            if tries == TRIES_MAX {
+            if tries == ATTEMPTS_MAX {
                 return Err(LaunchError::Silent { dir: dir.to_path_buf(), source });
             }
             self.replace_zygote()?;
@@ -183,33 +187,35 @@ impl Launcher {
 
     /// Returns the zygote's PID, for tests and `doctor`.
     pub fn zygote_pid(&self) -> Option<u32> {
-        self.lock().as_ref().map(|z| z.child.id())
+        self.lock().as_ref().map(|zygote| zygote.child.id())
     }
 
-    /// Sends one launch request and returns the response line. With `anew`, idle keepers are
+    /// Sends one launch request and returns the response line. With `is_retry`, idle keepers are
     /// skipped, because several may be exiting at once.
-    fn ask(
+    fn send_request(
         &self,
-        isolate: IsolationMode,
+        isolation: IsolationMode,
         dir: &Path,
         secrets: Option<&OwnedFd>,
-        anew: bool,
+        is_retry: bool,
     ) -> io::Result<String> {
-        let (read, write) = pipe2(OFlag::O_CLOEXEC)?;
-        let mut fds: Vec<RawFd> = vec![write.as_raw_fd()];
+        let (response_reader, response_writer) = pipe2(OFlag::O_CLOEXEC)?;
+        let mut fds: Vec<RawFd> = vec![response_writer.as_raw_fd()];
         fds.extend(secrets.map(AsRawFd::as_raw_fd));
         let send = |socket: &OwnedFd, fds: &[RawFd]| {
-            let words = [isolate.word().as_bytes(), b" ", dir.as_os_str().as_bytes()];
+            let words = [isolation.word().as_bytes(), b" ", dir.as_os_str().as_bytes()];
             let slices = words.map(IoSlice::new);
             let rights = [ControlMessage::ScmRights(fds)];
             sendmsg::<()>(socket.as_raw_fd(), &slices, &rights, MsgFlags::MSG_NOSIGNAL, None)
         };
+
         // Sending fails if a keeper has exited since it reported itself idle. In that case try the
         // next one.
-        let mut waiting = std::iter::from_fn(|| if anew { None } else { self.idle_keeper() });
-        let idle = waiting.find(|line| send(line, &fds).is_ok());
-        let line = match idle {
-            Some(line) => line,
+        let mut idle_keepers =
+            std::iter::from_fn(|| if is_retry { None } else { self.idle_keeper() });
+        let idle = idle_keepers.find(|keeper| send(keeper, &fds).is_ok());
+        let keeper = match idle {
+            Some(keeper) => keeper,
             None => {
                 let (ours, theirs) = seqpacket_socket_pair()?;
                 fds.insert(0, theirs.as_raw_fd());
@@ -227,12 +233,13 @@ impl Launcher {
                 ours
             }
         };
-        drop(write);
-        let mut answer = String::new();
+
+        drop(response_writer);
+        let mut response = String::new();
         // Read only one line, because EOF does not come until the worker ends.
-        BufReader::new(File::from(read)).read_line(&mut answer)?;
-        self.keepers.lock().unwrap_or_else(PoisonError::into_inner).push(line);
-        Ok(answer)
+        BufReader::new(File::from(response_reader)).read_line(&mut response)?;
+        self.keepers.lock().unwrap_or_else(PoisonError::into_inner).push(keeper);
+        Ok(response)
     }
 
     /// Takes the socket of an idle keeper, and discards those of keepers that have exited.
@@ -240,11 +247,11 @@ impl Launcher {
         let mut keepers = self.keepers.lock().unwrap_or_else(PoisonError::into_inner);
         // Try the most recently used keeper first, because its worker may be as short as the next
         // one.
-        for at in (0..keepers.len()).rev() {
-            match recv(keepers[at].as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) {
+        for index in (0..keepers.len()).rev() {
+            match recv(keepers[index].as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) {
                 Err(Errno::EAGAIN) => {}
-                Ok(n) if n == FREE.len() => return Some(keepers.swap_remove(at)),
-                _ => drop(keepers.swap_remove(at)),
+                Ok(len) if len == FREE.len() => return Some(keepers.swap_remove(index)),
+                _ => drop(keepers.swap_remove(index)),
             }
         }
         None
@@ -258,9 +265,10 @@ impl Launcher {
     /// Starts a new zygote if the current one has closed its socket.
     fn replace_zygote(&self) -> Result<(), LaunchError> {
         let mut slot = self.lock();
-        if slot.as_ref().is_some_and(Zygote::listens) {
+        if slot.as_ref().is_some_and(Zygote::is_listening) {
             return Ok(());
         }
+
         tracing::warn!("zygote died; restarting it");
         *slot = None;
         *slot = Some(self.start_zygote()?);
@@ -274,8 +282,8 @@ impl Launcher {
     }
 
     fn start_zygote(&self) -> Result<Zygote, LaunchError> {
-        let failed = |source| LaunchError::Zygote { binary: self.binary.clone(), source };
-        let (ours, theirs) = seqpacket_socket_pair().map_err(failed)?;
+        let zygote_error = |source| LaunchError::Zygote { binary: self.binary.clone(), source };
+        let (ours, theirs) = seqpacket_socket_pair().map_err(zygote_error)?;
         let child = self
             .program()
             .arg(ZYGOTE)
@@ -284,19 +292,20 @@ impl Launcher {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .map_err(failed)?;
+            .map_err(zygote_error)?;
+
         let zygote = Zygote { socket: ours, child };
-        if let Some(home) = self.home.get()
-            && let Err(error) = zygote.enter(home)
+        if let Some(shim_cgroup_procs) = self.shim_cgroup_procs.get()
+            && let Err(error) = zygote.move_to_cgroup(shim_cgroup_procs)
         {
-            tracing::warn!(%error, cgroup = %home.display(), "failed to move zygote; shims will start in the agent's cgroup");
+            tracing::warn!(%error, cgroup = %shim_cgroup_procs.display(), "failed to move zygote; shims will start in the agent's cgroup");
         }
         Ok(zygote)
     }
 }
 
 impl Zygote {
-    fn enter(&self, procs: &Path) -> io::Result<()> {
+    fn move_to_cgroup(&self, procs: &Path) -> io::Result<()> {
         // Do not create the file: a missing cgroup is an error.
         let mut procs = File::options().write(true).open(procs)?;
         procs.write_all(self.child.id().to_string().as_bytes())
@@ -304,7 +313,7 @@ impl Zygote {
 
     /// Returns whether the zygote's end of the socket is still open. The zygote may be dying
     /// nevertheless.
-    fn listens(&self) -> bool {
+    fn is_listening(&self) -> bool {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_PEEK;
         recv(self.socket.as_raw_fd(), &mut [0], flags) == Err(Errno::EAGAIN)
     }
@@ -319,8 +328,7 @@ impl Drop for Zygote {
 }
 
 fn seqpacket_socket_pair() -> io::Result<(OwnedFd, OwnedFd)> {
-    let (kind, flags) = (SockType::SeqPacket, SockFlag::SOCK_CLOEXEC);
-    Ok(socketpair(AddressFamily::Unix, kind, None, flags)?)
+    Ok(socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?)
 }
 
 /// Validates the secrets and writes them to an in-memory file. Returns `None` if there are none.
@@ -328,6 +336,7 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
     if secrets.is_empty() {
         return Ok(None);
     }
+
     for (name, value) in secrets {
         if name.is_empty() || name.contains(['=', '\0']) {
             return Err(format!("{name:?} is not a valid variable name"));
@@ -338,11 +347,14 @@ fn secret_file(secrets: &[(String, String)]) -> Result<Option<OwnedFd>, String> 
             ));
         }
     }
+
     let bytes = StageSecrets::encode(secrets);
     if bytes.len() > SECRETS_MAX {
         return Err(format!("the secrets total {} bytes; the limit is 1 MiB", bytes.len()));
     }
-    create_secret_memfd(bytes).map(Some).map_err(|e| format!("cannot pass the secrets: {e}"))
+    create_secret_memfd(bytes)
+        .map(Some)
+        .map_err(|error| format!("cannot pass the secrets: {error}"))
 }
 
 #[cfg(test)]
@@ -377,11 +389,11 @@ mod tests {
         let mut other = Command::new("setpriv");
         other.args(["--reuid=65534", "--regid=65534", "--clear-groups", "timeout", "60"]);
         other.arg(this).args(["--exact", TEST]).env("HAS_MANY_PIPES", "1").current_dir("/");
-        let done = other.output().expect("it runs");
-        if matches!(done.status.code(), Some(126 | 127)) {
+        let output = other.output().expect("it runs");
+        if matches!(output.status.code(), Some(126 | 127)) {
             return runyard_testkit::skip("another user's many pipes: he can't run this test");
         }
-        let said = String::from_utf8_lossy(&done.stdout);
-        assert!(done.status.success() && said.contains("1 passed"), "{done:?}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{output:?}");
     }
 }

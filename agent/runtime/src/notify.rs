@@ -28,7 +28,7 @@ pub enum WorkerNotification {
 pub struct WorkerDirWatcher {
     inotify: Inotify,
     /// For each watch, the worker's UID and whether the watch is on its spool.
-    of: HashMap<WatchDescriptor, (String, bool)>,
+    watches: HashMap<WatchDescriptor, (String, bool)>,
 }
 
 impl WorkerDirWatcher {
@@ -36,75 +36,79 @@ impl WorkerDirWatcher {
     /// watcher among all workers.
     pub fn new() -> io::Result<Self> {
         let flags = InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC;
-        let inotify = Inotify::init(flags).map_err(|e| {
+        let inotify = Inotify::init(flags).map_err(|errno| {
             io::Error::new(
-                io::Error::from(e).kind(),
+                io::Error::from(errno).kind(),
                 format!(
-                    "inotify: {e}; if the error is EMFILE, raise fs.inotify.max_user_instances"
+                    "inotify: {errno}; if the error is EMFILE, raise fs.inotify.max_user_instances"
                 ),
             )
         })?;
-        Ok(Self { inotify, of: HashMap::new() })
+        Ok(Self { inotify, watches: HashMap::new() })
     }
 
     /// Watches a worker until its directory is removed.
     pub fn worker(&mut self, worker: &WorkerDir) -> io::Result<()> {
-        let state = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE;
-        let output = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE;
+        let state_flags = AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE;
+        let output_flags = AddWatchFlags::IN_MODIFY | AddWatchFlags::IN_CREATE;
         let mut add = |path: &std::path::Path, flags, is_spool| -> io::Result<()> {
-            let wd = self.inotify.add_watch(path, flags).map_err(|e| {
-                let said = format!(
-                    "inotify on {}: {e}; if the error is ENOSPC, raise fs.inotify.max_user_watches",
+            let descriptor = self.inotify.add_watch(path, flags).map_err(|errno| {
+                let message = format!(
+                    "inotify on {}: {errno}; if the error is ENOSPC, raise fs.inotify.max_user_watches",
                     path.display()
                 );
-                io::Error::new(io::Error::from(e).kind(), said)
+                io::Error::new(io::Error::from(errno).kind(), message)
             })?;
-            self.of.insert(wd, (worker.uid().to_string(), is_spool));
+            self.watches.insert(descriptor, (worker.uid().to_string(), is_spool));
             Ok(())
         };
-        add(worker.path(), state, false)?;
-        add(&worker.path().join("spool"), output, true)
+
+        add(worker.path(), state_flags, false)?;
+        add(&worker.path().join("spool"), output_flags, true)
     }
 
     /// Returns the notifications since the last call, without consecutive duplicates. Never blocks.
     pub fn events(&mut self) -> io::Result<Vec<WorkerNotification>> {
-        let mut notices = Vec::new();
+        let mut notifications = Vec::new();
         loop {
             let events = match self.inotify.read_events() {
                 Ok(events) => events,
                 Err(Errno::EAGAIN) => break,
                 Err(Errno::EINTR) => continue,
-                Err(e) => return Err(e.into()),
+                Err(errno) => return Err(errno.into()),
             };
+
             for event in events {
                 if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-                    notices.push(WorkerNotification::All);
+                    notifications.push(WorkerNotification::All);
                     continue;
                 }
                 if event.mask.contains(AddWatchFlags::IN_IGNORED) {
-                    self.of.remove(&event.wd);
+                    self.watches.remove(&event.wd);
                     continue;
                 }
-                let Some((uid, is_spool)) = self.of.get(&event.wd) else { continue };
-                let name = event.name.as_deref().and_then(|n| n.to_str()).unwrap_or_default();
+
+                let Some((uid, is_spool)) = self.watches.get(&event.wd) else { continue };
+                let name = event.name.as_deref().and_then(|name| name.to_str()).unwrap_or_default();
                 if *is_spool {
-                    notices.push(WorkerNotification::Output(uid.clone()));
+                    notifications.push(WorkerNotification::Output(uid.clone()));
                 } else if name == "status" || name == "lock" {
-                    notices.push(WorkerNotification::State(uid.clone()));
+                    notifications.push(WorkerNotification::State(uid.clone()));
                 }
             }
         }
-        notices.dedup();
-        Ok(notices)
+
+        notifications.dedup();
+        Ok(notifications)
     }
 
-    /// Blocks until notifications are pending or the timeout `patience` expires.
-    pub fn wait(&self, patience: Duration) -> io::Result<()> {
-        let ms = i32::try_from(patience.as_millis()).unwrap_or(i32::MAX).max(1);
+    /// Blocks until notifications are pending or `timeout` expires.
+    pub fn wait(&self, timeout: Duration) -> io::Result<()> {
+        let ms = i32::try_from(timeout.as_millis()).unwrap_or(i32::MAX).max(1);
         let timeout = PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX);
         match poll(&mut [PollFd::new(self.inotify.as_fd(), PollFlags::POLLIN)], timeout) {
             Ok(_) | Err(Errno::EINTR) => Ok(()),
-            Err(e) => Err(e.into()),
+            Err(errno) => Err(errno.into()),
         }
     }
 }

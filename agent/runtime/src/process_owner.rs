@@ -32,26 +32,29 @@ pub fn process_owner(pid: u32, workers: &[WorkerDir]) -> ProcessOwner {
     let Some(pid) = i32::try_from(pid).ok().filter(|pid| processes::parent(*pid).is_some()) else {
         return ProcessOwner::Invisible;
     };
+
     let parent = |pid: &i32| processes::parent(*pid).filter(|parent| *parent > 0);
-    let family: Vec<i32> = std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect();
+    let lineage: Vec<i32> = std::iter::successors(Some(pid), parent).take(ANCESTORS_MAX).collect();
     let is_ancestor = |worker: &WorkerDir| {
-        worker.verified_shim_pid().ok().flatten().is_some_and(|shim| family.contains(&shim))
+        worker.verified_shim_pid().ok().flatten().is_some_and(|shim| lineage.contains(&shim))
     };
-    if let Some(at) = workers.iter().position(is_ancestor) {
-        return ProcessOwner::Worker(at);
+    if let Some(index) = workers.iter().position(is_ancestor) {
+        return ProcessOwner::Worker(index);
     }
+
     let environment = |pid: i32| std::fs::read(format!("/proc/{pid}/environ"));
-    let marks: Vec<String> =
+    let markers: Vec<String> =
         workers.iter().map(|worker| format!("{MARK}={}", worker.uid())).collect();
-    let marked = family.iter().rev().find_map(|pid| {
+    let marked_worker = lineage.iter().rev().find_map(|pid| {
         let variables = environment(*pid).ok()?;
-        marks
-            .iter()
-            .position(|mark| variables.split(|b| *b == 0).any(|pair| pair == mark.as_bytes()))
+        markers.iter().position(|marker| {
+            variables.split(|byte| *byte == 0).any(|pair| pair == marker.as_bytes())
+        })
     });
-    if let Some(at) = marked {
-        return ProcessOwner::Worker(at);
+    if let Some(index) = marked_worker {
+        return ProcessOwner::Worker(index);
     }
+
     match environment(pid) {
         Ok(_) => ProcessOwner::Other,
         Err(error) if error.kind() == ErrorKind::PermissionDenied => ProcessOwner::OtherUser,

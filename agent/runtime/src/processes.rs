@@ -22,10 +22,12 @@ use crate::sys::{pidfd_open, pidfd_signal};
 
 /// Returns whether this process has a negative OOM score adjustment, which its children inherit.
 pub(crate) fn is_oom_protected() -> bool {
-    static IS_SPARED: OnceLock<bool> = OnceLock::new();
-    let read =
-        || std::fs::read_to_string(oom_score_adj_path("self")).is_ok_and(|s| s.starts_with('-'));
-    *IS_SPARED.get_or_init(read)
+    static IS_PROTECTED: OnceLock<bool> = OnceLock::new();
+    let read = || {
+        std::fs::read_to_string(oom_score_adj_path("self"))
+            .is_ok_and(|score| score.starts_with('-'))
+    };
+    *IS_PROTECTED.get_or_init(read)
 }
 
 /// Removes inherited OOM protection from a PID or `self`. User code may use all memory, and other
@@ -70,7 +72,14 @@ struct ProcStat {
     name: String,
     state: char,
     parent: i32,
-    began: u64,
+    started_ticks: u64,
+}
+
+impl ProcStat {
+    /// Returns whether the process is neither a zombie nor dead.
+    fn is_alive(&self) -> bool {
+        self.state != 'Z' && self.state != 'X'
+    }
 }
 
 /// A handle on a process that is safe against PID reuse (F30).
@@ -79,7 +88,7 @@ pub(crate) enum ProcessHandle {
     Pidfd(OwnedFd),
     /// The PID and start time. A fallback before Linux 5.3, or where a container engine blocks
     /// `pidfd_open`.
-    Number(Pid, u64),
+    PidAndStart(Pid, u64),
 }
 
 impl ProcessHandle {
@@ -89,9 +98,9 @@ impl ProcessHandle {
             Err(error)
                 if [Errno::ENOSYS, Errno::EPERM]
                     .iter()
-                    .any(|known| error.raw_os_error() == Some(*known as i32)) =>
+                    .any(|errno| error.raw_os_error() == Some(*errno as i32)) =>
             {
-                Ok(Self::Number(pid, began(pid.as_raw()).ok_or(Errno::ESRCH)?))
+                Ok(Self::PidAndStart(pid, began(pid.as_raw()).ok_or(Errno::ESRCH)?))
             }
             opened => opened.map(Self::Pidfd),
         }
@@ -102,7 +111,7 @@ impl ProcessHandle {
     pub(crate) fn fd(&self) -> Option<BorrowedFd<'_>> {
         match self {
             Self::Pidfd(handle) => Some(handle.as_fd()),
-            Self::Number(..) => None,
+            Self::PidAndStart(..) => None,
         }
     }
 
@@ -112,8 +121,8 @@ impl ProcessHandle {
                 let mut handle = [PollFd::new(handle.as_fd(), PollFlags::POLLIN)];
                 poll(&mut handle, PollTimeout::ZERO) != Ok(0)
             }
-            Self::Number(pid, since) => stat(pid.as_raw())
-                .is_none_or(|now| now.began != *since || now.state == 'Z' || now.state == 'X'),
+            Self::PidAndStart(pid, started_ticks) => stat(pid.as_raw())
+                .is_none_or(|stat| stat.started_ticks != *started_ticks || !stat.is_alive()),
         }
     }
 
@@ -122,10 +131,12 @@ impl ProcessHandle {
             Self::Pidfd(handle) => pidfd_signal(handle, signal),
             // PIDs are allocated sequentially, so this one cannot be reused between the check and
             // the signal.
-            Self::Number(pid, since) if began(pid.as_raw()) == Some(*since) => {
+            Self::PidAndStart(pid, started_ticks)
+                if began(pid.as_raw()) == Some(*started_ticks) =>
+            {
                 kill(*pid, signal).map_err(io::Error::from)
             }
-            Self::Number(..) => Err(Errno::ESRCH.into()),
+            Self::PidAndStart(..) => Err(Errno::ESRCH.into()),
         }
     }
 }
@@ -133,7 +144,7 @@ impl ProcessHandle {
 /// Returns a process's start time in clock ticks since boot, which distinguishes processes that
 /// reuse a PID. Returns `None` if there is no such process.
 pub(crate) fn began(pid: i32) -> Option<u64> {
-    stat(pid).map(|stat| stat.began)
+    stat(pid).map(|stat| stat.started_ticks)
 }
 
 /// Returns the PID of a process's parent, which is 0 if it has none in this PID namespace. Returns
@@ -143,22 +154,22 @@ pub(crate) fn parent(pid: i32) -> Option<i32> {
 }
 
 /// Returns the oldest child of a process, if that child is still alive.
-pub(crate) fn first_child(of: i32) -> Option<i32> {
+pub(crate) fn first_child(parent: i32) -> Option<i32> {
     let children = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
-    let (first, pid) = children
-        .filter(|(stat, _)| stat.parent == of)
-        .min_by_key(|(stat, pid)| (stat.began, *pid))?;
-    (first.state != 'Z' && first.state != 'X').then_some(pid)
+    let (oldest, pid) = children
+        .filter(|(stat, _)| stat.parent == parent)
+        .min_by_key(|(stat, pid)| (stat.started_ticks, *pid))?;
+    oldest.is_alive().then_some(pid)
 }
 
 /// Returns whether a process has been killed. It may be stuck while exiting, or waiting for other
 /// processes.
 pub(crate) fn is_dying(pid: i32) -> bool {
     let status = status(pid);
-    let waits = |set| has_signal(&status, set, Signal::SIGKILL);
+    let has_pending_kill = |set| has_signal(&status, set, Signal::SIGKILL);
     // An exiting process releases its memory first.
-    let has_none = !status.is_empty() && field(&status, "VmSize:").is_none();
-    has_none || waits("SigPnd:") || waits("ShdPnd:")
+    let has_no_memory = !status.is_empty() && field(&status, "VmSize:").is_none();
+    has_no_memory || has_pending_kill("SigPnd:") || has_pending_kill("ShdPnd:")
 }
 
 /// Returns the contents of `/proc/PID/status`, or an empty string if there is no such process.
@@ -178,8 +189,8 @@ fn has_signal(status: &str, set: &str, signal: Signal) -> bool {
 
 /// Sends a signal to the descendants of a process that handle or block it. Returns how many were
 /// signalled.
-pub(crate) fn notify_descendants(of: Pid, signal: Signal) -> usize {
-    notify(descendants(of), signal)
+pub(crate) fn notify_descendants(ancestor: Pid, signal: Signal) -> usize {
+    notify(descendants(ancestor), signal)
 }
 
 /// Sends a signal to a worker's containerized processes that handle or block it. Returns how many
@@ -193,30 +204,36 @@ pub(crate) fn notify_container_processes(uid: &str, signal: Signal) -> usize {
 /// signals to processes that might die of them.
 pub(crate) fn contained(uid: &str, since: u64) -> Vec<Pid> {
     const INITS: [&str; 5] = ["catatonit", "podman-init", "docker-init", "tini", "dumb-init"];
-    let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/pid")).ok();
-    let own = namespace("self");
-    let is_apart = |pid: i32| namespace(&pid.to_string()).is_some_and(|theirs| Some(theirs) != own);
-    let all = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
+    let namespace = |process: &str| std::fs::read_link(format!("/proc/{process}/ns/pid")).ok();
+    let our_namespace = namespace("self");
+    let is_in_other_namespace =
+        |pid: i32| namespace(&pid.to_string()).is_some_and(|theirs| Some(theirs) != our_namespace);
+
+    let processes = pids().into_iter().filter_map(|pid| Some((stat(pid)?, pid)));
     // Check the marker last, because reading the environment of a process that is stuck in the
     // kernel may block.
-    let marked = all.filter(|(stat, pid)| {
-        let lives = stat.state != 'Z' && stat.state != 'X' && stat.began >= since;
-        lives && !INITS.contains(&stat.name.as_str()) && is_apart(*pid) && is_marked(*pid, uid)
+    let marked = processes.filter(|(stat, pid)| {
+        stat.is_alive()
+            && stat.started_ticks >= since
+            && !INITS.contains(&stat.name.as_str())
+            && is_in_other_namespace(*pid)
+            && is_marked(*pid, uid)
     });
-    let mut found: Vec<_> = marked.map(|(stat, pid)| (stat.began, pid)).collect();
-    found.sort_unstable();
-    found.into_iter().map(|(_, pid)| Pid::from_raw(pid)).collect()
+
+    let mut by_age: Vec<_> = marked.map(|(stat, pid)| (stat.started_ticks, pid)).collect();
+    by_age.sort_unstable();
+    by_age.into_iter().map(|(_, pid)| Pid::from_raw(pid)).collect()
 }
 
 /// Signals only the processes that handle or block `signal`, because it could kill the others. For
 /// example, the shell that waits for a training script does not handle that script's signals.
 fn notify(processes: Vec<Pid>, signal: Signal) -> usize {
     let notified = processes.into_iter().filter(|pid| {
-        let began = began(pid.as_raw());
+        let started_ticks = began(pid.as_raw());
         let Ok(handle) = ProcessHandle::open(*pid) else { return false };
-        let is_wanted = handles(*pid, signal) && !has_variable(pid.as_raw(), LAUNCHER_MARK);
+        let should_signal = handles(*pid, signal) && !has_variable(pid.as_raw(), LAUNCHER_MARK);
         // Check the start time again, because the PID may have been reused (F30).
-        is_wanted && self::began(pid.as_raw()) == began && handle.signal(signal).is_ok()
+        should_signal && began(pid.as_raw()) == started_ticks && handle.signal(signal).is_ok()
     });
     notified.count()
 }
@@ -235,80 +252,85 @@ pub(crate) fn is_init(pid: Pid) -> bool {
 
 fn pids() -> Vec<i32> {
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
-    entries.flatten().filter_map(|e| e.file_name().to_str()?.parse().ok()).collect()
+    entries.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 fn stat(pid: i32) -> Option<ProcStat> {
     let bytes = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&bytes);
+
     // The name may contain spaces and parentheses, so the last `)` ends it.
     let (open, close) = (text.find('(')?, text.rfind(')')?);
     let mut rest = text.get(close + 2..)?.split(' ');
     let state = rest.next()?.chars().next()?;
     let parent = rest.next()?.parse().ok()?;
     // The start time is field 22 of the line.
-    let began = rest.nth(17)?.parse().ok()?;
-    Some(ProcStat { name: text[open + 1..close].to_string(), state, parent, began })
+    let started_ticks = rest.nth(17)?.parse().ok()?;
+    Some(ProcStat { name: text[open + 1..close].to_string(), state, parent, started_ticks })
 }
 
 /// Returns all living descendants of a process. If that process is a subreaper, none can escape its
 /// tree.
-pub(crate) fn descendants(of: Pid) -> Vec<Pid> {
+pub(crate) fn descendants(ancestor: Pid) -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
     for pid in pids() {
-        if let Some(s) = stat(pid).filter(|s| s.state != 'Z' && s.state != 'X') {
-            children.entry(s.parent).or_default().push(pid);
-        } else if let Some(s) = stat(pid) {
-            // A zombie is dead, but its children may not be.
-            children.entry(s.parent).or_default().push(-pid);
+        if let Some(process) = stat(pid).filter(ProcStat::is_alive) {
+            children.entry(process.parent).or_default().push(pid);
+        } else if let Some(process) = stat(pid) {
+            // A zombie is dead, but its children may not be. The negative PID marks it.
+            children.entry(process.parent).or_default().push(-pid);
         }
     }
-    let mut found = Vec::new();
-    let mut open = vec![of.as_raw()];
-    while let Some(pid) = open.pop() {
+
+    let mut descendant_pids = Vec::new();
+    let mut pending = vec![ancestor.as_raw()];
+    while let Some(pid) = pending.pop() {
         for child in children.get(&pid).into_iter().flatten() {
-            open.push(child.abs());
+            pending.push(child.abs());
             if *child > 0 {
-                found.push(Pid::from_raw(*child));
+                descendant_pids.push(Pid::from_raw(*child));
             }
         }
     }
-    found
+    descendant_pids
 }
 
 /// Kills all descendants of a process. They are first stopped until no new ones appear, so that a
 /// process that forks constantly cannot outrun the scan.
-pub(crate) fn kill_descendants(of: Pid) {
+pub(crate) fn kill_descendants(ancestor: Pid) {
     let mut stopped = BTreeSet::new();
     for _ in 0..100 {
-        let fresh: Vec<Pid> =
-            descendants(of).into_iter().filter(|p| !stopped.contains(&p.as_raw())).collect();
-        if fresh.is_empty() {
+        let new_pids: Vec<Pid> = descendants(ancestor)
+            .into_iter()
+            .filter(|pid| !stopped.contains(&pid.as_raw()))
+            .collect();
+        if new_pids.is_empty() {
             break;
         }
-        for p in fresh {
-            let _ = kill(p, Signal::SIGSTOP);
-            stopped.insert(p.as_raw());
+        for pid in new_pids {
+            let _ = kill(pid, Signal::SIGSTOP);
+            stopped.insert(pid.as_raw());
         }
     }
-    for p in descendants(of) {
-        let _ = kill(p, Signal::SIGKILL);
+
+    for pid in descendants(ancestor) {
+        let _ = kill(pid, Signal::SIGKILL);
     }
 }
 
 /// Returns the living processes that carry this worker's marker or are among the cgroup's
 /// `members`.
 pub(crate) fn leftover_processes(uid: &str, members: &[i32]) -> Vec<LeftoverProcess> {
-    let mut found = Vec::new();
+    let mut leftovers = Vec::new();
     for pid in pids() {
         if !members.contains(&pid) && !is_marked(pid, uid) {
             continue;
         }
-        if let Some(s) = stat(pid).filter(|s| s.state != 'Z' && s.state != 'X') {
-            found.push(LeftoverProcess { pid, name: s.name, state: s.state });
+        if let Some(process) = stat(pid).filter(ProcStat::is_alive) {
+            leftovers.push(LeftoverProcess { pid, name: process.name, state: process.state });
         }
     }
-    found
+    leftovers
 }
 
 /// Kills all processes that carry the marker of the worker `uid`.
@@ -341,34 +363,36 @@ fn is_marked(pid: i32, uid: &str) -> bool {
 /// Returns whether a process started with `entry`, a `NAME=value`, in its environment.
 fn has_variable(pid: i32, entry: &str) -> bool {
     let Ok(env) = std::fs::read(format!("/proc/{pid}/environ")) else { return false };
-    env.split(|b| *b == 0).any(|pair| pair == entry.as_bytes())
+    env.split(|byte| *byte == 0).any(|pair| pair == entry.as_bytes())
 }
 
 /// Sends a signal, once each, to the processes of all exec sessions whose names start with
-/// `visits`, and to their descendants.
-pub(crate) fn signal_exec_processes(visits: &str, signal: Signal) {
-    let mark = format!("{VISIT}={visits}");
-    let is_visitor = |pid: i32| {
+/// `session_prefix`, and to their descendants.
+pub(crate) fn signal_exec_processes(session_prefix: &str, signal: Signal) {
+    let mark = format!("{VISIT}={session_prefix}");
+    let is_in_session = |pid: i32| {
         let env = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-        env.split(|b| *b == 0).any(|pair| pair.starts_with(mark.as_bytes()))
+        env.split(|byte| *byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
     };
-    let family = |of: i32| {
-        let of = Pid::from_raw(of);
-        let mut all = descendants(of);
-        all.push(of);
-        all
+    let process_tree = |root: i32| {
+        let root = Pid::from_raw(root);
+        let mut tree = descendants(root);
+        tree.push(root);
+        tree
     };
-    let mut told = BTreeSet::new();
-    for visitor in pids().into_iter().filter(|pid| is_visitor(*pid)) {
+
+    let mut signalled = BTreeSet::new();
+    for member in pids().into_iter().filter(|pid| is_in_session(*pid)) {
         let open = |pid: Pid| Some((pid, ProcessHandle::open(pid).ok()?));
-        let handles: Vec<_> = family(visitor).into_iter().filter_map(open).collect();
+        let handles: Vec<_> = process_tree(member).into_iter().filter_map(open).collect();
         // A PID that is still in the tree was also in it when its handle was opened (F30).
-        let still = family(visitor);
-        if !is_visitor(visitor) {
+        let current_tree = process_tree(member);
+        if !is_in_session(member) {
             continue;
         }
+
         for (pid, handle) in handles {
-            if still.contains(&pid) && told.insert(pid) {
+            if current_tree.contains(&pid) && signalled.insert(pid) {
                 // The process may have exited.
                 let _ = handle.signal(signal);
             }

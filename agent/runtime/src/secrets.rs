@@ -34,18 +34,18 @@ impl std::fmt::Debug for StageSecrets {
 
 impl StageSecrets {
     /// Reads encoded secrets until EOF.
-    pub(crate) fn read(from: impl Read) -> io::Result<Self> {
+    pub(crate) fn read(reader: impl Read) -> io::Result<Self> {
         let mut bytes = Vec::new();
-        from.take(SECRETS_MAX as u64 + 1).read_to_end(&mut bytes)?;
+        reader.take(SECRETS_MAX as u64 + 1).read_to_end(&mut bytes)?;
         Ok(Self { bytes })
     }
 
     /// Reads the secrets from `file` and truncates it, because other processes may keep it open
     /// while the stage runs.
     pub(crate) fn take(file: &File) -> io::Result<Self> {
-        let this = Self::read(file)?;
+        let secrets = Self::read(file)?;
         file.set_len(0)?;
-        Ok(this)
+        Ok(secrets)
     }
 
     /// Encodes name and value pairs for transfer to the shim.
@@ -66,29 +66,37 @@ impl StageSecrets {
 
     /// Iterates over the `NAME=VALUE` pairs.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = &[u8]> {
-        self.bytes.split(|b| *b == 0).filter(|p| p.contains(&b'='))
+        self.bytes.split(|byte| *byte == 0).filter(|pair| pair.contains(&b'='))
     }
 
     /// Returns a masker for one output stream, or `None` if there is nothing to mask. It masks the
-    /// texts in `more` too.
-    pub(crate) fn mask(&self, more: &[String]) -> Option<SecretMasker> {
-        let mut patterns: Vec<Vec<u8>> = more.iter().map(|text| text.clone().into()).collect();
+    /// texts in `extra_texts` too.
+    pub(crate) fn mask(&self, extra_texts: &[String]) -> Option<SecretMasker> {
+        let mut patterns: Vec<Vec<u8>> =
+            extra_texts.iter().map(|text| text.clone().into()).collect();
         for pair in self.pairs() {
-            let at = pair.iter().position(|b| *b == b'=').map_or(0, |p| p + 1);
-            let value = pair[at..].trim_ascii();
-            let lines = value.split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
-            patterns.extend(lines.filter(|l| l.len() >= LINE_MIN).map(<[u8]>::to_vec));
+            let value_start =
+                pair.iter().position(|byte| *byte == b'=').map_or(0, |equals| equals + 1);
+            let value = pair[value_start..].trim_ascii();
+            let lines = value.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+            patterns.extend(lines.filter(|line| line.len() >= LINE_MIN).map(<[u8]>::to_vec));
             patterns.push(value.to_vec());
         }
-        patterns.retain(|p| !p.is_empty());
+
+        patterns.retain(|pattern| !pattern.is_empty());
         // Longest first, so that a secret that starts with another secret is masked completely.
         patterns.sort_by(|a, b| b.len().cmp(&a.len()).then(a.cmp(b)));
         patterns.dedup();
-        let mut first = [false; 256];
-        for p in &patterns {
-            first[usize::from(p[0])] = true;
+
+        let mut is_first_byte = [false; 256];
+        for pattern in &patterns {
+            is_first_byte[usize::from(pattern[0])] = true;
         }
-        (!patterns.is_empty()).then_some(SecretMasker { patterns, first, carry: Vec::new() })
+        (!patterns.is_empty()).then_some(SecretMasker {
+            patterns,
+            is_first_byte,
+            held_back: Vec::new(),
+        })
     }
 }
 
@@ -105,16 +113,17 @@ impl Drop for StageSecrets {
 /// Unlike a pipe, the file accepts all data before anything reads it. A user who has many pipes
 /// gets new ones that hold only 8 KiB (pipe(7)).
 pub(crate) fn create_secret_memfd(mut text: Vec<u8>) -> io::Result<OwnedFd> {
-    let make = |flags| memfd_create(c"runyard-variables", MFdFlags::MFD_CLOEXEC | flags);
+    let create = |flags| memfd_create(c"runyard-variables", MFdFlags::MFD_CLOEXEC | flags);
     // A host may allow only non-executable memfds (`vm.memfd_noexec`), but kernels before 6.3
     // reject the flag.
-    let made =
-        make(MFdFlags::from_bits_retain(MFD_NOEXEC_SEAL)).or_else(|_| make(MFdFlags::empty()));
-    let filled = made.map_err(io::Error::from).map(File::from).and_then(|mut file| {
+    let created =
+        create(MFdFlags::from_bits_retain(MFD_NOEXEC_SEAL)).or_else(|_| create(MFdFlags::empty()));
+    let filled = created.map_err(io::Error::from).map(File::from).and_then(|mut file| {
         file.write_all(&text)?;
         file.rewind()?;
         Ok(file.into())
     });
+
     text.fill(0);
     std::hint::black_box(&mut text);
     filled
@@ -124,8 +133,9 @@ pub(crate) fn create_secret_memfd(mut text: Vec<u8>) -> io::Result<OwnedFd> {
 /// is decided.
 pub(crate) struct SecretMasker {
     patterns: Vec<Vec<u8>>,
-    first: [bool; 256],
-    carry: Vec<u8>,
+    /// For each byte value, whether a pattern starts with it.
+    is_first_byte: [bool; 256],
+    held_back: Vec<u8>,
 }
 
 impl std::fmt::Debug for SecretMasker {
@@ -137,34 +147,40 @@ impl std::fmt::Debug for SecretMasker {
 impl SecretMasker {
     /// Masks `input`, preceded by any bytes held back from earlier calls.
     pub(crate) fn push(&mut self, input: &[u8]) -> Vec<u8> {
-        let mut text = std::mem::take(&mut self.carry);
+        let mut text = std::mem::take(&mut self.held_back);
         text.extend_from_slice(input);
+
         let mut out = Vec::with_capacity(text.len());
-        let mut at = 0;
-        while at < text.len() {
-            let rest = &text[at..];
-            if !self.first[usize::from(rest[0])] {
-                let plain = rest.iter().position(|byte| self.first[usize::from(*byte)]);
-                let plain = plain.unwrap_or(rest.len());
-                out.extend_from_slice(&rest[..plain]);
-                at += plain;
+        let mut position = 0;
+        while position < text.len() {
+            let rest = &text[position..];
+            if !self.is_first_byte[usize::from(rest[0])] {
+                let plain_len = rest.iter().position(|byte| self.is_first_byte[usize::from(*byte)]);
+                let plain_len = plain_len.unwrap_or(rest.len());
+                out.extend_from_slice(&rest[..plain_len]);
+                position += plain_len;
                 continue;
             }
+
             // Wait for a longer secret that may still match before accepting a shorter one.
-            let open = |p: &&Vec<u8>| rest.len() < p.len() && p.starts_with(rest);
-            let hit = self.patterns.iter().find(|p| rest.starts_with(p) || open(p));
+            let may_still_match =
+                |pattern: &&Vec<u8>| rest.len() < pattern.len() && pattern.starts_with(rest);
+            let hit = self
+                .patterns
+                .iter()
+                .find(|pattern| rest.starts_with(pattern) || may_still_match(pattern));
             match hit {
-                Some(p) if rest.len() < p.len() => {
-                    self.carry = rest.to_vec();
+                Some(pattern) if rest.len() < pattern.len() => {
+                    self.held_back = rest.to_vec();
                     return out;
                 }
-                Some(p) => {
+                Some(pattern) => {
                     out.extend_from_slice(MASK);
-                    at += p.len();
+                    position += pattern.len();
                 }
                 None => {
                     out.push(rest[0]);
-                    at += 1;
+                    position += 1;
                 }
             }
         }
@@ -174,16 +190,16 @@ impl SecretMasker {
     /// Returns the held-back bytes at the end of the stream. Any shorter secret in them is still
     /// masked.
     pub(crate) fn finish(&mut self) -> Vec<u8> {
-        let mut rest = std::mem::take(&mut self.carry);
+        let mut rest = std::mem::take(&mut self.held_back);
         let mut out = Vec::new();
         while !rest.is_empty() {
-            let whole = self.patterns.iter().find(|p| rest.starts_with(p));
-            let used = whole.map_or(1, Vec::len);
-            match whole {
+            let matched = self.patterns.iter().find(|pattern| rest.starts_with(pattern));
+            let consumed = matched.map_or(1, Vec::len);
+            match matched {
                 Some(_) => out.extend_from_slice(MASK),
                 None => out.push(rest[0]),
             }
-            rest.drain(..used);
+            rest.drain(..consumed);
         }
         out
     }

@@ -38,7 +38,7 @@ mod start;
 
 pub(crate) use closed_devices::stage_variables;
 pub(crate) use container_env::export;
-pub(crate) use keeper::{FREE, LaunchRequest, keep};
+pub(crate) use keeper::{FREE, LaunchRequest, PACKET_MAX, PATH_MAX, keep};
 pub use read_only::with_read_only_paths;
 pub(crate) use stage::StageCommand;
 pub(crate) use start::STATUS_RESERVE;

@@ -68,15 +68,15 @@ impl ExitReason {
 
     /// Returns the value used in the status file.
     pub fn word(self) -> &'static str {
-        Self::ALL.iter().find(|(r, _)| *r == self).map_or("exit", |(_, w)| w)
+        Self::ALL.iter().find(|(reason, _)| *reason == self).map_or("exit", |(_, word)| word)
     }
 }
 
 /// Why a status file could not be parsed.
 #[derive(Debug, thiserror::Error)]
-#[error("status file is corrupt or has an unknown version: {what}")]
+#[error("status file is corrupt or has an unknown version: {detail}")]
 pub struct StatusError {
-    what: String,
+    detail: String,
 }
 
 impl ExitStatus {
@@ -97,15 +97,16 @@ impl ExitStatus {
             let value = value.to_string().replace('\\', "\\\\").replace('\n', "\\n");
             writeln!(out, "{key} {value}").expect("writing to a String succeeds");
         };
-        if let Some(c) = self.code {
-            put("exit", &c);
+
+        if let Some(code) = self.code {
+            put("exit", &code);
         }
-        if let Some(s) = self.signal {
-            put("signal", &s);
+        if let Some(signal) = self.signal {
+            put("signal", &signal);
         }
         put("reason", &self.reason.word());
-        if let Some(e) = &self.error {
-            put("error", e);
+        if let Some(error) = &self.error {
+            put("error", error);
         }
         put("oom-kills", &self.oom_kills);
         put("peak-memory-bytes", &self.peak_memory_bytes);
@@ -116,27 +117,29 @@ impl ExitStatus {
         put("started-ms", &self.started_ms);
         put("ended-ms", &self.ended_ms);
         put("isolation", &self.isolation);
+
         out.push_str("end\n");
         out
     }
 
     /// Decodes a status from its file format.
     pub fn decode(text: &str) -> Result<Self, StatusError> {
-        let refuse = |what: &str| StatusError { what: what.into() };
+        let corrupt = |detail: &str| StatusError { detail: detail.into() };
         let body =
-            text.strip_prefix("runyard-status 1\n").ok_or(refuse("unexpected first line"))?;
-        let body = body.strip_suffix("end\n").ok_or(refuse("missing `end` line"))?;
+            text.strip_prefix("runyard-status 1\n").ok_or(corrupt("unexpected first line"))?;
+        let body = body.strip_suffix("end\n").ok_or(corrupt("missing `end` line"))?;
+
         let mut status = Self::default();
         for line in body.lines() {
-            let (key, value) = line.split_once(' ').ok_or(refuse(line))?;
-            let number = || value.parse::<u64>().map_err(|_| refuse(line));
-            let small = || value.parse::<i32>().map_err(|_| refuse(line));
+            let (key, value) = line.split_once(' ').ok_or(corrupt(line))?;
+            let number = || value.parse::<u64>().map_err(|_| corrupt(line));
+            let signed = || value.parse::<i32>().map_err(|_| corrupt(line));
             match key {
-                "exit" => status.code = Some(small()?),
-                "signal" => status.signal = Some(small()?),
+                "exit" => status.code = Some(signed()?),
+                "signal" => status.signal = Some(signed()?),
                 "reason" => {
-                    let known = ExitReason::ALL.iter().find(|(_, w)| *w == value);
-                    status.reason = known.ok_or(refuse(line))?.0;
+                    let entry = ExitReason::ALL.iter().find(|(_, word)| *word == value);
+                    status.reason = entry.ok_or(corrupt(line))?.0;
                 }
                 "error" => status.error = Some(unescape(value)),
                 "oom-kills" => status.oom_kills = number()?,

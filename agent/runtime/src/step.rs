@@ -53,27 +53,30 @@ pub(crate) fn run(
     log: &mut impl FnMut(&str) -> ControlFlow<()>,
 ) -> Result<StepOutcome, StepError> {
     let program = PathBuf::from(command.get_program());
-    let failed = |what| {
+    let step_error = |operation| {
         let program = program.clone();
-        move |source| StepError { what, program, source }
+        move |source| StepError { what: operation, program, source }
     };
-    let (reader, writer) = io::pipe().map_err(failed("create a pipe for"))?;
-    let again = writer.try_clone().map_err(failed("create a pipe for"))?;
-    let lock = lock.try_clone().map_err(failed("share the lock with"))?;
-    command.stdin(lock).stdout(writer).stderr(again).process_group(0);
-    let mut child = command.spawn().map_err(failed("run"))?;
+
+    let (reader, writer) = io::pipe().map_err(step_error("create a pipe for"))?;
+    let stderr_writer = writer.try_clone().map_err(step_error("create a pipe for"))?;
+    let lock = lock.try_clone().map_err(step_error("share the lock with"))?;
+    command.stdin(lock).stdout(writer).stderr(stderr_writer).process_group(0);
+    let mut child = command.spawn().map_err(step_error("run"))?;
     // Compiling a package may need more memory than training does.
     processes::drop_oom_protection(child.id());
     // `Command` still holds the pipe's write ends. Drop them, so that the reader sees EOF when the
     // child exits.
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut lines = LineSplitter { log, part: Vec::new(), tail: VecDeque::new() };
-    let went = follow(reader, &mut lines);
-    if !matches!(went, Ok(ControlFlow::Continue(()))) {
+
+    let mut lines = LineSplitter { log, partial_line: Vec::new(), tail: VecDeque::new() };
+    let streamed = stream_output(reader, &mut lines);
+    if !matches!(streamed, Ok(ControlFlow::Continue(()))) {
         kill_command_process_group(&mut child);
     }
-    let status = child.wait().map_err(failed("wait for"))?;
-    Ok(match went.map_err(failed("read the output of"))? {
+
+    let status = child.wait().map_err(step_error("wait for"))?;
+    Ok(match streamed.map_err(step_error("read the output of"))? {
         ControlFlow::Break(()) => StepOutcome::Cancelled,
         ControlFlow::Continue(()) => {
             StepOutcome::Status(status, lines.tail.make_contiguous().join("\n"))
@@ -81,7 +84,7 @@ pub(crate) fn run(
     })
 }
 
-fn follow<L>(
+fn stream_output<L>(
     mut reader: io::PipeReader,
     lines: &mut LineSplitter<'_, L>,
 ) -> io::Result<ControlFlow<()>>
@@ -96,11 +99,12 @@ where
             Err(nix::errno::Errno::EINTR) => continue,
             Err(error) => return Err(error.into()),
         };
+
         let flow = match ready {
             0 => (lines.log)(""),
             _ => match reader.read(&mut bytes)? {
-                0 => return Ok(lines.end()),
-                n => lines.take(&bytes[..n]),
+                0 => return Ok(lines.finish()),
+                len => lines.feed(&bytes[..len]),
             },
         };
         if flow.is_break() {
@@ -121,28 +125,32 @@ fn kill_command_process_group(child: &mut Child) {
 
 struct LineSplitter<'a, L> {
     log: &'a mut L,
-    part: Vec<u8>,
+    partial_line: Vec<u8>,
     tail: VecDeque<String>,
 }
 
 impl<L: FnMut(&str) -> ControlFlow<()>> LineSplitter<'_, L> {
-    fn take(&mut self, mut bytes: &[u8]) -> ControlFlow<()> {
-        while let Some(at) = bytes.iter().position(|byte| *byte == b'\n') {
-            self.part.extend_from_slice(&bytes[..at]);
-            bytes = &bytes[at + 1..];
-            self.line()?;
+    fn feed(&mut self, mut bytes: &[u8]) -> ControlFlow<()> {
+        while let Some(newline) = bytes.iter().position(|byte| *byte == b'\n') {
+            self.partial_line.extend_from_slice(&bytes[..newline]);
+            bytes = &bytes[newline + 1..];
+            self.emit_line()?;
         }
-        self.part.extend_from_slice(bytes);
-        if self.part.len() >= LINE_MAX { self.line() } else { ControlFlow::Continue(()) }
+        self.partial_line.extend_from_slice(bytes);
+        if self.partial_line.len() >= LINE_MAX {
+            self.emit_line()
+        } else {
+            ControlFlow::Continue(())
+        }
     }
 
-    fn end(&mut self) -> ControlFlow<()> {
-        if self.part.is_empty() { ControlFlow::Continue(()) } else { self.line() }
+    fn finish(&mut self) -> ControlFlow<()> {
+        if self.partial_line.is_empty() { ControlFlow::Continue(()) } else { self.emit_line() }
     }
 
-    fn line(&mut self) -> ControlFlow<()> {
-        let text = String::from_utf8_lossy(&self.part).trim_end().to_string();
-        self.part.clear();
+    fn emit_line(&mut self) -> ControlFlow<()> {
+        let text = String::from_utf8_lossy(&self.partial_line).trim_end().to_string();
+        self.partial_line.clear();
         (self.log)(&text)?;
         if self.tail.len() == TAIL_LINES {
             self.tail.pop_front();

@@ -25,16 +25,16 @@ impl SingleThreaded {
     pub(crate) fn check() -> io::Result<Self> {
         match std::fs::read_dir("/proc/self/task")?.count() {
             1 => Ok(Self(())),
-            n => Err(io::Error::other(format!(
-                "this process has {n} threads; forking requires a single thread"
+            count => Err(io::Error::other(format!(
+                "this process has {count} threads; forking requires a single thread"
             ))),
         }
     }
 }
 
 /// Forks. Returns `true` in the child.
-pub(crate) fn fork(_proof: SingleThreaded) -> io::Result<bool> {
-    // SAFETY: `_proof` shows that this process is single-threaded, so no other thread holds a lock
+pub(crate) fn fork(_single_threaded: SingleThreaded) -> io::Result<bool> {
+    // SAFETY: `_single_threaded` shows that this process is single-threaded, so no other thread holds a lock
     // and the child may do anything that the parent may.
     Ok(unsafe { nix::unistd::fork() }?.is_child())
 }
@@ -43,14 +43,14 @@ pub(crate) fn fork(_proof: SingleThreaded) -> io::Result<bool> {
 /// our memory on `stack` (256 KiB is plenty), while this process waits for it to exec or exit. Its
 /// return value is its exit code.
 pub(crate) fn fork_to_exec(
-    _proof: SingleThreaded,
+    _single_threaded: SingleThreaded,
     stack: &mut [u8],
     mut child: impl FnMut() -> i32,
 ) -> io::Result<Pid> {
     use nix::sched::{CloneFlags, clone};
     let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK;
     let run = Box::new(|| child() as isize);
-    // SAFETY: this process is single-threaded (`_proof`), and `CLONE_VFORK` suspends it until the
+    // SAFETY: this process is single-threaded (`_single_threaded`), and `CLONE_VFORK` suspends it until the
     // child execs or exits. Nothing else touches the shared memory in that time, and the stack
     // stays valid. Descriptors, signal handlers, working directory and credentials are the child's
     // own, because their sharing flags are not set.
@@ -63,37 +63,39 @@ pub(crate) fn fork_to_exec(
 /// Returns `false` if a signal killed it. Our memory may then be inconsistent, and its descriptors
 /// stay open until we exit.
 pub(crate) fn run_in_shared_memory_process(
-    _proof: SingleThreaded,
+    _single_threaded: SingleThreaded,
     flags: libc::c_int,
     stack: &mut [u8],
     mut child: &mut dyn FnMut(),
 ) -> io::Result<bool> {
-    extern "C" fn begin(child: *mut libc::c_void) -> libc::c_int {
+    extern "C" fn trampoline(child: *mut libc::c_void) -> libc::c_int {
         // SAFETY: the pointer is to the `child` argument of `run_in_shared_memory_process`, which outlives this
         // process and is not used by anything else in the meantime. A panic cannot unwind past this
         // function and aborts the process.
         unsafe { (*child.cast::<&mut dyn FnMut()>())() };
         0
     }
+
     let child = (&raw mut child).cast::<libc::c_void>();
-    let top = stack.as_mut_ptr_range().end.map_addr(|end| end & !15).cast::<libc::c_void>();
+    let stack_top = stack.as_mut_ptr_range().end.map_addr(|end| end & !15).cast::<libc::c_void>();
     let flags = flags | libc::CLONE_VM | libc::CLONE_FILES | libc::SIGCHLD;
-    // SAFETY: only the child uses the stack. This process is single-threaded (`_proof`) and only
+    // SAFETY: only the child uses the stack. This process is single-threaded (`_single_threaded`) and only
     // waits in the kernel until the child has exited. Nothing else therefore touches the shared
     // memory, including the allocator and thread-local variables, or the descriptors that it owns.
     // Signal handlers, working directory and credentials are the child's own, because their sharing
     // flags are not set.
     unsafe {
-        let pid = libc::clone(begin, top, flags, child);
+        let pid = libc::clone(trampoline, stack_top, flags, child);
         if pid < 0 {
             return Err(io::Error::last_os_error());
         }
-        let mut end: libc::siginfo_t = std::mem::zeroed();
-        let how = libc::WEXITED | libc::WNOWAIT;
+
+        let mut info: libc::siginfo_t = std::mem::zeroed();
+        let wait_flags = libc::WEXITED | libc::WNOWAIT;
         // Only a signal can interrupt the wait. Do not check `errno`: it is one of the thread-local
         // variables shared with the child.
-        while libc::waitid(libc::P_PID, pid.cast_unsigned(), &mut end, how) != 0 {}
-        Ok(end.si_code == libc::CLD_EXITED)
+        while libc::waitid(libc::P_PID, pid.cast_unsigned(), &mut info, wait_flags) != 0 {}
+        Ok(info.si_code == libc::CLD_EXITED)
     }
 }
 
@@ -111,7 +113,7 @@ pub(crate) fn wait(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i3
         // SAFETY: the pointer is to a live local of the right type.
         match unsafe { libc::waitpid(pid, &mut status, options) } {
             0 => return Ok(None),
-            n if n > 0 => return Ok(Some((Pid::from_raw(n), status))),
+            child if child > 0 => return Ok(Some((Pid::from_raw(child), status))),
             _ => {}
         }
         let error = io::Error::last_os_error();
@@ -125,15 +127,16 @@ pub(crate) fn wait(pid: i32, options: libc::c_int) -> io::Result<Option<(Pid, i3
 /// (A29).
 pub(crate) fn cloexec_from(first: RawFd) -> io::Result<()> {
     // SAFETY: `close_range` takes only integers.
-    let r = unsafe {
+    let result = unsafe {
         libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC)
     };
-    if r == 0 {
+    if result == 0 {
         return Ok(());
     }
+
     // Fall back to one call per descriptor on kernels before 5.11.
     for entry in std::fs::read_dir("/proc/self/fd")?.flatten() {
-        if let Some(fd) = entry.file_name().to_str().and_then(|n| n.parse::<RawFd>().ok())
+        if let Some(fd) = entry.file_name().to_str().and_then(|name| name.parse::<RawFd>().ok())
             && fd >= first
         {
             // SAFETY: `fcntl` takes only integers here. A closed descriptor yields `EBADF`, which
@@ -144,29 +147,31 @@ pub(crate) fn cloexec_from(first: RawFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Receives one packet of at most `max` bytes, with up to four descriptors. An empty packet means
+/// Receives one packet of at most `bytes_max` bytes, with up to four descriptors. An empty packet means
 /// that the peer has closed the socket.
 pub(crate) fn recv_with_fds(
     socket: BorrowedFd<'_>,
-    max: usize,
+    bytes_max: usize,
 ) -> io::Result<(Vec<u8>, Vec<OwnedFd>)> {
     use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
-    let mut packet = vec![0; max];
-    let mut space = nix::cmsg_space!([RawFd; 4]);
+    let mut packet = vec![0; bytes_max];
+    let mut control_buffer = nix::cmsg_space!([RawFd; 4]);
     let mut slices = [io::IoSliceMut::new(&mut packet)];
     let message = recvmsg::<()>(
         socket.as_raw_fd(),
         &mut slices,
-        Some(&mut space),
+        Some(&mut control_buffer),
         MsgFlags::MSG_CMSG_CLOEXEC,
     )?;
+
     let mut fds = Vec::new();
-    for c in message.cmsgs()? {
-        if let ControlMessageOwned::ScmRights(raw) = c {
+    for control_message in message.cmsgs()? {
+        if let ControlMessageOwned::ScmRights(raw) = control_message {
             // SAFETY: the kernel has just installed these descriptors, and nothing else owns them.
             fds.extend(raw.into_iter().map(|fd| unsafe { OwnedFd::from_raw_fd(fd) }));
         }
     }
+
     let len = message.bytes;
     packet.truncate(len);
     Ok((packet, fds))
@@ -187,7 +192,7 @@ pub(crate) fn pidfd_open(pid: Pid) -> io::Result<OwnedFd> {
 pub(crate) fn pidfd_signal(pidfd: &OwnedFd, signal: Signal) -> io::Result<()> {
     // SAFETY: the arguments are a valid descriptor, a signal number, a null siginfo (the kernel
     // supplies one) and no flags.
-    let r = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
             pidfd.as_raw_fd(),
@@ -196,7 +201,7 @@ pub(crate) fn pidfd_signal(pidfd: &OwnedFd, signal: Signal) -> io::Result<()> {
             0,
         )
     };
-    if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Sets `MOUNT_ATTR_…` attributes on the mount at `point` and all its submounts, leaving their
@@ -206,7 +211,7 @@ pub(crate) fn restrict_mount(point: &std::ffi::CStr, attributes: u64) -> io::Res
         libc::mount_attr { attr_set: attributes, attr_clr: 0, propagation: 0, userns_fd: 0 };
     // SAFETY: the path is NUL-terminated, and `change` is a valid `mount_attr` of the given size.
     // The kernel writes to neither.
-    let r = unsafe {
+    let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,
             libc::AT_FDCWD,
@@ -216,7 +221,7 @@ pub(crate) fn restrict_mount(point: &std::ffi::CStr, attributes: u64) -> io::Res
             size_of::<libc::mount_attr>(),
         )
     };
-    if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Makes `terminal` the controlling terminal of this process, which must be a session leader
@@ -240,7 +245,7 @@ pub(crate) fn set_size(terminal: BorrowedFd<'_>, rows: u16, columns: u16) -> io:
 }
 
 /// The signals that a zygote ignores. Its shims inherit this.
-const IGNORED: [Signal; 6] = [
+const IGNORED_SIGNALS: [Signal; 6] = [
     Signal::SIGHUP,
     Signal::SIGINT,
     Signal::SIGQUIT,
@@ -251,23 +256,30 @@ const IGNORED: [Signal; 6] = [
     Signal::SIGCHLD,
 ];
 
-/// Ignores exactly the signals in [`IGNORED`]. All others are reset, because a signal that a parent
+/// Ignores exactly the signals in [`IGNORED_SIGNALS`]. All others are reset, because a signal that a parent
 /// ignored stays ignored across exec.
 pub(crate) fn ignore_signals() {
     // Larger than the kernel's `sigaction` on every architecture. All zeros means `SIG_DFL` without
     // flags.
     let default = [0u64; 8];
-    for n in 1..=64 {
+    for signal_number in 1..=64 {
         // SAFETY: the buffer is valid, zeroed and at least as large as a kernel `sigaction`, and
         // the kernel only reads it.
         //
         // This uses the raw system call because libc's wrapper hides signals 32 and 33, which it
         // uses itself. SIGKILL and SIGSTOP fail with `EINVAL`.
         unsafe {
-            libc::syscall(libc::SYS_rt_sigaction, n, default.as_ptr(), std::ptr::null::<u64>(), 8);
+            libc::syscall(
+                libc::SYS_rt_sigaction,
+                signal_number,
+                default.as_ptr(),
+                std::ptr::null::<u64>(),
+                8,
+            );
         }
     }
-    for signal in IGNORED {
+
+    for signal in IGNORED_SIGNALS {
         // SAFETY: `SIG_IGN` installs no handler.
         unsafe { libc::signal(signal as libc::c_int, libc::SIG_IGN) };
     }
@@ -276,12 +288,12 @@ pub(crate) fn ignore_signals() {
 /// Restores the default action of the signals that [`ignore_signals`] ignored and unblocks all
 /// signals, as a newly executed binary expects.
 pub(crate) fn restore_default_signals() {
-    IGNORED.into_iter().for_each(restore_default_signal);
+    IGNORED_SIGNALS.into_iter().for_each(restore_default_signal);
     // SAFETY: the signal set is a valid local variable.
     unsafe {
-        let mut none: libc::sigset_t = std::mem::zeroed();
-        libc::sigemptyset(&mut none);
-        libc::sigprocmask(libc::SIG_SETMASK, &none, std::ptr::null_mut());
+        let mut empty_set: libc::sigset_t = std::mem::zeroed();
+        libc::sigemptyset(&mut empty_set);
+        libc::sigprocmask(libc::SIG_SETMASK, &empty_set, std::ptr::null_mut());
     }
 }
 
@@ -301,19 +313,20 @@ pub(crate) fn set_rlimit(resource: i32, soft: u64, hard: u64) -> io::Result<()> 
     let set = |soft, hard| {
         let limit = libc::rlimit { rlim_cur: soft, rlim_max: hard };
         // SAFETY: `limit` is a valid `rlimit`. An unknown resource fails with `EINVAL`.
-        let r = unsafe { libc::setrlimit(resource, &limit) };
-        if r == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        let result = unsafe { libc::setrlimit(resource, &limit) };
+        if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
     };
+
     match set(soft, hard) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            let mut own = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-            // SAFETY: `own` is a valid `rlimit` for the kernel to write to.
-            match unsafe { libc::getrlimit(resource, &mut own) } {
-                0 => set(soft.min(own.rlim_max), hard.min(own.rlim_max)),
+            let mut current = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+            // SAFETY: `current` is a valid `rlimit` for the kernel to write to.
+            match unsafe { libc::getrlimit(resource, &mut current) } {
+                0 => set(soft.min(current.rlim_max), hard.min(current.rlim_max)),
                 _ => Err(error),
             }
         }
-        done => done,
+        outcome => outcome,
     }
 }
 
@@ -323,20 +336,26 @@ pub(crate) fn set_thread_fs_identity(user: &UnixUser) -> io::Result<()> {
     // SAFETY: the pointer and length describe a valid array, which the kernel only reads.
     //
     // This uses the raw system call because libc's wrapper changes all threads.
-    let r = unsafe { libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) };
-    if r != 0 {
+    let result =
+        unsafe { libc::syscall(libc::SYS_setgroups, user.groups.len(), user.groups.as_ptr()) };
+    if result != 0 {
         return Err(io::Error::last_os_error());
     }
+
     let set = |change: unsafe extern "C" fn(u32) -> i32, id: u32| {
         // SAFETY: both functions take an integer and change only this thread's credentials.
         //
         // They return the previous ID whether or not they succeed, so read the result back with a
         // second call for the invalid ID -1.
-        let now = unsafe {
+        let current_id = unsafe {
             change(id);
             change(u32::MAX)
         };
-        if now.cast_unsigned() == id { Ok(()) } else { Err(io::ErrorKind::PermissionDenied.into()) }
+        if current_id.cast_unsigned() == id {
+            Ok(())
+        } else {
+            Err(io::ErrorKind::PermissionDenied.into())
+        }
     };
     // Set the group first, while the thread still has root's privileges.
     set(libc::setfsgid, user.gid).and_then(|()| set(libc::setfsuid, user.uid))
@@ -353,6 +372,7 @@ pub(crate) fn with_fs_identity<T>(
         gid: nix::unistd::Gid::effective().as_raw(),
         groups: nix::unistd::getgroups()?.into_iter().map(nix::unistd::Gid::as_raw).collect(),
     };
-    let done = set_thread_fs_identity(user).and_then(|()| work());
-    set_thread_fs_identity(&root).and(done)
+
+    let outcome = set_thread_fs_identity(user).and_then(|()| work());
+    set_thread_fs_identity(&root).and(outcome)
 }

@@ -23,15 +23,17 @@ impl PtyMaster {
     /// Fails if the host has no pseudo-terminals left.
     pub fn open(rows: u16, columns: u16) -> io::Result<(Self, OwnedFd)> {
         let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC | OFlag::O_NONBLOCK;
-        let ours = posix_openpt(flags)?;
-        grantpt(&ours)?;
-        unlockpt(&ours)?;
+        let master = posix_openpt(flags)?;
+        grantpt(&master)?;
+        unlockpt(&master)?;
+
         let mut options = OpenOptions::new();
         options.read(true).write(true).custom_flags(OFlag::O_NOCTTY.bits());
-        let theirs = options.open(ptsname_r(&ours)?)?;
-        let terminal = Self(ours.into());
+        let slave = options.open(ptsname_r(&master)?)?;
+
+        let terminal = Self(master.into());
         terminal.resize(rows, columns)?;
-        Ok((terminal, theirs.into()))
+        Ok((terminal, slave.into()))
     }
 
     /// Sets the terminal's size in characters and notifies the command.

@@ -109,21 +109,23 @@ impl WorkerDir {
     /// Creates `ROOT/UID` with its spec. The directory is renamed into place, so it appears
     /// atomically.
     pub fn create(root: &Path, spec: &WorkerSpec) -> Result<Self, WorkerError> {
-        let refused = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
-        spec.check().map_err(refused)?;
+        let invalid_spec = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
+        spec.check().map_err(invalid_spec)?;
+
         let path = root.join(&spec.uid);
-        let making = root.join(format!(".{}.new", spec.uid));
-        let _ = fs::remove_dir_all(&making);
-        make_private(&making)?;
-        make_private(&making.join("spool"))?;
-        fs::write(making.join("spec"), spec.encode())?;
-        fs::rename(&making, &path)?;
+        let temporary = root.join(format!(".{}.new", spec.uid));
+        let _ = fs::remove_dir_all(&temporary);
+        create_private_dir(&temporary)?;
+        create_private_dir(&temporary.join("spool"))?;
+        fs::write(temporary.join("spec"), spec.encode())?;
+        fs::rename(&temporary, &path)?;
         Ok(Self { path, uid: spec.uid.clone() })
     }
 
     /// Adopts an existing worker directory, for example one created by an earlier agent.
     pub fn adopt(path: &Path) -> Result<Self, WorkerError> {
-        let uid = path.file_name().map(|n| n.to_string_lossy().into_owned()).unwrap_or_default();
+        let uid =
+            path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         crate::spec::check_uid(&uid)
             .map_err(|source| WorkerError::Spec { uid: uid.clone(), source })?;
         fs::metadata(path.join("spec"))?;
@@ -132,12 +134,12 @@ impl WorkerDir {
 
     /// Returns all workers under `root`, sorted by UID. Other entries are skipped.
     pub fn scan(root: &Path) -> Result<Vec<Self>, WorkerError> {
-        let mut found = Vec::new();
+        let mut workers = Vec::new();
         for entry in fs::read_dir(root)? {
-            found.extend(Self::adopt(&entry?.path()).ok());
+            workers.extend(Self::adopt(&entry?.path()).ok());
         }
-        found.sort_by(|a, b| a.uid.cmp(&b.uid));
-        Ok(found)
+        workers.sort_by(|a, b| a.uid.cmp(&b.uid));
+        Ok(workers)
     }
 
     /// Returns the worker's UID.
@@ -168,7 +170,7 @@ impl WorkerDir {
         match Flock::lock(file, FlockArg::LockSharedNonblock) {
             Ok(_) => Ok(false),
             Err((_, nix::errno::Errno::EWOULDBLOCK)) => Ok(true),
-            Err((_, e)) => Err(io::Error::from(e).into()),
+            Err((_, error)) => Err(io::Error::from(error).into()),
         }
     }
 
@@ -176,15 +178,15 @@ impl WorkerDir {
     pub fn state(&self) -> Result<WorkerDirState, WorkerError> {
         // Check the lock first. A shim writes its status before unlocking, so a missing status
         // after a free lock cannot be a race.
-        let alive = self.is_alive()?;
+        let is_alive = self.is_alive()?;
         let has_status = self.path.join("status").exists();
-        Ok(match (alive, has_status) {
+        Ok(match (is_alive, has_status) {
             (true, false) => WorkerDirState::Running,
             (true, true) => WorkerDirState::Finished,
             (false, true) => WorkerDirState::Released,
-            (false, false) => match self.claim()? {
+            (false, false) => match self.lock_record()? {
                 None => WorkerDirState::Prepared,
-                Some(claim) => WorkerDirState::Lost { rebooted: claim.boot_id != boot_id() },
+                Some(record) => WorkerDirState::Lost { rebooted: record.boot_id != boot_id() },
             },
         })
     }
@@ -194,77 +196,82 @@ impl WorkerDir {
     pub fn status(&self) -> Result<Option<ExitStatus>, WorkerError> {
         let text = match fs::read_to_string(self.path.join("status")) {
             Ok(text) => text,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(e) => return Err(e.into()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(error.into()),
         };
-        let refused = |source| WorkerError::Status { uid: self.uid.clone(), source };
-        ExitStatus::decode(&text).map(Some).map_err(refused)
+        let corrupt = |source| WorkerError::Status { uid: self.uid.clone(), source };
+        ExitStatus::decode(&text).map(Some).map_err(corrupt)
     }
 
-    /// Blocks until the worker is released or lost, or the timeout `patience` expires. Returns the
+    /// Blocks until the worker is released or lost, or `timeout` expires. Returns the
     /// state at that point.
-    pub fn wait(&self, patience: Duration) -> Result<WorkerDirState, WorkerError> {
-        let until = Instant::now() + patience;
+    pub fn wait(&self, timeout: Duration) -> Result<WorkerDirState, WorkerError> {
+        let deadline = Instant::now() + timeout;
         loop {
             let state = self.state()?;
-            let left = until.saturating_duration_since(Instant::now());
-            let over = matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. });
-            if over || left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            let is_done = matches!(state, WorkerDirState::Released | WorkerDirState::Lost { .. });
+            if is_done || remaining.is_zero() {
                 return Ok(state);
             }
+
             // Wait on the socket rather than on a new inotify instance. Closing one waits for all
             // CPUs, which takes about ten milliseconds.
-            if !self.wait_for_shim_hangup(left.min(POLL_INTERVAL)) {
-                std::thread::sleep(left.min(Duration::from_micros(200)));
+            if !self.wait_for_shim_hangup(remaining.min(POLL_INTERVAL)) {
+                std::thread::sleep(remaining.min(Duration::from_micros(200)));
             }
         }
     }
 
-    /// Kills the processes that a lost shim left behind, and waits up to `patience` for them to
+    /// Kills the processes that a lost shim left behind, and waits up to `timeout` for them to
     /// exit. Returns those that remain; an empty result means that the worker is released. If the
     /// shim is alive, nothing is killed.
-    pub fn clean_up(&self, patience: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
-        let group = WorkerCgroups::planned(&self.spec()?.cgroups);
-        let until = Instant::now() + patience;
-        let mut is_last = false;
+    pub fn clean_up(&self, timeout: Duration) -> Result<Vec<LeftoverProcess>, WorkerError> {
+        let cgroups = WorkerCgroups::planned(&self.spec()?.cgroups);
+        let deadline = Instant::now() + timeout;
+        let mut is_last_scan = false;
+
         loop {
             // A live shim manages its own processes, and a shim from an earlier boot has none left.
-            let lost = match self.state()? {
+            let is_lost = match self.state()? {
                 WorkerDirState::Lost { rebooted: true } => return Ok(Vec::new()),
                 WorkerDirState::Lost { rebooted: false } => true,
                 _ => false,
             };
-            if lost {
-                group.kill();
+            if is_lost {
+                cgroups.kill();
             }
-            let mut known = group.members();
-            if lost {
+
+            let mut member_pids = cgroups.members();
+            if is_lost {
                 // If the keeper was killed too, or there was none, the lock was released before the
                 // rest of the namespace died. Some of those processes may be unidentifiable, so
                 // wait for the shim, which as PID 1 exits last.
-                known.extend(self.verified_shim_pid()?);
+                member_pids.extend(self.verified_shim_pid()?);
             }
+
             // Normally the kernel has killed everything by now. Scanning all processes is expensive
             // on a busy host, so that case needs only one scan.
-            let left = processes::leftover_processes(&self.uid, &known);
-            if left.is_empty() && lost {
-                group.remove();
+            let leftovers = processes::leftover_processes(&self.uid, &member_pids);
+            if leftovers.is_empty() && is_lost {
+                cgroups.remove();
             }
-            if left.is_empty() || is_last {
-                return Ok(left);
+            if leftovers.is_empty() || is_last_scan {
+                return Ok(leftovers);
             }
-            if lost {
+
+            if is_lost {
                 processes::kill_marked(&self.uid);
             }
-            is_last = Instant::now() >= until;
+            is_last_scan = Instant::now() >= deadline;
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Returns the worker's live processes, found by their marker variable and cgroup.
     pub fn remains(&self) -> Result<Vec<LeftoverProcess>, WorkerError> {
-        let group = WorkerCgroups::planned(&self.spec()?.cgroups);
-        Ok(processes::leftover_processes(&self.uid, &group.members()))
+        let cgroups = WorkerCgroups::planned(&self.spec()?.cgroups);
+        Ok(processes::leftover_processes(&self.uid, &cgroups.members()))
     }
 
     /// Returns the stage's processes, oldest first, with the values of their numeric `variables`.
@@ -278,44 +285,46 @@ impl WorkerDir {
             (true, None) => Vec::new(),
             (false, _) => processes::contained(&self.uid, 0),
         };
-        let mut found: Vec<_> =
+
+        let mut snapshots: Vec<_> =
             pids.iter().filter_map(|pid| StageProcess::read(pid.as_raw(), variables)).collect();
-        found.sort_by_key(|process| (process.started_ticks, process.pid));
-        Ok(found)
+        snapshots.sort_by_key(|process| (process.started_ticks, process.pid));
+        Ok(snapshots)
     }
 
     fn lock_file(&self) -> Result<Option<File>, WorkerError> {
         match fs::File::open(self.path.join("lock")) {
             Ok(file) => Ok(Some(file.into_parts().0)),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => Err(e.into()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 
     /// Returns when the shim started, in Unix milliseconds, or `None` if it has not.
     pub fn started_ms(&self) -> Result<Option<u64>, WorkerError> {
-        Ok(self.claim()?.and_then(|claim| claim.started_ms))
+        Ok(self.lock_record()?.and_then(|record| record.started_ms))
     }
 
     /// Reads the record that the shim wrote to the lock file.
-    fn claim(&self) -> Result<Option<LockRecord>, WorkerError> {
+    fn lock_record(&self) -> Result<Option<LockRecord>, WorkerError> {
         let Some(mut file) = self.lock_file()? else { return Ok(None) };
         let mut text = String::new();
         file.read_to_string(&mut text)?;
+
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        let word = |n: usize| words.get(n).copied().unwrap_or_default();
+        let word = |index: usize| words.get(index).copied().unwrap_or_default();
         Ok(word(0).parse().ok().map(|pid| LockRecord {
             pid,
             boot_id: word(1).to_string(),
             started_ms: word(2).parse().ok(),
-            began_ticks: word(3).parse().ok(),
+            started_ticks: word(3).parse().ok(),
         }))
     }
 
     /// Returns the PID that the shim had when it started. For display only: a PID alone is never
     /// enough to send a signal.
     pub fn shim_pid(&self) -> Result<Option<u32>, WorkerError> {
-        Ok(self.claim()?.map(|claim| claim.pid))
+        Ok(self.lock_record()?.map(|record| record.pid))
     }
 }
 
@@ -328,12 +337,12 @@ struct LockRecord {
     /// When the shim started, in Unix milliseconds.
     started_ms: Option<u64>,
     /// The shim's process start time in clock ticks. Older shims do not record it.
-    began_ticks: Option<u64>,
+    started_ticks: Option<u64>,
 }
 
-fn make_private(path: &Path) -> io::Result<()> {
+fn create_private_dir(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::DirBuilderExt;
-    std::fs::DirBuilder::new().mode(0o700).create(path).map_err(|e| {
-        io::Error::new(e.kind(), format!("cannot create directory {}: {e}", path.display()))
+    std::fs::DirBuilder::new().mode(0o700).create(path).map_err(|error| {
+        io::Error::new(error.kind(), format!("cannot create directory {}: {error}", path.display()))
     })
 }

@@ -23,10 +23,10 @@ use crate::spec::UnixUser;
 #[derive(Debug, thiserror::Error)]
 pub enum WorkspaceError {
     /// A file system operation failed.
-    #[error("cannot {what} {path}")]
+    #[error("cannot {operation} {path}")]
     Io {
         /// The operation that failed.
-        what: &'static str,
+        operation: &'static str,
         /// The path that it failed on.
         path: PathBuf,
         /// The underlying error.
@@ -43,24 +43,25 @@ pub struct Workspace {
 impl Workspace {
     /// Creates a workspace at `root`, which must not exist yet.
     pub fn create(root: &Path) -> Result<Self, WorkspaceError> {
-        let this = Self::open(root);
+        let workspace = Self::open(root);
         for dir in [
             root.to_path_buf(),
-            this.work(),
-            this.tmp(),
+            workspace.work(),
+            workspace.tmp(),
             root.join("run"),
-            this.results(),
-            this.checkpoint(),
+            workspace.results(),
+            workspace.checkpoint(),
         ] {
-            std::fs::create_dir(&dir).map_err(failed("create", &dir))?;
+            std::fs::create_dir(&dir).map_err(io_error("create", &dir))?;
         }
-        for file in [this.metrics(), this.output(), this.summary()] {
-            std::fs::File::create_new(&file).map_err(failed("create", &file))?;
+        for file in [workspace.metrics(), workspace.output(), workspace.summary()] {
+            std::fs::File::create_new(&file).map_err(io_error("create", &file))?;
         }
-        let open = std::fs::Permissions::from_mode(0o1777);
-        std::fs::set_permissions(this.tmp(), open)
-            .map_err(failed("set permissions on", &this.tmp()))?;
-        Ok(this)
+
+        let world_writable = std::fs::Permissions::from_mode(0o1777);
+        std::fs::set_permissions(workspace.tmp(), world_writable)
+            .map_err(io_error("set permissions on", &workspace.tmp()))?;
+        Ok(workspace)
     }
 
     /// Returns a handle on an existing workspace.
@@ -130,37 +131,41 @@ impl Workspace {
     /// Recursively changes the workspace's owner to `user`, without following symlinks, and denies
     /// access to other users. Requires root.
     pub fn give_to(&self, user: &UnixUser) -> Result<(), WorkspaceError> {
-        let closed = std::fs::Permissions::from_mode(0o700);
-        std::fs::set_permissions(&self.root, closed).map_err(failed("close", &self.root))?;
+        let owner_only = std::fs::Permissions::from_mode(0o700);
+        std::fs::set_permissions(&self.root, owner_only).map_err(io_error("close", &self.root))?;
         give(&self.root, user)
     }
 
     /// Removes the workspace and all its contents.
     pub fn remove(&self) -> Result<(), WorkspaceError> {
-        remove_all(&self.root).map_err(failed("remove", &self.root))
+        remove_all(&self.root).map_err(io_error("remove", &self.root))
     }
 }
 
 pub(crate) fn give(path: &Path, user: &UnixUser) -> Result<(), WorkspaceError> {
-    let found = path.symlink_metadata().map_err(failed("read the metadata of", path))?;
-    if (found.uid(), found.gid()) != (user.uid, user.gid) {
+    let metadata = path.symlink_metadata().map_err(io_error("read the metadata of", path))?;
+    if (metadata.uid(), metadata.gid()) != (user.uid, user.gid) {
         std::os::unix::fs::lchown(path, Some(user.uid), Some(user.gid))
-            .map_err(failed("change the owner of", path))?;
+            .map_err(io_error("change the owner of", path))?;
     }
-    if found.is_dir() {
+
+    if metadata.is_dir() {
         // Traverse through an open descriptor, because the new owner could replace the directory
         // with a symlink.
         let flags = nix::libc::O_DIRECTORY | nix::libc::O_NOFOLLOW;
-        let held = std::fs::File::options().read(true).custom_flags(flags).open(path);
-        let held = held.map_err(failed("open", path))?;
-        let inside = format!("/proc/self/fd/{}", held.as_raw_fd());
-        for entry in std::fs::read_dir(inside).map_err(failed("list", path))? {
-            give(&entry.map_err(failed("list", path))?.path(), user)?;
+        let directory = std::fs::File::options().read(true).custom_flags(flags).open(path);
+        let directory = directory.map_err(io_error("open", path))?;
+        let fd_path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+        for entry in std::fs::read_dir(fd_path).map_err(io_error("list", path))? {
+            give(&entry.map_err(io_error("list", path))?.path(), user)?;
         }
     }
     Ok(())
 }
 
-fn failed<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> WorkspaceError + 'a {
-    move |source| WorkspaceError::Io { what, path: path.to_path_buf(), source }
+fn io_error<'a>(
+    operation: &'static str,
+    path: &'a Path,
+) -> impl FnOnce(io::Error) -> WorkspaceError + 'a {
+    move |source| WorkspaceError::Io { operation, path: path.to_path_buf(), source }
 }

@@ -12,28 +12,24 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use nix::sys::signal::Signal;
 
-use crate::shim::{self, LaunchRequest};
+use crate::shim::{self, LaunchRequest, PACKET_MAX};
 use crate::sys::{self, SingleThreaded, exit_now};
 
 /// The hidden first argument that selects zygote mode.
 pub(crate) const ZYGOTE: &str = "__zygote";
-/// Maximum length of the path of a worker's directory.
-pub(crate) const PATH_MAX: usize = 4096;
-/// Maximum length of a launch request.
-pub(crate) const PACKET_MAX: usize = PATH_MAX + 16;
 
 /// Runs the zygote and exits if the command line selects it. Otherwise returns.
 pub(crate) fn dispatch() {
     if std::env::args_os().nth(1).as_deref() == Some(OsStr::new(ZYGOTE)) {
         match SingleThreaded::check() {
-            Ok(proof) => exit_now(serve(proof).map_or(1, |()| 0)),
+            Ok(single_threaded) => exit_now(serve(single_threaded).map_or(1, |()| 0)),
             Err(_) => exit_now(2),
         }
     }
 }
 
 /// Serves requests on descriptor 0 until the agent closes its end.
-fn serve(proof: SingleThreaded) -> io::Result<()> {
+fn serve(single_threaded: SingleThreaded) -> io::Result<()> {
     let _ = nix::unistd::setsid();
     let _ = nix::sys::prctl::set_name(c"runyard-zygote");
     // Prevent other processes of the same user from tracing this one or reading its memory (A29).
@@ -41,30 +37,33 @@ fn serve(proof: SingleThreaded) -> io::Result<()> {
     // receive secrets.
     nix::sys::prctl::set_dumpable(false)?;
     sys::ignore_signals();
+
     let socket = take_socket()?;
     warm_up();
+
     loop {
         let (packet, fds) = match sys::recv_with_fds(socket.as_fd(), PACKET_MAX) {
             Ok((packet, _)) if packet.is_empty() => return Ok(()),
-            Ok(got) => got,
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
-            Err(e) => return Err(e),
+            Ok(received) => received,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) => return Err(error),
         };
+
         // The first descriptor is the new keeper's socket to the agent.
         let mut fds = fds.into_iter();
-        let Some(line) = fds.next() else { continue };
-        match sys::fork(proof) {
+        let Some(keeper_socket) = fds.next() else { continue };
+        match sys::fork(single_threaded) {
             Ok(true) => {
                 drop(socket);
                 // A keeper waits for its children; the zygote does not.
                 sys::restore_default_signal(Signal::SIGCHLD);
-                shim::keep(proof, &line, LaunchRequest::new(&packet, fds));
+                shim::keep(single_threaded, &keeper_socket, LaunchRequest::new(&packet, fds));
                 exit_now(0);
             }
             Ok(false) => {}
-            Err(e) => {
+            Err(error) => {
                 if let Some(request) = LaunchRequest::new(&packet, fds) {
-                    request.refuse(&e);
+                    request.refuse(&error);
                 }
             }
         }

@@ -20,15 +20,16 @@ const MOVE_PASSES_MAX: usize = 5;
 
 /// Sets a cgroup's CPU weight from the worker's request in millicores. One core corresponds to the
 /// default weight of a cgroup.
-pub(super) fn set_cpu_weight(cgroup: &Path, milli: u64) -> io::Result<()> {
+pub(super) fn set_cpu_weight(cgroup: &Path, millicores: u64) -> io::Result<()> {
     let write = |file: &str, weight: u64| {
         // Do not create the file: if it is missing, so is the controller.
         let file = OpenOptions::new().write(true).open(cgroup.join(file));
         file?.write_all(weight.to_string().as_bytes())
     };
-    match write("cpu.weight", (milli / 10).clamp(1, 10_000)) {
+
+    match write("cpu.weight", (millicores / 10).clamp(1, 10_000)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            write("cpu.shares", (milli.saturating_mul(1_024) / 1_000).clamp(2, 262_144))
+            write("cpu.shares", (millicores.saturating_mul(1_024) / 1_000).clamp(2, 262_144))
         }
         written => written,
     }
@@ -36,18 +37,24 @@ pub(super) fn set_cpu_weight(cgroup: &Path, milli: u64) -> io::Result<()> {
 
 /// Moves running processes into a cgroup. Continues after an error, and returns the first one.
 pub(super) fn move_processes(cgroup: &Path, processes: impl Fn() -> Vec<Pid>) -> io::Result<()> {
-    let mut entrance = OpenOptions::new().write(true).open(cgroup.join("cgroup.procs"))?;
-    let (mut seen, mut result) = (BTreeSet::new(), Ok(()));
+    let mut procs_file = OpenOptions::new().write(true).open(cgroup.join("cgroup.procs"))?;
+    let mut seen_pids = BTreeSet::new();
+    let mut result = Ok(());
+
     for _ in 0..MOVE_PASSES_MAX {
         // A process forked during a pass starts in its parent's cgroup at that time. The next pass
         // finds it.
-        let new: Vec<i32> =
-            processes().iter().map(|pid| pid.as_raw()).filter(|pid| seen.insert(*pid)).collect();
-        if new.is_empty() {
+        let new_pids: Vec<i32> = processes()
+            .iter()
+            .map(|pid| pid.as_raw())
+            .filter(|pid| seen_pids.insert(*pid))
+            .collect();
+        if new_pids.is_empty() {
             break;
         }
-        for pid in new {
-            match entrance.write_all(pid.to_string().as_bytes()) {
+
+        for pid in new_pids {
+            match procs_file.write_all(pid.to_string().as_bytes()) {
                 // The process has exited.
                 Err(error) if error.raw_os_error() == Some(Errno::ESRCH as i32) => {}
                 written => result = result.and(written),

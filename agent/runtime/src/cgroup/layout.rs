@@ -33,57 +33,62 @@ pub struct CgroupLayout {
     pub shims: Option<PathBuf>,
 }
 
-const WANTED: [&str; 4] = ["memory", "pids", "cpu", "freezer"];
+const CONTROLLERS: [&str; 4] = ["memory", "pids", "cpu", "freezer"];
 /// The leaf cgroup that this process moves into when its own cgroup becomes the parent of the
 /// workers' cgroups.
-const AGENT: &str = "runyard-agent";
+const AGENT_LEAF: &str = "runyard-agent";
 /// The leaf cgroup for shims, when workers run outside the agent's cgroup.
-const SHIMS: &str = "runyard-shims";
+const SHIMS_LEAF: &str = "runyard-shims";
 
 impl CgroupLayout {
     /// Detects this process's cgroups. On v2, it also moves this process into its own leaf and
     /// enables the controllers for sibling cgroups, as v2 requires. Call it before spawning
     /// children, which would be left behind.
     pub fn detect() -> Self {
-        Self::look(None)
+        Self::detect_and_delegate(None)
     }
 
-    /// Like `detect`, but on v2 the workers' cgroups are created under `beside`, a sibling of this
+    /// Like `detect`, but on v2 the workers' cgroups are created under `sibling`, a sibling of this
     /// process's cgroup.
     ///
     /// This is needed because a service manager cannot restart the agent in a cgroup that still
     /// delegates controllers to running workers.
-    pub fn detect_with_sibling_cgroup(beside: &str) -> Self {
-        Self::look(Some(beside))
+    pub fn detect_with_sibling_cgroup(sibling: &str) -> Self {
+        Self::detect_and_delegate(Some(sibling))
     }
 
-    fn look(beside: Option<&str>) -> Self {
-        let read = |p: &str| std::fs::read_to_string(p).unwrap_or_default();
+    fn detect_and_delegate(sibling: Option<&str>) -> Self {
+        let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let mut layout = Self::parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
         if layout.version == CgroupHierarchy::V2
-            && let Some(beside) = beside
+            && let Some(sibling) = sibling
         {
-            layout.use_sibling_cgroup(beside);
+            layout.use_sibling_cgroup(sibling);
         }
         layout.retain_writable_controllers();
+
         if layout.version == CgroupHierarchy::V2
             && let Some(dir) = layout.writable.get("v2").cloned()
         {
-            let handed = match &layout.shims {
+            let delegation = match &layout.shims {
                 // The process that keeps this cgroup alive for us is in it, and must move to the
                 // leaf first.
                 Some(leaf) => move_processes_to_leaf(&dir, leaf)
                     .and_then(|()| enable_subtree_controllers(&dir)),
-                None => settle(&dir),
+                None => enter_leaf_and_delegate(&dir),
             };
-            let words = |file| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
-            let (offered, given) = (words("cgroup.controllers"), words("cgroup.subtree_control"));
-            let has = |words: &str, c| words.split_whitespace().any(|word| word == c);
-            for c in ["memory", "pids", "cpu"] {
-                if !has(&given, c) {
-                    let why = handed.as_ref().err().filter(|_| has(&offered, c));
-                    let why = why.map_or("not delegated to the agent", |e| e.as_str());
-                    layout.refused.insert(c.into(), why.into());
+
+            let read_file = |file| std::fs::read_to_string(dir.join(file)).unwrap_or_default();
+            let available = read_file("cgroup.controllers");
+            let enabled = read_file("cgroup.subtree_control");
+            let contains = |list: &str, name| list.split_whitespace().any(|word| word == name);
+            for controller in ["memory", "pids", "cpu"] {
+                if !contains(&enabled, controller) {
+                    let reason = match &delegation {
+                        Err(error) if contains(&available, controller) => error.as_str(),
+                        _ => "not delegated to the agent",
+                    };
+                    layout.refused.insert(controller.into(), reason.into());
                 }
             }
         }
@@ -91,11 +96,12 @@ impl CgroupLayout {
     }
 
     /// Parses the contents of `/proc/self/cgroup` and `/proc/self/mountinfo`. Creates nothing.
-    pub fn parse(own: &str, mountinfo: &str) -> Self {
+    pub fn parse(proc_cgroup: &str, mountinfo: &str) -> Self {
         let mounts: Vec<CgroupMount> = mountinfo.lines().filter_map(CgroupMount::parse).collect();
         let mut layout = Self::default();
-        let mut v2 = None;
-        for line in own.lines() {
+        let mut v2_dir = None;
+
+        for line in proc_cgroup.lines() {
             let mut parts = line.splitn(3, ':');
             let (Some(_), Some(names), Some(path)) = (parts.next(), parts.next(), parts.next())
             else {
@@ -103,39 +109,46 @@ impl CgroupLayout {
             };
             if names.is_empty() {
                 // A process that was re-executed in place is already in its leaf.
-                let path =
-                    path.strip_suffix(AGENT).and_then(|p| p.strip_suffix('/')).unwrap_or(path);
-                v2 = mounts.iter().find(|m| m.v2).map(|m| m.below(path));
+                let path = path
+                    .strip_suffix(AGENT_LEAF)
+                    .and_then(|parent| parent.strip_suffix('/'))
+                    .unwrap_or(path);
+                v2_dir = mounts.iter().find(|mount| mount.v2).map(|mount| mount.directory_of(path));
                 continue;
             }
-            for name in names.split(',').filter(|n| WANTED.contains(n)) {
-                let mount = mounts.iter().find(|m| !m.v2 && m.has(name));
-                if let Some(m) = mount {
-                    layout.writable.insert(name.into(), m.below(path));
+
+            for name in names.split(',').filter(|name| CONTROLLERS.contains(name)) {
+                let mount = mounts.iter().find(|mount| !mount.v2 && mount.has(name));
+                if let Some(mount) = mount {
+                    layout.writable.insert(name.into(), mount.directory_of(path));
                 }
             }
         }
-        layout.version = match (layout.writable.is_empty(), v2.is_some()) {
+
+        layout.version = match (layout.writable.is_empty(), v2_dir.is_some()) {
             (true, true) => CgroupHierarchy::V2,
             (true, false) => CgroupHierarchy::None,
             (false, true) => CgroupHierarchy::Hybrid,
             (false, false) => CgroupHierarchy::V1,
         };
-        layout.writable.extend(v2.map(|path| ("v2".to_string(), path)));
+        layout.writable.extend(v2_dir.map(|path| ("v2".to_string(), path)));
         layout
     }
 
     fn use_sibling_cgroup(&mut self, name: &str) {
-        let Some(own) = self.writable.remove("v2") else { return };
-        let dir = own.with_file_name(name);
+        let Some(agent_cgroup) = self.writable.remove("v2") else { return };
+        let dir = agent_cgroup.with_file_name(name);
         if dir.is_dir() {
-            self.shims = Some(dir.join(SHIMS));
+            self.shims = Some(dir.join(SHIMS_LEAF));
             self.writable.insert("v2".into(), dir);
         } else {
             // Do not fall back to our own cgroup, or the agent could not be restarted while its
             // workers run.
-            let why = format!("{} does not exist; start `{name}` before the agent", dir.display());
-            self.refused.extend(["memory", "pids", "cpu"].map(|c| (c.into(), why.clone())));
+            let reason =
+                format!("{} does not exist; start `{name}` before the agent", dir.display());
+            self.refused.extend(
+                ["memory", "pids", "cpu"].map(|controller| (controller.into(), reason.clone())),
+            );
         }
     }
 
@@ -145,13 +158,15 @@ impl CgroupLayout {
         let refused = &mut self.refused;
         self.writable.retain(|controller, path| {
             let probe = path.join(&name);
-            let made = std::fs::create_dir(&probe);
-            if let Err(e) = &made {
-                refused
-                    .insert(controller.clone(), format!("cannot create {}: {e}", probe.display()));
+            let created = std::fs::create_dir(&probe);
+            if let Err(error) = &created {
+                refused.insert(
+                    controller.clone(),
+                    format!("cannot create {}: {error}", probe.display()),
+                );
             }
             let _ = std::fs::remove_dir(&probe);
-            made.is_ok()
+            created.is_ok()
         });
     }
 
@@ -174,43 +189,53 @@ impl CgroupLayout {
     /// [`crate::WorkerSpec::cgroups`].
     ///
     /// The plan is minimal, because creating and removing cgroups is the most expensive part of a
-    /// start. A cgroup needed only for the CPU weight is created later. `to_kill` requests a cgroup
+    /// start. A cgroup needed only for the CPU weight is created later. `needs_kill_cgroup` requests a cgroup
     /// for finding and killing stray processes, for use when there is no PID namespace.
-    pub fn plan(&self, uid: &str, limits: &CgroupLimits, to_kill: bool) -> Vec<(String, PathBuf)> {
+    pub fn plan(
+        &self,
+        uid: &str,
+        limits: &CgroupLimits,
+        needs_kill_cgroup: bool,
+    ) -> Vec<(String, PathBuf)> {
         let leaf = super::directory_name(uid);
-        let dir = |c: &str| self.writable.get(c).map(|p| (c.to_string(), p.join(&leaf)));
-        let asked = [("memory", limits.memory_bytes.is_some()), ("pids", limits.pids.is_some())];
-        let any = asked.iter().any(|(_, wanted)| *wanted);
-        let share = |c: &str| {
-            let (_, path) = dir(c).filter(|_| limits.cpu_milli.is_some())?;
-            Some((SHARE.to_string(), path))
+        let dir = |controller: &str| {
+            self.writable.get(controller).map(|parent| (controller.to_string(), parent.join(&leaf)))
         };
+        let requested =
+            [("memory", limits.memory_bytes.is_some()), ("pids", limits.pids.is_some())];
+        let has_limit = requested.iter().any(|(_, is_requested)| *is_requested);
+        let weight_only = |controller: &str| {
+            let (_, path) = dir(controller)?;
+            limits.cpu_milli.is_some().then(|| (SHARE.to_string(), path))
+        };
+
         if self.version == CgroupHierarchy::V2 {
-            let one = if any || to_kill { dir("v2") } else { share("v2") };
-            return one.into_iter().collect();
+            let cgroup = if has_limit || needs_kill_cgroup { dir("v2") } else { weight_only("v2") };
+            return cgroup.into_iter().collect();
         }
+
         let mut plan = Vec::new();
-        for (controller, _) in asked.iter().filter(|(_, wanted)| *wanted) {
+        for (controller, _) in requested.iter().filter(|(_, is_requested)| *is_requested) {
             plan.extend(dir(controller));
         }
-        plan.extend(share("cpu"));
-        if to_kill {
+        plan.extend(weight_only("cpu"));
+        if needs_kill_cgroup {
             plan.extend(dir("v2").or_else(|| dir("freezer")));
         }
         plan
     }
 }
 
-fn said(what: &Path) -> impl FnOnce(std::io::Error) -> String {
-    move |e| format!("{}: {e}", what.display())
+fn error_at(path: &Path) -> impl FnOnce(std::io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
 }
 
 /// Moves this process into its leaf cgroup and enables the controllers. If the kernel requires it,
 /// also moves the cgroup's other processes, such as the parent shell or other processes in the same
 /// container. They remain under the same limits.
-fn settle(dir: &Path) -> Result<(), String> {
-    let leaf = dir.join(AGENT);
-    enter(&leaf, &std::process::id().to_string())?;
+fn enter_leaf_and_delegate(dir: &Path) -> Result<(), String> {
+    let leaf = dir.join(AGENT_LEAF);
+    move_to_leaf(&leaf, &std::process::id().to_string())?;
     // Try without moving other processes first: the root cgroup may, and must, keep some.
     enable_subtree_controllers(dir).or_else(|_| {
         move_processes_to_leaf(dir, &leaf).and_then(|()| enable_subtree_controllers(dir))
@@ -219,31 +244,34 @@ fn settle(dir: &Path) -> Result<(), String> {
 
 /// Moves a process into `leaf`, creating it if needed. v2 forbids processes in a cgroup that
 /// enables controllers for its children.
-fn enter(leaf: &Path, pid: &str) -> Result<(), String> {
+fn move_to_leaf(leaf: &Path, pid: &str) -> Result<(), String> {
     match std::fs::create_dir(leaf) {
-        Err(e) if e.kind() != std::io::ErrorKind::AlreadyExists => return Err(said(leaf)(e)),
+        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => {
+            return Err(error_at(leaf)(error));
+        }
         _ => {}
     }
     let procs = leaf.join("cgroup.procs");
-    std::fs::write(&procs, pid).map_err(said(&procs))
+    std::fs::write(&procs, pid).map_err(error_at(&procs))
 }
 
 fn move_processes_to_leaf(dir: &Path, leaf: &Path) -> Result<(), String> {
     let procs = dir.join("cgroup.procs");
-    let there = std::fs::read_to_string(&procs).map_err(said(&procs))?;
+    let pids = std::fs::read_to_string(&procs).map_err(error_at(&procs))?;
     // Ignore errors for processes that have exited in the meantime. `docker exec` and `podman exec`
     // keep working after the move: runc and crun fall back to the cgroup of the container's first
     // process.
-    let moved = there.lines().map(|pid| enter(leaf, pid)).collect::<Vec<_>>();
-    let left = std::fs::read_to_string(&procs).map_err(said(&procs))?;
-    if left.is_empty() { Ok(()) } else { moved.into_iter().collect() }
+    let results = pids.lines().map(|pid| move_to_leaf(leaf, pid)).collect::<Vec<_>>();
+    let remaining = std::fs::read_to_string(&procs).map_err(error_at(&procs))?;
+    if remaining.is_empty() { Ok(()) } else { results.into_iter().collect() }
 }
 
 fn enable_subtree_controllers(dir: &Path) -> Result<(), String> {
     let control = dir.join("cgroup.subtree_control");
     // Enable the controllers one by one, so that an unavailable one does not block the others.
-    let given = ["+memory", "+pids", "+cpu"].map(|c| std::fs::write(&control, c));
-    given.into_iter().collect::<Result<(), _>>().map_err(said(&control))
+    let writes =
+        ["+memory", "+pids", "+cpu"].map(|controller| std::fs::write(&control, controller));
+    writes.into_iter().collect::<Result<(), _>>().map_err(error_at(&control))
 }
 
 #[derive(Debug)]
@@ -257,12 +285,13 @@ struct CgroupMount {
 impl CgroupMount {
     /// Parses a mountinfo line: `36 35 98:0 /root /point opts shared:1 - type source superoptions`.
     fn parse(line: &str) -> Option<Self> {
-        let (left, right) = line.split_once(" - ")?;
-        let mut left = left.split(' ').skip(3);
-        let (root, point) = (left.next()?, left.next()?);
-        let mut right = right.split(' ');
-        let kind = right.next()?;
-        let options = right.nth(1).unwrap_or_default().to_string();
+        let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
+        let mut mount_fields = mount_fields.split(' ').skip(3);
+        let (root, point) = (mount_fields.next()?, mount_fields.next()?);
+        let mut filesystem_fields = filesystem_fields.split(' ');
+        let kind = filesystem_fields.next()?;
+        let options = filesystem_fields.nth(1).unwrap_or_default().to_string();
+
         let v2 = kind == "cgroup2";
         (v2 || kind == "cgroup").then(|| Self {
             root: root.into(),
@@ -273,17 +302,17 @@ impl CgroupMount {
     }
 
     fn has(&self, controller: &str) -> bool {
-        self.options.split(',').any(|o| o == controller)
+        self.options.split(',').any(|option| option == controller)
     }
 
     /// Maps a path from `/proc/self/cgroup` to its directory. That path is relative to the
     /// hierarchy's root, but a container mounts only the part below `root`.
-    fn below(&self, path: &str) -> PathBuf {
-        let inside = match self.root.as_str() {
+    fn directory_of(&self, path: &str) -> PathBuf {
+        let relative = match self.root.as_str() {
             "/" => path,
             root => path.strip_prefix(root).unwrap_or("/"),
         };
-        self.point.join(inside.trim_start_matches('/'))
+        self.point.join(relative.trim_start_matches('/'))
     }
 }
 
@@ -347,10 +376,10 @@ mod tests {
     #[test]
     fn worker_cgroups_use_sibling_unit_or_are_disabled() {
         let slice = tempfile::tempdir().expect("a folder");
-        let own = slice.path().join("agent.service");
+        let agent_cgroup = slice.path().join("agent.service");
         let layout = || CgroupLayout {
             version: CgroupHierarchy::V2,
-            writable: [("v2".to_string(), own.clone())].into(),
+            writable: [("v2".to_string(), agent_cgroup.clone())].into(),
             ..CgroupLayout::default()
         };
         let mut without = layout();

@@ -21,8 +21,10 @@ pub(super) struct GpuCdiSpec {
 /// Returns the CDI specifications for GPUs in `folders`. Unreadable files are ignored. Blocks.
 pub(super) fn gpu_specs(folders: &[PathBuf]) -> Vec<GpuCdiSpec> {
     let files = folders.iter().flat_map(std::fs::read_dir).flatten().flatten();
-    let is_read = |path: &Path| path.extension().is_some_and(|end| end == "json" || end == "yaml");
-    let paths = files.map(|file| file.path()).filter(|path| is_read(path));
+    let is_spec_file = |path: &Path| {
+        path.extension().is_some_and(|extension| extension == "json" || extension == "yaml")
+    };
+    let paths = files.map(|file| file.path()).filter(|path| is_spec_file(path));
     paths.filter_map(|path| parse(&fs_err::read_to_string(&path).ok()?, path)).collect()
 }
 
@@ -35,6 +37,7 @@ fn parse(text: &str, path: PathBuf) -> Option<GpuCdiSpec> {
     let values = |key: &str| -> Vec<String> {
         words.windows(2).filter(|pair| pair[0] == key).map(|pair| pair[1].to_owned()).collect()
     };
+
     values("kind").iter().any(|kind| kind == GPU_KIND).then(|| GpuCdiSpec {
         path,
         version: values("cdiVersion").pop().unwrap_or_default(),

@@ -7,6 +7,7 @@ use std::net::SocketAddrV4;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
+use runyard_text::shell_quote;
 use runyard_types::ImageRef;
 
 use super::engine::{ContainerEngine, EngineKind, LABEL};
@@ -22,15 +23,15 @@ const CAPABILITIES: [&str; 8] =
 /// The container's entry script. It reads the environment variables from the client's stdin
 /// ([`crate::WorkerSpec::inner`]), creates a file to signal that it has started, and executes the
 /// command.
-const BEGIN: &str = r#"eval "$(cat)"; : >"$0"; exec "$@" </dev/null"#;
+const ENTRY_SCRIPT: &str = r#"eval "$(cat)"; : >"$0"; exec "$@" </dev/null"#;
 /// The option that sets the user of a container's processes.
-const USER: &str = "--user=";
+const USER_OPTION: &str = "--user=";
 /// The option that publishes a container port on the host.
-const PUBLISH: &str = "--publish=";
+const PUBLISH_OPTION: &str = "--publish=";
 /// The last engine option. The image and the stage's own arguments follow it.
-const ENTRYPOINT: &str = "--entrypoint=";
+const ENTRYPOINT_OPTION: &str = "--entrypoint=";
 /// The file name of a worker's hook in its hook directory.
-const HOOK: &str = "cgroups.json";
+const HOOK_FILE: &str = "cgroups.json";
 
 /// A host directory or file that is mounted into a container at the same path.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -137,105 +138,116 @@ impl ContainerEngine {
         host: &HostDevices,
         container: &ContainerSpec<'_>,
     ) -> Result<Vec<OsString>, ContainerError> {
-        let mut line = ArgvBuilder(vec![self.program.clone().into()]);
+        let mut argv = ArgvBuilder(vec![self.program.clone().into()]);
         if self.kind == EngineKind::Podman {
-            line.add("--log-level=error");
-            if let Some(hooks) = write_hook(container.cgroups)? {
-                line.path("--hooks-dir=", &hooks);
+            argv.add("--log-level=error");
+            let (cgroups, hook_dir) = container.cgroups;
+            if let Some(hooks) = write_hook(cgroups, hook_dir)? {
+                argv.path("--hooks-dir=", &hooks);
             }
         }
-        line.add("run").add("--interactive").add("--pull=missing");
+
+        argv.add("run").add("--interactive").add("--pull=missing");
         if !self.has_daemon() {
-            line.add("--rm");
+            argv.add("--rm");
         }
-        line.add(format!("--name={}", Self::container(container.uid)));
-        line.add(format!("--label={LABEL}={}", container.agent));
+        argv.add(format!("--name={}", Self::container(container.uid)));
+        argv.add(format!("--label={LABEL}={}", container.agent));
         // The name and this variable identify the worker's processes, whatever happens to the rest.
-        line.add(format!("--env={MARK}={}", container.uid));
-        line.add("--cap-drop=all");
-        for one in CAPABILITIES {
-            line.add(format!("--cap-add={one}"));
+        argv.add(format!("--env={MARK}={}", container.uid));
+
+        argv.add("--cap-drop=all");
+        for capability in CAPABILITIES {
+            argv.add(format!("--cap-add={capability}"));
         }
         // Disable SELinux labels, because a workspace cannot be relabelled for each stage. The rest
         // of the isolation still applies.
-        line.add("--security-opt=no-new-privileges").add("--security-opt=label=disable");
-        self.network(&mut line, container.network);
-        line.add("--no-healthcheck").add(format!("{USER}{}", self.user(container.user)));
+        argv.add("--security-opt=no-new-privileges").add("--security-opt=label=disable");
+        self.add_network_options(&mut argv, container.network);
+        argv.add("--no-healthcheck").add(format!("{USER_OPTION}{}", self.uid_gid(container.user)));
         for group in container.user.iter().flat_map(|user| &user.groups) {
-            line.add(format!("--group-add={group}"));
+            argv.add(format!("--group-add={group}"));
         }
+
         match (self.kind, &self.init) {
             (EngineKind::Podman, init) => {
-                line.add("--log-driver=passthrough").add("--http-proxy=false");
+                argv.add("--log-driver=passthrough").add("--http-proxy=false");
                 // The cgroup of conmon is irrelevant, and creating one takes a tenth of the start
                 // time.
-                line.add("--cgroups=no-conmon");
+                argv.add("--cgroups=no-conmon");
                 if let Some(init) = init {
-                    line.add("--init").path("--init-path=", init);
+                    argv.add("--init").path("--init-path=", init);
                 }
             }
             (EngineKind::Docker, _) => {
-                line.add("--log-driver=none").add("--init");
+                argv.add("--log-driver=none").add("--init");
             }
         }
+
         if self.limits {
-            line.add(format!("--pids-limit={}", container.pids));
+            argv.add(format!("--pids-limit={}", container.pids));
             if !self.rootless {
                 // Many hosts do not delegate the CPU controller to users, so a rootless engine
                 // would refuse to start.
                 let shares = container.cpu_milli.saturating_mul(1_024) / 1_000;
-                line.add(format!("--cpu-shares={}", shares.clamp(2, 262_144)));
+                argv.add(format!("--cpu-shares={}", shares.clamp(2, 262_144)));
             }
             if let Some(bytes) = container.memory_bytes {
-                line.add(format!("--memory={bytes}")).add(format!("--memory-swap={bytes}"));
+                argv.add(format!("--memory={bytes}")).add(format!("--memory-swap={bytes}"));
             }
         }
-        line.add(format!("--shm-size={}", container.shm_bytes));
-        for place in ["/tmp", "/var/tmp"] {
-            line.mount(container.tmp, Path::new(place), false)?;
+        argv.add(format!("--shm-size={}", container.shm_bytes));
+
+        for target in ["/tmp", "/var/tmp"] {
+            argv.mount(container.tmp, Path::new(target), false)?;
         }
         let mounts = fs_err::read_to_string("/proc/self/mountinfo")?;
         for BindMount { path, read_only } in &container.binds {
-            line.mount(path, path, *read_only)?;
+            argv.mount(path, path, *read_only)?;
             // The engine makes only the top-level mount read-only, so add each submount.
-            for inside in mount_points_below(path, &mounts).into_iter().filter(|_| *read_only) {
-                line.mount(&inside, &inside, true)?;
+            if *read_only {
+                for submount in mount_points_below(path, &mounts) {
+                    argv.mount(&submount, &submount, true)?;
+                }
             }
         }
+
         let gpus = self.gpu_options(host, &container.gpus).map_err(ContainerError::Gpus)?;
         let has_host_network = container.network == NetworkMode::Host;
         let rdma = self.rdma_options(host, has_host_network, !container.gpus.is_empty());
-        line.0.extend(gpus.into_iter().chain(rdma).map(OsString::from));
-        line.path("--workdir=", container.cwd);
-        line.add(format!("{ENTRYPOINT}/bin/sh")).add(container.image.to_string());
-        line.add("-c").add(BEGIN).add(container.begun);
-        line.0.extend(container.argv.iter().cloned());
-        Ok(line.0)
+        argv.0.extend(gpus.into_iter().chain(rdma).map(OsString::from));
+
+        argv.path("--workdir=", container.cwd);
+        argv.add(format!("{ENTRYPOINT_OPTION}/bin/sh")).add(container.image.to_string());
+        argv.add("-c").add(ENTRY_SCRIPT).add(container.begun);
+        argv.0.extend(container.argv.iter().cloned());
+        Ok(argv.0)
     }
 
-    fn network(&self, line: &mut ArgvBuilder, network: NetworkMode) {
+    fn add_network_options(&self, argv: &mut ArgvBuilder, network: NetworkMode) {
         let NetworkMode::Own { port, at } = network else {
-            line.add("--network=host");
+            argv.add("--network=host");
             return;
         };
+
         // Be explicit, because the host may be configured with a default mode that publishes no
         // ports.
-        line.add(match self.kind {
+        argv.add(match self.kind {
             EngineKind::Podman => "--network=private",
             EngineKind::Docker => "--network=bridge",
         });
         // In a private network, binding ports below 1024 affects no other process.
-        line.add(format!("{PUBLISH}{at}:{port}")).add("--cap-add=NET_BIND_SERVICE");
+        argv.add(format!("{PUBLISH_OPTION}{at}:{port}")).add("--cap-add=NET_BIND_SERVICE");
     }
 
-    /// Returns the `uid:gid` of the container's processes. Unless `other` is given, it maps to the
+    /// Returns the `uid:gid` of the container's processes. Unless `stage_user` is given, it maps to the
     /// agent's user on the host, so that the agent owns the files that they leave.
-    fn user(&self, other: Option<&UnixUser>) -> String {
-        let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        let (uid, gid) = match other {
+    fn uid_gid(&self, stage_user: Option<&UnixUser>) -> String {
+        let agent_ids = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let (uid, gid) = match stage_user {
             _ if self.rootless => (0, 0),
             Some(user) => (user.uid, user.gid),
-            None => own,
+            None => agent_ids,
         };
         format!("{uid}:{gid}")
     }
@@ -244,24 +256,24 @@ impl ContainerEngine {
 /// Extracts the UID and GID of the container's processes, as seen inside the container, from an
 /// engine command line.
 pub fn user(argv: &[OsString]) -> Option<(u32, u32)> {
-    let (uid, gid) = option(argv, USER)?.split_once(':')?;
+    let (uid, gid) = option_value(argv, USER_OPTION)?.split_once(':')?;
     Some((uid.parse().ok()?, gid.parse().ok()?))
 }
 
 /// Extracts the published port from an engine command line. Returns `None` if the container uses
 /// the host's network, or if the command does not run a container.
 pub fn published(argv: &[OsString]) -> Option<PublishedPort> {
-    let mut parts = option(argv, PUBLISH)?.rsplit(':');
+    let mut parts = option_value(argv, PUBLISH_OPTION)?.rsplit(':');
     let mut port = || parts.next()?.parse().ok();
     Some(PublishedPort { inside: port()?, outside: port()? })
 }
 
 /// Returns the value of an engine option in a command built by [`ContainerEngine::command`],
 /// ignoring the stage's own arguments.
-fn option<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
+fn option_value<'a>(argv: &'a [OsString], name: &str) -> Option<&'a str> {
     ContainerEngine::of_command(argv)?;
     let options = argv.iter().filter_map(|word| word.to_str());
-    let mut options = options.take_while(|word| !word.starts_with(ENTRYPOINT));
+    let mut options = options.take_while(|word| !word.starts_with(ENTRYPOINT_OPTION));
     options.find_map(|word| word.strip_prefix(name))
 }
 
@@ -287,6 +299,7 @@ impl ArgvBuilder {
                 return Err(ContainerError::Path { path: path.to_owned() });
             }
         }
+
         let mut word = OsString::from("--mount=type=bind,src=");
         word.push(from);
         word.push(",dst=");
@@ -301,25 +314,25 @@ impl ArgvBuilder {
 
 /// Returns the mount points strictly below `path`, given the contents of `/proc/self/mountinfo`.
 fn mount_points_below(path: &Path, mounts: &str) -> Vec<PathBuf> {
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
+    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape_path);
     points.filter(|point| point != path && point.starts_with(path)).collect()
 }
 
 /// Decodes mountinfo's octal escapes, such as `\040` for a space.
-fn unescaped(text: &str) -> PathBuf {
+fn unescape_path(text: &str) -> PathBuf {
     let mut bytes = Vec::new();
     let mut rest = text.as_bytes();
     while let Some((&first, after)) = rest.split_first() {
-        let code = after.get(..3).and_then(|code| std::str::from_utf8(code).ok());
-        match code.filter(|_| first == b'\\').and_then(|code| u8::from_str_radix(code, 8).ok()) {
-            Some(byte) => {
-                bytes.push(byte);
-                rest = &after[3..];
-            }
-            None => {
-                bytes.push(first);
-                rest = after;
-            }
+        if first == b'\\'
+            && let Some(digits) = after.get(..3)
+            && let Ok(digits) = std::str::from_utf8(digits)
+            && let Ok(byte) = u8::from_str_radix(digits, 8)
+        {
+            bytes.push(byte);
+            rest = &after[3..];
+        } else {
+            bytes.push(first);
+            rest = after;
         }
     }
     OsString::from_vec(bytes).into()
@@ -331,27 +344,29 @@ fn unescaped(text: &str) -> PathBuf {
 ///
 /// `--cgroup-parent` would not work: cgroup v1 counts an OOM kill only in the container's own
 /// cgroup, which is removed before it can be read.
-fn write_hook((cgroups, folder): (&[(String, PathBuf)], &Path)) -> io::Result<Option<PathBuf>> {
+fn write_hook(cgroups: &[(String, PathBuf)], folder: &Path) -> io::Result<Option<PathBuf>> {
     if cgroups.is_empty() {
         return Ok(None);
     }
-    let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
-    let entrances = cgroups.iter().map(|(_, path)| quoted(&path.join("cgroup.procs")));
-    let entrances = entrances.collect::<Vec<_>>().join(" ");
+
+    let quoted = |path: &Path| shell_quote(&path.to_string_lossy());
+    let procs_files = cgroups.iter().map(|(_, path)| quoted(&path.join("cgroup.procs")));
+    let procs_files = procs_files.collect::<Vec<_>>().join(" ");
     // The runtime passes the container's state as JSON on stdin. A failure to enter a cgroup is
     // ignored here, and shows in that cgroup's counters.
     let script = format!(
-        r#"s=$(cat); p=${{s#*\"pid\":}}; p=${{p# }}; p=${{p%%[!0-9]*}}; for f in {entrances}; do echo "$p" >"$f"; done 2>/dev/null; exit 0"#
+        r#"s=$(cat); p=${{s#*\"pid\":}}; p=${{p# }}; p=${{p%%[!0-9]*}}; for f in {procs_files}; do echo "$p" >"$f"; done 2>/dev/null; exit 0"#
     );
     let script = script.replace('\\', r"\\").replace('"', "\\\"");
     let hook = format!(
         r#"{{"version":"1.0.0","hook":{{"path":"/bin/sh","args":["sh","-c","{script}"]}},"when":{{"always":true}},"stages":["createRuntime"]}}"#
     );
+
     match fs_err::create_dir(folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    fs_err::write(folder.join(HOOK), hook)?;
+    fs_err::write(folder.join(HOOK_FILE), hook)?;
     Ok(Some(folder.to_owned()))
 }
 
@@ -400,24 +415,31 @@ mod tests {
             let all = words(kind, |_| {}).expect("a command");
             let at = all.iter().position(|word| word.contains("busybox")).expect("the image");
             let options = &all[..at];
-            let of = |option: &str| {
+            let with_prefix = |option: &str| {
                 options.iter().filter(|word| word.starts_with(option)).cloned().collect::<Vec<_>>()
             };
             assert_eq!(
-                of("--mount"),
+                with_prefix("--mount"),
                 [
                     "--mount=type=bind,src=/s/tmp,dst=/tmp",
                     "--mount=type=bind,src=/s/tmp,dst=/var/tmp",
                     "--mount=type=bind,src=/s,dst=/s"
                 ]
             );
-            assert_eq!(of("--device"), ["--device=nvidia.com/gpu=GPU-1"]);
-            assert_eq!(of("--cap-drop"), ["--cap-drop=all"]);
-            let mut more = of("--cap-add").into_iter().filter(|one| !one.ends_with("=SYS_CHROOT"));
-            assert!(!more.any(|one| one.contains("SYS") || one.contains("NET")));
-            assert!(of("--security-opt").contains(&"--security-opt=no-new-privileges".to_owned()));
+            assert_eq!(with_prefix("--device"), ["--device=nvidia.com/gpu=GPU-1"]);
+            assert_eq!(with_prefix("--cap-drop"), ["--cap-drop=all"]);
+            let mut more = with_prefix("--cap-add")
+                .into_iter()
+                .filter(|capability| !capability.ends_with("=SYS_CHROOT"));
+            assert!(
+                !more.any(|capability| capability.contains("SYS") || capability.contains("NET"))
+            );
+            assert!(
+                with_prefix("--security-opt")
+                    .contains(&"--security-opt=no-new-privileges".to_owned())
+            );
             for never in ["--privileged", "--volume", "-v", "--pid=", "--ipc=", "--userns="] {
-                assert_eq!(of(never), [""; 0], "{never}");
+                assert_eq!(with_prefix(never), [""; 0], "{never}");
             }
             assert_eq!(all[at + 1..][3..], ["/bin/sh", "-c", "echo $A"]);
         }
@@ -427,22 +449,22 @@ mod tests {
     fn container_server_port_is_published_on_host_port() {
         let at = "127.0.0.1:40123".parse().expect("an address");
         for (kind, name) in [(EngineKind::Podman, "private"), (EngineKind::Docker, "bridge")] {
-            let own = words(kind, |container| {
+            let private = words(kind, |container| {
                 container.network = NetworkMode::Own { port: 80, at };
                 container.argv = vec!["serve".into(), "--publish=1:2".into()];
             });
-            let own = own.expect("a command");
-            assert!(own.contains(&format!("--network={name}")), "{own:?}");
-            assert!(own.contains(&"--publish=127.0.0.1:40123:80".to_owned()), "{own:?}");
+            let private = private.expect("a command");
+            assert!(private.contains(&format!("--network={name}")), "{private:?}");
+            assert!(private.contains(&"--publish=127.0.0.1:40123:80".to_owned()), "{private:?}");
             let found = |mut words: Vec<String>, program: &str| {
                 words[0] = format!("/usr/bin/{program}");
                 published(&words.into_iter().map(OsString::from).collect::<Vec<_>>())
             };
             assert_eq!(
-                found(own.clone(), "podman"),
+                found(private.clone(), "podman"),
                 Some(PublishedPort { inside: 80, outside: 40123 })
             );
-            assert_eq!(found(own, "sh"), None, "no engine of ours");
+            assert_eq!(found(private, "sh"), None, "no engine of ours");
             let shared = words(kind, |container| container.argv.push("--publish=1:2".into()));
             let shared = shared.expect("a command");
             assert!(shared.contains(&"--network=host".to_owned()), "{shared:?}");
@@ -455,19 +477,20 @@ mod tests {
         static STAGES: LazyLock<UnixUser> =
             LazyLock::new(|| UnixUser { uid: 998, gid: 996, groups: vec![996, 44] });
         let of = |user: Option<&'static UnixUser>| {
-            let said = words(EngineKind::Podman, |container| container.user = user);
-            let mut said = said.expect("a command");
-            said[0] = "/usr/bin/podman".into();
-            said
+            let arguments = words(EngineKind::Podman, |container| container.user = user);
+            let mut arguments = arguments.expect("a command");
+            arguments[0] = "/usr/bin/podman".into();
+            arguments
         };
         let named = of(Some(&STAGES));
         for word in ["--user=998:996", "--group-add=996", "--group-add=44", "--cpu-shares=2560"] {
             assert!(named.contains(&word.to_owned()), "{word} is missing: {named:?}");
         }
-        let argv = |said: Vec<String>| said.into_iter().map(OsString::from).collect::<Vec<_>>();
+        let argv =
+            |arguments: Vec<String>| arguments.into_iter().map(OsString::from).collect::<Vec<_>>();
         assert_eq!(user(&argv(named)), Some((998, 996)));
-        let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
-        assert_eq!(user(&argv(of(None))), Some(own));
+        let agent_ids = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        assert_eq!(user(&argv(of(None))), Some(agent_ids));
     }
 
     #[test]
@@ -479,10 +502,10 @@ mod tests {
 
     #[test]
     fn a30_bind_mount_path_cannot_inject_options() {
-        let said = words(EngineKind::Podman, |container| {
+        let arguments = words(EngineKind::Podman, |container| {
             let path = "/data,dst=/etc".into();
             container.binds.push(BindMount { path, read_only: true });
         });
-        assert!(said.expect_err("refused").contains("comma"));
+        assert!(arguments.expect_err("refused").contains("comma"));
     }
 }

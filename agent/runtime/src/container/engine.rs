@@ -20,13 +20,13 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Prefix for templated output, to distinguish it from warnings on the same stream.
 pub(super) const MARK: &str = "runyard:";
 /// Prefix of container names.
-const NAME: &str = "runyard-";
+const CONTAINER_PREFIX: &str = "runyard-";
 /// The label on an agent's containers. Its value is the agent's name.
 pub(super) const LABEL: &str = "runyard.agent";
 /// The environment variable that restricts the agent to one engine, `podman` or `docker`.
 const ENGINE_VARIABLE: &str = "RUNYARD_CONTAINER_ENGINE";
 /// Standard locations of podman's init binary, tried before searching `PATH`.
-const INITS: [&str; 3] = [
+const INIT_PATHS: [&str; 3] = [
     "/usr/libexec/podman/catatonit",
     "/usr/lib/podman/catatonit",
     "/usr/local/libexec/podman/catatonit",
@@ -39,7 +39,7 @@ pub(super) enum EngineKind {
 }
 
 /// The supported engines and their binary names, in order of preference.
-const NAMES: [(EngineKind, &str); 2] =
+const ENGINES: [(EngineKind, &str); 2] =
     [(EngineKind::Podman, "podman"), (EngineKind::Docker, "docker")];
 
 /// A container engine installed on this host.
@@ -54,7 +54,7 @@ pub struct ContainerEngine {
     /// Whether root in a container maps to the invoking user rather than the host's root.
     pub(super) rootless: bool,
     /// The engine's cgroup manager: `cgroupfs` or `systemd`.
-    cgroups: String,
+    cgroup_manager: String,
     /// Whether the engine can enforce memory and process limits.
     pub(super) limits: bool,
     /// The init binary that podman runs as PID 1, to forward signals and reap zombies.
@@ -91,12 +91,12 @@ pub enum EngineError {
     #[error(transparent)]
     Step(#[from] StepError),
     /// The command exited with an error.
-    #[error("`{command}` failed: {said}")]
+    #[error("`{command}` failed: {output}")]
     Refused {
         /// The command, shortened.
         command: String,
         /// The tail of its output.
-        said: String,
+        output: String,
     },
     /// The command was cancelled or timed out.
     #[error("`{command}` timed out")]
@@ -111,31 +111,34 @@ impl ContainerEngine {
     /// pass GPUs. Querying an engine takes a few tenths of a second.
     pub fn find() -> Result<Self, EngineUnavailable> {
         let pinned = std::env::var(ENGINE_VARIABLE).unwrap_or_default();
-        let allowed = NAMES.into_iter().filter(|(_, name)| pinned.is_empty() || pinned == *name);
-        let mut answers = allowed.filter_map(|(kind, name)| {
+        let allowed = ENGINES.into_iter().filter(|(_, name)| pinned.is_empty() || pinned == *name);
+        let mut candidates = allowed.filter_map(|(kind, name)| {
             Some((name, Self::query_engine_info(kind, find_on_path(name)?)))
         });
-        let mut missing = EngineUnavailable::Absent;
-        while let Some((name, answer)) = answers.next() {
-            match answer {
+
+        let mut unavailable = EngineUnavailable::Absent;
+        while let Some((name, candidate)) = candidates.next() {
+            match candidate {
                 Ok(engine) => {
                     let engine =
-                        engine.or_gpu_engine(|| answers.next()?.1.ok(), HostDevices::inspect);
+                        engine.or_gpu_engine(|| candidates.next()?.1.ok(), HostDevices::inspect);
                     return Ok(engine.refresh_vulnerabilities());
                 }
                 // Keep podman's error: if both are installed, podman is the intended engine.
-                Err(why) if missing == EngineUnavailable::Absent => {
-                    missing = EngineUnavailable::Broken { program: name.to_owned(), why };
+                Err(reason) if unavailable == EngineUnavailable::Absent => {
+                    unavailable =
+                        EngineUnavailable::Broken { program: name.to_owned(), why: reason };
                 }
                 Err(_) => {}
             }
         }
-        if missing == EngineUnavailable::Absent && !pinned.is_empty() {
-            let why =
+
+        if unavailable == EngineUnavailable::Absent && !pinned.is_empty() {
+            let reason =
                 format!("{ENGINE_VARIABLE} must be `podman` or `docker`, and on the agent's PATH");
-            missing = EngineUnavailable::Broken { program: format!("`{pinned}`"), why };
+            unavailable = EngineUnavailable::Broken { program: format!("`{pinned}`"), why: reason };
         }
-        Err(missing)
+        Err(unavailable)
     }
 
     /// Refreshes the list of vulnerable runtimes by querying their current versions.
@@ -158,24 +161,25 @@ impl ContainerEngine {
     pub fn of_command(argv: &[OsString]) -> Option<Self> {
         let program = PathBuf::from(argv.first()?);
         let name = program.file_name()?;
-        let (kind, _) = NAMES.into_iter().find(|(_, known)| name == *known)?;
-        Some(Self::unasked(kind, program))
+        let (kind, _) = ENGINES.into_iter().find(|(_, binary)| name == *binary)?;
+        Some(Self::without_info(kind, program))
     }
 
     /// Returns all installed engines without querying them, like [`Self::of_command`].
     pub fn all() -> Vec<Self> {
-        let found = NAMES.into_iter().filter_map(|(kind, name)| Some((kind, find_on_path(name)?)));
-        found.map(|(kind, program)| Self::unasked(kind, program)).collect()
+        let installed =
+            ENGINES.into_iter().filter_map(|(kind, name)| Some((kind, find_on_path(name)?)));
+        installed.map(|(kind, program)| Self::without_info(kind, program)).collect()
     }
 
-    fn unasked(kind: EngineKind, program: PathBuf) -> Self {
+    fn without_info(kind: EngineKind, program: PathBuf) -> Self {
         Self {
             kind,
             program,
             version: String::new(),
             cdi_folders: Vec::new(),
             rootless: false,
-            cgroups: String::new(),
+            cgroup_manager: String::new(),
             limits: true,
             init: None,
             store: None,
@@ -186,7 +190,7 @@ impl ContainerEngine {
     }
 
     fn query_engine_info(kind: EngineKind, program: PathBuf) -> Result<Self, String> {
-        let mut engine = Self::unasked(kind, program);
+        let mut engine = Self::without_info(kind, program);
         let template = match kind {
             EngineKind::Podman => {
                 "{{.Version.Version}} {{.Host.CgroupManager}} {{.Host.CgroupsVersion}} {{.Store.GraphRoot}} {{.Host.Security.Rootless}}\
@@ -199,30 +203,36 @@ impl ContainerEngine {
         };
         let format = format!("{MARK}{template}");
         let lines = engine.ask(["info", "--format", &format]).map_err(|error| match error {
-            EngineError::Refused { said, .. } => last_line(&said).to_owned(),
+            EngineError::Refused { output, .. } => last_line(&output).to_owned(),
             other => other.to_string(),
         })?;
-        let told = lines.iter().find_map(|line| line.strip_prefix(MARK)).unwrap_or_default();
-        let mut words = told.splitn(5, ' ');
-        let mut word = || words.next().unwrap_or_default().to_owned();
-        let (version, cgroups, hierarchy, store, rootless) =
-            (word(), word(), word(), word(), word());
+
+        let summary = lines.iter().find_map(|line| line.strip_prefix(MARK)).unwrap_or_default();
+        let mut words = summary.splitn(5, ' ');
+        let mut next_word = || words.next().unwrap_or_default().to_owned();
+        let (version, cgroup_manager, hierarchy, store, rootless) =
+            (next_word(), next_word(), next_word(), next_word(), next_word());
         // If the docker daemon is unreachable, the client prints the other fields but no version.
         if version.is_empty() {
             return Err(lines.last().cloned().unwrap_or_else(|| "no output".to_owned()));
         }
+
         engine.rootless = rootless.contains("true") || rootless.contains("rootless");
         // Only systemd's v2 tree can be delegated to users. Otherwise rootless limits are rejected,
         // or ignored with a warning.
-        engine.limits = !engine.rootless || hierarchy == "v2" && cgroups == "systemd";
-        (engine.version, engine.cgroups, engine.store) = (version, cgroups, Some(store.into()));
+        engine.limits = !engine.rootless || hierarchy == "v2" && cgroup_manager == "systemd";
+        (engine.version, engine.cgroup_manager, engine.store) =
+            (version, cgroup_manager, Some(store.into()));
+
         if kind == EngineKind::Podman {
-            let known = INITS.iter().map(PathBuf::from).find(|path| is_executable(path));
-            let named = || ["catatonit", "tini", "dumb-init"].into_iter().find_map(find_on_path);
-            engine.init = known.or_else(named);
-            let told = |what| lines.iter().find_map(|line| line.strip_prefix(what));
-            engine.images = told("images:").map(PathBuf::from);
-            engine.runtime = told("runtime:").map(PathBuf::from);
+            let standard_init =
+                INIT_PATHS.iter().map(PathBuf::from).find(|path| is_executable(path));
+            let init_on_path =
+                || ["catatonit", "tini", "dumb-init"].into_iter().find_map(find_on_path);
+            engine.init = standard_init.or_else(init_on_path);
+            let value_after = |prefix| lines.iter().find_map(|line| line.strip_prefix(prefix));
+            engine.images = value_after("images:").map(PathBuf::from);
+            engine.runtime = value_after("runtime:").map(PathBuf::from);
             engine.cdi_folders = cdi::FOLDERS.map(PathBuf::from).into();
         } else {
             engine.runtime = find_on_path("runc");
@@ -278,22 +288,22 @@ impl ContainerEngine {
     /// features and known vulnerabilities.
     pub fn describe(&self) -> String {
         let root = if self.rootless { "rootless" } else { "as root" };
-        let mut text = format!("{}, {root}, cgroup manager {}", self.name(), self.cgroups);
-        for missing in self.missing() {
+        let mut text = format!("{}, {root}, cgroup manager {}", self.name(), self.cgroup_manager);
+        for feature in self.missing_features() {
             text.push_str("; without ");
-            text.push_str(missing);
+            text.push_str(feature);
         }
-        for leak in &self.vulnerable_runtimes {
-            text.push_str(&format!("; {leak}"));
+        for runtime in &self.vulnerable_runtimes {
+            text.push_str(&format!("; {runtime}"));
         }
-        if let Some(found) = self.rdma_problem(&HostDevices::inspect(self)) {
-            text.push_str(&format!("; {}", found.problem));
+        if let Some(rdma) = self.rdma_problem(&HostDevices::inspect(self)) {
+            text.push_str(&format!("; {}", rdma.problem));
         }
         text
     }
 
     /// Lists the features that containerized stages lack on this host.
-    fn missing(&self) -> impl Iterator<Item = &'static str> {
+    fn missing_features(&self) -> impl Iterator<Item = &'static str> {
         let init = "an init (install catatonit): a stage that does not handle SIGTERM is killed after its grace period";
         let limits = "memory and process limits";
         let lacks_init = self.kind == EngineKind::Podman && self.init.is_none();
@@ -302,7 +312,7 @@ impl ContainerEngine {
 
     /// Returns the name of a worker's container.
     pub(super) fn container(uid: &str) -> String {
-        format!("{NAME}{uid}")
+        format!("{CONTAINER_PREFIX}{uid}")
     }
 
     /// Removes a worker's container, including its processes and anonymous volumes. A missing
@@ -315,9 +325,10 @@ impl ContainerEngine {
             }
             EngineKind::Docker => self.ask(["rm", "--force", "--volumes", &name]),
         };
+
         match removed {
-            Err(EngineError::Refused { said, .. })
-                if said.to_lowercase().contains("no such container") =>
+            Err(EngineError::Refused { output, .. })
+                if output.to_lowercase().contains("no such container") =>
             {
                 Ok(())
             }
@@ -340,7 +351,8 @@ impl ContainerEngine {
         if nix::unistd::geteuid().is_root() {
             return None;
         }
-        let podman = Self::all().into_iter().find(|one| one.kind == EngineKind::Podman)?;
+
+        let podman = Self::all().into_iter().find(|engine| engine.kind == EngineKind::Podman)?;
         let words = ["unshare", "rm", "-rf", "--"].map(OsStr::new);
         let words = words.into_iter().chain([folder.as_os_str()]);
         Some(podman.run_engine_command(REMOVE_TIMEOUT, words).map(drop))
@@ -351,7 +363,8 @@ impl ContainerEngine {
         let filter = format!("label={LABEL}={agent}");
         let format = format!("{MARK}{{{{.Names}}}}");
         let lines = self.ask(["ps", "--all", "--filter", &filter, "--format", &format])?;
-        let names = lines.iter().filter_map(|line| line.strip_prefix(MARK)?.strip_prefix(NAME));
+        let names =
+            lines.iter().filter_map(|line| line.strip_prefix(MARK)?.strip_prefix(CONTAINER_PREFIX));
         Ok(names.map(str::to_owned).collect())
     }
 
@@ -363,24 +376,25 @@ impl ContainerEngine {
         self.run_engine_command(COMMAND_TIMEOUT, arguments)
     }
 
-    /// Runs an engine command with the timeout `limit` and returns its output lines.
+    /// Runs an engine command with the timeout `timeout` and returns its output lines.
     pub(super) fn run_engine_command<A: AsRef<OsStr>>(
         &self,
-        limit: Duration,
+        timeout: Duration,
         arguments: impl IntoIterator<Item = A>,
     ) -> Result<Vec<String>, EngineError> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut lines = Vec::new();
-        let ended = self.run(arguments, |line| {
+        let outcome = self.run(arguments, |line| {
             if !line.is_empty() {
                 lines.push(line.to_owned());
             }
-            match begun.elapsed() < limit {
-                true => ControlFlow::Continue(()),
-                false => ControlFlow::Break(()),
+            if started.elapsed() < timeout {
+                ControlFlow::Continue(())
+            } else {
+                ControlFlow::Break(())
             }
         })?;
-        ended.map(|()| lines)
+        outcome.map(|()| lines)
     }
 
     /// Runs an engine command and passes each output line to `log`, or periodically an empty line
@@ -392,21 +406,24 @@ impl ContainerEngine {
         mut log: impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Result<(), EngineError>, StepError> {
         let arguments: Vec<OsString> =
-            arguments.into_iter().map(|one| one.as_ref().to_owned()).collect();
-        let nothing = File::open("/dev/null").map_err(|source| StepError {
+            arguments.into_iter().map(|argument| argument.as_ref().to_owned()).collect();
+        let dev_null = File::open("/dev/null").map_err(|source| StepError {
             what: "open /dev/null for",
             program: self.program.clone(),
             source,
         })?;
-        let ended = step::run(Command::new(&self.program).args(&arguments), &nothing, &mut log)?;
+        let outcome = step::run(Command::new(&self.program).args(&arguments), &dev_null, &mut log)?;
+
         let command = || {
-            let first = arguments.iter().take(2).map(|one| one.to_string_lossy());
+            let first = arguments.iter().take(2).map(|argument| argument.to_string_lossy());
             let words: Vec<_> = std::iter::once(self.word().into()).chain(first).collect();
             words.join(" ")
         };
-        Ok(match ended {
+        Ok(match outcome {
             StepOutcome::Status(status, _) if status.success() => Ok(()),
-            StepOutcome::Status(_, said) => Err(EngineError::Refused { command: command(), said }),
+            StepOutcome::Status(_, output) => {
+                Err(EngineError::Refused { command: command(), output })
+            }
             StepOutcome::Cancelled => Err(EngineError::Slow { command: command() }),
         })
     }
@@ -422,7 +439,7 @@ impl ContainerEngine {
             version: "28.3.0".into(),
             cdi_folders: vec!["/etc/cdi".into()],
             rootless: false,
-            cgroups: "cgroupfs".into(),
+            cgroup_manager: "cgroupfs".into(),
             limits: true,
             init: None,
             store: None,
@@ -441,8 +458,8 @@ pub(super) fn major_minor(version: &str) -> (u32, u32) {
 }
 
 /// Returns the last non-empty line of a command's output, which is usually the most informative.
-pub(super) fn last_line(said: &str) -> &str {
-    let lines = said.lines().rev().map(str::trim);
+pub(super) fn last_line(output: &str) -> &str {
+    let lines = output.lines().rev().map(str::trim);
     lines.into_iter().find(|line| !line.is_empty()).unwrap_or("no output")
 }
 
@@ -480,12 +497,12 @@ mod tests {
             echo WARNING: something else; echo runyard:$(cat "$0.answer")"#;
         std::fs::write(&program, script).expect("written");
         std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).expect("set");
-        let engine = ContainerEngine::unasked(EngineKind::Docker, program);
-        let told = |answer: &str| {
+        let engine = ContainerEngine::without_info(EngineKind::Docker, program);
+        let engine_from = |answer: &str| {
             std::fs::write(dir.path().join("docker.answer"), answer).expect("written");
             engine.ran_out_of_memory("a-1").expect("it answers")
         };
-        assert!(told("true") && !told("false"));
+        assert!(engine_from("true") && !engine_from("false"));
         assert!(engine.ran_out_of_memory("another").is_err(), "it knows no such container");
     }
 }

@@ -25,10 +25,10 @@ use crate::shim::export;
 
 /// A variable that identifies the stage's process: every stage has it, and no earlier process in
 /// the container does.
-const STAGE: &[u8] = b"RUNYARD_STAGE=";
+const STAGE_VARIABLE: &[u8] = b"RUNYARD_STAGE=";
 /// A script that reads the variables from the given pipe and executes the command. If they cannot
 /// be read, it runs nothing.
-const ENTER: &str = r#"eval "$(cat "$1" || echo exit 125)"; shift; exec "$@""#;
+const ENTRY_SCRIPT: &str = r#"eval "$(cat "$1" || echo exit 125)"; shift; exec "$@""#;
 /// Timeout for the engine to start the command.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to check whether the pipe has a reader.
@@ -65,30 +65,32 @@ pub struct ContainerExec<'a> {
 pub struct ExecProcesses(String);
 
 impl ContainerEngine {
-    /// Builds a command that runs `visit` in a worker's container, with the stage's environment. It
-    /// has the inner command's standard streams and exit code. `client` is the complete environment
+    /// Builds a command that runs `exec` in a worker's container, with the stage's environment. It
+    /// has the inner command's standard streams and exit code. `client_env` is the complete environment
     /// of the engine's client.
     pub fn exec(
         &self,
-        visit: &ContainerExec<'_>,
-        client: Vec<(OsString, OsString)>,
+        exec: &ContainerExec<'_>,
+        client_env: Vec<(OsString, OsString)>,
     ) -> io::Result<(Command, ExecProcesses)> {
         static COUNT: AtomicU64 = AtomicU64::new(0);
         let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let door = visit.doors.join(&name);
-        create_env_fifo(&door, visit.user, variables(visit))?;
-        let visitors = ExecProcesses(format!("{}{name}/", ExecProcesses::of(visit.agent).0));
+        let fifo = exec.doors.join(&name);
+        create_env_fifo(&fifo, exec.user, export_script(exec))?;
+
+        let session_processes =
+            ExecProcesses(format!("{}{name}/", ExecProcesses::of(exec.agent).0));
         let mut command = Command::new(self.program());
-        command.args(["exec", "--interactive"]).env_clear().envs(client);
-        if visit.has_terminal {
+        command.args(["exec", "--interactive"]).env_clear().envs(client_env);
+        if exec.has_terminal {
             command.arg("--tty");
         }
         // Clear the stage's marker variable, so that signals for the stage do not reach the exec
         // session.
-        command.arg(format!("--env={MARK}=")).arg(format!("--env={VISIT}={}", visitors.0));
-        command.arg("--workdir").arg(visit.cwd).arg(Self::container(visit.uid));
-        command.args(["/bin/sh", "-c", ENTER, "sh"]).arg(door).args(visit.argv);
-        Ok((command, visitors))
+        command.arg(format!("--env={MARK}=")).arg(format!("--env={VISIT}={}", session_processes.0));
+        command.arg("--workdir").arg(exec.cwd).arg(Self::container(exec.uid));
+        command.args(["/bin/sh", "-c", ENTRY_SCRIPT, "sh"]).arg(fifo).args(exec.argv);
+        Ok((command, session_processes))
     }
 }
 
@@ -114,45 +116,47 @@ impl ExecProcesses {
     }
 }
 
-/// Creates a named pipe at `door` that delivers `text` to its first reader. Only its owner (`user`,
+/// Creates a named pipe at `fifo` that delivers `text` to its first reader. Only its owner (`user`,
 /// if given) and root can read it.
-fn create_env_fifo(door: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result<()> {
+fn create_env_fifo(fifo: &Path, user: Option<(u32, u32)>, text: Vec<u8>) -> io::Result<()> {
     // An earlier agent with the same PID may have left a pipe of this name.
-    let _ = std::fs::remove_file(door);
-    nix::unistd::mkfifo(door, Mode::S_IRUSR | Mode::S_IWUSR)?;
+    let _ = std::fs::remove_file(fifo);
+    nix::unistd::mkfifo(fifo, Mode::S_IRUSR | Mode::S_IWUSR)?;
     if let Some((uid, gid)) = user {
-        std::os::unix::fs::chown(door, Some(uid), Some(gid))?;
+        std::os::unix::fs::chown(fifo, Some(uid), Some(gid))?;
     }
-    let door = door.to_owned();
-    let give = move || {
-        if let Err(error) = hand_over(&door, text) {
+
+    let fifo = fifo.to_owned();
+    let deliver = move || {
+        if let Err(error) = write_and_wipe(&fifo, text) {
             // The command at the other end reports the failure too.
             tracing::warn!(%error, "failed to pass environment variables to command in container");
         }
-        let _ = std::fs::remove_file(&door);
+        let _ = std::fs::remove_file(&fifo);
     };
-    std::thread::Builder::new().name("variables".to_owned()).spawn(give).map(drop)
+    std::thread::Builder::new().name("variables".to_owned()).spawn(deliver).map(drop)
 }
 
-fn hand_over(door: &Path, mut text: Vec<u8>) -> io::Result<()> {
-    let given = wait_for_fifo_reader(door).and_then(|mut pipe| pipe.write_all(&text));
+fn write_and_wipe(fifo: &Path, mut text: Vec<u8>) -> io::Result<()> {
+    let written = wait_for_fifo_reader(fifo).and_then(|mut pipe| pipe.write_all(&text));
     text.fill(0);
     std::hint::black_box(&mut text);
-    given
+    written
 }
 
-fn wait_for_fifo_reader(door: &Path) -> io::Result<File> {
-    let until = Instant::now() + START_TIMEOUT;
+fn wait_for_fifo_reader(fifo: &Path) -> io::Result<File> {
+    let deadline = Instant::now() + START_TIMEOUT;
     // A blocking open could wait forever.
     let flags = OFlag::O_NONBLOCK.bits();
     loop {
-        match OpenOptions::new().write(true).custom_flags(flags).open(door) {
+        match OpenOptions::new().write(true).custom_flags(flags).open(fifo) {
             Ok(pipe) => {
                 fcntl(&pipe, FcntlArg::F_SETFL(OFlag::empty()))?;
                 return Ok(pipe);
             }
             Err(error)
-                if error.raw_os_error() == Some(Errno::ENXIO as i32) && Instant::now() < until =>
+                if error.raw_os_error() == Some(Errno::ENXIO as i32)
+                    && Instant::now() < deadline =>
             {
                 std::thread::sleep(POLL_INTERVAL);
             }
@@ -162,37 +166,38 @@ fn wait_for_fifo_reader(door: &Path) -> io::Result<File> {
 }
 
 /// Returns the stage's variables and the command's own as shell `export` lines.
-fn variables(visit: &ContainerExec<'_>) -> Vec<u8> {
+fn export_script(exec: &ContainerExec<'_>) -> Vec<u8> {
     let mut text = Vec::new();
-    let of_stage = of_stage(visit.uid);
-    let pairs = of_stage.split(|byte| *byte == 0).filter_map(|pair| {
-        let at = pair.iter().position(|byte| *byte == b'=')?;
-        Some((&pair[..at], &pair[at + 1..]))
+    let stage_environ = stage_environ(exec.uid);
+    let pairs = stage_environ.split(|byte| *byte == 0).filter_map(|pair| {
+        let equals = pair.iter().position(|byte| *byte == b'=')?;
+        Some((&pair[..equals], &pair[equals + 1..]))
     });
-    let own = visit.env.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
-    for (name, value) in pairs.chain(own) {
+    let overrides = exec.env.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+
+    for (name, value) in pairs.chain(overrides) {
         // An invalid name would make the shell exit. The exec session also keeps its own marker
         // variables.
-        if is_name(name) && name != MARK.as_bytes() && name != VISIT.as_bytes() {
+        if is_variable_name(name) && name != MARK.as_bytes() && name != VISIT.as_bytes() {
             export(&mut text, name, value);
         }
     }
     text
 }
 
-fn is_name(name: &[u8]) -> bool {
+fn is_variable_name(name: &[u8]) -> bool {
     name.first().is_some_and(|first| !first.is_ascii_digit())
         && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
 /// Reads the environment of the stage in a worker's container from `/proc`, because the engine does
 /// not know it.
-fn of_stage(uid: &str) -> Vec<u8> {
-    let pids = processes::leftover_processes(uid, &[]).into_iter().map(|one| one.pid);
-    let mut read = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
+fn stage_environ(uid: &str) -> Vec<u8> {
+    let pids = processes::leftover_processes(uid, &[]).into_iter().map(|process| process.pid);
+    let mut environs = pids.filter_map(|pid| std::fs::read(format!("/proc/{pid}/environ")).ok());
     let is_stage =
-        |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE));
-    read.find(is_stage).unwrap_or_default()
+        |environ: &Vec<u8>| environ.split(|b| *b == 0).any(|pair| pair.starts_with(STAGE_VARIABLE));
+    environs.find(is_stage).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -208,7 +213,7 @@ mod tests {
         let argv =
             ["/bin/sh", "-c", "printf '%s|' \"$HF_TOKEN\" \"$LD_PRELOAD_\" \"$1\"", "0", "a b"];
         let argv = argv.map(str::to_owned);
-        let visit = ContainerExec {
+        let exec = ContainerExec {
             uid: "nobody",
             agent: "me",
             doors: doors.path(),
@@ -220,14 +225,15 @@ mod tests {
         };
         let client = vec![("PATH".into(), "/usr/bin:/bin".into())];
         let (command, _) = ContainerEngine::fake_engine(EngineKind::Podman)
-            .exec(&visit, client)
+            .exec(&exec, client)
             .expect("a command");
         let words: Vec<_> = command.get_args().map(ToOwned::to_owned).collect();
         let seen = |word: &OsString| word.to_string_lossy().into_owned();
         assert!(!words.iter().any(|word| seen(word).contains("secret")), "{words:?}");
         assert!(words.contains(&"--env=RUNYARD_WORKER=".into()), "{words:?}");
-        let own: Vec<_> = command.get_envs().map(|(name, value)| (name.to_str(), value)).collect();
-        assert_eq!(own, [(Some("PATH"), Some(std::ffi::OsStr::new("/usr/bin:/bin")))]);
+        let client_env: Vec<_> =
+            command.get_envs().map(|(name, value)| (name.to_str(), value)).collect();
+        assert_eq!(client_env, [(Some("PATH"), Some(std::ffi::OsStr::new("/usr/bin:/bin")))]);
 
         // Run the part of the command that the engine would start in the container.
         let at = words.iter().position(|word| word == "runyard-nobody").expect("the container");
@@ -239,23 +245,23 @@ mod tests {
     fn exec_processes_are_killed_at_session_end_and_agent_start() {
         use std::os::unix::process::ExitStatusExt as _;
         let agent = format!("test-{}", std::process::id());
-        let visit = |name: &str| {
+        let exec = |name: &str| {
             let mut command = Command::new("sleep");
             command.arg("60").env(VISIT, format!("{agent}/{name}/")).spawn().expect("it runs")
         };
-        let (mut one, mut other) = (visit("1-1"), visit("1-10"));
+        let (mut first, mut second) = (exec("1-1"), exec("1-10"));
         // A process's environment appears in `/proc` only after it has called exec.
         let is_ready = |pid: u32| {
             let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
             environ.windows(agent.len()).any(|part| part == agent.as_bytes())
         };
-        while !is_ready(one.id()) || !is_ready(other.id()) {
+        while !is_ready(first.id()) || !is_ready(second.id()) {
             std::thread::sleep(POLL_INTERVAL);
         }
         ExecProcesses(format!("{agent}/1-1/")).signal(Signal::SIGKILL);
-        assert_eq!(one.wait().expect("waited").signal(), Some(9));
-        assert!(other.try_wait().expect("looked").is_none(), "it is of another visit");
+        assert_eq!(first.wait().expect("waited").signal(), Some(9));
+        assert!(second.try_wait().expect("looked").is_none(), "it is of another visit");
         ExecProcesses::of(&agent).signal(Signal::SIGKILL);
-        assert_eq!(other.wait().expect("waited").signal(), Some(9));
+        assert_eq!(second.wait().expect("waited").signal(), Some(9));
     }
 }

@@ -35,6 +35,7 @@ impl ContainerEngine {
         if gpus.is_empty() {
             return Ok(vec![NO_OTHER_GPUS.to_owned()]);
         }
+
         match self.gpu_support(host, gpus) {
             GpuSupport { request: None, problem: Some(problem) } => Err(problem),
             // The value is parsed as CSV, so a list needs quotes.
@@ -75,15 +76,16 @@ impl ContainerEngine {
             GpuSupport { request: Some(GpuRequest::DockerGpus), .. } => {
                 "restart Docker, and check that `docker run --gpus all` works".to_owned()
             }
-            _ => format!("after a change of driver or GPUs, {}", self.generate_advice()),
+            _ => format!("after a change of driver or GPUs, {}", self.cdi_generate_advice()),
         }
     }
 
     fn gpu_support(&self, host: &HostDevices, gpus: &[String]) -> GpuSupport {
-        let works = |request| GpuSupport { request: Some(request), problem: None };
-        let Some(problem) = self.cdi_problem(host, gpus) else { return works(GpuRequest::Cdi) };
+        let supported = |request| GpuSupport { request: Some(request), problem: None };
+        let Some(problem) = self.cdi_problem(host, gpus) else { return supported(GpuRequest::Cdi) };
+
         let request = match self.kind {
-            EngineKind::Docker if host.has_gpu_hook => return works(GpuRequest::DockerGpus),
+            EngineKind::Docker if host.has_gpu_hook => return supported(GpuRequest::DockerGpus),
             EngineKind::Docker if self.cdi_folders.is_empty() => Some(GpuRequest::DockerGpus),
             _ => (self.has_cdi() && host.cdi_specs.is_empty()).then_some(GpuRequest::Cdi),
         };
@@ -91,8 +93,10 @@ impl ContainerEngine {
     }
 
     fn cdi_problem(&self, host: &HostDevices, gpus: &[String]) -> Option<HostProblem> {
-        let (name, generate) = (self.name(), self.generate_advice());
-        let found = |problem: String, remedy: String| Some(HostProblem { problem, remedy });
+        let name = self.name();
+        let advice = self.cdi_generate_advice();
+        let problem_with = |problem: String, remedy: String| Some(HostProblem { problem, remedy });
+
         if !self.has_cdi() {
             let remedy = match self.kind {
                 EngineKind::Podman => {
@@ -102,35 +106,41 @@ impl ContainerEngine {
                     "install the NVIDIA Container Toolkit for `--gpus`, and restart Docker"
                 }
             };
-            return found(format!("{name} has no CDI support"), remedy.to_owned());
+            return problem_with(format!("{name} has no CDI support"), remedy.to_owned());
         }
+
         if host.cdi_specs.is_empty() {
             let folders: Vec<_> =
-                self.cdi_folders.iter().map(|one| one.to_string_lossy()).collect();
-            return found(
+                self.cdi_folders.iter().map(|folder| folder.to_string_lossy()).collect();
+            return problem_with(
                 format!("no CDI specification for {GPU_KIND} in {}", folders.join(" or ")),
-                generate,
+                advice,
             );
         }
+
         let (readable, too_new): (Vec<&GpuCdiSpec>, Vec<&GpuCdiSpec>) = host
             .cdi_specs
             .iter()
             .partition(|spec| self.reads_cdi_0_7() || major_minor(&spec.version) < (0, 7));
-        let names = || readable.iter().flat_map(|spec| &spec.names);
-        let missing = match gpus {
-            [] => (!names().any(|name| name.starts_with("GPU-") || name.starts_with("MIG-")))
-                .then_some("any GPU"),
-            _ => gpus.iter().find(|gpu| !names().any(|name| name == *gpu)).map(String::as_str),
+        let device_names = || readable.iter().flat_map(|spec| &spec.names);
+        let missing_gpu = match gpus {
+            [] => (!device_names()
+                .any(|name| name.starts_with("GPU-") || name.starts_with("MIG-")))
+            .then_some("any GPU"),
+            _ => {
+                gpus.iter().find(|gpu| !device_names().any(|name| name == *gpu)).map(String::as_str)
+            }
         }?;
+
         match too_new.first() {
-            Some(GpuCdiSpec { path, version, .. }) => found(
+            Some(GpuCdiSpec { path, version, .. }) => problem_with(
                 format!("{name} cannot read {}, which has CDI version {version}", path.display()),
-                generate,
+                advice,
             ),
             // An index is no substitute: in an outdated file it may denote another stage's GPU.
-            None => found(
-                format!("no CDI specification names {missing} by its UUID"),
-                format!("with NVIDIA Container Toolkit 1.15 or newer, {generate}"),
+            None => problem_with(
+                format!("no CDI specification names {missing_gpu} by its UUID"),
+                format!("with NVIDIA Container Toolkit 1.15 or newer, {advice}"),
             ),
         }
     }
@@ -147,13 +157,14 @@ impl ContainerEngine {
         self.is_at_least(if self.kind == EngineKind::Podman { (5, 1) } else { (26, 1) })
     }
 
-    fn generate_advice(&self) -> String {
-        let run = "run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` as root";
-        match self.reads_cdi_0_7() {
-            true => run.to_owned(),
-            false => format!(
-                "{run}, adding `--feature-flag no-additional-gids-for-device-nodes` for toolkit 1.19.1 or newer"
-            ),
+    fn cdi_generate_advice(&self) -> String {
+        let advice = "run `nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml` as root";
+        if self.reads_cdi_0_7() {
+            advice.to_owned()
+        } else {
+            format!(
+                "{advice}, adding `--feature-flag no-additional-gids-for-device-nodes` for toolkit 1.19.1 or newer"
+            )
         }
     }
 }

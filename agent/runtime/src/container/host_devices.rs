@@ -45,11 +45,12 @@ pub(super) struct HostDevices {
 impl HostDevices {
     /// Inspects this host. Blocks briefly.
     pub(super) fn inspect(engine: &ContainerEngine) -> Self {
-        let opens = |path: &PathBuf| {
+        let can_open = |path: &PathBuf| {
             !engine.rootless || access(path, AccessFlags::R_OK | AccessFlags::W_OK).is_ok()
         };
         let (rdma, rdma_denied) =
-            rdma_devices(Path::new("/dev/infiniband")).into_iter().partition(opens);
+            rdma_devices(Path::new("/dev/infiniband")).into_iter().partition(can_open);
+
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         Self {
             cdi_specs: cdi::gpu_specs(&engine.cdi_folders),
@@ -66,15 +67,16 @@ impl HostDevices {
 /// Returns the device files for RDMA traffic in `folder`. Those that manage the fabric (`umad`,
 /// `issm`) are left out.
 fn rdma_devices(folder: &Path) -> Vec<PathBuf> {
-    let is_wanted = |path: &PathBuf| {
+    let is_rdma_device = |path: &PathBuf| {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         (name.starts_with("uverbs") || name == "rdma_cm")
             && path.metadata().is_ok_and(|meta| meta.file_type().is_char_device())
     };
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut found: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_wanted).collect();
-    found.sort();
-    found
+    let mut devices: Vec<PathBuf> =
+        entries.map(|entry| entry.path()).filter(is_rdma_device).collect();
+    devices.sort();
+    devices
 }
 
 /// Returns whether root may raise hard limits here, which it often may not inside a container.

@@ -12,7 +12,7 @@ use super::engine::{ContainerEngine, EngineError, EngineKind, MARK, last_line};
 
 /// An inspect template that prints an image's working directory, a space, and the words of its
 /// command. Each is hex-encoded because it may contain any byte.
-const PROGRAM: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
+const ENTRYPOINT_TEMPLATE: &str = r#"{{printf "%x" .Config.WorkingDir}} {{range .Config.Entrypoint}}{{printf "%x," .}}{{end}}{{range .Config.Cmd}}{{printf "%x," .}}{{end}}"#;
 
 /// Timeout for querying an image's size.
 pub const IMAGE_SIZE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,7 +33,7 @@ pub enum ImagePullError {
     /// do not exist.
     #[error(
         "{registry} denied access to image {image}: it does not exist or is private; if it is private, run \
-         `{program} login {registry}` on this node as the agent's user ({said})"
+         `{program} login {registry}` on this node as the agent's user ({message})"
     )]
     Denied {
         /// The image.
@@ -43,21 +43,21 @@ pub enum ImagePullError {
         /// The engine: podman or docker.
         program: &'static str,
         /// The engine's error message.
-        said: String,
+        message: String,
     },
     /// The registry has no such image.
-    #[error("image {image} not found in {registry} ({said})")]
+    #[error("image {image} not found in {registry} ({message})")]
     Unknown {
         /// The image.
         image: String,
         /// The registry that was queried.
         registry: String,
         /// The engine's error message.
-        said: String,
+        message: String,
     },
     /// The node has no free disk space for the image.
     #[error(
-        "not enough disk space on this node for image {image} ({said}); `{program} image prune --all` \
+        "not enough disk space on this node for image {image} ({message}); `{program} image prune --all` \
          removes unused images"
     )]
     Full {
@@ -66,17 +66,17 @@ pub enum ImagePullError {
         /// The engine: podman or docker.
         program: &'static str,
         /// The engine's error message.
-        said: String,
+        message: String,
     },
     /// Any other failure, such as an unreachable registry.
-    #[error("failed to get image {image} from {registry}: {said}")]
+    #[error("failed to get image {image} from {registry}: {message}")]
     Failed {
         /// The image.
         image: String,
         /// The registry that was queried.
         registry: String,
         /// The engine's error message.
-        said: String,
+        message: String,
     },
     /// The pull was cancelled.
     #[error("the pull of image {image} was cancelled")]
@@ -104,32 +104,33 @@ impl ContainerEngine {
     /// Returns whether the image is present on this node. Blocks.
     pub fn has_image(&self, image: &ImageRef) -> bool {
         let image = image.to_string();
-        let found = match self.kind {
+        let result = match self.kind {
             EngineKind::Podman => self.ask(["image", "exists", &image]),
             EngineKind::Docker => self.ask(["image", "inspect", "--format", ".", &image]),
         };
-        found.is_ok()
+        result.is_ok()
     }
 
     /// Returns an image's size in bytes, or `None` if it is not on this node. Blocks for at most
     /// [`IMAGE_SIZE_TIMEOUT`].
     pub fn image_bytes(&self, image: &ImageRef) -> Result<Option<u64>, ImagePullError> {
         let name = image.to_string();
-        let asked = ["image", "inspect", "--format", "{{.Size}}", &name];
-        let lines = match self.run_engine_command(IMAGE_SIZE_TIMEOUT, asked) {
+        let arguments = ["image", "inspect", "--format", "{{.Size}}", &name];
+        let lines = match self.run_engine_command(IMAGE_SIZE_TIMEOUT, arguments) {
             Ok(lines) => lines,
             Err(error) => {
-                return match self.why(image, &error) {
+                return match self.classify_error(image, &error) {
                     ImagePullError::Unknown { .. } => Ok(None),
                     other => Err(other),
                 };
             }
         };
+
         let bytes = lines.iter().find_map(|line| line.trim().parse().ok());
         bytes.map(Some).ok_or_else(|| ImagePullError::Failed {
             image: name,
             registry: image.registry().to_owned(),
-            said: "cannot read the image size".to_owned(),
+            message: "cannot read the image size".to_owned(),
         })
     }
 
@@ -140,14 +141,15 @@ impl ContainerEngine {
 
     /// Returns the default command of an image that is present on this node. Blocks.
     pub fn program_of(&self, image: &ImageRef) -> Result<ImageEntrypoint, ImagePullError> {
-        let format = format!("{MARK}{PROGRAM}");
-        let told = self.ask(["image", "inspect", "--format", &format, &image.to_string()]);
-        let lines = told.map_err(|error| self.why(image, &error))?;
-        let found = lines.iter().find_map(|line| program(line.strip_prefix(MARK)?));
-        found.ok_or_else(|| ImagePullError::Failed {
+        let format = format!("{MARK}{ENTRYPOINT_TEMPLATE}");
+        let output = self.ask(["image", "inspect", "--format", &format, &image.to_string()]);
+        let lines = output.map_err(|error| self.classify_error(image, &error))?;
+
+        let entrypoint = lines.iter().find_map(|line| parse_entrypoint(line.strip_prefix(MARK)?));
+        entrypoint.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
-            said: "cannot read the image's default command".to_owned(),
+            message: "cannot read the image's default command".to_owned(),
         })
     }
 
@@ -166,7 +168,7 @@ impl ContainerEngine {
             Ok(Err(EngineError::Slow { .. })) => {
                 Err(ImagePullError::Cancelled { image: image.to_string() })
             }
-            Ok(Err(error)) | Err(error) => Err(self.why(image, &error)),
+            Ok(Err(error)) | Err(error) => Err(self.classify_error(image, &error)),
         }
     }
 
@@ -180,7 +182,8 @@ impl ContainerEngine {
         if let Some(digest) = image.digest() {
             return Ok(digest);
         }
-        let asked = match (self.kind, image.registry()) {
+
+        let output = match (self.kind, image.registry()) {
             (EngineKind::Podman, "localhost") => self.local_digest(image),
             (EngineKind::Podman, _) => self.remote_digest(image),
             // Docker has no quick way to query a registry, so pull the image.
@@ -189,18 +192,19 @@ impl ContainerEngine {
                 self.local_digest(image)
             }
         };
-        let lines = asked.map_err(|error| self.why(image, &error))?;
+        let lines = output.map_err(|error| self.classify_error(image, &error))?;
+
         let digest = lines.iter().find_map(|line| match self.kind {
             EngineKind::Podman => {
                 let (_, rest) = line.split_once("sha256:")?;
                 Digest::parse(rest.get(..64)?).ok()
             }
-            EngineKind::Docker => in_repository(image, line),
+            EngineKind::Docker => repository_digest(image, line),
         });
         digest.ok_or_else(|| ImagePullError::Failed {
             image: image.to_string(),
             registry: image.registry().to_owned(),
-            said: "the image has no digest".to_owned(),
+            message: "the image has no digest".to_owned(),
         })
     }
 
@@ -218,57 +222,59 @@ impl ContainerEngine {
         let list = format!("localhost/runyard-question:{}", nix::unistd::gettid());
         // An interrupted query may have left a list with this name.
         let _ = self.ask(["manifest", "rm", &list]);
-        let told = self
+        let output = self
             .ask(["manifest", "create", &list, &format!("docker://{image}")])
             .and_then(|_| self.ask(["manifest", "inspect", &list]));
         let _ = self.ask(["manifest", "rm", &list]);
-        told
+        output
     }
 
     /// Classifies an engine error as an `ImagePullError`.
-    fn why(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
-        let said = match error {
-            EngineError::Refused { said, .. } => last_line(said).to_owned(),
+    fn classify_error(&self, image: &ImageRef, error: &EngineError) -> ImagePullError {
+        let message = match error {
+            EngineError::Refused { output, .. } => last_line(output).to_owned(),
             other => other.to_string(),
         };
-        let (registry, program) = (image.registry().to_owned(), self.word());
+        let registry = image.registry().to_owned();
+        let program = self.word();
         let image = image.to_string();
-        let words = said.to_lowercase();
-        let has = |any: &[&str]| any.iter().any(|word| words.contains(word));
-        if has(&["no space left", "disk quota"]) {
-            ImagePullError::Full { image, program, said }
-        } else if has(&["unauthorized", "denied", "authentication required"]) {
-            ImagePullError::Denied { image, registry, program, said }
-        } else if has(&[
+
+        let lowercase = message.to_lowercase();
+        let mentions = |phrases: &[&str]| phrases.iter().any(|phrase| lowercase.contains(phrase));
+        if mentions(&["no space left", "disk quota"]) {
+            ImagePullError::Full { image, program, message }
+        } else if mentions(&["unauthorized", "denied", "authentication required"]) {
+            ImagePullError::Denied { image, registry, program, message }
+        } else if mentions(&[
             "manifest unknown",
             "name unknown",
             "not found",
             "no such image",
             "image not known",
         ]) {
-            ImagePullError::Unknown { image, registry, said }
+            ImagePullError::Unknown { image, registry, message }
         } else {
-            ImagePullError::Failed { image, registry, said }
+            ImagePullError::Failed { image, registry, message }
         }
     }
 }
 
-/// Parses the output of the [`PROGRAM`] template.
-fn program(line: &str) -> Option<ImageEntrypoint> {
-    let word = |digits: &str| Some(OsString::from_vec(hex::decode(digits).ok()?));
+/// Parses the output of the [`ENTRYPOINT_TEMPLATE`] template.
+fn parse_entrypoint(line: &str) -> Option<ImageEntrypoint> {
+    let decode = |digits: &str| Some(OsString::from_vec(hex::decode(digits).ok()?));
     let (cwd, words) = line.split_once(' ')?;
-    let cwd = word(cwd).filter(|cwd| !cwd.is_empty()).unwrap_or_else(|| "/".into());
+    let cwd = decode(cwd).filter(|cwd| !cwd.is_empty()).unwrap_or_else(|| "/".into());
     // Each word ends with a comma.
-    let argv = words.split_terminator(',').map(word).collect::<Option<_>>()?;
+    let argv = words.split_terminator(',').map(decode).collect::<Option<_>>()?;
     Some(ImageEntrypoint { argv, cwd: cwd.into() })
 }
 
 /// Returns the digest from one of docker's `RepoDigests` entries if it belongs to the same
 /// repository as `image`. An image may have been pulled from several repositories, and one
 /// repository's digest may not resolve in another.
-fn in_repository(image: &ImageRef, known: &str) -> Option<Digest> {
-    let known = ImageRef::parse(known.trim()).ok()?;
-    known.digest().filter(|digest| image.at(*digest) == known)
+fn repository_digest(image: &ImageRef, entry: &str) -> Option<Digest> {
+    let entry = ImageRef::parse(entry.trim()).ok()?;
+    entry.digest().filter(|digest| image.at(*digest) == entry)
 }
 
 #[cfg(test)]
@@ -278,27 +284,27 @@ mod tests {
     #[test]
     fn image_entrypoint_is_parsed_into_argv_and_cwd() {
         let read = |line: &str| {
-            let ImageEntrypoint { argv, cwd } = program(line).expect("a command");
+            let ImageEntrypoint { argv, cwd } = parse_entrypoint(line).expect("a command");
             let argv: Vec<_> =
                 argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
             (cwd.to_string_lossy().into_owned(), argv)
         };
         let words = ["sh", "-c", "", "a, b\n"].map(hex::encode).join(",");
-        let said = read(&format!("{} {words},", hex::encode("/app")));
-        assert_eq!(said, ("/app".into(), ["sh", "-c", "", "a, b\n"].map(String::from).to_vec()));
+        let message = read(&format!("{} {words},", hex::encode("/app")));
+        assert_eq!(message, ("/app".into(), ["sh", "-c", "", "a, b\n"].map(String::from).to_vec()));
         assert_eq!(read(" "), ("/".into(), Vec::new()), "an image may say nothing");
-        assert_eq!(program("/app xyz,"), None);
+        assert_eq!(parse_entrypoint("/app xyz,"), None);
     }
 
     #[test]
     fn image_digest_must_match_its_repository() {
         let digest = Digest::of(b"manifest");
-        let known = |repository: &str| format!("{repository}@sha256:{digest}");
+        let entry = |repository: &str| format!("{repository}@sha256:{digest}");
         let image = |name| ImageRef::parse(name).expect("an image");
         let (python, mirrored) = (image("python:3.12"), image("ghcr.io/org/python:3.12"));
-        assert_eq!(in_repository(&python, &known("python")), Some(digest));
-        assert_eq!(in_repository(&python, &known("ghcr.io/org/python")), None);
-        assert_eq!(in_repository(&mirrored, &known("ghcr.io/org/python")), Some(digest));
-        assert_eq!(in_repository(&mirrored, "WARNING: something else"), None);
+        assert_eq!(repository_digest(&python, &entry("python")), Some(digest));
+        assert_eq!(repository_digest(&python, &entry("ghcr.io/org/python")), None);
+        assert_eq!(repository_digest(&mirrored, &entry("ghcr.io/org/python")), Some(digest));
+        assert_eq!(repository_digest(&mirrored, "WARNING: something else"), None);
     }
 }

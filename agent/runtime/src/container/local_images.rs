@@ -17,7 +17,14 @@ type FileStamp = (u64, i64, i64, u64);
 /// Caches the digests of local images until any image on this host changes. Querying podman costs a
 /// fifth of a container's start time.
 #[derive(Debug, Default)]
-pub struct LocalImageCache(Mutex<(Option<FileStamp>, BTreeMap<ImageRef, Digest>)>);
+pub struct LocalImageCache(Mutex<StampedDigests>);
+
+#[derive(Debug, Default)]
+struct StampedDigests {
+    /// The state of the image store for which the digests are valid.
+    stamp: Option<FileStamp>,
+    digests: BTreeMap<ImageRef, Digest>,
+}
 
 impl LocalImageCache {
     /// Returns the result of [`ContainerEngine::digest`], from the cache if possible. Blocks.
@@ -29,23 +36,26 @@ impl LocalImageCache {
     ) -> Result<Digest, ImagePullError> {
         // Cache only local images, because a registry may have moved the tag. Take the stamp before
         // the query, so that a concurrent change invalidates the result.
-        let written =
-            if image.registry() == "localhost" { engine.image_store_stamp() } else { None };
-        if written.is_none() {
+        let stamp = if image.registry() == "localhost" { engine.image_store_stamp() } else { None };
+        if stamp.is_none() {
             return engine.digest(image, log);
         }
+
         {
-            let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-            if let (true, Some(digest)) = (known.0 == written, known.1.get(image)) {
+            let cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if cache.stamp == stamp
+                && let Some(digest) = cache.digests.get(image)
+            {
                 return Ok(*digest);
             }
         }
+
         let digest = engine.digest(image, log)?;
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.0 != written {
-            *known = (written, BTreeMap::new());
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.stamp != stamp {
+            *cache = StampedDigests { stamp, digests: BTreeMap::new() };
         }
-        known.1.insert(image.clone(), digest);
+        cache.digests.insert(image.clone(), digest);
         Ok(digest)
     }
 }
@@ -54,8 +64,8 @@ impl ContainerEngine {
     /// Returns a stamp that changes whenever a local image is created, tagged or removed. Returns
     /// `None` if that cannot be detected.
     fn image_store_stamp(&self) -> Option<FileStamp> {
-        let file = self.images.as_ref()?.metadata().ok()?;
-        Some((file.ino(), file.mtime(), file.mtime_nsec(), file.size()))
+        let metadata = self.images.as_ref()?.metadata().ok()?;
+        Some((metadata.ino(), metadata.mtime(), metadata.mtime_nsec(), metadata.size()))
     }
 }
 

@@ -15,12 +15,14 @@ impl ContainerEngine {
         has_host_network: bool,
         has_gpus: bool,
     ) -> Vec<String> {
-        let devices = host.rdma.iter().filter(|_| has_host_network);
-        let mut options: Vec<_> =
-            devices.map(|path| format!("--device={}", path.display())).collect();
+        let mut options = Vec::new();
+        if has_host_network {
+            options.extend(host.rdma.iter().map(|path| format!("--device={}", path.display())));
+        }
         if options.is_empty() && !has_gpus {
             return options;
         }
+
         // In a user namespace, the capability has no effect on the limit.
         if !options.is_empty() && !self.rootless {
             options.push("--cap-add=IPC_LOCK".to_owned());
@@ -41,6 +43,7 @@ impl ContainerEngine {
                 remedy: "give the agent's user read and write access to /dev/infiniband".into(),
             });
         }
+
         let limit = match self.kind {
             _ if host.rdma.is_empty() => return None,
             EngineKind::Podman if host.memlock_bytes == u64::MAX => return None,

@@ -30,24 +30,25 @@ impl ContainerEngine {
     }
 
     fn check_start_on(&self, host: &HostDevices, gpus: &[String]) -> ContainerStartCheck {
-        let tried = self.try_start(host, gpus);
-        let started = tried == Ok(true);
-        let problems = tried.err().into_iter().chain(self.rdma_problem(host)).collect();
+        let outcome = self.try_start(host, gpus);
+        let started = outcome == Ok(true);
+        let problems = outcome.err().into_iter().chain(self.rdma_problem(host)).collect();
         ContainerStartCheck { started, problems }
     }
 
     /// Returns whether a container ran. Having no image is a problem only with GPUs.
     fn try_start(&self, host: &HostDevices, gpus: &[String]) -> Result<bool, HostProblem> {
-        let without_gpus = |found: HostProblem| HostProblem {
-            problem: format!("no GPU support: {}", found.problem),
-            remedy: format!("if stages with `image:` use GPUs, {}", found.remedy),
+        let no_gpu_support = |cause: HostProblem| HostProblem {
+            problem: format!("no GPU support: {}", cause.problem),
+            remedy: format!("if stages with `image:` use GPUs, {}", cause.remedy),
         };
-        let mut options = self.gpu_options(host, gpus).map_err(without_gpus)?;
+        let mut options = self.gpu_options(host, gpus).map_err(no_gpu_support)?;
         options.extend(self.rdma_options(host, true, !gpus.is_empty()));
+
         let engine = self.word();
         match self.start_any_image(&options) {
             Ok(false) if !gpus.is_empty() => Err(match self.gpu_problem(host, gpus) {
-                Some(found) => without_gpus(found),
+                Some(cause) => no_gpu_support(cause),
                 None => HostProblem {
                     problem: "GPUs in containers are untested: this host has no image with a shell"
                         .into(),
@@ -58,8 +59,8 @@ impl ContainerEngine {
             }),
             Ok(started) => Ok(started),
             Err(error) => {
-                let why = match &error {
-                    EngineError::Refused { said, .. } => error_line(said).to_owned(),
+                let reason = match &error {
+                    EngineError::Refused { output, .. } => error_line(output).to_owned(),
                     other => other.to_string(),
                 };
                 let remedy = match gpus {
@@ -67,7 +68,7 @@ impl ContainerEngine {
                     _ => self.gpu_remedy(host, gpus),
                 };
                 Err(HostProblem {
-                    problem: format!("a test container failed to start: {why}"),
+                    problem: format!("a test container failed to start: {reason}"),
                     remedy,
                 })
             }
@@ -76,26 +77,28 @@ impl ContainerEngine {
 
     /// Runs a container from the newest local image with a shell. Returns `false` if there is none.
     fn start_any_image(&self, options: &[String]) -> Result<bool, EngineError> {
-        static CHECKS: AtomicU32 = AtomicU32::new(0);
-        let begun = Instant::now();
+        static NEXT_CHECK: AtomicU32 = AtomicU32::new(0);
+        let started = Instant::now();
         let format = format!("{MARK}{{{{.ID}}}}");
-        let listed = self.run_engine_command(TIMEOUT, ["images", "--format", &format])?;
+        let listing = self.run_engine_command(TIMEOUT, ["images", "--format", &format])?;
         let mut images: Vec<&str> =
-            listed.iter().filter_map(|line| line.strip_prefix(MARK)).collect();
+            listing.iter().filter_map(|line| line.strip_prefix(MARK)).collect();
         images.dedup();
+
         for image in images.into_iter().take(IMAGES_MAX) {
-            let number = CHECKS.fetch_add(1, Ordering::Relaxed);
+            let number = NEXT_CHECK.fetch_add(1, Ordering::Relaxed);
             let name = Self::container(&format!("doctor-{}-{number}", std::process::id()));
-            let mut line = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=none"];
-            line.extend(["--user=0:0", "--cap-drop=all", "--no-healthcheck"]);
-            line.extend(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
+            let mut argv = vec!["run", "--rm", "--pull=never", "--name", &name, "--network=none"];
+            argv.extend(["--user=0:0", "--cap-drop=all", "--no-healthcheck"]);
+            argv.extend(["--security-opt=no-new-privileges", "--security-opt=label=disable"]);
             // As for stages, so that a podman without this driver fails here too.
-            line.extend((self.kind == EngineKind::Podman).then_some("--log-driver=passthrough"));
-            line.extend(options.iter().map(String::as_str));
-            line.extend(["--entrypoint=/bin/sh", image, "-c", ":"]);
-            match self.run_engine_command(TIMEOUT.saturating_sub(begun.elapsed()), line) {
+            argv.extend((self.kind == EngineKind::Podman).then_some("--log-driver=passthrough"));
+            argv.extend(options.iter().map(String::as_str));
+            argv.extend(["--entrypoint=/bin/sh", image, "-c", ":"]);
+
+            match self.run_engine_command(TIMEOUT.saturating_sub(started.elapsed()), argv) {
                 Ok(_) => return Ok(true),
-                Err(EngineError::Refused { said, .. }) if said.contains("/bin/sh") => {}
+                Err(EngineError::Refused { output, .. }) if output.contains("/bin/sh") => {}
                 Err(error @ EngineError::Slow { .. }) => {
                     // Only the client was killed. The timeout is reported either way.
                     let _ = self.run_engine_command(CLEANUP_TIMEOUT, ["rm", "--force", &name]);
@@ -109,8 +112,8 @@ impl ContainerEngine {
 }
 
 /// Returns the line of an engine's output that states its error. Docker adds a hint after it.
-fn error_line(said: &str) -> &str {
-    said.lines().find(|line| line.contains("Error")).map_or_else(|| last_line(said), str::trim)
+fn error_line(output: &str) -> &str {
+    output.lines().find(|line| line.contains("Error")).map_or_else(|| last_line(output), str::trim)
 }
 
 #[cfg(test)]
@@ -145,10 +148,10 @@ esac
         assert_eq!(check("", None), (false, String::new()));
         assert_eq!(check("distroless\ndebian\n", Some("GPU-a")), (true, String::new()));
         for images in ["", "distroless\n"] {
-            let (started, said) = check(images, Some("GPU-a"));
-            assert!(!started && said.contains("untested"), "{said}");
+            let (started, output) = check(images, Some("GPU-a"));
+            assert!(!started && output.contains("untested"), "{output}");
         }
-        let (started, said) = check("debian\n", Some("GPU-bad"));
-        assert!(!started && said.contains("no device driver; restart Docker"), "{said}");
+        let (started, output) = check("debian\n", Some("GPU-bad"));
+        assert!(!started && output.contains("no device driver; restart Docker"), "{output}");
     }
 }

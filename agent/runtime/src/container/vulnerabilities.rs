@@ -25,48 +25,48 @@ struct RuntimeAdvisories {
     name: &'static str,
     package: &'static str,
     /// Ordered with the most recently fixed first.
-    holes: &'static [Vulnerability],
+    vulnerabilities: &'static [Vulnerability],
 }
 
 /// A container escape vulnerability.
 #[derive(Debug, PartialEq, Eq)]
 struct Vulnerability {
-    names: &'static str,
+    cve_ids: &'static str,
     /// The first fixed version of each maintained release series, newest last.
-    mended: &'static [RuntimeVersion],
+    fixed_in: &'static [RuntimeVersion],
     /// The URL of the advisory.
     source: &'static str,
 }
 
 /// All known advisories. crun is not affected by those of runc, according to its maintainers:
 /// <https://github.com/containers/crun/issues/1906>.
-static PROGRAMS: [RuntimeAdvisories; 2] = [
+static ADVISORIES: [RuntimeAdvisories; 2] = [
     RuntimeAdvisories {
         name: "runc",
         package: "runc",
-        holes: &[Vulnerability {
-            names: "CVE-2025-31133, CVE-2025-52565, CVE-2025-52881",
-            mended: &[[1, 2, 8], [1, 3, 3], [1, 4, 0]],
+        vulnerabilities: &[Vulnerability {
+            cve_ids: "CVE-2025-31133, CVE-2025-52565, CVE-2025-52881",
+            fixed_in: &[[1, 2, 8], [1, 3, 3], [1, 4, 0]],
             source: "https://github.com/opencontainers/runc/security/advisories/GHSA-9493-h29p-rfm2",
         }],
     },
     RuntimeAdvisories {
         name: "nvidia-ctk",
         package: "nvidia-container-toolkit",
-        holes: &[
+        vulnerabilities: &[
             Vulnerability {
-                names: "CVE-2026-24260",
-                mended: &[[1, 19, 1]],
+                cve_ids: "CVE-2026-24260",
+                fixed_in: &[[1, 19, 1]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2026-24260",
             },
             Vulnerability {
-                names: "CVE-2025-23266",
-                mended: &[[1, 17, 8]],
+                cve_ids: "CVE-2025-23266",
+                fixed_in: &[[1, 17, 8]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2025-23266",
             },
             Vulnerability {
-                names: "CVE-2024-0132",
-                mended: &[[1, 16, 2]],
+                cve_ids: "CVE-2024-0132",
+                fixed_in: &[[1, 16, 2]],
                 source: "https://www.cve.org/CVERecord?id=CVE-2024-0132",
             },
         ],
@@ -78,19 +78,20 @@ static PROGRAMS: [RuntimeAdvisories; 2] = [
 pub struct VulnerableRuntime {
     program: &'static RuntimeAdvisories,
     version: RuntimeVersion,
-    holes: Vec<&'static Vulnerability>,
+    vulnerabilities: Vec<&'static Vulnerability>,
 }
 
 impl VulnerableRuntime {
     /// Returns instructions for upgrading to a fixed version.
     pub fn remedy(&self) -> String {
-        let (package, newest) = (self.program.package, self.holes[0]);
-        let mended: Vec<String> =
-            newest.mended.iter().map(|version| format_runtime_version(*version)).collect();
+        let package = self.program.package;
+        let newest = self.vulnerabilities[0];
+        let fixed_in: Vec<String> =
+            newest.fixed_in.iter().map(|version| format_runtime_version(*version)).collect();
         format!(
             "run `apt-get install --only-upgrade {package}` or `dnf upgrade {package}` to get {} or newer, \
              unless your distribution has backported the fix: {}",
-            mended.join(", "),
+            fixed_in.join(", "),
             newest.source
         )
     }
@@ -98,41 +99,45 @@ impl VulnerableRuntime {
 
 impl fmt::Display for VulnerableRuntime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.holes.iter().map(|hole| hole.names).collect();
+        let cve_ids: Vec<&str> =
+            self.vulnerabilities.iter().map(|vulnerability| vulnerability.cve_ids).collect();
         let (program, version) = (self.program.name, format_runtime_version(self.version));
-        write!(f, "{program} {version} may allow a container escape ({})", names.join(", "))
+        write!(f, "{program} {version} may allow a container escape ({})", cve_ids.join(", "))
     }
 }
 
 /// Returns the vulnerable binaries among `runtime` and the NVIDIA container toolkit. Blocks while
 /// querying their versions.
 pub(super) fn vulnerable_runtimes(runtime: Option<&Path>) -> Vec<VulnerableRuntime> {
-    let [runc, toolkit] = &PROGRAMS;
+    let [runc, toolkit] = &ADVISORIES;
     let runtime = runtime.filter(|path| path.ends_with(runc.name)).map(Path::to_path_buf);
-    let found = [(runc, runtime), (toolkit, find_on_path(toolkit.name))];
-    let look = |(program, path): (_, Option<PathBuf>)| leak(program, &first_line(&path?)?);
-    found.into_iter().filter_map(look).collect()
+    let binaries = [(runc, runtime), (toolkit, find_on_path(toolkit.name))];
+    let check =
+        |(program, path): (_, Option<PathBuf>)| check_version(program, &version_line(&path?)?);
+    binaries.into_iter().filter_map(check).collect()
 }
 
 /// Checks a version line, such as `runc version 1.1.12-0ubuntu3`, against the advisories of
 /// `program`.
-fn leak(program: &'static RuntimeAdvisories, said: &str) -> Option<VulnerableRuntime> {
-    let word = said.split(' ').next_back()?;
+fn check_version(program: &'static RuntimeAdvisories, line: &str) -> Option<VulnerableRuntime> {
+    let word = line.split(' ').next_back()?;
     let end = word.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(word.len());
-    let (number, rest) = word.split_at(end);
+    let (number, suffix) = word.split_at(end);
     let mut parts = number.split('.').map(|part| part.parse().ok());
     let version: RuntimeVersion = [parts.next()??, parts.next()??, parts.next()??];
     // A release candidate precedes its release.
-    let is_release = !rest.trim_start_matches(['-', '~', '.']).starts_with("rc");
-    let has = |hole: &&Vulnerability| {
-        let is_mended = |first: &RuntimeVersion| {
-            version[..2] == first[..2] && (version, is_release) >= (*first, true)
+    let is_release = !suffix.trim_start_matches(['-', '~', '.']).starts_with("rc");
+
+    let is_affected = |vulnerability: &&Vulnerability| {
+        let is_fixed = |first_fixed: &RuntimeVersion| {
+            version[..2] == first_fixed[..2] && (version, is_release) >= (*first_fixed, true)
         };
-        let is_newer = hole.mended.last().is_some_and(|last| version[..2] > last[..2]);
-        !is_newer && !hole.mended.iter().any(is_mended)
+        let is_newer = vulnerability.fixed_in.last().is_some_and(|last| version[..2] > last[..2]);
+        !is_newer && !vulnerability.fixed_in.iter().any(is_fixed)
     };
-    let holes: Vec<&Vulnerability> = program.holes.iter().filter(has).collect();
-    (!holes.is_empty()).then_some(VulnerableRuntime { program, version, holes })
+    let vulnerabilities: Vec<&Vulnerability> =
+        program.vulnerabilities.iter().filter(is_affected).collect();
+    (!vulnerabilities.is_empty()).then_some(VulnerableRuntime { program, version, vulnerabilities })
 }
 
 fn format_runtime_version(version: RuntimeVersion) -> String {
@@ -141,20 +146,23 @@ fn format_runtime_version(version: RuntimeVersion) -> String {
 
 /// Returns the first line that `program --version` prints, or `None` if it cannot be run or prints
 /// nothing before the timeout.
-fn first_line(program: &Path) -> Option<String> {
-    let nothing = File::open("/dev/null").ok()?;
-    let (begun, mut first) = (Instant::now(), None);
+fn version_line(program: &Path) -> Option<String> {
+    let dev_null = File::open("/dev/null").ok()?;
+    let started = Instant::now();
+    let mut first_line = None;
+
     let mut command = Command::new(program);
-    let ended = step::run(command.arg("--version"), &nothing, &mut |line| {
-        if first.is_none() && !line.is_empty() {
-            first = Some(line.to_owned());
+    let outcome = step::run(command.arg("--version"), &dev_null, &mut |line| {
+        if first_line.is_none() && !line.is_empty() {
+            first_line = Some(line.to_owned());
         }
-        match begun.elapsed() < VERSION_TIMEOUT {
-            true => ControlFlow::Continue(()),
-            false => ControlFlow::Break(()),
+        if started.elapsed() < VERSION_TIMEOUT {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
         }
     });
-    ended.ok().and(first)
+    outcome.ok().and(first_line)
 }
 
 #[cfg(test)]
@@ -163,9 +171,12 @@ mod tests {
 
     #[test]
     fn a30_vulnerable_container_runtime_is_reported_with_fix() {
-        let [runc, toolkit] = &PROGRAMS;
-        let holes = |program, said: &str| leak(program, said).map_or(0, |leak| leak.holes.len());
-        for (said, count) in [
+        let [runc, toolkit] = &ADVISORIES;
+        let vulnerabilities = |program, line: &str| {
+            check_version(program, line)
+                .map_or(0, |check_version| check_version.vulnerabilities.len())
+        };
+        for (line, count) in [
             ("runc version 1.1.5+ds1", 1),
             ("runc version 1.1.12-0ubuntu3", 1),
             ("runc version 1.2.7", 1),
@@ -179,18 +190,18 @@ mod tests {
             ("runc version unknown", 0),
             ("", 0),
         ] {
-            assert_eq!(holes(runc, said), count, "{said}");
+            assert_eq!(vulnerabilities(runc, line), count, "{line}");
         }
         let says = |version: &str| format!("NVIDIA Container Toolkit CLI version {version}");
         for (version, count) in [("1.16.1", 3), ("1.17.7", 2), ("1.19.0", 1), ("1.19.1", 0)] {
-            assert_eq!(holes(toolkit, &says(version)), count, "{version}");
+            assert_eq!(vulnerabilities(toolkit, &says(version)), count, "{version}");
         }
-        let leak = leak(toolkit, &says("1.17.7")).expect("it has some");
+        let check_version = check_version(toolkit, &says("1.17.7")).expect("it has some");
         assert_eq!(
-            leak.to_string(),
+            check_version.to_string(),
             "nvidia-ctk 1.17.7 may allow a container escape (CVE-2026-24260, CVE-2025-23266)"
         );
-        let remedy = leak.remedy();
+        let remedy = check_version.remedy();
         assert!(remedy.contains("upgrade nvidia-container-toolkit` to get 1.19.1"), "{remedy}");
     }
 }

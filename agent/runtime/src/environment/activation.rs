@@ -28,16 +28,18 @@ impl Activation {
     pub(super) fn from_difference(before: &BuildVariables, after: &str, scratch: &Path) -> Self {
         let mut added = Self::decode(after);
         for (name, value) in added.0.iter_mut().filter(|(name, _)| is_search_path(name)) {
-            let old: Vec<&str> = before.get(name).unwrap_or_default().split(':').collect();
+            let old_dirs: Vec<&str> = before.get(name).unwrap_or_default().split(':').collect();
             let is_new = |dir: &&str| {
-                !dir.is_empty() && !old.contains(dir) && !Path::new(dir).starts_with(scratch)
+                !dir.is_empty() && !old_dirs.contains(dir) && !Path::new(dir).starts_with(scratch)
             };
             *value = value.split(':').filter(is_new).collect::<Vec<_>>().join(":");
         }
+
         added.0.retain(|name, value| {
             let is_incidental = INCIDENTAL.contains(&name.as_str()) || name.starts_with("RUNYARD_");
             !is_incidental && !value.is_empty() && before.get(name) != Some(value)
         });
+
         // Otherwise packages in the user's home would take precedence over the environment's.
         added.set("PYTHONNOUSERSITE", "1");
         added
@@ -55,8 +57,10 @@ impl Activation {
     /// Adds a variable, such as one from the `variables:` of an `environment.yml`. A search path
     /// goes before the one that is already there.
     pub fn set(&mut self, name: &str, value: &str) {
-        let old = self.0.get(name).filter(|_| is_search_path(name));
-        let value = old.map_or_else(|| value.to_owned(), |old| format!("{value}:{old}"));
+        let value = match self.0.get(name) {
+            Some(old) if is_search_path(name) => format!("{value}:{old}"),
+            _ => value.to_owned(),
+        };
         self.0.insert(name.to_owned(), value);
     }
 
@@ -70,8 +74,9 @@ impl Activation {
         if self.0.contains_key("CONDA_PREFIX") {
             variables.retain(|(name, _)| name != "VIRTUAL_ENV");
         }
+
         for (name, value) in &self.0 {
-            match variables.iter_mut().find(|(known, _)| known == name.as_str()) {
+            match variables.iter_mut().find(|(existing, _)| existing == name.as_str()) {
                 None => variables.push((name.into(), value.into())),
                 Some((_, old)) if is_search_path(name) && !old.is_empty() => {
                     *old = [value.as_ref(), old.as_os_str()].join(":".as_ref());

@@ -21,7 +21,7 @@ use crate::workspace::give;
 /// The file that marks an environment as complete. It holds the interpreter's version and path.
 pub(super) const COMPLETE: &str = ".complete";
 /// The file that holds a conda environment's [`Activation`].
-const ACTIVATION: &str = ".activation";
+const ACTIVATION_FILE: &str = ".activation";
 
 /// Builds an environment whose directory and scratch directory do not exist.
 pub(super) fn build(
@@ -29,13 +29,15 @@ pub(super) fn build(
     spec: &EnvironmentSpec,
     plan: &BuildPlan,
 ) -> Result<(), EnvironmentError> {
-    let (path, scratch, account) = (runner.path, runner.scratch, runner.host.account());
+    let StepRunner { path, scratch, .. } = *runner;
+    let account = runner.host.account();
     for (folder, mode) in [(path, 0o777), (scratch, 0o700)] {
         DirBuilder::new().mode(mode).create(folder).map_err(failed("create", folder))?;
         if let Some(account) = account {
-            give_to(folder, &account.user)?;
+            set_owner(folder, &account.user)?;
         }
     }
+
     let activation = install(runner, spec, plan).map_err(|error| {
         error.with_hint(|_| {
             let mut names = spec.referenced_variables().into_iter();
@@ -43,33 +45,37 @@ pub(super) fn build(
             Some(format!("`${{{name}}}` is not set; list it in the stage's `secrets:` or `env:`"))
         })
     })?;
+
     // Precompile bytecode. Stages cannot write here, so anything left would be recompiled on every
     // import. pip and setuptools take seconds and are rarely imported. Failures are ignored: some
     // packages ship files that do not compile, such as templates or code for other versions.
     let mut compile = Command::new(runner.python());
     compile.args(["-m", "compileall", "-q", "-j", "0", "-x", "site-packages/(pip|setuptools)/"]);
     runner.try_run(compile.arg(path.join("lib")), &plan.variables)?;
+
     if account.is_some() {
-        give_to(path, &UnixUser::default())?;
+        set_owner(path, &UnixUser::default())?;
     }
     runner.masker.scrub(path).map_err(failed("remove the secrets from", path))?;
-    let file = path.join(ACTIVATION);
+    let file = path.join(ACTIVATION_FILE);
     place(&file, activation.encode().as_bytes()).map_err(failed("write", &file))?;
+
     // Sync before writing the marker. The contents are never verified again, so a crash must not
     // leave the marker without them.
     sync_file_system(path).map_err(failed("sync", path))?;
-    let (python, mark) = (interpreter(path, &plan.interpreter), path.join(COMPLETE));
+    let python = interpreter(path, &plan.interpreter);
+    let marker = path.join(COMPLETE);
     let text = format!("{}\n{}\n", python.version, python.path.display());
-    place(&mark, text.as_bytes()).map_err(failed("write", &mark))
+    place(&marker, text.as_bytes()).map_err(failed("write", &marker))
 }
 
 /// Returns the interpreter and activation of an environment that is fully built and whose
 /// interpreter still exists.
 pub(super) fn open_complete(path: &Path) -> Option<(PythonInterpreter, Activation)> {
-    let mark = read_text(&path.join(COMPLETE)).ok()?;
-    let (version, python) = mark.strip_suffix('\n')?.split_once('\n')?;
+    let marker = read_text(&path.join(COMPLETE)).ok()?;
+    let (version, python) = marker.strip_suffix('\n')?.split_once('\n')?;
     let python = PythonInterpreter { path: python.into(), version: version.into() };
-    let activation = Activation::decode(&read_text(&path.join(ACTIVATION)).ok()?);
+    let activation = Activation::decode(&read_text(&path.join(ACTIVATION_FILE)).ok()?);
     let is_intact =
         version.is_empty() || (python.path.exists() && path.join("bin/python").exists());
     is_intact.then_some((python, activation))
@@ -90,13 +96,14 @@ fn install(
             variables.set(name, runner.scratch.join(folder));
         }
     }
+
     let mut activation = Activation::default();
     match (&plan.interpreter, &plan.uv) {
         (InterpreterSource::Conda { micromamba }, _) => {
             activation = conda::create(runner, micromamba, spec, &variables)?;
-            let mut list = variables.0.into_iter().collect();
-            activation.apply(&mut list, |_| false);
-            variables = BuildVariables(list.into_iter().collect());
+            let mut pairs = variables.0.into_iter().collect();
+            activation.apply(&mut pairs, |_| false);
+            variables = BuildVariables(pairs.into_iter().collect());
         }
         (InterpreterSource::Download { uv, version }, _) => {
             // Inside the environment, the interpreter is read-only and is evicted with it.
@@ -118,6 +125,7 @@ fn install(
             runner.run(create.args(["-m", "venv"]).arg(runner.path), &variables, "-m venv")?;
         }
     }
+
     let installer = PackageInstaller::new(runner, spec, plan.uv.as_deref(), variables);
     installer.add_pip(runner)?;
     installer.install(runner)?;
@@ -136,14 +144,15 @@ fn interpreter(path: &Path, source: &InterpreterSource) -> PythonInterpreter {
         InterpreterSource::Host(python) => return python.clone(),
         InterpreterSource::Download { version, .. } => {
             let config = read_text(&path.join("pyvenv.cfg")).unwrap_or_default();
-            let full = config.lines().find_map(|line| line.strip_prefix("version_info = "));
-            Some(full.unwrap_or(version).to_owned())
+            let full_version = config.lines().find_map(|line| line.strip_prefix("version_info = "));
+            Some(full_version.unwrap_or(version).to_owned())
         }
         InterpreterSource::Conda { .. } => {
             let mut packages = conda_packages(path).into_iter();
             packages.find(|(name, _)| name == "python").map(|(_, version)| version)
         }
     };
+
     let python = path.join("bin/python");
     match version.filter(|version| !version.contains('\n') && python.exists()) {
         Some(version) => PythonInterpreter { path: python, version },
@@ -151,6 +160,6 @@ fn interpreter(path: &Path, source: &InterpreterSource) -> PythonInterpreter {
     }
 }
 
-fn give_to(path: &Path, user: &UnixUser) -> Result<(), EnvironmentError> {
+fn set_owner(path: &Path, user: &UnixUser) -> Result<(), EnvironmentError> {
     give(path, user).map_err(|error| failed("change the owner of", path)(io::Error::other(error)))
 }

@@ -94,9 +94,12 @@ impl EnvironmentCache {
     /// removed.
     pub fn pin(&self, path: &Path) -> Option<(String, EnvironmentPin)> {
         let key = path.strip_prefix(&self.dir).ok()?.to_str()?;
-        let is_one = !key.is_empty() && !key.contains('/');
-        let lock = is_one.then(|| self.lock(key, FlockArg::LockSharedNonblock))?;
-        Some((key.to_owned(), EnvironmentPin(lock.ok()??)))
+        if key.is_empty() || key.contains('/') {
+            return None;
+        }
+
+        let lock = self.lock(key, FlockArg::LockSharedNonblock).ok()??;
+        Some((key.to_owned(), EnvironmentPin(lock)))
     }
 
     /// Returns the environment for `spec`, building it if it is not cached. Blocks, also while
@@ -112,7 +115,7 @@ impl EnvironmentCache {
         let plan = self.host.plan(spec)?;
         let key = &plan.key;
         let path = &self.dir.join(key);
-        let built = |(python, activation), lock, cached| BuiltEnvironment {
+        let to_environment = |(python, activation), lock, cached| BuiltEnvironment {
             key: key.clone(),
             path: path.clone(),
             python,
@@ -120,20 +123,24 @@ impl EnvironmentCache {
             cached,
             pin: EnvironmentPin(lock),
         };
+
         std::fs::create_dir_all(&self.dir).map_err(failed("create", &self.dir))?;
         loop {
-            let lock = self.wait(key, FlockArg::LockSharedNonblock, &mut log)?;
-            if let Some(found) = open_complete(path) {
+            let lock = self.wait_for_lock(key, FlockArg::LockSharedNonblock, &mut log)?;
+            if let Some(complete) = open_complete(path) {
                 touch(&path.join(COMPLETE)).map_err(failed("stamp", path))?;
-                return Ok(built(found, lock, true));
+                return Ok(to_environment(complete, lock, true));
             }
             drop(lock);
-            let lock = self.wait(key, FlockArg::LockExclusiveNonblock, &mut log)?;
+
+            let lock = self.wait_for_lock(key, FlockArg::LockExclusiveNonblock, &mut log)?;
             if open_complete(path).is_some() {
                 continue;
             }
+
             remove_environment(path)?;
-            let (host, scratch) = (&self.host, &scratch_dir(path));
+            let host = &self.host;
+            let scratch = &scratch_dir(path);
             let masker = TextMasker::new(host.secrets.as_ref());
             let mut runner =
                 StepRunner { key, path, scratch, host, masker, lock: &lock, log: &mut log };
@@ -143,26 +150,27 @@ impl EnvironmentCache {
                 let _ = remove_environment(path);
                 return Err(error);
             }
+
             // Downgrade to a shared lock rather than unlocking, so that the environment is not
             // exposed to eviction. The conversion is not atomic, but only another requester can get
             // the lock in the gap.
             lock.relock(FlockArg::LockShared)
-                .map_err(|e| failed("lock", path)(io::Error::from(e)))?;
-            if let Some(found) = open_complete(path) {
-                return Ok(built(found, lock, false));
+                .map_err(|errno| failed("lock", path)(io::Error::from(errno)))?;
+            if let Some(complete) = open_complete(path) {
+                return Ok(to_environment(complete, lock, false));
             }
         }
     }
 
     /// Waits for an environment's lock, unless `log` cancels the wait.
-    fn wait(
+    fn wait_for_lock(
         &self,
         key: &str,
-        how: FlockArg,
+        mode: FlockArg,
         log: &mut impl FnMut(&str) -> ControlFlow<()>,
     ) -> Result<Flock<File>, EnvironmentError> {
         loop {
-            if let Some(lock) = self.lock(key, how)? {
+            if let Some(lock) = self.lock(key, mode)? {
                 return Ok(lock);
             }
             if log("").is_break() {
@@ -176,16 +184,16 @@ impl EnvironmentCache {
     pub(super) fn lock(
         &self,
         key: &str,
-        how: FlockArg,
+        mode: FlockArg,
     ) -> Result<Option<Flock<File>>, EnvironmentError> {
         let path = self.dir.join(format!("{key}.lock"));
         // The lock file is also the stdin of each build step, so it must be readable and stays
         // empty.
         let file = File::options().create(true).read(true).append(true).open(&path);
-        match Flock::lock(file.map_err(failed("open", &path))?, how) {
+        match Flock::lock(file.map_err(failed("open", &path))?, mode) {
             Ok(lock) => Ok(Some(lock)),
             Err((_, nix::errno::Errno::EWOULDBLOCK | nix::errno::Errno::EINTR)) => Ok(None),
-            Err((_, e)) => Err(failed("lock", &path)(e.into())),
+            Err((_, errno)) => Err(failed("lock", &path)(errno.into())),
         }
     }
 }

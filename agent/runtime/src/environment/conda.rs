@@ -22,6 +22,7 @@ pub(super) fn create(
     let root = variables.in_home(".cache/runyard-conda");
     variables
         .set_default("MAMBA_ROOT_PREFIX", root.unwrap_or_else(|| runner.scratch.join("conda")));
+
     let mut create = Command::new(micromamba);
     // Copy instead of linking, or a stage could write through a link into the package cache.
     create.args(["create", "--yes", "--always-copy", "--prefix"]).arg(runner.path);
@@ -33,15 +34,18 @@ pub(super) fn create(
     before.set("PATH", format!("{}:/usr/bin:/bin", variables.get("PATH").unwrap_or("/bin")));
     before.set("HOME", runner.scratch);
     before.set("MAMBA_ROOT_PREFIX", runner.scratch.join("conda"));
+
     let listing = runner.scratch.join("variables");
-    let mut list = Command::new(micromamba);
-    list.args(["run", "--prefix"]).arg(runner.path);
-    list.args(["/bin/sh", "-c", "env -0 >\"$0\""]).arg(&listing);
-    let tail = runner.run(&mut list, &before, "run env")?;
+    let mut print_env = Command::new(micromamba);
+    print_env.args(["run", "--prefix"]).arg(runner.path);
+    print_env.args(["/bin/sh", "-c", "env -0 >\"$0\""]).arg(&listing);
+    let tail = runner.run(&mut print_env, &before, "run env")?;
+
     let after = read_text(&listing).map_err(failed("read", &listing))?;
     // micromamba runs the command, and succeeds, even if the activation fails.
     if !after.split('\0').any(|pair| pair.starts_with("CONDA_PREFIX=")) {
-        let (key, step) = (runner.key.to_owned(), format!("{} run env", micromamba.display()));
+        let key = runner.key.to_owned();
+        let step = format!("{} run env", micromamba.display());
         return Err(EnvironmentError::Step { key, step, how: "not activated".into(), tail });
     }
     Ok(Activation::from_difference(&before, &after, runner.scratch))
@@ -54,7 +58,8 @@ fn environment_file(spec: &EnvironmentSpec) -> String {
     if !spec.requirements.is_empty() {
         packages.push("pip".into());
     }
-    let list = |items: &[String]| items.iter().map(|it| quoted(it)).collect::<Vec<_>>().join(", ");
+    let list =
+        |items: &[String]| items.iter().map(|item| quoted(item)).collect::<Vec<_>>().join(", ");
     format!("channels: [{}]\ndependencies: [{}]\n", list(&channels), list(&packages))
 }
 

@@ -5,6 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
 use super::files::{place, read_text};
 use super::spec::references;
 use super::variables::BuildVariables;
@@ -46,8 +48,11 @@ impl TextMasker {
         for (_, value) in secrets.into_iter().flat_map(|secrets| &secrets.values) {
             forms.extend([value.clone(), percent_encoded(value)]);
             let passwords = logins(value).filter_map(|login| value[login].rsplit(':').next());
-            forms.extend(passwords.filter(|it| it.len() >= PASSWORD_MIN).map(str::to_owned));
+            forms.extend(
+                passwords.filter(|password| password.len() >= PASSWORD_MIN).map(str::to_owned),
+            );
         }
+
         let pairs: Vec<_> = forms.into_iter().map(|form| (String::new(), form)).collect();
         Self(StageSecrets::from_pairs(&pairs).mask(&[]))
     }
@@ -65,6 +70,7 @@ impl TextMasker {
         if self.0.is_none() {
             return Ok(());
         }
+
         for entry in std::fs::read_dir(folder)? {
             let entry = entry?;
             let (path, kind) = (entry.path(), entry.file_type()?);
@@ -85,40 +91,32 @@ impl TextMasker {
 
 /// Returns the position of the `USER:PASSWORD` of each URL in `text`.
 pub(crate) fn logins(text: &str) -> impl Iterator<Item = Range<usize>> {
-    text.match_indices("://").filter_map(|(at, _)| {
-        let authority = text[at + 3..].split(['/', '"', ' ', '\n']).next()?;
-        Some(at + 3..at + 3 + authority.rfind('@')?)
+    text.match_indices("://").filter_map(|(scheme_end, _)| {
+        let authority = text[scheme_end + 3..].split(['/', '"', ' ', '\n']).next()?;
+        Some(scheme_end + 3..scheme_end + 3 + authority.rfind('@')?)
     })
 }
 
 /// Removes the user and password from each URL in `text`.
 pub(super) fn without_logins(text: &str) -> String {
-    let (mut rest, mut copied) = (String::new(), 0);
+    let mut stripped = String::new();
+    let mut copied_until = 0;
     for login in logins(text) {
-        rest.push_str(&text[copied..login.start]);
-        copied = login.end + 1;
+        stripped.push_str(&text[copied_until..login.start]);
+        copied_until = login.end + 1;
     }
-    rest + &text[copied..]
+    stripped + &text[copied_until..]
 }
 
 pub(super) fn percent_encoded(text: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
-    };
-    text.bytes().map(encode).collect()
+    /// Everything but the unreserved characters of RFC 3986.
+    const ESCAPED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 fn percent_decoded(text: &str) -> String {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next().unwrap_or_default().as_bytes().to_vec();
-    for part in parts {
-        match part.get(..2).and_then(|digits| hex::decode(digits).ok()) {
-            Some(byte) => bytes.extend(byte.into_iter().chain(part[2..].bytes())),
-            None => bytes.extend("%".bytes().chain(part.bytes())),
-        }
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Moves a login that contains a secret from a requirement's git URL to a credential helper in
@@ -130,12 +128,13 @@ pub(super) fn hide_git_login(
     variables: &mut BuildVariables,
 ) -> String {
     let is_secret = |name: &str| secrets.values.iter().any(|(secret, _)| secret == name);
-    let found = requirement.find("git+http").zip(logins(requirement).next());
-    let Some((start, login)) = found.filter(|(start, login)| {
+    let positions = requirement.find("git+http").zip(logins(requirement).next());
+    let Some((start, login)) = positions.filter(|(start, login)| {
         *start < login.start && references(&requirement[login.clone()]).any(is_secret)
     }) else {
         return requirement.to_owned();
     };
+
     let rest = &requirement[login.end + 1..];
     let location = rest.split(['@', '#', ' ', ';']).next().unwrap_or_default();
     let url = variables.expand(&format!("{}{location}", &requirement[start + 4..login.start]));
@@ -154,17 +153,19 @@ pub(crate) fn git_login_variables(
     config_count: Option<&str>,
 ) -> Vec<(String, String)> {
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let first: u32 = config_count.and_then(|n| n.parse::<u16>().ok()).map_or(0, u32::from);
-    let name = format!("RUNYARD_GIT_LOGIN_{first}");
+    let first_index: u32 =
+        config_count.and_then(|count| count.parse::<u16>().ok()).map_or(0, u32::from);
+    let name = format!("RUNYARD_GIT_LOGIN_{first_index}");
     let (user, password) = (percent_decoded(user), percent_decoded(password));
     let mut variables = vec![(name.clone(), format!("username={user}\npassword={password}"))];
+
     // The empty value removes the helpers that were configured earlier.
     let helpers = [String::new(), format!("!f() {{ printf '%s\\n' \"${name}\"; }}; f")];
-    for (number, helper) in (first..).zip(helpers) {
-        variables.push((format!("GIT_CONFIG_KEY_{number}"), format!("credential.{url}.helper")));
-        variables.push((format!("GIT_CONFIG_VALUE_{number}"), helper));
+    for (index, helper) in (first_index..).zip(helpers) {
+        variables.push((format!("GIT_CONFIG_KEY_{index}"), format!("credential.{url}.helper")));
+        variables.push((format!("GIT_CONFIG_VALUE_{index}"), helper));
     }
-    variables.push(("GIT_CONFIG_COUNT".into(), (first + 2).to_string()));
+    variables.push(("GIT_CONFIG_COUNT".into(), (first_index + 2).to_string()));
     variables
 }
 

@@ -26,16 +26,17 @@ pub fn required_cuda(path: &Path) -> Option<CudaRequirement> {
     if conda.iter().any(|(name, _)| name == "cuda-compat") {
         return None;
     }
+
     let mut runtimes = Vec::new();
     for python in names_in(&path.join("lib")).iter().filter(|name| name.starts_with("python3")) {
-        let site = path.join("lib").join(python).join("site-packages");
-        for folder in names_in(&site) {
+        let site_packages = path.join("lib").join(python).join("site-packages");
+        for folder in names_in(&site_packages) {
             let stem = folder.strip_suffix(".dist-info").and_then(|stem| stem.split_once('-'));
             let Some((name, version)) = stem else { continue };
             let name = name.to_lowercase().replace('_', "-");
             let package = format!("{name} {version}");
             if name == "torch"
-                && let Some(major) = torch_major(&site, version)
+                && let Some(major) = torch_major(&site_packages, version)
             {
                 return Some(CudaRequirement { major, package });
             }
@@ -44,32 +45,35 @@ pub fn required_cuda(path: &Path) -> Option<CudaRequirement> {
             );
         }
     }
+
     for (name, version) in conda.iter().filter(|(name, _)| CONDA_RUNTIMES.contains(&name.as_str()))
     {
         let package = format!("{name} {version}");
-        runtimes.extend(number(version).map(|major| CudaRequirement { major, package }));
+        runtimes.extend(leading_number(version).map(|major| CudaRequirement { major, package }));
     }
     runtimes.into_iter().min()
 }
 
 /// Reads a line such as `cuda: Optional[str] = '12.6'`, or else a version such as `2.9.0+cu126`.
-fn torch_major(site: &Path, version: &str) -> Option<u32> {
-    let text = read_text(&site.join("torch/version.py")).unwrap_or_default();
+fn torch_major(site_packages: &Path, version: &str) -> Option<u32> {
+    let text = read_text(&site_packages.join("torch/version.py")).unwrap_or_default();
     let line = text.lines().find(|line| line.starts_with("cuda:") || line.starts_with("cuda ="));
-    let stated = line.and_then(|line| number(line.split(['\'', '"']).nth(1)?));
-    stated.or_else(|| Some(number(version.split_once("+cu")?.1)? / 10))
+    let declared_major = line.and_then(|line| leading_number(line.split(['\'', '"']).nth(1)?));
+    declared_major.or_else(|| Some(leading_number(version.split_once("+cu")?.1)? / 10))
 }
 
 fn wheel_major(name: &str, version: &str) -> Option<u32> {
-    let by_name = ["nvidia-cuda-runtime-cu", "jax-cuda", "cupy-cuda"];
+    let versioned_prefixes = ["nvidia-cuda-runtime-cu", "jax-cuda", "cupy-cuda"];
     match name {
-        "nvidia-cuda-runtime" => number(version),
-        _ => number(by_name.iter().find_map(|prefix| name.strip_prefix(prefix))?.get(..2)?),
+        "nvidia-cuda-runtime" => leading_number(version),
+        _ => leading_number(
+            versioned_prefixes.iter().find_map(|prefix| name.strip_prefix(prefix))?.get(..2)?,
+        ),
     }
 }
 
 /// Parses the digits at the start of `text`.
-fn number(text: &str) -> Option<u32> {
+fn leading_number(text: &str) -> Option<u32> {
     text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
 }
 

@@ -45,54 +45,58 @@ impl EnvironmentCache {
     /// Lists all environments, least recently used first. Walks every environment to compute its
     /// size.
     pub fn list(&self) -> Vec<CachedEnvironment> {
-        self.found(bytes_on_disk)
+        self.scan(bytes_on_disk)
     }
 
     /// Returns the last use and key of each unused environment, least recently used first. Reads
     /// only the top-level directory.
     pub fn idle(&self) -> Vec<(SystemTime, String)> {
-        let idle = self.found(|_| 0).into_iter().filter(|one| !one.in_use);
-        idle.map(|one| (one.used, one.key)).collect()
+        let idle = self.scan(|_| 0).into_iter().filter(|environment| !environment.in_use);
+        idle.map(|environment| (environment.used, environment.key)).collect()
     }
 
-    fn found(&self, bytes: impl Fn(&Path) -> u64) -> Vec<CachedEnvironment> {
+    fn scan(&self, measure: impl Fn(&Path) -> u64) -> Vec<CachedEnvironment> {
         let Ok(entries) = std::fs::read_dir(&self.dir) else { return Vec::new() };
-        let one = |entry: std::fs::DirEntry| {
-            let stamp = entry.path().join(COMPLETE).metadata().and_then(|m| m.modified());
+        let describe = |entry: std::fs::DirEntry| {
+            let last_used =
+                entry.path().join(COMPLETE).metadata().and_then(|metadata| metadata.modified());
             let key = entry.file_name().to_string_lossy().into_owned();
             CachedEnvironment {
-                bytes: bytes(&entry.path()) + bytes(&scratch_dir(&entry.path())),
-                used: stamp.unwrap_or(SystemTime::UNIX_EPOCH),
+                bytes: measure(&entry.path()) + measure(&scratch_dir(&entry.path())),
+                used: last_used.unwrap_or(SystemTime::UNIX_EPOCH),
                 in_use: !matches!(self.lock(&key, FlockArg::LockExclusiveNonblock), Ok(Some(_))),
                 key,
             }
         };
-        let is_one = |entry: &std::fs::DirEntry| {
+        let is_environment = |entry: &std::fs::DirEntry| {
             entry.file_name().to_str().is_some_and(is_key) && entry.path().is_dir()
         };
-        let mut all: Vec<CachedEnvironment> = entries.flatten().filter(is_one).map(one).collect();
-        all.sort_by(|a, b| (a.used, &a.key).cmp(&(b.used, &b.key)));
-        all
+
+        let mut environments: Vec<CachedEnvironment> =
+            entries.flatten().filter(is_environment).map(describe).collect();
+        environments.sort_by(|a, b| (a.used, &a.key).cmp(&(b.used, &b.key)));
+        environments
     }
 
     /// Evicts the least recently used environments until the cache takes at most `limit_bytes` on
     /// disk. Environments that are pinned, being built or impossible to remove stay, even if the
     /// cache then exceeds the limit.
     pub fn evict(&self, limit_bytes: u64) -> EvictionSummary {
-        let all = self.list();
-        let mut done = EvictionSummary {
-            left_bytes: all.iter().map(|one| one.bytes).sum(),
+        let environments = self.list();
+        let mut summary = EvictionSummary {
+            left_bytes: environments.iter().map(|environment| environment.bytes).sum(),
             ..EvictionSummary::default()
         };
-        for one in all {
-            if done.left_bytes <= limit_bytes {
+
+        for environment in environments {
+            if summary.left_bytes <= limit_bytes {
                 break;
             }
-            match self.remove(&one.key) {
+            match self.remove(&environment.key) {
                 Ok(true) => {
-                    done.left_bytes -= one.bytes;
-                    done.freed_bytes += one.bytes;
-                    done.keys.push(one.key);
+                    summary.left_bytes -= environment.bytes;
+                    summary.freed_bytes += environment.bytes;
+                    summary.keys.push(environment.key);
                 }
                 Ok(false) => {}
                 Err(error) => {
@@ -104,7 +108,7 @@ impl EnvironmentCache {
                 }
             }
         }
-        done
+        summary
     }
 
     /// Removes an environment. Returns `false` without removing it if it is in use.
@@ -122,9 +126,9 @@ impl EnvironmentCache {
 /// Returns the disk usage of a directory's contents, recursively.
 pub fn bytes_on_disk(path: &Path) -> u64 {
     let Ok(entries) = std::fs::read_dir(path) else { return 0 };
-    let size = |e: std::fs::DirEntry| match e.metadata() {
-        Ok(m) if m.is_dir() => m.blocks() * 512 + bytes_on_disk(&e.path()),
-        Ok(m) => m.blocks() * 512,
+    let size = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => metadata.blocks() * 512 + bytes_on_disk(&entry.path()),
+        Ok(metadata) => metadata.blocks() * 512,
         Err(_) => 0,
     };
     entries.flatten().map(size).sum()

@@ -26,6 +26,7 @@ pub(super) fn read_text(path: &Path) -> io::Result<String> {
     if !file.metadata().is_ok_and(|meta| meta.is_file() && meta.len() <= TEXT_BYTES_MAX) {
         return Err(io::Error::other("not a regular file of a reasonable size"));
     }
+
     let mut bytes = Vec::new();
     file.take(TEXT_BYTES_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -34,7 +35,8 @@ pub(super) fn read_text(path: &Path) -> io::Result<String> {
 /// Returns the sorted names in a directory, or none if it cannot be read.
 pub(super) fn names_in(folder: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    let mut names: Vec<_> = entries.filter_map(|it| it.file_name().into_string().ok()).collect();
+    let mut names: Vec<_> =
+        entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     names
 }
@@ -54,8 +56,8 @@ pub(super) fn scratch_dir(environment: &Path) -> PathBuf {
 }
 
 pub(super) fn failed<'a>(
-    what: &'static str,
+    operation: &'static str,
     path: &'a Path,
 ) -> impl FnOnce(io::Error) -> EnvironmentError + 'a {
-    move |source| EnvironmentError::Io { what, path: path.to_path_buf(), source }
+    move |source| EnvironmentError::Io { what: operation, path: path.to_path_buf(), source }
 }

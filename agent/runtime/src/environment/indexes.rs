@@ -15,7 +15,8 @@ const FIRST_INDEX: &str = "first-index";
 /// uv's strategy that takes the best version from any index, as pip does.
 const BEST_MATCH: &str = "unsafe-best-match";
 
-/// The places that one call of an installer takes packages from.
+/// The sources that one call of an installer takes packages from. The debug form, with the field
+/// names, is part of the content key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct IndexSettings {
     /// `None` leaves the choice to the installer.
@@ -34,17 +35,25 @@ impl IndexSettings {
     /// one in use wins.
     pub(super) fn new(
         spec: &EnvironmentSpec,
-        (variables, pip): (&BuildVariables, &PipConfig),
+        variables: &BuildVariables,
+        pip: &PipConfig,
         uses_uv: bool,
     ) -> Self {
         let choose = |option: &str, names: &[&str]| {
             let values = names.iter().filter_map(|name| variables.get(name));
             let separator = if option == "find-links" { ',' } else { ' ' };
-            let words = values.flat_map(|value| value.split(separator)).filter(|it| !it.is_empty());
-            let of_uv: Vec<_> = words.map(|word| unnamed(word, variables)).collect();
-            let of_pip = pip.list(option);
-            if of_pip.is_empty() || (uses_uv && !of_uv.is_empty()) { of_uv } else { of_pip }
+            let words =
+                values.flat_map(|value| value.split(separator)).filter(|word| !word.is_empty());
+            let uv_values: Vec<_> =
+                words.map(|word| resolve_named_index(word, variables)).collect();
+            let pip_values = pip.list(option);
+            if pip_values.is_empty() || (uses_uv && !uv_values.is_empty()) {
+                uv_values
+            } else {
+                pip_values
+            }
         };
+
         let mut settings = Self {
             default: choose("index-url", &["UV_DEFAULT_INDEX", "UV_INDEX_URL"]).into_iter().next(),
             extra: choose("extra-index-url", &["UV_INDEX", "UV_EXTRA_INDEX_URL"]),
@@ -58,6 +67,7 @@ impl IndexSettings {
         if !settings.extra.is_empty() && settings.extra == pip.list("extra-index-url") {
             settings.strategy = Some(BEST_MATCH.into());
         }
+
         if let Some(uv) = &spec.uv {
             for index in uv.indexes.iter().rev() {
                 let url = settings.url_with_login(index, variables);
@@ -70,12 +80,14 @@ impl IndexSettings {
                 settings.default = Some(settings.url_with_login(index, variables));
             }
         }
+
         if let Some(index) = &spec.index {
             settings.default = Some(variables.expand(index));
         }
         settings.add_options([&spec.constraints, &spec.requirements], variables);
-        let of_project = spec.uv.as_ref().and_then(|uv| uv.strategy.as_deref());
-        if let Some(strategy) = variables.get("UV_INDEX_STRATEGY").or(of_project) {
+
+        let project_strategy = spec.uv.as_ref().and_then(|uv| uv.strategy.as_deref());
+        if let Some(strategy) = variables.get("UV_INDEX_STRATEGY").or(project_strategy) {
             settings.strategy = Some(strategy.into());
         }
         settings
@@ -96,6 +108,7 @@ impl IndexSettings {
                 _ => self.prereleases = true,
             }
         }
+
         if !extra.is_empty() {
             self.extra.extend(extra);
             self.strategy = Some(BEST_MATCH.into());
@@ -127,11 +140,11 @@ impl IndexSettings {
     /// same URL in these settings.
     fn url_with_login(&self, index: &PackageIndex, variables: &BuildVariables) -> String {
         let url = variables.expand(&index.url);
-        let is_same = |known: &&String| {
-            without_logins(known).trim_end_matches('/') == url.trim_end_matches('/')
+        let is_same = |candidate: &&String| {
+            without_logins(candidate).trim_end_matches('/') == url.trim_end_matches('/')
         };
-        let known = || self.default.iter().chain(&self.extra).find(is_same).cloned();
-        with_named_login(&index.name, &url, variables).or_else(known).unwrap_or(url)
+        let configured_url = || self.default.iter().chain(&self.extra).find(is_same).cloned();
+        with_named_login(&index.name, &url, variables).or_else(configured_url).unwrap_or(url)
     }
 
     /// Passes the settings to uv, and returns the flags for those that have no variable.
@@ -144,11 +157,13 @@ impl IndexSettings {
             ("UV_INSECURE_HOST", self.trusted_hosts.join(" ")),
             ("UV_INDEX_STRATEGY", self.strategy.clone().unwrap_or_default()),
         ] {
-            match value.is_empty() {
-                true => variables.remove(&[name]),
-                false => variables.set(name, value),
+            if value.is_empty() {
+                variables.remove(&[name]);
+            } else {
+                variables.set(name, value);
             }
         }
+
         if self.prereleases {
             variables.set("UV_PRERELEASE", "allow");
         }
@@ -163,6 +178,7 @@ impl IndexSettings {
             .chain(self.extra.iter().map(|url| ("--extra-index-url", url)))
             .chain(self.find_links.iter().map(|url| ("--find-links", url)))
             .chain(self.trusted_hosts.iter().map(|host| ("--trusted-host", host)));
+
         let mut lines = String::new();
         for (number, (option, value)) in options.enumerate() {
             variables.set(format!("RUNYARD_INDEX_{number}"), value);
@@ -174,7 +190,7 @@ impl IndexSettings {
 }
 
 /// Converts uv's `NAME=URL` to a URL with that index's login.
-fn unnamed(index: &str, variables: &BuildVariables) -> String {
+fn resolve_named_index(index: &str, variables: &BuildVariables) -> String {
     match index.split_once('=').filter(|(name, _)| !name.contains([':', '/'])) {
         Some((name, url)) => with_named_login(name, url, variables).unwrap_or_else(|| url.into()),
         None => index.to_owned(),
@@ -183,16 +199,18 @@ fn unnamed(index: &str, variables: &BuildVariables) -> String {
 
 /// Adds the login that uv's or Poetry's variables hold for the index `name`, if any.
 fn with_named_login(name: &str, url: &str, variables: &BuildVariables) -> Option<String> {
-    let part = |part: &str| {
+    let credential = |part: &str| {
         let names = ["UV_INDEX", "POETRY_HTTP_BASIC"]
             .map(|prefix| format!("{prefix}_{}_{part}", variable_name(name)));
         names.iter().find_map(|name| variables.get(name)).map(percent_encoded)
     };
+
     let (scheme, rest) = url.split_once("://")?;
     let (authority, _) = rest.split_once('/').unwrap_or((rest, ""));
     let login = authority.rsplit_once('@').map(|(login, _)| login);
-    let password = part("PASSWORD");
-    let user = match part("USERNAME") {
+
+    let password = credential("PASSWORD");
+    let user = match credential("USERNAME") {
         Some(user) => user,
         None if password.is_some() => login.unwrap_or_default().split(':').next()?.to_owned(),
         None => return None,
@@ -212,7 +230,9 @@ pub(super) fn split_index_options(line: &str) -> (Vec<(&'static str, &str)>, Str
     if !line.starts_with('-') {
         return (Vec::new(), line.to_owned());
     }
-    let (mut options, mut rest) = (Vec::new(), Vec::new());
+
+    let mut options = Vec::new();
+    let mut rest = Vec::new();
     let mut quote = None;
     let words = line.split(|c: char| {
         if quote == Some(c) || (quote.is_none() && matches!(c, '"' | '\'')) {
@@ -221,13 +241,14 @@ pub(super) fn split_index_options(line: &str) -> (Vec<(&'static str, &str)>, Str
         quote.is_none() && c.is_whitespace()
     });
     let mut words = words.filter(|word| !word.is_empty());
+
     while let Some(word) = words.next() {
-        let attached = |(long, short): (&'static str, &str)| {
+        let match_option = |(long, short): (&'static str, &str)| {
             Some((long, word.strip_prefix(long).or_else(|| word.strip_prefix(short))?))
         };
         if let Some(flag) = ["--no-index", "--pre"].into_iter().find(|flag| *flag == word) {
             options.push((flag, ""));
-        } else if let Some((option, value)) = WITH_VALUE.into_iter().find_map(attached) {
+        } else if let Some((option, value)) = WITH_VALUE.into_iter().find_map(match_option) {
             let value = if value.is_empty() { words.next().unwrap_or_default() } else { value };
             options.push((option, value.trim_start_matches('=').trim_matches(['"', '\''])));
         } else {
@@ -249,7 +270,7 @@ mod tests {
             index: index.map(Into::into),
             ..EnvironmentSpec::default()
         };
-        IndexSettings::new(&spec, (&variables, &PipConfig::load(&variables, None)), true)
+        IndexSettings::new(&spec, &variables, &PipConfig::load(&variables, None), true)
     }
 
     #[test]

@@ -49,12 +49,13 @@ impl<'a> PackageInstaller<'a> {
         mut variables: BuildVariables,
     ) -> Self {
         let pip = PipConfig::load(&variables, runner.host.account());
-        let settings = IndexSettings::new(spec, (&variables, &pip), uv.is_some());
+        let settings = IndexSettings::new(spec, &variables, &pip, uv.is_some());
         if uv.is_some() {
             pip.translate_for_uv(&mut variables);
         }
+
         let deferred =
-            spec.no_build_isolation.iter().map(|it| normalize_package_name(it)).collect();
+            spec.no_build_isolation.iter().map(|name| normalize_package_name(name)).collect();
         Self { spec, uv, variables, settings, deferred }
     }
 
@@ -70,9 +71,11 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         break
 ";
         let Some(uv) = self.uv else { return Ok(()) };
-        let mut find = Command::new(runner.python());
-        let found = runner.try_run(find.args(["-I", "-c", FIND_WHEELS]), &self.variables)?;
-        if let Some((folder, names)) = found.as_deref().and_then(|text| text.split_once('\n')) {
+
+        let mut find_wheels = Command::new(runner.python());
+        let bundled =
+            runner.try_run(find_wheels.args(["-I", "-c", FIND_WHEELS]), &self.variables)?;
+        if let Some((folder, names)) = bundled.as_deref().and_then(|text| text.split_once('\n')) {
             let mut install = uv_install(uv, runner);
             install
                 .args(["--no-config", "--no-index", "--find-links", folder])
@@ -83,6 +86,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
                 return Ok(());
             }
         }
+
         let mut variables = self.variables.clone();
         let flags = self.settings.give_to_uv(&mut variables);
         runner.try_run(uv_install(uv, runner).args(flags).arg("pip"), &variables).map(drop)
@@ -91,49 +95,57 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
     /// Installs everything. A failure gets a hint if its cause is a common one.
     pub(super) fn install(&self, runner: &mut StepRunner<'_>) -> Result<(), EnvironmentError> {
         for round in [InstallRound::Isolated, InstallRound::Deferred] {
-            let result = self.locked(runner, round).and_then(|()| self.unlocked(runner, round));
+            let result = self
+                .install_locked(runner, round)
+                .and_then(|()| self.install_unlocked(runner, round));
             result.map_err(|error| error.with_hint(|output| missing_module_hint(output, round)))?;
         }
         Ok(())
     }
 
     fn round_of(&self, requirement: &str) -> InstallRound {
-        match requirement_name(requirement).is_some_and(|name| self.deferred.contains(&name)) {
-            true => InstallRound::Deferred,
-            false => InstallRound::Isolated,
+        if requirement_name(requirement).is_some_and(|name| self.deferred.contains(&name)) {
+            InstallRound::Deferred
+        } else {
+            InstallRound::Isolated
         }
     }
 
     /// Installs the locked packages of a round, with one call per index.
-    fn locked(
+    fn install_locked(
         &self,
         runner: &mut StepRunner<'_>,
         round: InstallRound,
     ) -> Result<(), EnvironmentError> {
         // pip demands hashes for all requirements of a call or for none.
         let mut groups: BTreeMap<(Option<&PackageIndex>, bool), Vec<&str>> = BTreeMap::new();
-        for package in self.spec.locked.iter().filter(|it| self.round_of(&it.requirement) == round)
+        for package in
+            self.spec.locked.iter().filter(|package| self.round_of(&package.requirement) == round)
         {
             let group = (package.index.as_ref(), package.requirement.contains("--hash="));
             groups.entry(group).or_default().push(&package.requirement);
         }
+
         for ((index, has_hashes), requirements) in groups {
             let flags: &[&str] =
                 if has_hashes { &["--no-deps", "--require-hashes"] } else { &["--no-deps"] };
             let call = InstallCall { requirements, sourced: Vec::new(), flags, round };
             let Some(index) = index else {
-                self.call(runner, &call, &self.settings)?;
+                self.run_installer(runner, &call, &self.settings)?;
                 continue;
             };
+
             let keep_others = has_hashes && self.uv.is_some();
-            let own = self.settings.for_locked(index, &self.variables, keep_others);
-            match self.call(runner, &call, &own) {
+            let locked_settings = self.settings.for_locked(index, &self.variables, keep_others);
+            match self.run_installer(runner, &call, &locked_settings) {
                 // The lock may name a mirror that only its author can reach. The hashes guarantee
                 // that another index supplies the same files.
                 Err(error @ EnvironmentError::Step { .. }) if has_hashes => {
-                    self.call(runner, &call, &self.settings).map_err(|second| match second {
-                        EnvironmentError::Step { .. } => error,
-                        other => other,
+                    self.run_installer(runner, &call, &self.settings).map_err(|retry_error| {
+                        match retry_error {
+                            EnvironmentError::Step { .. } => error,
+                            other => other,
+                        }
                     })?;
                 }
                 result => result?,
@@ -144,36 +156,38 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
 
     /// Resolves and installs the requirements. The second round repeats those of the first, so that
     /// the resolver still respects them.
-    fn unlocked(
+    fn install_unlocked(
         &self,
         runner: &mut StepRunner<'_>,
         round: InstallRound,
     ) -> Result<(), EnvironmentError> {
-        let is_due = |line: &&str| round == InstallRound::Deferred || self.round_of(line) == round;
+        let is_in_round =
+            |line: &&str| round == InstallRound::Deferred || self.round_of(line) == round;
         let sourced = self.spec.uv.iter().flat_map(|uv| &uv.requirements).map(String::as_str);
-        let all = || self.spec.requirements.lines().chain(sourced.clone());
+        let all_lines = || self.spec.requirements.lines().chain(sourced.clone());
         let is_package = |line: &&str| {
             !line.trim().is_empty()
                 && (!line.starts_with(['-', '#'])
                     || line.contains("-r ")
                     || line.starts_with("--requirement"))
         };
-        if !all().filter(is_package).any(|line| self.round_of(line) == round) {
+        if !all_lines().filter(is_package).any(|line| self.round_of(line) == round) {
             return Ok(());
         }
+
         // A list with hashes is complete, and its packages may depend on the deferred ones.
-        let is_partial =
-            !all().all(|line| is_due(&line)) && self.spec.requirements.contains("--hash=");
+        let is_partial = !all_lines().all(|line| is_in_round(&line))
+            && self.spec.requirements.contains("--hash=");
         let call = InstallCall {
-            requirements: self.spec.requirements.lines().filter(is_due).collect(),
-            sourced: sourced.clone().filter(is_due).collect(),
+            requirements: self.spec.requirements.lines().filter(is_in_round).collect(),
+            sourced: sourced.clone().filter(is_in_round).collect(),
             flags: if is_partial { &["--no-deps"] } else { &[] },
             round,
         };
-        self.call(runner, &call, &self.settings)
+        self.run_installer(runner, &call, &self.settings)
     }
 
-    fn call(
+    fn run_installer(
         &self,
         runner: &mut StepRunner<'_>,
         call: &InstallCall<'_>,
@@ -193,6 +207,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
                 (command, settings.give_to_pip(&mut variables))
             }
         };
+
         if call.round == InstallRound::Deferred {
             // The installers' caches would return a wheel that was built against another torch.
             command.arg("--no-cache-dir");
@@ -205,6 +220,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             let path = variables.get("PATH").unwrap_or_default();
             variables.set("PATH", format!("{}:{path}", runner.path.join("bin").display()));
         }
+
         let secrets = runner.host.secrets.as_ref();
         let mut prepare = |line: &str| {
             let (_, line) = split_index_options(line);
@@ -212,12 +228,15 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
         };
         if !self.spec.constraints.is_empty() {
             let lines: String =
-                self.spec.constraints.lines().map(|it| prepare(it) + "\n").collect();
+                self.spec.constraints.lines().map(|line| prepare(line) + "\n").collect();
             command.arg("-c").arg(runner.write("constraints.txt", &lines)?);
         }
-        let lines: String = call.requirements.iter().map(|it| prepare(it) + "\n").collect();
+        let lines: String = call.requirements.iter().map(|line| prepare(line) + "\n").collect();
         command.arg("-r").arg(runner.write("requirements.txt", &(header + &lines))?);
-        if let Some(uv) = self.spec.uv.as_ref().filter(|_| !call.sourced.is_empty()) {
+
+        if let Some(uv) = &self.spec.uv
+            && !call.sourced.is_empty()
+        {
             let list: Vec<String> = call.sourced.iter().map(|line| quoted(line)).collect();
             // The empty workspace keeps uv from looking for one in the parent directories.
             let project = format!(
@@ -227,6 +246,7 @@ for dir in sysconfig.get_config_var('WHEEL_PKG_DIR'), sysconfig.get_path('stdlib
             );
             command.arg("-r").arg(runner.write("pyproject.toml", &project)?);
         }
+
         runner.run(command.args(call.flags), &variables, "install -r requirements.txt").map(drop)
     }
 }

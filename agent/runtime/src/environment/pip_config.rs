@@ -19,11 +19,13 @@ impl PipConfig {
             config_files(variables).iter().filter_map(|path| read_config(path, user)).collect();
         let mut options = BTreeMap::new();
         for section in ["global", "install"] {
-            options.extend(texts.iter().flat_map(|text| entries(text, section)));
+            options.extend(texts.iter().flat_map(|text| section_entries(text, section)));
         }
+
         for (name, value) in &variables.0 {
             let name = name.to_str().and_then(|name| name.strip_prefix("PIP_"));
-            if let Some((name, value)) = name.zip(value.to_str().filter(|it| !it.is_empty())) {
+            if let Some((name, value)) = name.zip(value.to_str().filter(|value| !value.is_empty()))
+            {
                 options.insert(option_name(name), value.to_owned());
             }
         }
@@ -66,15 +68,16 @@ pub(super) fn read_config(path: &Path, user: Option<&Account>) -> Option<String>
 
 /// Returns pip's configuration files, in increasing order of priority.
 fn config_files(variables: &BuildVariables) -> Vec<PathBuf> {
-    let named = variables.get("PIP_CONFIG_FILE").map(PathBuf::from);
-    if named.as_deref() == Some(Path::new("/dev/null")) {
+    let explicit_file = variables.get("PIP_CONFIG_FILE").map(PathBuf::from);
+    if explicit_file.as_deref() == Some(Path::new("/dev/null")) {
         return Vec::new();
     }
-    let system = variables.get("XDG_CONFIG_DIRS").unwrap_or("/etc/xdg").split(':');
-    let mut files: Vec<_> = system.map(|dir| Path::new(dir).join("pip/pip.conf")).collect();
+
+    let system_dirs = variables.get("XDG_CONFIG_DIRS").unwrap_or("/etc/xdg").split(':');
+    let mut files: Vec<_> = system_dirs.map(|dir| Path::new(dir).join("pip/pip.conf")).collect();
     files.push("/etc/pip.conf".into());
-    match named.filter(|path| path.exists()) {
-        Some(named) => files.push(named),
+    match explicit_file.filter(|path| path.exists()) {
+        Some(explicit_file) => files.push(explicit_file),
         None => {
             files.extend(variables.in_home(".pip/pip.conf"));
             files.extend(variables.config_home().map(|dir| dir.join("pip/pip.conf")));
@@ -85,26 +88,31 @@ fn config_files(variables: &BuildVariables) -> Vec<PathBuf> {
 
 /// Returns the entries of one section of an INI file. A line that is indented more than its entry
 /// continues the value.
-fn entries(text: &str, section: &str) -> Vec<(String, String)> {
-    let (mut found, mut is_inside) = (Vec::<(String, String)>::new(), false);
+fn section_entries(text: &str, section: &str) -> Vec<(String, String)> {
+    let mut entries: Vec<(String, String)> = Vec::new();
+    let mut is_in_section = false;
     let mut entry_indent = None;
+
     for raw in text.trim_start_matches('\u{feff}').lines() {
-        let (line, indent) = (raw.trim(), raw.len() - raw.trim_start().len());
+        let line = raw.trim();
+        let indent = raw.len() - raw.trim_start().len();
         if line.is_empty() || line.starts_with(['#', ';']) {
             continue;
         }
+
         if entry_indent.is_some_and(|entry| indent > entry) {
-            if let Some((_, value)) = found.last_mut() {
+            if let Some((_, value)) = entries.last_mut() {
                 value.extend(["\n", line]);
             }
         } else if let Some(name) = line.strip_prefix('[') {
-            (is_inside, entry_indent) = (name.split(']').next() == Some(section), None);
-        } else if let Some((name, value)) = line.split_once(['=', ':']).filter(|_| is_inside) {
-            found.push((option_name(name), value.to_owned()));
+            is_in_section = name.split(']').next() == Some(section);
+            entry_indent = None;
+        } else if is_in_section && let Some((name, value)) = line.split_once(['=', ':']) {
+            entries.push((option_name(name), value.to_owned()));
             entry_indent = Some(indent);
         }
     }
-    found
+    entries
 }
 
 fn option_name(name: &str) -> String {

@@ -59,7 +59,7 @@ impl BuildHost {
     /// Returns the plan for `spec`. Fails if the host lacks a tool.
     pub(super) fn plan(&self, spec: &EnvironmentSpec) -> Result<BuildPlan, EnvironmentError> {
         // conda's own tools install the `pip:` section with pip, which recognizes conda's packages.
-        let uv = self.find_program("uv").filter(|_| spec.conda.is_none());
+        let uv = if spec.conda.is_none() { self.find_program("uv") } else { None };
         if spec.uv.is_some() && uv.is_none() {
             return Err(match spec.conda {
                 Some(_) => EnvironmentError::UvSourcesWithConda,
@@ -68,6 +68,7 @@ impl BuildHost {
                 },
             });
         }
+
         let interpreter = self.interpreter(spec, uv.clone())?;
         let mut variables = self.variables_without_secrets(spec);
         let secret_names = |secrets: &BuildSecrets| {
@@ -77,7 +78,9 @@ impl BuildHost {
         };
         let conditions = BuildConditions {
             interpreter: match &interpreter {
-                InterpreterSource::Host(it) => format!("{} {}", it.version, it.path.display()),
+                InterpreterSource::Host(python) => {
+                    format!("{} {}", python.version, python.path.display())
+                }
                 _ => String::new(),
             },
             uses_uv: uv.is_some(),
@@ -86,6 +89,7 @@ impl BuildHost {
             scope: self.scope.as_ref().map(|scope| scope.name.clone()),
             secrets: self.secrets.as_ref().map(secret_names),
         };
+
         for (name, value) in self.secrets.iter().flat_map(|secrets| &secrets.values) {
             variables.set(name, value);
         }
@@ -102,21 +106,28 @@ impl BuildHost {
                 self.find_program("micromamba").ok_or(EnvironmentError::NoMicromamba)?;
             return Ok(InterpreterSource::Conda { micromamba });
         }
-        let (wanted, user) = (spec.python.as_deref(), self.account().map(|it| &it.user));
-        let found = find_python_for_user(wanted, self.variables.get("PATH"), user);
+
+        let requested = spec.python.as_deref();
+        let user = self.account().map(|account| &account.user);
+        let host_python = find_python_for_user(requested, self.variables.get("PATH"), user);
+
         // uv would also accept a path or the name of another implementation.
-        let version = wanted.unwrap_or("3");
+        let version = requested.unwrap_or("3");
         let is_number = version.chars().all(|c| c.is_ascii_digit() || c == '.');
-        match (found, uv.filter(|_| is_number)) {
-            (Err(_), Some(uv)) => Ok(InterpreterSource::Download { uv, version: version.into() }),
-            (found, _) => found.map(InterpreterSource::Host),
+        if host_python.is_err()
+            && is_number
+            && let Some(uv) = uv
+        {
+            return Ok(InterpreterSource::Download { uv, version: version.into() });
         }
+        host_python.map(InterpreterSource::Host)
     }
 
     fn variables_without_secrets(&self, spec: &EnvironmentSpec) -> BuildVariables {
         let mut variables = self.variables.clone();
         variables.remove(&["PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPATH", "VIRTUAL_ENV"]);
         variables.remove(&["CONDA_PREFIX", "CONDA_DEFAULT_ENV", "CONDA_SHLVL"]);
+
         if let Some((account, home)) = &self.builder {
             variables.remove(&["XDG_CACHE_HOME", "MAMBA_ROOT_PREFIX"]);
             variables.set("HOME", home);
@@ -125,6 +136,7 @@ impl BuildHost {
         if let Some(scope) = &self.scope {
             scope.confine(&mut variables);
         }
+
         for (name, value) in &spec.variables {
             variables.set(name, value);
         }
@@ -143,7 +155,8 @@ impl BuildHost {
         uses_uv: bool,
     ) -> String {
         let pip = PipConfig::load(variables, self.account());
-        let indexes = IndexSettings::new(spec, (variables, &pip), uses_uv);
+        let indexes = IndexSettings::new(spec, variables, &pip, uses_uv);
+
         let mut files = Vec::new();
         if uses_uv {
             files.push(Some("/etc/uv/uv.toml".into()));
@@ -157,8 +170,13 @@ impl BuildHost {
         }
         let files: Vec<_> =
             files.iter().flatten().map(|path| read_config(path, self.account())).collect();
-        let others = ["UV_CONSTRAINT", "UV_EXCLUDE_NEWER", "UV_TORCH_BACKEND", "CONDA_CHANNELS"];
-        let others = (others.map(|name| variables.get(name)), pip.get("constraint"));
-        without_logins(&variables.expand(&format!("{spec:?} {indexes:?} {files:?} {others:?}")))
+
+        let other_settings =
+            ["UV_CONSTRAINT", "UV_EXCLUDE_NEWER", "UV_TORCH_BACKEND", "CONDA_CHANNELS"];
+        let other_settings =
+            (other_settings.map(|name| variables.get(name)), pip.get("constraint"));
+        without_logins(
+            &variables.expand(&format!("{spec:?} {indexes:?} {files:?} {other_settings:?}")),
+        )
     }
 }

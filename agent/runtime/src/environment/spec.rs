@@ -1,4 +1,6 @@
 //! Describes an environment to build, whatever kind of file it came from.
+//!
+//! The debug form of these types, with their names and field names, is part of the content key.
 
 use std::collections::BTreeMap;
 
@@ -84,8 +86,8 @@ impl EnvironmentSpec {
 /// Returns the names that `text` refers to as `${NAME}`.
 pub(super) fn references(text: &str) -> impl Iterator<Item = &str> {
     let names = text.split("${").skip(1).filter_map(|rest| Some(rest.split_once('}')?.0));
-    let is_part = |c: char| c.is_ascii_alphanumeric() || c == '_';
-    names.filter(move |name| !name.is_empty() && name.chars().all(is_part))
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    names.filter(move |name| !name.is_empty() && name.chars().all(is_name_char))
 }
 
 /// Normalizes a package name, ignoring case and the kind and number of `-_.` separators.
@@ -98,9 +100,10 @@ pub fn normalize_package_name(name: &str) -> String {
 /// option, and for a URL or path without `#egg=`.
 pub fn requirement_name(requirement: &str) -> Option<String> {
     fn split_name(text: &str) -> (&str, &str) {
-        let is_other = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
-        text.split_at(text.find(is_other).unwrap_or(text.len()))
+        let ends_name = |c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c);
+        text.split_at(text.find(ends_name).unwrap_or(text.len()))
     }
+
     let (mut name, rest) = split_name(requirement.trim_start());
     if rest.starts_with([':', '+', '/', '$']) {
         name = split_name(rest.split_once("egg=")?.1).0;

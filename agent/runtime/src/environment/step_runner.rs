@@ -51,12 +51,14 @@ impl StepRunner<'_> {
         if let Some(account) = self.host.account() {
             command.uid(account.user.uid).gid(account.user.gid);
         }
+
         let (log, masker) = (&mut self.log, &mut self.masker);
         let outcome = step::run(command, self.lock, &mut |line: &str| log(&masker.mask(line)))?;
         let key = self.key.to_owned();
         let StepOutcome::Status(status, tail) = outcome else {
             return Err(EnvironmentError::Cancelled { key });
         };
+
         let tail = self.masker.mask(&tail);
         if status.success() {
             return Ok(tail);

@@ -19,45 +19,47 @@ pub struct PythonInterpreter {
 }
 
 /// Finds an interpreter for a version such as `3.11` or `3.11.7`, or the host's `python3` if
-/// `wanted` is `None`.
-pub fn find_python(wanted: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
-    find_python_for_user(wanted, None, None)
+/// `requested` is `None`.
+pub fn find_python(requested: Option<&str>) -> Result<PythonInterpreter, EnvironmentError> {
+    find_python_for_user(requested, None, None)
 }
 
 /// Like `find_python`, but only among the interpreters that `user` can run. Root's own may be in a
 /// home directory that others cannot access. `search_path` replaces this process's `PATH`.
 pub(super) fn find_python_for_user(
-    wanted: Option<&str>,
+    requested: Option<&str>,
     search_path: Option<&str>,
     user: Option<&UnixUser>,
 ) -> Result<PythonInterpreter, EnvironmentError> {
     let mut names: Vec<String> = Vec::new();
-    if let Some(w) = wanted {
-        let minor: Vec<&str> = w.split('.').take(2).collect();
+    if let Some(version) = requested {
+        let minor: Vec<&str> = version.split('.').take(2).collect();
         names.push(format!("python{}", minor.join(".")));
     }
     names.extend(["python3".to_string(), "python".to_string()]);
+
     let mut tried = Vec::new();
     for name in names {
-        let Some(python) = ask(&name, search_path, user) else {
+        let Some(python) = query_interpreter(&name, search_path, user) else {
             tried.push(format!("{name}: none"));
             continue;
         };
-        if wanted.is_none_or(|w| matches_version(&python.version, w)) {
+        if requested.is_none_or(|version| matches_version(&python.version, version)) {
             return Ok(python);
         }
         tried.push(format!("{name}: {}", python.version));
     }
-    let wanted = wanted.unwrap_or("3").to_string();
-    Err(EnvironmentError::NoPython { wanted, tried: tried.join(", ") })
+
+    let requested = requested.unwrap_or("3").to_string();
+    Err(EnvironmentError::NoPython { wanted: requested, tried: tried.join(", ") })
 }
 
 /// `3.11` matches `3.11.7` and not `3.1.1`.
-fn matches_version(have: &str, wanted: &str) -> bool {
-    have == wanted || have.strip_prefix(wanted).is_some_and(|rest| rest.starts_with('.'))
+fn matches_version(actual: &str, requested: &str) -> bool {
+    actual == requested || actual.strip_prefix(requested).is_some_and(|rest| rest.starts_with('.'))
 }
 
-fn ask(
+fn query_interpreter(
     name: &str,
     search_path: Option<&str>,
     user: Option<&UnixUser>,
@@ -71,8 +73,9 @@ fn ask(
         // Search `PATH` with that user's permissions.
         command.uid(user.uid).gid(user.gid).current_dir("/");
     }
-    let out = command.output().ok()?;
-    let text = String::from_utf8(out.stdout).ok()?;
+
+    let output = command.output().ok()?;
+    let text = String::from_utf8(output.stdout).ok()?;
     let mut lines = text.lines();
     let version = lines.next()?.trim().to_string();
     let path = PathBuf::from(lines.next()?.trim());
@@ -86,13 +89,13 @@ pub(super) fn find_program(
     search_path: &str,
     user: Option<&Account>,
 ) -> Option<PathBuf> {
-    let reads = |path: &Path| {
+    let is_readable = |path: &Path| {
         user.is_none_or(|user| user.reading(|| File::open(path).is_ok()).unwrap_or(false))
     };
     let mut candidates = std::env::split_paths(search_path).map(|dir| dir.join(name));
-    let found = candidates.find(|path| is_executable(path) && reads(path))?;
+    let program = candidates.find(|path| is_executable(path) && is_readable(path))?;
     // Builds have another working directory.
-    std::path::absolute(found).ok()
+    std::path::absolute(program).ok()
 }
 
 impl EnvironmentCache {
@@ -102,6 +105,7 @@ impl EnvironmentCache {
         let builder = self.host.builder.as_ref();
         let uv =
             self.host.find_program("uv").ok_or(EnvironmentError::NoUv { needed_by: "uv.lock" })?;
+
         let mut export = Command::new(uv);
         export.args(["export", "--frozen", "--offline", "--quiet"]);
         // Ignore the project's configuration, which could make uv write to any directory on this
@@ -110,22 +114,24 @@ impl EnvironmentCache {
         if let Some((builder, home)) = builder {
             export.uid(builder.user.uid).gid(builder.user.gid).env("HOME", home);
         }
-        let out = export
+
+        let output = export
             .current_dir(folder)
             .stdin(Stdio::null())
             .output()
             .map_err(|error| EnvironmentError::Lock(error.to_string()))?;
-        if !out.status.success() {
-            let said = String::from_utf8_lossy(&out.stderr);
-            return Err(EnvironmentError::Lock(said.trim().to_owned()));
+        if !output.status.success() {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            return Err(EnvironmentError::Lock(stderr.trim().to_owned()));
         }
-        String::from_utf8(out.stdout).map_err(|error| EnvironmentError::Lock(error.to_string()))
+        String::from_utf8(output.stdout).map_err(|error| EnvironmentError::Lock(error.to_string()))
     }
 }
 
 fn is_executable(path: &Path) -> bool {
     use std::os::unix::fs::PermissionsExt;
-    path.metadata().is_ok_and(|m| m.is_file() && m.permissions().mode() & 0o111 != 0)
+    path.metadata()
+        .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ pub(super) fn dies_of(pid: i32, status: &str, signal: Signal) -> bool {
     if !has_signal(status, "SigCgt:", Signal::SIGVTALRM) {
         return false;
     }
+
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let words = String::from_utf8_lossy(&words);
     let mut words = words.split('\0');
@@ -26,15 +27,16 @@ pub(super) fn dies_of(pid: i32, status: &str, signal: Signal) -> bool {
 /// Returns whether a shell command may set a trap for `signal`. A trap's action can span lines, so
 /// the signal's name counts anywhere after the first `trap`.
 fn traps(command: &str, signal: Signal) -> bool {
-    let is_break = |c: char| c.is_whitespace() || ";&|()'\"".contains(c);
+    let is_separator = |c: char| c.is_whitespace() || ";&|()'\"".contains(c);
     let name = signal.as_str().trim_start_matches("SIG");
-    let is_named = |word: &str| word.to_ascii_uppercase().trim_start_matches("SIG") == name;
+    let is_signal_name = |word: &str| word.to_ascii_uppercase().trim_start_matches("SIG") == name;
     let number = (signal as i32).to_string();
-    let is_numbered = |statement: &str| {
-        statement.split(is_break).skip_while(|word| *word != "trap").any(|word| word == number)
+    let traps_by_number = |statement: &str| {
+        statement.split(is_separator).skip_while(|word| *word != "trap").any(|word| word == number)
     };
-    command.split(is_break).skip_while(|word| *word != "trap").any(is_named)
-        || command.lines().any(is_numbered)
+
+    command.split(is_separator).skip_while(|word| *word != "trap").any(is_signal_name)
+        || command.lines().any(traps_by_number)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub struct StageProcess {
     pub program: String,
     /// The arguments, separated by spaces.
     pub command_line: String,
-    /// Those of the requested variables that were numbers when the process started.
+    /// The requested variables whose values were numbers when the process started.
     pub numbers: BTreeMap<&'static str, u32>,
 }
 
@@ -29,26 +29,28 @@ impl StageProcess {
     /// Returns `None` if the process has exited. May block on one that is stuck in the kernel.
     pub(crate) fn read(pid: i32, variables: &[&'static str]) -> Option<Self> {
         let stat = stat(pid)?;
-        let text = |file: &str| {
+        let read_file = |file: &str| {
             let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
             String::from_utf8_lossy(&bytes).into_owned()
         };
-        let (environment, status) = (text("environ"), status(pid));
-        let number = |name: &&'static str| {
+        let environment = read_file("environ");
+        let status = status(pid);
+        let numeric_variable = |name: &&'static str| {
             let mut pairs = environment.split('\0').filter_map(|pair| pair.split_once('='));
             Some((*name, pairs.find(|(key, _)| key == name)?.1.parse().ok()?))
         };
         let innermost = field(&status, "NSpid:").and_then(|pids| pids.rsplit('\t').next());
         let executable = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+
         Some(Self {
             pid,
             inner_pid: innermost.and_then(|pid| pid.parse().ok()).unwrap_or(pid),
             parent: stat.parent,
-            started_ticks: stat.began,
+            started_ticks: stat.started_ticks,
             state: stat.state,
             program: executable.file_name().map_or(stat.name, |name| name.to_string_lossy().into()),
-            command_line: text("cmdline").replace('\0', " "),
-            numbers: variables.iter().filter_map(number).collect(),
+            command_line: read_file("cmdline").replace('\0', " "),
+            numbers: variables.iter().filter_map(numeric_variable).collect(),
         })
     }
 }

@@ -18,8 +18,11 @@ pub(crate) fn stage_variables<'a>(
         let device = root.join(device.strip_prefix("/").unwrap_or(device));
         statvfs(&device).is_ok_and(|mount| mount.flags().contains(FsFlags::ST_NODEV))
     };
-    let applies = !spec.env_if_closed.is_empty() && spec.closed.iter().all(is_closed);
-    let over: &[(OsString, OsString)] = if applies { &spec.env_if_closed } else { &[] };
-    let is_kept = move |(name, _): &&(OsString, OsString)| over.iter().all(|(new, _)| new != name);
-    spec.env.iter().filter(is_kept).chain(over)
+    let has_overrides = !spec.env_if_closed.is_empty() && spec.closed.iter().all(is_closed);
+    let overrides: &[(OsString, OsString)] = if has_overrides { &spec.env_if_closed } else { &[] };
+
+    let is_unchanged = move |(name, _): &&(OsString, OsString)| {
+        overrides.iter().all(|(overridden, _)| overridden != name)
+    };
+    spec.env.iter().filter(is_unchanged).chain(overrides)
 }

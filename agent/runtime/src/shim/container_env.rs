@@ -12,21 +12,22 @@ use std::os::unix::ffi::OsStrExt;
 use crate::secrets::{StageSecrets, create_secret_memfd};
 
 /// Returns an in-memory file with the variables and secrets as shell `export` lines. Returns `None`
-/// if `inner` is empty, in which case secrets are passed in the environment.
+/// if `variables` is empty, in which case secrets are passed in the environment.
 pub(super) fn input(
-    inner: &[(OsString, OsString)],
+    variables: &[(OsString, OsString)],
     secrets: &StageSecrets,
 ) -> io::Result<Option<OwnedFd>> {
-    if inner.is_empty() {
+    if variables.is_empty() {
         return Ok(None);
     }
+
     let mut text = Vec::new();
-    for (name, value) in inner {
+    for (name, value) in variables {
         export(&mut text, name.as_bytes(), value.as_bytes());
     }
     for pair in secrets.pairs() {
-        let at = pair.iter().position(|b| *b == b'=').unwrap_or(pair.len());
-        export(&mut text, &pair[..at], pair.get(at + 1..).unwrap_or_default());
+        let equals = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
+        export(&mut text, &pair[..equals], pair.get(equals + 1..).unwrap_or_default());
     }
     create_secret_memfd(text).map(Some)
 }
@@ -36,7 +37,7 @@ pub(crate) fn export(text: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     text.extend_from_slice(b"export ");
     text.extend_from_slice(name);
     text.extend_from_slice(b"='");
-    let parts: Vec<&[u8]> = value.split(|b| *b == b'\'').collect();
+    let parts: Vec<&[u8]> = value.split(|byte| *byte == b'\'').collect();
     text.extend(parts.join(&br"'\''"[..]));
     text.extend_from_slice(b"'\n");
 }

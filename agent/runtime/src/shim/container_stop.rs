@@ -14,7 +14,7 @@ use crate::processes::{self, ProcessHandle};
 pub(super) struct ContainerProcesses {
     uid: String,
     /// The shim's start time. No process of its container is older.
-    since: u64,
+    shim_started_ticks: u64,
     first: ProcessHandle,
     /// Whether `first` is PID 1 of its namespace, as when the engine has no init. The kernel then
     /// drops an unhandled SIGTERM.
@@ -30,18 +30,20 @@ impl ContainerProcesses {
     /// one handles SIGTERM and so manages them itself. The engine's client then delivers the
     /// signal.
     pub(super) fn stop(uid: &str) -> Option<Self> {
-        let since = processes::began(std::process::id().cast_signed()).unwrap_or(0);
-        let all = processes::contained(uid, since);
-        let (first, others) = all.split_first()?;
+        let shim_started_ticks = processes::began(std::process::id().cast_signed()).unwrap_or(0);
+        let pids = processes::contained(uid, shim_started_ticks);
+        let (first, others) = pids.split_first()?;
         if others.is_empty() || processes::handles(*first, Signal::SIGTERM) {
             return None;
         }
+
         let is_init = processes::is_init(*first);
         let first = processes::open_marked_process(first.as_raw(), uid)?;
         first.signal(Signal::SIGSTOP).ok()?;
-        let mut this = Self { uid: uid.to_owned(), since, first, is_init, others: Vec::new() };
-        this.terminate_other_processes();
-        Some(this)
+        let mut stopping =
+            Self { uid: uid.to_owned(), shim_started_ticks, first, is_init, others: Vec::new() };
+        stopping.terminate_other_processes();
+        Some(stopping)
     }
 
     /// Returns whether the other processes have exited. If so, also terminates the first process.
@@ -50,25 +52,27 @@ impl ContainerProcesses {
         if !self.others.iter().all(ProcessHandle::has_ended) || self.terminate_other_processes() {
             return false;
         }
-        match self.is_init {
-            true => drop(self.first.signal(Signal::SIGKILL)),
-            false => tell(&self.first),
+
+        if self.is_init {
+            let _ = self.first.signal(Signal::SIGKILL);
+        } else {
+            terminate(&self.first);
         }
         true
     }
 
     /// Sends SIGTERM to all processes but the first. Returns `false` if there are none.
     fn terminate_other_processes(&mut self) -> bool {
-        let others = processes::contained(&self.uid, self.since).into_iter().skip(1);
+        let others = processes::contained(&self.uid, self.shim_started_ticks).into_iter().skip(1);
         self.others = others
             .filter_map(|pid| processes::open_marked_process(pid.as_raw(), &self.uid))
             .collect();
-        self.others.iter().for_each(tell);
+        self.others.iter().for_each(terminate);
         !self.others.is_empty()
     }
 }
 
-fn tell(process: &ProcessHandle) {
+fn terminate(process: &ProcessHandle) {
     // Ignore errors, because the process may have exited. A stopped process needs SIGCONT to act on
     // SIGTERM.
     let _ = process.signal(Signal::SIGTERM);

@@ -13,7 +13,7 @@ use nix::unistd::getuid;
 use crate::clock::boottime_ms;
 
 /// Maximum number of concurrent connections; further ones are rejected. The agent uses one.
-const CALLERS_MAX: usize = 8;
+const CONNECTIONS_MAX: usize = 8;
 const LINE_MAX: usize = 128;
 /// The socket's name in the worker's directory, which is the shim's working directory.
 const SOCKET: &str = "sock";
@@ -24,7 +24,7 @@ const BIND_AFTER_MS: u64 = 40;
 const BIND_RETRY_MS: u64 = 100;
 /// Free space (bytes, inodes) below which the socket is bound immediately. Binding may fail later,
 /// and a worker without a socket cannot be stopped.
-const ROOM: (u64, u64) = (64 << 20, 1_000);
+const FREE_SPACE_MIN: (u64, u64) = (64 << 20, 1_000);
 
 /// A command received on the control socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,18 +38,20 @@ pub(super) enum ShimCommand {
 impl ShimCommand {
     fn parse(line: &str) -> Result<Self, String> {
         let mut words = line.split_ascii_whitespace();
-        let (verb, number) = (words.next().unwrap_or(""), words.next());
+        let verb = words.next().unwrap_or("");
+        let argument = words.next();
         let number = || -> Result<u64, String> {
-            let text = number.ok_or(format!("{verb}: missing numeric argument"))?;
+            let text = argument.ok_or(format!("{verb}: missing numeric argument"))?;
             text.parse().map_err(|_| format!("{verb}: {text} is not a number"))
         };
+
         match verb {
             "ping" => Ok(Self::Ping),
             "stop" => Ok(Self::Stop { grace_ms: number()? }),
             "deadline" => Ok(Self::Deadline { boottime_ms: number()? }),
             "signal" => match number()? {
-                n @ 1..=64 => Ok(Self::Signal(n as i32)),
-                n => Err(format!("signal: {n} is not a valid signal")),
+                signal @ 1..=64 => Ok(Self::Signal(signal as i32)),
+                signal => Err(format!("signal: {signal} is not a valid signal")),
             },
             other => Err(format!("{other}: unknown command in protocol 1")),
         }
@@ -62,7 +64,7 @@ pub(super) struct ControlSocket {
     listener: Option<UnixListener>,
     /// When to bind the socket, on the boot-time clock.
     bind_at_ms: u64,
-    callers: Vec<ControlConnection>,
+    connections: Vec<ControlConnection>,
 }
 
 #[derive(Debug)]
@@ -76,11 +78,11 @@ impl ControlSocket {
     /// fails.
     pub(super) fn begin() -> io::Result<Self> {
         let bind_at_ms = boottime_ms() + BIND_AFTER_MS;
-        let mut this = Self { listener: None, bind_at_ms, callers: Vec::new() };
-        if !has_room() {
-            this.listener = Some(bind()?);
+        let mut socket = Self { listener: None, bind_at_ms, connections: Vec::new() };
+        if !has_free_space() {
+            socket.listener = Some(bind()?);
         }
-        Ok(this)
+        Ok(socket)
     }
 
     /// Returns the milliseconds until [`Self::bind_if_due`] must be called, or `None` once the
@@ -99,20 +101,21 @@ impl ControlSocket {
 
     /// Returns the descriptors to poll for reading.
     pub(super) fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let callers = self.callers.iter().map(|c| c.stream.as_fd());
-        self.listener.iter().map(AsFd::as_fd).chain(callers)
+        let connections = self.connections.iter().map(|connection| connection.stream.as_fd());
+        self.listener.iter().map(AsFd::as_fd).chain(connections)
     }
 
-    /// Accepts pending connections and reads available input. Passes each complete command to `act`
+    /// Accepts pending connections and reads available input. Passes each complete command to `handle`
     /// and sends back its response.
-    pub(super) fn serve(&mut self, mut act: impl FnMut(ShimCommand) -> String) {
+    pub(super) fn serve(&mut self, mut handle: impl FnMut(ShimCommand) -> String) {
         while let Some(Ok((stream, _))) = self.listener.as_ref().map(UnixListener::accept) {
-            let is_taken = self.callers.len() < CALLERS_MAX && is_own(&stream);
-            if is_taken && stream.set_nonblocking(true).is_ok() {
-                self.callers.push(ControlConnection { stream, line: Vec::new() });
+            let is_accepted = self.connections.len() < CONNECTIONS_MAX && is_authorized(&stream);
+            if is_accepted && stream.set_nonblocking(true).is_ok() {
+                self.connections.push(ControlConnection { stream, line: Vec::new() });
             }
         }
-        self.callers.retain_mut(|caller| caller.serve(&mut act));
+
+        self.connections.retain_mut(|connection| connection.serve(&mut handle));
     }
 }
 
@@ -126,56 +129,58 @@ impl Drop for ControlSocket {
 
 /// Returns whether the peer is the shim's own user or root. Others are rejected regardless of the
 /// directory's permissions.
-fn is_own(stream: &UnixStream) -> bool {
-    let caller = getsockopt(stream, PeerCredentials).map(|caller| caller.uid());
-    caller.is_ok_and(|uid| uid == 0 || uid == getuid().as_raw())
+fn is_authorized(stream: &UnixStream) -> bool {
+    let peer = getsockopt(stream, PeerCredentials).map(|peer| peer.uid());
+    peer.is_ok_and(|uid| uid == 0 || uid == getuid().as_raw())
 }
 
 /// Binds under a temporary name and renames, so that the socket is already listening when a client
 /// finds it.
 fn bind() -> io::Result<UnixListener> {
-    let aside = "sock.new";
-    let _ = std::fs::remove_file(aside);
-    let listener = UnixListener::bind(aside)?;
-    std::fs::set_permissions(aside, Permissions::from_mode(0o600))?;
+    let temporary = "sock.new";
+    let _ = std::fs::remove_file(temporary);
+    let listener = UnixListener::bind(temporary)?;
+    std::fs::set_permissions(temporary, Permissions::from_mode(0o600))?;
     listener.set_nonblocking(true)?;
-    std::fs::rename(aside, SOCKET)?;
+    std::fs::rename(temporary, SOCKET)?;
     Ok(listener)
 }
 
-fn has_room() -> bool {
-    let (bytes, inodes) = ROOM;
+fn has_free_space() -> bool {
+    let (bytes, inodes) = FREE_SPACE_MIN;
     nix::sys::statvfs::statvfs(".").is_ok_and(|disk| {
         let free = disk.blocks_available().saturating_mul(disk.fragment_size());
         // File systems that allocate inodes dynamically report 0 free of 0.
-        let counts = disk.files() > 0;
-        free >= bytes && (!counts || disk.files_available() >= inodes)
+        let has_inode_limit = disk.files() > 0;
+        free >= bytes && (!has_inode_limit || disk.files_available() >= inodes)
     })
 }
 
 impl ControlConnection {
     /// Handles the available input. Returns `false` if the client has disconnected or violates the
     /// protocol.
-    fn serve(&mut self, act: &mut impl FnMut(ShimCommand) -> String) -> bool {
+    fn serve(&mut self, handle: &mut impl FnMut(ShimCommand) -> String) -> bool {
         let mut bytes = [0; LINE_MAX];
         loop {
             match self.stream.read(&mut bytes) {
                 Ok(0) => return false,
-                Ok(n) => self.line.extend_from_slice(&bytes[..n]),
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => return true,
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => continue,
+                Ok(len) => self.line.extend_from_slice(&bytes[..len]),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(_) => return false,
             }
-            while let Some(eol) = self.line.iter().position(|b| *b == b'\n') {
+
+            while let Some(eol) = self.line.iter().position(|byte| *byte == b'\n') {
                 let line: Vec<u8> = self.line.drain(..=eol).collect();
-                let answer = match ShimCommand::parse(&String::from_utf8_lossy(&line)) {
-                    Ok(command) => act(command),
-                    Err(why) => format!("error {why}"),
+                let response = match ShimCommand::parse(&String::from_utf8_lossy(&line)) {
+                    Ok(command) => handle(command),
+                    Err(reason) => format!("error {reason}"),
                 };
-                if self.stream.write_all(format!("{answer}\n").as_bytes()).is_err() {
+                if self.stream.write_all(format!("{response}\n").as_bytes()).is_err() {
                     return false;
                 }
             }
+
             if self.line.len() > LINE_MAX {
                 return false;
             }

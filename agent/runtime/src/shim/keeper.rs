@@ -28,8 +28,11 @@ use super::event_loop::BUFFER;
 use super::{namespaces, start};
 use crate::spec::IsolationMode;
 use crate::sys::{self, SingleThreaded};
-use crate::zygote::PACKET_MAX;
 
+/// Maximum length of a worker directory's path in a request.
+pub(crate) const PATH_MAX: usize = 4096;
+/// Maximum size of a request.
+pub(crate) const PACKET_MAX: usize = PATH_MAX + 16;
 /// The message that a keeper sends when it can take another worker.
 pub(crate) const FREE: &[u8] = b"f";
 /// A keeper exits after being idle for this long.
@@ -38,12 +41,12 @@ const IDLE_SECONDS: i64 = 10;
 /// shared memory.
 const WORKERS_MAX: u32 = 250;
 /// Size of a shim's stack in bytes, the usual process default. Only touched pages use memory.
-const STACK: usize = 8 << 20;
+const STACK_BYTES: usize = 8 << 20;
 
 /// A request to run a worker.
 #[derive(Debug)]
 pub(crate) struct LaunchRequest {
-    isolate: IsolationMode,
+    isolation: IsolationMode,
     dir: PathBuf,
     reply: File,
     secrets: Option<File>,
@@ -53,75 +56,85 @@ impl LaunchRequest {
     /// Parses a request. `packet` holds the isolation mode, a space and the worker's directory.
     /// `fds` holds the reply pipe, followed by the secrets file if there is one.
     pub(crate) fn new(packet: &[u8], fds: impl IntoIterator<Item = OwnedFd>) -> Option<Self> {
-        let blank = packet.iter().position(|b| *b == b' ')?;
+        let space = packet.iter().position(|byte| *byte == b' ')?;
         let mut fds = fds.into_iter().map(File::from);
         Some(Self {
-            isolate: IsolationMode::parse(&packet[..blank])?,
-            dir: OsString::from_vec(packet[blank + 1..].to_vec()).into(),
+            isolation: IsolationMode::parse(&packet[..space])?,
+            dir: OsString::from_vec(packet[space + 1..].to_vec()).into(),
             reply: fds.next()?,
             secrets: fds.next(),
         })
     }
 
     /// Replies that no shim could be started.
-    pub(crate) fn refuse(&self, why: &io::Error) {
-        let _ = writeln!(&self.reply, "error cannot fork a shim: {why}");
+    pub(crate) fn refuse(&self, error: &io::Error) {
+        let _ = writeln!(&self.reply, "error cannot fork a shim: {error}");
     }
 }
 
-/// The keeper's main loop: runs the worker `first`, and then the workers that arrive on the socket
-/// `line`.
+/// The keeper's main loop: runs the worker `first_request`, and then the workers that arrive on the socket
+/// `socket`.
 ///
 /// Each worker gets a new shim: a stage may have altered the old shim's namespaces, and creating
 /// new ones is cheaper than proving them clean.
-pub(crate) fn keep(proof: SingleThreaded, line: &OwnedFd, first: Option<LaunchRequest>) {
+pub(crate) fn keep(
+    single_threaded: SingleThreaded,
+    socket: &OwnedFd,
+    first_request: Option<LaunchRequest>,
+) {
     let _ = prctl::set_name(c"runyard-keeper");
     let _ = prctl::set_child_subreaper(true);
     // A new process group rather than a session, because the kernel's scheduler creates an
     // autogroup for each session.
     let _ = setpgid(Pid::from_raw(0), Pid::from_raw(0));
     umask(Mode::from_bits_truncate(0o077));
-    let _ = setsockopt(line, ReceiveTimeout, &TimeVal::seconds(IDLE_SECONDS));
-    let (mut stack, mut buffer) = (vec![0; STACK], vec![0; BUFFER]);
-    let mut isolate = first.as_ref().map_or(IsolationMode::Auto, |request| request.isolate);
-    let mut request = first;
+    let _ = setsockopt(socket, ReceiveTimeout, &TimeVal::seconds(IDLE_SECONDS));
+
+    let mut stack = vec![0; STACK_BYTES];
+    let mut buffer = vec![0; BUFFER];
+    let mut isolation =
+        first_request.as_ref().map_or(IsolationMode::Auto, |request| request.isolation);
+    let mut request = first_request;
+
     for _ in 0..WORKERS_MAX {
         let mut is_served = false;
-        let host = File::open("/proc/self/mountinfo").ok();
+        let host_mounts = File::open("/proc/self/mountinfo").ok();
         // If there is no request yet, start the shim anyway and let it wait. Creating namespaces is
         // a large part of a short worker's cost, and can overlap with other work this way.
-        let shim = |footing| {
+        let shim = |setup| {
             let mut is_stale = false;
             if request.is_none() {
-                request = receive(line);
-                is_stale = host.as_ref().is_none_or(has_changed);
+                request = receive(socket);
+                is_stale = host_mounts.as_ref().is_none_or(has_changed);
             }
             // The shim only borrows the request's descriptors. The keeper closes them.
             if let Some(LaunchRequest { dir, reply, secrets, .. }) =
-                request.as_ref().filter(|request| request.isolate == isolate && !is_stale)
+                request.as_ref().filter(|request| request.isolation == isolation && !is_stale)
             {
                 is_served = true;
-                start::run(proof, footing, dir, reply, secrets.as_ref(), &mut buffer);
+                start::run(single_threaded, setup, dir, reply, secrets.as_ref(), &mut buffer);
             }
         };
-        let ended = namespaces::run(proof, isolate, &mut stack, shim);
+
+        let outcome = namespaces::run(single_threaded, isolation, &mut stack, shim);
         // False if the shim was killed, after which the shared memory cannot be trusted.
-        let is_whole = !matches!(ended, Ok(false));
-        namespaces::sweep(!is_whole);
-        let Some(came) = request.take() else { return };
-        if let Err(e) = &ended {
-            came.refuse(e);
+        let is_memory_intact = !matches!(outcome, Ok(false));
+        namespaces::sweep(!is_memory_intact);
+
+        let Some(received) = request.take() else { return };
+        if let Err(error) = &outcome {
+            received.refuse(error);
         }
         // Exit after a worker with secrets. They are zeroed, but copies may remain and the next
         // worker may belong to another user.
-        if !is_whole || (is_served && came.secrets.is_some()) {
+        if !is_memory_intact || (is_served && received.secrets.is_some()) {
             return;
         }
-        if !is_served && ended.is_ok() {
+        if !is_served && outcome.is_ok() {
             // The request needs different namespaces than were prepared, or the host's mounts have
             // changed.
-            isolate = came.isolate;
-            request = Some(came);
+            isolation = received.isolation;
+            request = Some(received);
         }
     }
 }
@@ -134,12 +147,12 @@ fn has_changed(mounts: &File) -> bool {
 }
 
 /// Waits in the shim for the next request. Returns `None` on idle timeout or if the agent is gone.
-fn receive(line: &OwnedFd) -> Option<LaunchRequest> {
+fn receive(socket: &OwnedFd) -> Option<LaunchRequest> {
     // An idle shim must die with its keeper, because nothing would hold the worker's lock if the
     // shim were later killed.
     prctl::set_pdeathsig(Signal::SIGKILL).ok()?;
-    send(line.as_raw_fd(), FREE, MsgFlags::MSG_NOSIGNAL).ok()?;
-    let (packet, fds) = sys::recv_with_fds(line.as_fd(), PACKET_MAX).ok()?;
+    send(socket.as_raw_fd(), FREE, MsgFlags::MSG_NOSIGNAL).ok()?;
+    let (packet, fds) = sys::recv_with_fds(socket.as_fd(), PACKET_MAX).ok()?;
     prctl::set_pdeathsig(None).ok()?;
     LaunchRequest::new(&packet, fds)
 }

@@ -14,7 +14,8 @@ use super::read_only;
 use crate::cgroup::{holds_pids, short};
 use crate::spec::WorkerSpec;
 
-const NOTHING: Option<&str> = None;
+/// An argument of `mount` that the call does not need.
+const UNUSED: Option<&str> = None;
 
 /// Prepares new PID and mount namespaces for a stage. This mounts a new `/proc`, which would
 /// otherwise show the wrong processes or none. On failure, returns a status word for the missing
@@ -23,58 +24,63 @@ pub(super) fn prepare_stage_namespaces() -> Result<(), String> {
     // Slave propagation: later host mounts, such as automounts and new disks, still appear here,
     // while ours stay private.
     let flags = MsFlags::MS_REC | MsFlags::MS_SLAVE;
-    mount(NOTHING, "/", NOTHING, flags, NOTHING)
-        .map_err(|e| format!("no-mount-namespace:{e:?}"))?;
+    mount(UNUSED, "/", UNUSED, flags, UNUSED)
+        .map_err(|error| format!("no-mount-namespace:{error:?}"))?;
+
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-    mount(Some("proc"), "/proc", Some("proc"), flags, NOTHING)
-        .map_err(|e| format!("no-pid-namespace:mounting-proc-{e:?}"))
+    mount(Some("proc"), "/proc", Some("proc"), flags, UNUSED)
+        .map_err(|error| format!("no-pid-namespace:mounting-proc-{error:?}"))
 }
 
 /// Sets up the mounts that `spec` requests in the new namespace, and appends the outcomes to
-/// `words`.
-pub(super) fn arrange(spec: &WorkerSpec, words: &mut Vec<String>) {
-    words.push("pid-namespace".into());
-    words.push("mount-namespace".into());
-    if let Some(limit) = spec.limits.pids.filter(|_| !holds_pids(&spec.cgroups)) {
-        words.push(match limit_pids(limit) {
+/// `report`.
+pub(super) fn arrange(spec: &WorkerSpec, report: &mut Vec<String>) {
+    report.push("pid-namespace".into());
+    report.push("mount-namespace".into());
+    if let Some(limit) = spec.limits.pids
+        && !holds_pids(&spec.cgroups)
+    {
+        report.push(match limit_pids(limit) {
             Ok(()) => "pids".into(),
-            Err(e) => format!("no-pids:{}", short(&e)),
+            Err(error) => format!("no-pids:{}", short(&error)),
         });
     }
+
     // Open these before `/tmp` and `/dev/shm` are covered, because they may be under those
     // directories.
     let read_only = read_only::open(&spec.read_only, spec.user.as_ref());
     if let Some(tmp) = &spec.tmp {
-        words.push(match private_tmp(spec, tmp) {
+        report.push(match private_tmp(spec, tmp) {
             Ok(()) => "private-tmp".into(),
-            Err(e) => format!("no-private-tmp:{}", short(&e)),
+            Err(error) => format!("no-private-tmp:{}", short(&error)),
         });
     }
     if spec.private_shm {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
-        let made = mount(Some("shm"), "/dev/shm", Some("tmpfs"), flags, Some("mode=1777"));
-        words.push(match made {
+        let mounted = mount(Some("shm"), "/dev/shm", Some("tmpfs"), flags, Some("mode=1777"));
+        report.push(match mounted {
             Ok(()) => "private-shm".into(),
-            Err(e) => format!("no-private-shm:{e:?}"),
+            Err(error) => format!("no-private-shm:{error:?}"),
         });
     }
+
     if !spec.read_only.is_empty() {
-        words.push(match read_only::show(read_only) {
+        report.push(match read_only::mount_all(read_only) {
             Ok(()) => "read-only-mounts".into(),
-            Err(e) => format!("no-read-only-mounts:{}", short(&e)),
+            Err(error) => format!("no-read-only-mounts:{}", short(&error)),
         });
     }
     if !spec.closed.is_empty() {
-        words.push(match close(&spec.closed) {
+        report.push(match close_devices(&spec.closed) {
             Ok(()) => "device-limits".into(),
-            Err(e) => format!("no-device-limits:{}", short(&e)),
+            Err(error) => format!("no-device-limits:{}", short(&error)),
         });
     }
 }
 
 /// Prevents every user in this namespace from opening `devices`. Continues after an error, and
 /// returns the first one.
-fn close(devices: &[PathBuf]) -> io::Result<()> {
+fn close_devices(devices: &[PathBuf]) -> io::Result<()> {
     let mut result = Ok(());
     for device in devices {
         let closed = handle(device)
@@ -96,6 +102,7 @@ fn limit_pids(limit: u64) -> io::Result<()> {
     if !is_kernel_at_least(6, 14) {
         return Err(io::ErrorKind::Unsupported.into());
     }
+
     // PID 1 is init, and `pid_max` is exclusive, hence the addition of 2.
     let text = limit.saturating_add(2).to_string();
     let mut file = std::fs::OpenOptions::new().write(true).open("/proc/sys/kernel/pid_max")?;
@@ -103,11 +110,13 @@ fn limit_pids(limit: u64) -> io::Result<()> {
 }
 
 fn is_kernel_at_least(major: u32, minor: u32) -> bool {
-    let Ok(names) = nix::sys::utsname::uname() else { return false };
-    let release = names.release().to_string_lossy().into_owned();
+    let Ok(uname) = nix::sys::utsname::uname() else { return false };
+    let release = uname.release().to_string_lossy().into_owned();
     let mut parts = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
     match (parts.next(), parts.next()) {
-        (Some(Ok(a)), Some(Ok(b))) => (a, b) >= (major, minor),
+        (Some(Ok(actual_major)), Some(Ok(actual_minor))) => {
+            (actual_major, actual_minor) >= (major, minor)
+        }
         _ => false,
     }
 }
@@ -119,44 +128,46 @@ fn is_kernel_at_least(major: u32, minor: u32) -> bool {
 /// would trust it as private.
 fn private_tmp(spec: &WorkerSpec, tmp: &Path) -> io::Result<()> {
     let tmp_fd = handle(tmp)?;
-    let mut kept = Vec::new();
+    let mut preserved = Vec::new();
     for path in spec.keep.iter().chain([&spec.cwd]) {
         let Ok(path) = path.canonicalize() else { continue };
         if path.starts_with("/tmp") || path.starts_with("/var/tmp") {
             let fd = handle(&path)?;
-            kept.push((path, fd));
+            preserved.push((path, fd));
         }
     }
     // Mount parents before their children.
-    kept.sort_by(|a, b| a.0.cmp(&b.0));
+    preserved.sort_by(|a, b| a.0.cmp(&b.0));
+
     let mut covered = Vec::new();
     // The stage must be able to traverse the directories that lead to kept paths, whatever its
     // user.
-    let own = umask(Mode::from_bits_truncate(0o022));
+    let previous_umask = umask(Mode::from_bits_truncate(0o022));
     let result =
-        mount_private_tmp(&tmp_fd, &mut covered).and_then(|()| rebind_preserved_paths(&kept));
-    umask(own);
+        mount_private_tmp(&tmp_fd, &mut covered).and_then(|()| rebind_preserved_paths(&preserved));
+    umask(previous_umask);
+
     if result.is_err() {
-        for place in covered {
+        for mount_point in covered {
             // Detaching also removes the bind mounts below it.
-            umount2(place, MntFlags::MNT_DETACH)?;
+            umount2(mount_point, MntFlags::MNT_DETACH)?;
         }
     }
     result
 }
 
 fn mount_private_tmp(tmp: &File, covered: &mut Vec<&'static str>) -> io::Result<()> {
-    for place in ["/tmp", "/var/tmp"] {
-        if Path::new(place).is_dir() {
-            bind(tmp, Path::new(place))?;
-            covered.push(place);
+    for mount_point in ["/tmp", "/var/tmp"] {
+        if Path::new(mount_point).is_dir() {
+            bind(tmp, Path::new(mount_point))?;
+            covered.push(mount_point);
         }
     }
     Ok(())
 }
 
-fn rebind_preserved_paths(kept: &[(PathBuf, File)]) -> io::Result<()> {
-    for (path, fd) in kept {
+fn rebind_preserved_paths(preserved: &[(PathBuf, File)]) -> io::Result<()> {
+    for (path, fd) in preserved {
         if fd.metadata()?.is_dir() {
             std::fs::create_dir_all(path)?;
         } else {
@@ -173,8 +184,8 @@ pub(super) fn handle(path: &Path) -> io::Result<File> {
     std::fs::OpenOptions::new().read(true).custom_flags(libc::O_PATH | libc::O_CLOEXEC).open(path)
 }
 
-pub(super) fn bind(from: &File, over: &Path) -> io::Result<()> {
-    let from = PathBuf::from(format!("/proc/self/fd/{}", from.as_raw_fd()));
+pub(super) fn bind(source: &File, target: &Path) -> io::Result<()> {
+    let source = PathBuf::from(format!("/proc/self/fd/{}", source.as_raw_fd()));
     let flags = MsFlags::MS_BIND | MsFlags::MS_REC;
-    Ok(mount(Some(&from), over, NOTHING, flags, NOTHING)?)
+    Ok(mount(Some(&source), target, UNUSED, flags, UNUSED)?)
 }

@@ -46,30 +46,34 @@ pub(super) struct ShimSetup {
 /// Runs `shim` to completion in a new process, at the best isolation level that works. Returns
 /// `false` if that process was killed.
 pub(super) fn run(
-    proof: SingleThreaded,
-    isolate: IsolationMode,
+    single_threaded: SingleThreaded,
+    isolation: IsolationMode,
     stack: &mut [u8],
     mut shim: impl FnMut(ShimSetup),
 ) -> io::Result<bool> {
-    let ids = (Uid::effective(), Gid::effective());
+    let (uid, gid) = (Uid::effective(), Gid::effective());
     let mut missing = Vec::new();
-    for &level in NamespaceLevel::fallback_levels(isolate) {
-        let mut refused = None;
-        let ended = sys::run_in_shared_memory_process(proof, level.flags(), stack, &mut || {
-            // The host's `/proc` is still mounted at this point.
-            let pid = host_pid();
-            match level.settle(ids) {
-                Ok(()) => {
-                    missing.extend(level.unshare_ipc_namespace().err());
-                    shim(ShimSetup { level, missing: std::mem::take(&mut missing), pid });
+    for &level in NamespaceLevel::fallback_levels(isolation) {
+        let mut setup_error = None;
+        let outcome =
+            sys::run_in_shared_memory_process(single_threaded, level.flags(), stack, &mut || {
+                // The host's `/proc` is still mounted at this point.
+                let pid = host_pid();
+                match level.prepare_process(uid, gid) {
+                    Ok(()) => {
+                        missing.extend(level.unshare_ipc_namespace().err());
+                        shim(ShimSetup { level, missing: std::mem::take(&mut missing), pid });
+                    }
+                    Err(word) => setup_error = Some(word),
                 }
-                Err(why) => refused = Some(why),
+            });
+
+        match (outcome, setup_error) {
+            (Ok(_), Some(word)) => missing.push(word),
+            (Err(error), _) if level != NamespaceLevel::Bare => {
+                missing.push(level.failure_word(&error))
             }
-        });
-        match (ended, refused) {
-            (Ok(_), Some(why)) => missing.push(why),
-            (Err(e), _) if level != NamespaceLevel::Bare => missing.push(level.refused(&e)),
-            (ended, _) => return ended,
+            (outcome, _) => return outcome,
         }
     }
     Err(io::Error::other(missing.join(" ")))
@@ -81,14 +85,14 @@ fn host_pid() -> u32 {
     number.unwrap_or_else(std::process::id)
 }
 
-/// Reaps the shim and kills any processes that it left to the keeper, as a `killed` shim without a
+/// Reaps the shim and kills any processes that it left to the keeper, as a killed shim without a
 /// PID namespace does.
 ///
 /// A killed shim is reaped last, so that it is seen as killed for as long as any of its processes
 /// is alive (`WorkerDir::is_dying`).
-pub(super) fn sweep(killed: bool) {
+pub(super) fn sweep(was_killed: bool) {
     let mut pause = Duration::from_micros(200);
-    while (killed && !processes::descendants(Pid::this()).is_empty()) || !reap_all() {
+    while (was_killed && !processes::descendants(Pid::this()).is_empty()) || !reap_all() {
         processes::kill_descendants(Pid::this());
         std::thread::sleep(pause);
         // Back off, because a process stuck in the kernel may stay for hours and each round scans
@@ -110,8 +114,8 @@ fn reap_all() -> bool {
 
 impl NamespaceLevel {
     /// Returns the levels to try, best first.
-    fn fallback_levels(isolate: IsolationMode) -> &'static [Self] {
-        match isolate {
+    fn fallback_levels(isolation: IsolationMode) -> &'static [Self] {
+        match isolation {
             IsolationMode::Auto if Uid::effective().is_root() => {
                 &[Self::Root, Self::User, Self::Bare]
             }
@@ -129,21 +133,23 @@ impl NamespaceLevel {
         }
     }
 
-    fn refused(self, e: &io::Error) -> String {
-        let of = if self == Self::User { "user" } else { "root" };
-        format!("no-{of}-namespaces:{}", short(e))
+    fn failure_word(self, error: &io::Error) -> String {
+        let kind = if self == Self::User { "user" } else { "root" };
+        format!("no-{kind}-namespaces:{}", short(error))
     }
 
     /// Prepares a new process to be a shim at this level. On failure, returns a status word for the
     /// missing feature. A namespace can be created and still be unusable, for example if `/proc`
     /// cannot be mounted.
-    fn settle(self, ids: (Uid, Gid)) -> Result<(), String> {
+    fn prepare_process(self, uid: Uid, gid: Gid) -> Result<(), String> {
         if self == Self::Bare {
             // Adopt the stage's orphans.
-            return prctl::set_child_subreaper(true).map_err(|e| format!("no-subreaper:{e:?}"));
+            return prctl::set_child_subreaper(true)
+                .map_err(|error| format!("no-subreaper:{error:?}"));
         }
+
         if self == Self::User {
-            map_ids(ids).map_err(|e| self.refused(&e))?;
+            map_ids(uid, gid).map_err(|error| self.failure_word(&error))?;
         }
         mounts::prepare_stage_namespaces()
     }
@@ -158,7 +164,7 @@ impl NamespaceLevel {
         if self == Self::Bare {
             return Ok(());
         }
-        unshare(CloneFlags::CLONE_NEWIPC).map_err(|e| format!("no-ipc-namespace:{e:?}"))
+        unshare(CloneFlags::CLONE_NEWIPC).map_err(|error| format!("no-ipc-namespace:{error:?}"))
     }
 
     /// Signals all processes of the stage.
@@ -166,8 +172,8 @@ impl NamespaceLevel {
         match self {
             Self::Bare if signal == Signal::SIGKILL => processes::kill_descendants(Pid::this()),
             Self::Bare => {
-                for p in processes::descendants(Pid::this()) {
-                    let _ = kill(p, signal);
+                for pid in processes::descendants(Pid::this()) {
+                    let _ = kill(pid, signal);
                 }
             }
             // From PID 1 of a namespace, `kill(-1)` reaches every other process inside it and
@@ -178,7 +184,7 @@ impl NamespaceLevel {
 }
 
 /// Maps the UID and GID to themselves, so that the shim and its stage keep their identity.
-fn map_ids((uid, gid): (Uid, Gid)) -> io::Result<()> {
+fn map_ids(uid: Uid, gid: Gid) -> io::Result<()> {
     // Only a dumpable process can write these files, and the zygote made us non-dumpable. During
     // these three writes we are dumpable, and so is the keeper, which shares our memory. Any
     // process of this user can then open our memory and the worker's secrets file, and keep them

@@ -13,43 +13,45 @@ use super::mounts::{bind, handle};
 use crate::spec::UnixUser;
 use crate::sys;
 
-const NOTHING: Option<&str> = None;
+/// An argument of `mount` that the call does not need.
+const UNUSED: Option<&str> = None;
 
 /// A host path to mount read-only. It is held open because its path may be covered before it is
 /// mounted.
 #[derive(Debug)]
 pub(super) struct ReadOnlyMount {
     host: io::Result<File>,
-    place: PathBuf,
+    mount_point: PathBuf,
 }
 
 /// Opens the host side of each (host path, mount point) pair. If access is denied, retries as
 /// `user`, who may have more access than root on a file server.
-pub(super) fn open(all: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
+pub(super) fn open(pairs: &[(PathBuf, PathBuf)], user: Option<&UnixUser>) -> Vec<ReadOnlyMount> {
     let open = |host: &Path| match (handle(host), user) {
-        (Err(e), Some(user)) if e.kind() == io::ErrorKind::PermissionDenied => {
+        (Err(error), Some(user)) if error.kind() == io::ErrorKind::PermissionDenied => {
             sys::with_fs_identity(user, || handle(host))
         }
         (opened, _) => opened,
     };
-    let one = |(host, place): &(PathBuf, PathBuf)| ReadOnlyMount {
+    let to_mount = |(host, mount_point): &(PathBuf, PathBuf)| ReadOnlyMount {
         host: open(host),
-        place: place.clone(),
+        mount_point: mount_point.clone(),
     };
-    let mut held: Vec<ReadOnlyMount> = all.iter().map(one).collect();
+
+    let mut mounts: Vec<ReadOnlyMount> = pairs.iter().map(to_mount).collect();
     // Mount parents before their children.
-    held.sort_by(|a, b| a.place.cmp(&b.place));
-    held
+    mounts.sort_by(|a, b| a.mount_point.cmp(&b.mount_point));
+    mounts
 }
 
 /// Mounts each path read-only, including its submounts. If one fails, its mount point stays a
 /// symlink to the host path and the others are still mounted. Returns the first error.
-pub(super) fn show(all: Vec<ReadOnlyMount>) -> io::Result<()> {
+pub(super) fn mount_all(mounts: Vec<ReadOnlyMount>) -> io::Result<()> {
     let mut result = Ok(());
-    for one in all {
-        let shown = one.show();
+    for pending in mounts {
+        let mounted = pending.attach();
         if result.is_ok() {
-            result = shown;
+            result = mounted;
         }
     }
     result
@@ -66,10 +68,11 @@ pub fn with_read_only_paths<T: Send>(
 ) -> io::Result<T> {
     let confined = || {
         unshare(CloneFlags::CLONE_NEWNS)?;
-        mount(NOTHING, "/", NOTHING, MsFlags::MS_REC | MsFlags::MS_SLAVE, NOTHING)?;
+        mount(UNUSED, "/", UNUSED, MsFlags::MS_REC | MsFlags::MS_SLAVE, UNUSED)?;
         let pairs: Vec<_> = paths.iter().map(|path| (path.clone(), path.clone())).collect();
-        show(open(&pairs, None)).map(|()| work())
+        mount_all(open(&pairs, None)).map(|()| work())
     };
+
     std::thread::scope(|scope| {
         let thread = std::thread::Builder::new().name("read-only".into());
         let thread = thread.spawn_scoped(scope, confined)?;
@@ -78,74 +81,79 @@ pub fn with_read_only_paths<T: Send>(
 }
 
 impl ReadOnlyMount {
-    fn show(self) -> io::Result<()> {
+    fn attach(self) -> io::Result<()> {
         let host = self.host?;
         let is_folder = host.metadata()?.is_dir();
-        let link = make_room(&self.place, is_folder)?;
-        let shown = bind(&host, &self.place).and_then(|()| {
-            let fixed = restrict_mount_tree(&self.place, MsFlags::MS_RDONLY);
-            if fixed.is_err() {
+        let link_target = create_mount_point(&self.mount_point, is_folder)?;
+
+        let mounted = bind(&host, &self.mount_point).and_then(|()| {
+            let restricted = restrict_mount_tree(&self.mount_point, MsFlags::MS_RDONLY);
+            if restricted.is_err() {
                 // Fall back to the symlink rather than leave a writable mount that looks read-only.
-                let _ = umount2(&self.place, MntFlags::MNT_DETACH);
+                let _ = umount2(&self.mount_point, MntFlags::MNT_DETACH);
             }
-            fixed
+            restricted
         });
-        if let (Err(_), Some(to)) = (&shown, link) {
-            match is_folder {
-                true => std::fs::remove_dir(&self.place)?,
-                false => std::fs::remove_file(&self.place)?,
+
+        if let (Err(_), Some(target)) = (&mounted, link_target) {
+            if is_folder {
+                std::fs::remove_dir(&self.mount_point)?;
+            } else {
+                std::fs::remove_file(&self.mount_point)?;
             }
-            std::os::unix::fs::symlink(to, &self.place)?;
+            std::os::unix::fs::symlink(target, &self.mount_point)?;
         }
-        shown
+        mounted
     }
 }
 
 /// Creates an empty directory or file as a mount point, unless one exists. A symlink there is
 /// removed, because a mount would follow it, and its target is returned.
-fn make_room(place: &Path, folder: bool) -> io::Result<Option<PathBuf>> {
-    let link = match place.symlink_metadata() {
-        Ok(found) if !found.is_symlink() => return Ok(None),
+fn create_mount_point(mount_point: &Path, is_folder: bool) -> io::Result<Option<PathBuf>> {
+    let link_target = match mount_point.symlink_metadata() {
+        Ok(metadata) if !metadata.is_symlink() => return Ok(None),
         Ok(_) => {
-            let to = std::fs::read_link(place)?;
-            std::fs::remove_file(place)?;
-            Some(to)
+            let target = std::fs::read_link(mount_point)?;
+            std::fs::remove_file(mount_point)?;
+            Some(target)
         }
-        Err(e) if e.kind() == io::ErrorKind::NotFound => {
-            place.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            mount_point.parent().map_or(Ok(()), std::fs::create_dir_all)?;
             None
         }
-        Err(e) => return Err(e),
+        Err(error) => return Err(error),
     };
-    let made = match folder {
-        true => std::fs::create_dir(place),
-        false => File::create_new(place).map(drop),
+
+    let created = if is_folder {
+        std::fs::create_dir(mount_point)
+    } else {
+        File::create_new(mount_point).map(drop)
     };
-    if let (Err(_), Some(to)) = (&made, &link) {
-        std::os::unix::fs::symlink(to, place)?;
+    if let (Err(_), Some(target)) = (&created, &link_target) {
+        std::os::unix::fs::symlink(target, mount_point)?;
     }
-    made.map(|()| link)
+    created.map(|()| link_target)
 }
 
-/// Applies a restricting flag (`MS_RDONLY`, `MS_NODEV`) to the mount at `place` and all its
+/// Applies a restricting flag (`MS_RDONLY`, `MS_NODEV`) to the mount at `mount_point` and all its
 /// submounts.
-pub(super) fn restrict_mount_tree(place: &Path, flag: MsFlags) -> io::Result<()> {
-    let path = CString::new(place.as_os_str().as_bytes())?;
+pub(super) fn restrict_mount_tree(mount_point: &Path, flag: MsFlags) -> io::Result<()> {
+    let path = CString::new(mount_point.as_os_str().as_bytes())?;
     // These flags have the same values as the attributes of `mount_setattr`. Fall back on any
     // error: the call does not exist before Linux 5.12, and a seccomp filter may return an
     // arbitrary errno.
-    sys::restrict_mount(&path, flag.bits()).or_else(|_| remount_each_submount(place, flag))
+    sys::restrict_mount(&path, flag.bits()).or_else(|_| remount_each_submount(mount_point, flag))
 }
 
-/// Applies `flag` by remounting each mount at or below `place`. Existing flags are repeated,
+/// Applies `flag` by remounting each mount at or below `mount_point`. Existing flags are repeated,
 /// because omitting them would clear them, which the kernel rejects in a user namespace (`EPERM`).
-fn remount_each_submount(place: &Path, flag: MsFlags) -> io::Result<()> {
-    let place = place.canonicalize()?;
+fn remount_each_submount(mount_point: &Path, flag: MsFlags) -> io::Result<()> {
+    let mount_point = mount_point.canonicalize()?;
     let table = std::fs::read("/proc/thread-self/mountinfo")?;
-    for (point, flags) in table.split(|b| *b == b'\n').filter_map(line) {
-        if point.starts_with(&place) {
+    for (point, flags) in table.split(|byte| *byte == b'\n').filter_map(parse_mountinfo_line) {
+        if point.starts_with(&mount_point) {
             let flags = flags | MsFlags::MS_BIND | MsFlags::MS_REMOUNT | flag;
-            mount(NOTHING, &point, NOTHING, flags, NOTHING)?;
+            mount(UNUSED, &point, UNUSED, flags, UNUSED)?;
         }
     }
     Ok(())
@@ -153,11 +161,12 @@ fn remount_each_submount(place: &Path, flag: MsFlags) -> io::Result<()> {
 
 /// Parses the mount point and per-mount flags from a line of `/proc/PID/mountinfo` (proc(5)).
 /// `statvfs` is avoided because it queries the file system and would hang on a dead server.
-fn line(text: &[u8]) -> Option<(PathBuf, MsFlags)> {
-    let mut fields = text.split(|b| *b == b' ');
+fn parse_mountinfo_line(text: &[u8]) -> Option<(PathBuf, MsFlags)> {
+    let mut fields = text.split(|byte| *byte == b' ');
     let (point, options) = (fields.nth(4)?, fields.next()?);
+
     let mut flags = MsFlags::empty();
-    for option in options.split(|b| *b == b',') {
+    for option in options.split(|byte| *byte == b',') {
         flags |= match option {
             b"ro" => MsFlags::MS_RDONLY,
             b"nosuid" => MsFlags::MS_NOSUID,
@@ -199,8 +208,8 @@ mod tests {
     fn mountinfo_line_is_parsed_and_unescaped() {
         let text = br"36 35 98:0 /mnt1 /mnt/a\040b\134c rw,nosuid,noexec,noatime master:1 - ext3 /dev/x rw";
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NOEXEC | MsFlags::MS_NOATIME;
-        assert_eq!(line(text), Some((r"/mnt/a b\c".into(), flags)));
-        assert_eq!(line(b""), None);
+        assert_eq!(parse_mountinfo_line(text), Some((r"/mnt/a b\c".into(), flags)));
+        assert_eq!(parse_mountinfo_line(b""), None);
         assert_eq!(unescaped(br"\04"), br"\04");
         assert_eq!(unescaped(br"\777"), br"\777");
     }
@@ -213,7 +222,7 @@ mod tests {
                 return runyard_testkit::skip(format!("a mount namespace: {e}"));
             }
             let flags = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
-            mount(NOTHING, "/", NOTHING, flags, NOTHING).expect("private");
+            mount(UNUSED, "/", UNUSED, flags, UNUSED).expect("private");
             test();
         });
         thread.join().expect("it holds");
@@ -240,19 +249,22 @@ mod tests {
     fn without_mount_setattr_each_mount_below_is_made_read_only_and_keeps_its_flags() {
         apart(|| {
             let dir = tempfile::tempdir().expect("a folder");
-            let (host, place) = (dir.path().join("host"), dir.path().join("a place"));
+            let (host, mount_point) = (dir.path().join("host"), dir.path().join("a place"));
             std::fs::create_dir_all(host.join("sub")).expect("made");
-            std::fs::create_dir(&place).expect("made");
+            std::fs::create_dir(&mount_point).expect("made");
             let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
-            mount(Some("x"), &host.join("sub"), Some("tmpfs"), flags, NOTHING).expect("mounted");
-            bind(&handle(&host).expect("open"), &place).expect("bound");
-            remount_each_submount(&place, MsFlags::MS_RDONLY).expect("made read-only");
-            refused(place.join("x"));
-            refused(place.join("sub/x"));
+            mount(Some("x"), &host.join("sub"), Some("tmpfs"), flags, UNUSED).expect("mounted");
+            bind(&handle(&host).expect("open"), &mount_point).expect("bound");
+            remount_each_submount(&mount_point, MsFlags::MS_RDONLY).expect("made read-only");
+            refused(mount_point.join("x"));
+            refused(mount_point.join("sub/x"));
             std::fs::write(host.join("sub/x"), "x").expect("the host's own is as it was");
             let table = std::fs::read("/proc/thread-self/mountinfo").expect("read");
-            let point = place.canonicalize().expect("real").join("sub");
-            let found = table.split(|b| *b == b'\n').filter_map(line).find(|one| one.0 == point);
+            let point = mount_point.canonicalize().expect("real").join("sub");
+            let found = table
+                .split(|b| *b == b'\n')
+                .filter_map(parse_mountinfo_line)
+                .find(|entry| entry.0 == point);
             assert!(found.expect("it is there").1.contains(flags), "flags were lost");
         });
     }
@@ -263,8 +275,8 @@ mod tests {
         let path = |name: &str| dir.path().join(name);
         std::fs::create_dir(path("host")).expect("made");
         std::fs::write(path("file"), "bytes").expect("written");
-        for (host, place) in [("host", "a"), ("gone", "b"), ("file", "c")] {
-            std::os::unix::fs::symlink(path(host), path(place)).expect("linked");
+        for (host, mount_point) in [("host", "a"), ("gone", "b"), ("file", "c")] {
+            std::os::unix::fs::symlink(path(host), path(mount_point)).expect("linked");
         }
         // Opened in another mount namespace, from which the kernel does not allow bind mounts.
         let mut foreign = open(&[(path("host"), path("a"))], None);
@@ -272,16 +284,16 @@ mod tests {
             (dir.path().to_path_buf(), [(path("gone"), path("b")), (path("file"), path("c"))]);
         apart(move || {
             foreign.extend(open(&all, None));
-            let error = show(foreign).expect_err("a folder of another namespace");
+            let error = mount_all(foreign).expect_err("a folder of another namespace");
             assert_eq!(error.raw_os_error(), Some(Errno::EINVAL as i32), "{error}");
-            for (host, place) in [("host", "a"), ("gone", "b")] {
-                let link = std::fs::read_link(root.join(place)).expect("the link is there");
+            for (host, mount_point) in [("host", "a"), ("gone", "b")] {
+                let link = std::fs::read_link(root.join(mount_point)).expect("the link is there");
                 assert_eq!(link, root.join(host));
             }
-            let place = root.join("c");
-            assert!(!place.symlink_metadata().expect("there").is_symlink());
-            assert_eq!(std::fs::read(&place).expect("read"), b"bytes");
-            refused(place);
+            let mount_point = root.join("c");
+            assert!(!mount_point.symlink_metadata().expect("there").is_symlink());
+            assert_eq!(std::fs::read(&mount_point).expect("read"), b"bytes");
+            refused(mount_point);
         });
     }
 }

@@ -24,7 +24,7 @@ pub(crate) struct StageCommand<'a> {
     /// The environment as `NAME=VALUE` strings, including secrets and the marker variable.
     pub(crate) env: Vec<CString>,
     /// The `cgroup.procs` files of the cgroups to enter.
-    pub(crate) entrances: Vec<(String, File)>,
+    pub(crate) procs_files: Vec<(String, File)>,
     /// The stage's stdin. `None` gives it no input.
     pub(crate) stdin: Option<OwnedFd>,
     pub(crate) stdout: OwnedFd,
@@ -35,70 +35,82 @@ pub(crate) struct StageCommand<'a> {
 #[derive(Debug, Default)]
 pub(super) struct SpawnDiagnostics {
     /// Status words for the cgroups that could not be entered.
-    pub(super) words: Vec<String>,
+    pub(super) isolation_report: Vec<String>,
     /// Why the stage could not be started. Its process then exits with 127.
-    pub(super) failed: Option<String>,
+    pub(super) start_error: Option<String>,
 }
 
 impl StageCommand<'_> {
-    /// Spawns the stage, using `scratch` as its stack. Returns once exec has succeeded or failed.
+    /// Spawns the stage, using `stack` as its stack. Returns once exec has succeeded or failed.
     pub(super) fn start(
         mut self,
-        proof: SingleThreaded,
-        scratch: &mut [u8],
+        single_threaded: SingleThreaded,
+        stack: &mut [u8],
     ) -> io::Result<(Pid, SpawnDiagnostics)> {
-        let mut said = SpawnDiagnostics::default();
-        let pid = sys::fork_to_exec(proof, scratch, || {
-            let why = match self.prepare(&mut said.words) {
+        let mut diagnostics = SpawnDiagnostics::default();
+        let pid = sys::fork_to_exec(single_threaded, stack, || {
+            let message = match self.prepare(&mut diagnostics.isolation_report) {
                 Ok(()) => self.exec(),
-                Err(why) => why,
+                Err(message) => message,
             };
-            said.failed = Some(why);
+            diagnostics.start_error = Some(message);
             127
         })?;
-        Ok((pid, said))
+        Ok((pid, diagnostics))
     }
 
     /// Sets up the current process as the stage, short of exec. Cgroups that could not be entered
-    /// are appended to `words`.
-    pub(crate) fn prepare(&self, words: &mut Vec<String>) -> Result<(), String> {
+    /// are appended to `report`.
+    pub(crate) fn prepare(&self, report: &mut Vec<String>) -> Result<(), String> {
         let spec = self.spec;
         let _ = nix::unistd::setsid();
-        for (controller, procs) in &self.entrances {
-            if let Err(e) = (&mut &*procs).write_all(b"0") {
-                words.push(format!("no-{controller}:entering-{}", crate::cgroup::short(&e)));
+
+        for (controller, procs) in &self.procs_files {
+            if let Err(error) = (&mut &*procs).write_all(b"0") {
+                report.push(format!("no-{controller}:entering-{}", crate::cgroup::short(&error)));
             }
         }
+
         // The agent and its shims may be protected from the OOM killer, but user code must not be.
         processes::drop_oom_protection("self");
         for (resource, soft, hard) in &spec.rlimits {
-            sys::set_rlimit(*resource, *soft, *hard)
-                .map_err(|e| format!("cannot set resource limit {resource} to {soft}: {e}"))?;
+            sys::set_rlimit(*resource, *soft, *hard).map_err(|error| {
+                format!("cannot set resource limit {resource} to {soft}: {error}")
+            })?;
         }
+
         sys::restore_default_signals();
         if let Some(stdin) = &self.stdin {
-            nix::unistd::dup2_stdin(stdin).map_err(|e| format!("standard input: {e}"))?;
+            nix::unistd::dup2_stdin(stdin).map_err(|error| format!("standard input: {error}"))?;
         }
-        nix::unistd::dup2_stdout(&self.stdout).map_err(|e| format!("standard output: {e}"))?;
-        nix::unistd::dup2_stderr(&self.stderr).map_err(|e| format!("standard error: {e}"))?;
+        nix::unistd::dup2_stdout(&self.stdout)
+            .map_err(|error| format!("standard output: {error}"))?;
+        nix::unistd::dup2_stderr(&self.stderr)
+            .map_err(|error| format!("standard error: {error}"))?;
+
         if let Some(user) = &spec.user {
-            let failed = |e: Errno| format!("cannot switch to user {}: {e}", user.uid);
-            let groups: Vec<Gid> = user.groups.iter().map(|g| Gid::from_raw(*g)).collect();
-            nix::unistd::setgroups(&groups).map_err(failed)?;
+            let switch_error =
+                |error: Errno| format!("cannot switch to user {}: {error}", user.uid);
+            let groups: Vec<Gid> = user.groups.iter().map(|group| Gid::from_raw(*group)).collect();
+            nix::unistd::setgroups(&groups).map_err(switch_error)?;
             let (gid, uid) = (Gid::from_raw(user.gid), Uid::from_raw(user.uid));
-            nix::unistd::setresgid(gid, gid, gid).map_err(failed)?;
-            nix::unistd::setresuid(uid, uid, uid).map_err(failed)?;
+            nix::unistd::setresgid(gid, gid, gid).map_err(switch_error)?;
+            nix::unistd::setresuid(uid, uid, uid).map_err(switch_error)?;
         }
+
         // Otherwise `sudo` could leave a root process that an unprivileged agent cannot kill. An
         // engine's client is exempt because it may need a setuid binary (newuidmap); it sets the
         // same flag on its container.
         if spec.inner.is_empty() {
-            prctl::set_no_new_privs().map_err(|e| format!("cannot set no_new_privs: {e}"))?;
+            prctl::set_no_new_privs()
+                .map_err(|error| format!("cannot set no_new_privs: {error}"))?;
         }
-        nix::unistd::chdir(&spec.cwd)
-            .map_err(|e| format!("working directory {}: {}", spec.cwd.display(), e.desc()))?;
+
+        nix::unistd::chdir(&spec.cwd).map_err(|error| {
+            format!("working directory {}: {}", spec.cwd.display(), error.desc())
+        })?;
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
-        sys::cloexec_from(3).map_err(|e| format!("cannot close descriptors: {e}"))
+        sys::cloexec_from(3).map_err(|error| format!("cannot close descriptors: {error}"))
     }
 
     /// Executes the stage's command. Returns only on failure, with the reason.
@@ -106,47 +118,50 @@ impl StageCommand<'_> {
         if !self.spec.direct.is_empty() {
             // Set `PWD` as the shell would. If the direct exec fails, fall back to the shell, which
             // reports the error in its own way.
-            let own = self.env.len();
+            let original_len = self.env.len();
             if let Ok(cwd) = std::env::current_dir()
-                && !self.env.iter().any(|e| e.as_bytes().starts_with(b"PWD="))
+                && !self.env.iter().any(|entry| entry.as_bytes().starts_with(b"PWD="))
             {
                 self.env.extend(CString::new([b"PWD=", cwd.as_os_str().as_bytes()].concat()));
             }
-            let _ = exec_one(&self.spec.direct, &self.env);
-            self.env.truncate(own);
+            let _ = exec_on_path(&self.spec.direct, &self.env);
+            self.env.truncate(original_len);
         }
-        exec_one(&self.spec.argv, &self.env)
+        exec_on_path(&self.spec.argv, &self.env)
     }
 }
 
-fn exec_one(argv: &[OsString], env: &[CString]) -> String {
-    let c = |s: &OsString| CString::new(s.as_bytes()).ok();
-    let words: Vec<CString> = argv.iter().filter_map(c).collect();
-    let (Some(program), Some(name)) = (words.first(), argv.first()) else {
+fn exec_on_path(argv: &[OsString], env: &[CString]) -> String {
+    let to_c_string = |argument: &OsString| CString::new(argument.as_bytes()).ok();
+    let arguments: Vec<CString> = argv.iter().filter_map(to_c_string).collect();
+    let (Some(program), Some(name)) = (arguments.first(), argv.first()) else {
         return "the command is empty".into();
     };
+
     if program.as_bytes().contains(&b'/') {
-        let e = nix::unistd::execve(program, &words, env).unwrap_err_code();
-        return format!("cannot execute {}: {}", name.display(), e.desc());
+        let error = nix::unistd::execve(program, &arguments, env).unwrap_err_code();
+        return format!("cannot execute {}: {}", name.display(), error.desc());
     }
-    let path = env.iter().find_map(|e| e.as_bytes().strip_prefix(b"PATH="));
+
+    let path = env.iter().find_map(|entry| entry.as_bytes().strip_prefix(b"PATH="));
     let path = path.unwrap_or(b"/usr/local/bin:/usr/bin:/bin");
-    let mut worst = Errno::ENOENT;
-    for dir in path.split(|b| *b == b':') {
+    let mut reported_error = Errno::ENOENT;
+    for dir in path.split(|byte| *byte == b':') {
         let mut file = if dir.is_empty() { b".".to_vec() } else { dir.to_vec() };
         file.push(b'/');
         file.extend_from_slice(program.as_bytes());
         let Ok(file) = CString::new(file) else { continue };
-        match nix::unistd::execve(&file, &words, env).unwrap_err_code() {
+        match nix::unistd::execve(&file, &arguments, env).unwrap_err_code() {
             Errno::ENOENT | Errno::ENOTDIR => {}
             // A file of that name exists, and its error is more useful than a later "not found".
-            e => worst = e,
+            error => reported_error = error,
         }
     }
+
     let path = String::from_utf8_lossy(path);
-    match worst {
+    match reported_error {
         Errno::ENOENT => format!("command not found: {} (PATH={path})", name.display()),
-        e => format!("cannot execute {}: {} (PATH={path})", name.display(), e.desc()),
+        error => format!("cannot execute {}: {} (PATH={path})", name.display(), error.desc()),
     }
 }
 

@@ -27,16 +27,17 @@ pub(crate) const STATUS_RESERVE: usize = 4096;
 /// and space for the status is reserved. An `error` means that nothing was started and only the
 /// lock file was touched.
 pub(super) fn run(
-    proof: SingleThreaded,
-    footing: ShimSetup,
+    single_threaded: SingleThreaded,
+    setup: ShimSetup,
     dir: &Path,
     mut reply: &File,
     secrets: Option<&File>,
     buffer: &mut [u8],
 ) {
-    let mut answer = |text: String| drop(reply.write_all(text.as_bytes()));
+    let mut respond = |text: String| drop(reply.write_all(text.as_bytes()));
     let _ = nix::sys::prctl::set_name(c"runyard-shim");
-    let claimed = claim(dir, footing.pid).and_then(|lock| {
+
+    let claimed = claim(dir, setup.pid).and_then(|lock| {
         // Use relative paths from here on, because later mounts may hide the directory's path.
         std::env::set_current_dir(dir)?;
         let spec = read_spec(dir)?;
@@ -45,17 +46,20 @@ pub(super) fn run(
     });
     let (lock, spec, secrets) = match claimed {
         Ok(parts) => parts,
-        Err(e) => return answer(format!("error {e}\n")),
+        Err(error) => return respond(format!("error {error}\n")),
     };
+
     let control = reserve_status().and_then(|()| ControlSocket::begin());
-    answer("ok\n".into());
+    respond("ok\n".into());
+
     let started_ms = clock::utc_ms();
     let status = match control {
         Ok(control) => {
-            ShimLoop::new(footing, &spec, secrets, control, started_ms).run(proof, buffer)
+            ShimLoop::new(setup, &spec, secrets, control, started_ms).run(single_threaded, buffer)
         }
-        Err(e) => not_started(format!("{}: {e}", dir.display()), started_ms),
+        Err(error) => not_started(format!("{}: {error}", dir.display()), started_ms),
     };
+
     // The event loop has ended and the stage's processes are gone. The status may have been written
     // while they were still alive, but the lock is released only now.
     if !Path::new("status").exists() {
@@ -85,24 +89,26 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut file = options.open(&path)?;
+
     let mut tries = 0;
     // Retry, because liveness checks hold the lock briefly.
     let lock = loop {
         match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
             Ok(lock) => break lock,
-            Err((back, nix::errno::Errno::EWOULDBLOCK)) if tries < 500 => {
-                file = back;
+            Err((unlocked, nix::errno::Errno::EWOULDBLOCK)) if tries < 500 => {
+                file = unlocked;
                 tries += 1;
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Err((_, e)) => {
+            Err((_, error)) => {
                 return Err(io::Error::other(format!(
-                    "{}: locked by another shim: {e}",
+                    "{}: locked by another shim: {error}",
                     path.display()
                 )));
             }
         }
     };
+
     let mut text = [b' '; 16];
     lock.read_at(&mut text, 0)?;
     // A reused directory (`WorkerDirPool`) has a lock file filled with spaces.
@@ -111,29 +117,31 @@ fn claim(dir: &Path, pid: u32) -> io::Result<Flock<File>> {
     }
     // While we waited, the directory may have been reused for another worker, in which case the
     // path no longer leads to our lock file.
-    if !is_at(&lock, &path) {
+    if !is_same_file(&lock, &path) {
         return Err(io::Error::other(format!("{}: was removed", dir.display())));
     }
+
     // Use the namespace-local PID, because `/proc` belongs to the shim's own namespace.
-    let began = processes::began(std::process::id().cast_signed()).unwrap_or_default();
-    let line = format!("{pid} {} {} {began}\n", clock::boot_id(), clock::utc_ms());
+    let started_ticks = processes::began(std::process::id().cast_signed()).unwrap_or_default();
+    let line = format!("{pid} {} {} {started_ticks}\n", clock::boot_id(), clock::utc_ms());
     lock.write_all_at(line.as_bytes(), 0)?;
     Ok(lock)
 }
 
-fn is_at(file: &File, path: &Path) -> bool {
+fn is_same_file(file: &File, path: &Path) -> bool {
     match (file.metadata(), path.symlink_metadata()) {
-        (Ok(ours), Ok(there)) => (ours.dev(), ours.ino()) == (there.dev(), there.ino()),
+        (Ok(opened), Ok(at_path)) => (opened.dev(), opened.ino()) == (at_path.dev(), at_path.ino()),
         _ => false,
     }
 }
 
 fn read_spec(dir: &Path) -> io::Result<WorkerSpec> {
     let path = dir.join("spec");
-    let said = |e: &dyn std::fmt::Display| io::Error::other(format!("{}: {e}", path.display()));
-    let bytes = std::fs::read(&path).map_err(|e| said(&e))?;
-    let spec = WorkerSpec::decode(&bytes).map_err(|e| said(&e))?;
-    spec.check().map_err(|e| said(&e))?;
+    let with_path =
+        |error: &dyn std::fmt::Display| io::Error::other(format!("{}: {error}", path.display()));
+    let bytes = std::fs::read(&path).map_err(|error| with_path(&error))?;
+    let spec = WorkerSpec::decode(&bytes).map_err(|error| with_path(&error))?;
+    spec.check().map_err(|error| with_path(&error))?;
     Ok(spec)
 }
 
@@ -154,9 +162,10 @@ pub(super) fn write_status(status: &ExitStatus) -> io::Result<()> {
     if text.len() > STATUS_RESERVE
         && let Some(error) = &status.error
     {
-        let short: String = error.chars().take(1000).collect();
-        text = ExitStatus { error: Some(short + " …"), ..status.clone() }.encode();
+        let truncated: String = error.chars().take(1000).collect();
+        text = ExitStatus { error: Some(truncated + " …"), ..status.clone() }.encode();
     }
+
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(false).mode(0o600).open("status.new")?;
     file.write_all_at(text.as_bytes(), 0)?;

@@ -12,9 +12,9 @@ use super::record::{
 use super::{CUT_FILE, segment_path, segment_start};
 
 /// Bytes read from a segment at a time.
-const CHUNK: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 /// When the buffer has less free space than this, the unread data moves to its front.
-const ROOM: usize = 64 << 10;
+const FREE_BYTES_MIN: usize = 64 << 10;
 
 /// An error while reading a spool.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub struct SpoolError {
 pub struct SpoolReader {
     dir: PathBuf,
     /// The offset of the next byte to return.
-    next: u64,
+    next_offset: u64,
     current: Option<OpenSegment>,
     ended: bool,
     /// Timestamp of the last record, used for the cuts that the reader detects itself.
@@ -45,23 +45,23 @@ struct OpenSegment {
     file: File,
     start: u64,
     /// The file offset at which `buffer` starts.
-    at: u64,
-    /// Data read from the file. `used..filled` has not been returned as records yet, and the rest
+    file_offset: u64,
+    /// Data read from the file. `consumed..filled` has not been returned yet, and the rest
     /// is free space.
     buffer: Vec<u8>,
-    used: usize,
+    consumed: usize,
     filled: usize,
 }
 
 impl SpoolReader {
     /// Creates a reader at offset 0 of the spool in `dir` (`WORKER/spool`).
     pub fn open(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), next: 0, current: None, ended: false, last_ms: 0 }
+        Self { dir: dir.into(), next_offset: 0, current: None, ended: false, last_ms: 0 }
     }
 
     /// Seeks to `offset`. The next record starts exactly there, and is trimmed if necessary.
     pub fn read_from(mut self, offset: u64) -> Self {
-        self.next = offset;
+        self.next_offset = offset;
         self.current = None;
         self.ended = false;
         self
@@ -69,7 +69,7 @@ impl SpoolReader {
 
     /// Returns the offset of the next byte to read.
     pub fn offset(&self) -> u64 {
-        self.next
+        self.next_offset
     }
 
     /// Returns whether the end record has been returned.
@@ -84,7 +84,7 @@ impl SpoolReader {
         let mut bytes = 0;
         while bytes < limit && !self.ended {
             match self.next_record(false)? {
-                Some(r) => bytes += self.take(r, &mut records),
+                Some(record) => bytes += self.deliver(record, &mut records),
                 None => break,
             }
         }
@@ -103,15 +103,14 @@ impl SpoolReader {
         let mut bytes = 0;
         while bytes < limit && !self.ended {
             match self.next_record(true)? {
-                Some(r) => bytes += self.take(r, &mut records),
+                Some(record) => bytes += self.deliver(record, &mut records),
                 None => {
-                    if let Some(end) = log_end.filter(|end| *end > self.next) {
+                    if let Some(end) = log_end.filter(|end| *end > self.next_offset) {
                         records.push(self.cut_to(end));
                     }
-                    let (offset, at_ms) = (self.next, self.last_ms);
                     records.push(SpoolRecord {
-                        offset,
-                        at_ms,
+                        offset: self.next_offset,
+                        at_ms: self.last_ms,
                         stream: OutputStream::Shim,
                         body: RecordBody::End,
                     });
@@ -122,21 +121,22 @@ impl SpoolReader {
         Ok(records)
     }
 
-    /// Removes the segments that lie entirely before `upto`, once that output is sealed elsewhere.
+    /// Removes the segments that lie entirely before `sealed_offset`, once that output is sealed elsewhere.
     /// Always keeps the newest segment, which the shim may be writing. Returns the bytes freed on
     /// disk.
-    pub fn prune(&self, upto: u64) -> Result<u64, SpoolError> {
-        let starts = self.segments()?;
+    pub fn prune(&self, sealed_offset: u64) -> Result<u64, SpoolError> {
+        let starts = self.segment_starts()?;
         let mut freed = 0;
         for pair in starts.windows(2) {
-            if pair[1] > upto {
+            if pair[1] > sealed_offset {
                 break;
             }
+
             let path = segment_path(&self.dir, pair[0]);
-            freed += path.metadata().map_or(0, |m| m.len());
+            freed += path.metadata().map_or(0, |metadata| metadata.len());
             match std::fs::remove_file(&path) {
-                Err(e) if e.kind() != io::ErrorKind::NotFound => {
-                    return Err(SpoolError { path, source: e });
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(SpoolError { path, source: error });
                 }
                 _ => {}
             }
@@ -144,45 +144,50 @@ impl SpoolReader {
         Ok(freed)
     }
 
-    /// Appends `record` to `into`, trimming any part that was already returned, and advances the
+    /// Appends `record` to `records`, trimming any part that was already returned, and advances the
     /// offset.
-    fn take(&mut self, mut record: SpoolRecord, into: &mut Vec<SpoolRecord>) -> usize {
+    fn deliver(&mut self, mut record: SpoolRecord, records: &mut Vec<SpoolRecord>) -> usize {
         self.last_ms = record.at_ms.max(self.last_ms);
-        let (end, next) = (record.end(), self.next);
+        let end = record.end();
+        let next_offset = self.next_offset;
         if let RecordBody::End = record.body {
             self.ended = true;
-            into.push(record);
+            records.push(record);
             return 0;
         }
-        if end <= next {
+        if end <= next_offset {
             return 0;
         }
-        if record.offset > next {
+
+        if record.offset > next_offset {
             // Records within a segment are contiguous, so a gap means that output is missing.
-            into.push(self.cut_to(record.offset));
-        } else if record.offset < next {
-            let skip = next - record.offset;
+            records.push(self.cut_to(record.offset));
+        } else if record.offset < next_offset {
+            let skip = next_offset - record.offset;
             match &mut record.body {
                 RecordBody::Data(bytes) => drop(bytes.drain(..skip as usize)),
                 RecordBody::Cut { len, .. } => *len -= skip,
                 RecordBody::End => {}
             }
-            record.offset = next;
+            record.offset = next_offset;
         }
-        self.next = end;
+
+        self.next_offset = end;
         let size = match &record.body {
             RecordBody::Data(bytes) => bytes.len(),
             _ => 1,
         };
-        into.push(record);
+        records.push(record);
         size
     }
 
     fn cut_to(&mut self, end: u64) -> SpoolRecord {
-        let (offset, len) = (self.next, end - self.next);
-        let quota = self.quota_cut().is_some_and(|(a, b)| a <= offset && end <= b);
-        let reason = if quota { CutReason::Quota } else { CutReason::Lost };
-        self.next = end;
+        let (offset, len) = (self.next_offset, end - self.next_offset);
+        let is_quota_cut = self
+            .quota_cut()
+            .is_some_and(|(cut_start, cut_end)| cut_start <= offset && end <= cut_end);
+        let reason = if is_quota_cut { CutReason::Quota } else { CutReason::Lost };
+        self.next_offset = end;
         let body = RecordBody::Cut { len, reason };
         SpoolRecord { offset, at_ms: self.last_ms, stream: OutputStream::Shim, body }
     }
@@ -190,30 +195,35 @@ impl SpoolReader {
     fn quota_cut(&self) -> Option<(u64, u64)> {
         let bytes = std::fs::read(self.dir.join(CUT_FILE)).ok()?;
         match parse(&bytes) {
-            ParsedRecord::Record(r, _) => Some((r.offset, r.end())),
+            ParsedRecord::Record(record, _) => Some((record.offset, record.end())),
             _ => None,
         }
     }
 
-    /// Returns the next record, moving on to the following segment if necessary.
-    fn next_record(&mut self, last: bool) -> Result<Option<SpoolRecord>, SpoolError> {
+    /// Returns the next record, moving on to the following segment if necessary. `is_final` means
+    /// that the shim has exited.
+    fn next_record(&mut self, is_final: bool) -> Result<Option<SpoolRecord>, SpoolError> {
         loop {
-            if self.current.is_none() && !self.open_at()? {
+            if self.current.is_none() && !self.open_at_next_offset()? {
                 return Ok(None);
             }
-            let Some(open) = &mut self.current else { return Ok(None) };
-            if let Some(record) = open.next().map_err(|e| failed(&self.dir, e))? {
+            let Some(segment) = &mut self.current else { return Ok(None) };
+            if let Some(record) = segment.next().map_err(|error| spool_error(&self.dir, error))? {
                 return Ok(Some(record));
             }
-            let start = open.start;
-            let newer = self.segments()?.into_iter().find(|s| *s > start);
-            if newer.is_none() && !last {
+
+            let start = segment.start;
+            let newer = self.segment_starts()?.into_iter().find(|candidate| *candidate > start);
+            if newer.is_none() && !is_final {
                 return Ok(None);
             }
+
             // The segment is now final. Read whatever was written between our last read and the
             // listing; anything that still does not parse never will.
-            let Some(open) = &mut self.current else { return Ok(None) };
-            if let Some(record) = open.next_closed().map_err(|e| failed(&self.dir, e))? {
+            let Some(segment) = &mut self.current else { return Ok(None) };
+            if let Some(record) =
+                segment.next_closed().map_err(|error| spool_error(&self.dir, error))?
+            {
                 return Ok(Some(record));
             }
             match newer {
@@ -223,11 +233,15 @@ impl SpoolReader {
         }
     }
 
-    /// Opens the segment that contains `next`, or otherwise the first one after it.
-    fn open_at(&mut self) -> Result<bool, SpoolError> {
-        let starts = self.segments()?;
-        let holds = starts.iter().rev().find(|s| **s <= self.next).or(starts.first());
-        let Some(start) = holds.copied() else { return Ok(false) };
+    /// Opens the segment that contains `next_offset`, or otherwise the first one after it.
+    fn open_at_next_offset(&mut self) -> Result<bool, SpoolError> {
+        let starts = self.segment_starts()?;
+        let containing = starts
+            .iter()
+            .rev()
+            .find(|candidate| **candidate <= self.next_offset)
+            .or(starts.first());
+        let Some(start) = containing.copied() else { return Ok(false) };
         self.current = Some(self.open_segment(start)?);
         Ok(true)
     }
@@ -235,23 +249,29 @@ impl SpoolReader {
     fn open_segment(&self, start: u64) -> Result<OpenSegment, SpoolError> {
         let path = segment_path(&self.dir, start);
         match File::open(&path) {
-            Ok(file) => {
-                Ok(OpenSegment { file, start, at: 0, buffer: Vec::new(), used: 0, filled: 0 })
-            }
+            Ok(file) => Ok(OpenSegment {
+                file,
+                start,
+                file_offset: 0,
+                buffer: Vec::new(),
+                consumed: 0,
+                filled: 0,
+            }),
             Err(source) => Err(SpoolError { path, source }),
         }
     }
 
     /// Returns the start offsets of all segments, in order.
-    fn segments(&self) -> Result<Vec<u64>, SpoolError> {
+    fn segment_starts(&self) -> Result<Vec<u64>, SpoolError> {
         let entries = match std::fs::read_dir(&self.dir) {
-            Ok(e) => e,
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            Err(e) => return Err(failed(&self.dir, e)),
+            Ok(entries) => entries,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            Err(error) => return Err(spool_error(&self.dir, error)),
         };
+
         let mut starts = Vec::new();
         for entry in entries {
-            let entry = entry.map_err(|e| failed(&self.dir, e))?;
+            let entry = entry.map_err(|error| spool_error(&self.dir, error))?;
             starts.extend(entry.file_name().to_str().and_then(segment_start));
         }
         starts.sort_unstable();
@@ -266,7 +286,7 @@ impl OpenSegment {
         loop {
             match parse(self.unread()) {
                 ParsedRecord::Record(record, size) => {
-                    self.used += size;
+                    self.consumed += size;
                     return Ok(Some(record));
                 }
                 ParsedRecord::Short if self.fill()? => {}
@@ -274,7 +294,7 @@ impl OpenSegment {
                 // The bytes may be part of a write in progress, or about to be truncated on a full
                 // disk. Discard and reread them, and otherwise retry on the next call.
                 ParsedRecord::Damaged => {
-                    self.filled = self.used;
+                    self.filled = self.consumed;
                     self.fill()?;
                     if !matches!(parse(self.unread()), ParsedRecord::Record(..)) {
                         return Ok(None);
@@ -290,10 +310,11 @@ impl OpenSegment {
         if let Some(record) = self.next()? {
             return Ok(Some(record));
         }
+
         while self.fill()? {}
-        match resync(&self.buffer[..self.filled], self.used) {
-            Some(at) => {
-                self.used = at;
+        match resync(&self.buffer[..self.filled], self.consumed) {
+            Some(position) => {
+                self.consumed = position;
                 self.next()
             }
             None => Ok(None),
@@ -301,33 +322,35 @@ impl OpenSegment {
     }
 
     fn unread(&self) -> &[u8] {
-        &self.buffer[self.used..self.filled]
+        &self.buffer[self.consumed..self.filled]
     }
 
     /// Reads more data into the buffer. Returns `false` at the end of the file.
     fn fill(&mut self) -> io::Result<bool> {
-        if self.used == self.filled {
-            self.at += self.used as u64;
-            (self.used, self.filled) = (0, 0);
+        if self.consumed == self.filled {
+            self.file_offset += self.consumed as u64;
+            (self.consumed, self.filled) = (0, 0);
         }
+
         // Allocate the buffer once and reuse it. Zeroing it for each small read of a followed log
         // would cost more than the read.
-        if self.buffer.len() - self.filled < ROOM {
-            self.buffer.copy_within(self.used..self.filled, 0);
-            self.at += self.used as u64;
-            (self.used, self.filled) = (0, self.filled - self.used);
-            if self.buffer.len() - self.filled < ROOM {
-                self.buffer.resize(self.filled + CHUNK, 0);
+        if self.buffer.len() - self.filled < FREE_BYTES_MIN {
+            self.buffer.copy_within(self.consumed..self.filled, 0);
+            self.file_offset += self.consumed as u64;
+            (self.consumed, self.filled) = (0, self.filled - self.consumed);
+            if self.buffer.len() - self.filled < FREE_BYTES_MIN {
+                self.buffer.resize(self.filled + READ_BYTES, 0);
             }
         }
-        let room = &mut self.buffer[self.filled..];
-        let got = self.file.read_at(room, self.at + self.filled as u64)?;
-        self.filled += got;
-        Ok(got > 0)
+
+        let free = &mut self.buffer[self.filled..];
+        let len_read = self.file.read_at(free, self.file_offset + self.filled as u64)?;
+        self.filled += len_read;
+        Ok(len_read > 0)
     }
 }
 
-fn failed(path: &Path, source: io::Error) -> SpoolError {
+fn spool_error(path: &Path, source: io::Error) -> SpoolError {
     SpoolError { path: path.to_path_buf(), source }
 }
 
@@ -372,6 +395,6 @@ mod tests {
             }
         }
         assert!(seen == written, "{} bytes of {}", seen.len(), written.len());
-        assert!(largest <= CHUNK + ROOM + 262_144, "{largest}");
+        assert!(largest <= READ_BYTES + FREE_BYTES_MIN + 262_144, "{largest}");
     }
 }

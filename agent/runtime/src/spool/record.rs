@@ -96,26 +96,27 @@ pub(super) fn header(
     kind: RecordKind,
     payload: &[u8],
 ) -> [u8; HEADER] {
-    let mut h = [0; HEADER];
+    let mut bytes = [0; HEADER];
     let len = u32::try_from(payload.len()).expect("the shim's buffer is far below 4 GiB");
-    h[..4].copy_from_slice(MAGIC);
-    h[4..8].copy_from_slice(&len.to_le_bytes());
-    h[8..16].copy_from_slice(&offset.to_le_bytes());
-    h[16..24].copy_from_slice(&at_ms.to_le_bytes());
-    h[24] = match stream {
+    bytes[..4].copy_from_slice(MAGIC);
+    bytes[4..8].copy_from_slice(&len.to_le_bytes());
+    bytes[8..16].copy_from_slice(&offset.to_le_bytes());
+    bytes[16..24].copy_from_slice(&at_ms.to_le_bytes());
+    bytes[24] = match stream {
         OutputStream::Shim => 0,
         OutputStream::Stdout => 1,
         OutputStream::Stderr => 2,
     };
-    (h[25], h[26]) = match kind {
+    (bytes[25], bytes[26]) = match kind {
         RecordKind::Data => (0, 0),
         RecordKind::Cut(CutReason::Quota) => (1, 1),
         RecordKind::Cut(_) => (1, 2),
         RecordKind::End => (2, 0),
     };
-    let crc = crc32c::crc32c_append(crc32c::crc32c(&h[..28]), payload);
-    h[28..].copy_from_slice(&crc.to_le_bytes());
-    h
+
+    let crc = crc32c::crc32c_append(crc32c::crc32c(&bytes[..28]), payload);
+    bytes[28..].copy_from_slice(&crc.to_le_bytes());
+    bytes
 }
 
 /// The result of parsing the start of a buffer.
@@ -131,13 +132,14 @@ pub(super) enum ParsedRecord {
 
 /// Parses the record at the start of `bytes`.
 pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
-    let seen = bytes.len().min(4);
-    if bytes[..seen] != MAGIC[..seen] {
+    let magic_len = bytes.len().min(4);
+    if bytes[..magic_len] != MAGIC[..magic_len] {
         return ParsedRecord::Damaged;
     }
     if bytes.len() < HEADER {
         return ParsedRecord::Short;
     }
+
     let len = u32_at(bytes, 4) as usize;
     if len > PAYLOAD_MAX {
         return ParsedRecord::Damaged;
@@ -148,6 +150,7 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     if crc32c::crc32c_append(crc32c::crc32c(&bytes[..28]), payload) != u32_at(bytes, 28) {
         return ParsedRecord::Damaged;
     }
+
     let stream = match bytes[24] {
         1 => OutputStream::Stdout,
         2 => OutputStream::Stderr,
@@ -155,25 +158,27 @@ pub(super) fn parse(bytes: &[u8]) -> ParsedRecord {
     };
     let body = match (bytes[25], bytes[26]) {
         (0, _) => RecordBody::Data(payload.to_vec()),
-        (1, r) if len == 8 => {
-            let reason = if r == 1 { CutReason::Quota } else { CutReason::Disk };
+        (1, reason_code) if len == 8 => {
+            let reason = if reason_code == 1 { CutReason::Quota } else { CutReason::Disk };
             RecordBody::Cut { len: u64_at(payload, 0), reason }
         }
         (2, _) => RecordBody::End,
         _ => return ParsedRecord::Damaged,
     };
+
     let record = SpoolRecord { offset: u64_at(bytes, 8), at_ms: u64_at(bytes, 16), stream, body };
     ParsedRecord::Record(record, HEADER + len)
 }
 
 /// Returns the position of the next intact record at or after `from`.
 pub(super) fn resync(bytes: &[u8], from: usize) -> Option<usize> {
-    let mut at = from;
-    while let Some(next) = bytes.get(at..)?.windows(4).position(|w| w == MAGIC) {
-        if matches!(parse(&bytes[at + next..]), ParsedRecord::Record(..)) {
-            return Some(at + next);
+    let mut position = from;
+    while let Some(distance) = bytes.get(position..)?.windows(4).position(|window| window == MAGIC)
+    {
+        if matches!(parse(&bytes[position + distance..]), ParsedRecord::Record(..)) {
+            return Some(position + distance);
         }
-        at += next + 1;
+        position += distance + 1;
     }
     None
 }

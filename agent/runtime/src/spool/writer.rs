@@ -25,7 +25,7 @@ pub struct SpoolWriter {
     /// Closed segments after the head as (start, end), oldest first.
     tail: VecDeque<(u64, u64)>,
     /// Output that could not be written and has no cut record yet, as (offset, length).
-    unsaid: Option<(u64, u64)>,
+    pending_disk_cut: Option<(u64, u64)>,
     /// The range dropped because of the quota, as (offset, length).
     quota_cut: Option<(u64, u64)>,
     dropped: u64,
@@ -48,7 +48,7 @@ impl SpoolWriter {
             offset: 0,
             segment: None,
             tail: VecDeque::new(),
-            unsaid: None,
+            pending_disk_cut: None,
             quota_cut: None,
             dropped: 0,
         }
@@ -69,13 +69,14 @@ impl SpoolWriter {
         if payload.is_empty() {
             return;
         }
+
         self.rotate_if_due();
         let len = payload.len() as u64;
-        let said = self.write_pending_disk_cut(at_ms);
-        let h = header(self.offset, at_ms, stream, RecordKind::Data, payload);
-        if said.and_then(|()| self.append(&h, payload)).is_err() {
-            let (from, lost) = self.unsaid.unwrap_or((self.offset, 0));
-            self.unsaid = Some((from, lost + len));
+        let cut_written = self.write_pending_disk_cut(at_ms);
+        let record_header = header(self.offset, at_ms, stream, RecordKind::Data, payload);
+        if cut_written.and_then(|()| self.append(&record_header, payload)).is_err() {
+            let (from, lost) = self.pending_disk_cut.unwrap_or((self.offset, 0));
+            self.pending_disk_cut = Some((from, lost + len));
             self.dropped += len;
         }
         self.offset += len;
@@ -84,34 +85,35 @@ impl SpoolWriter {
     /// Writes the end record. Returns `true` if everything, including pending cuts, is in the
     /// spool.
     pub fn finish(&mut self, at_ms: u64) -> bool {
-        let said = self.write_pending_disk_cut(at_ms);
-        let h = header(self.offset, at_ms, OutputStream::Shim, RecordKind::End, &[]);
-        said.and_then(|()| self.append(&h, &[])).is_ok()
+        let cut_written = self.write_pending_disk_cut(at_ms);
+        let record_header = header(self.offset, at_ms, OutputStream::Shim, RecordKind::End, &[]);
+        cut_written.and_then(|()| self.append(&record_header, &[])).is_ok()
     }
 
     fn write_pending_disk_cut(&mut self, at_ms: u64) -> io::Result<()> {
-        let Some((from, len)) = self.unsaid else { return Ok(()) };
+        let Some((from, len)) = self.pending_disk_cut else { return Ok(()) };
         let payload = len.to_le_bytes();
         let kind = RecordKind::Cut(CutReason::Disk);
         self.append(&header(from, at_ms, OutputStream::Shim, kind, &payload), &payload)?;
-        self.unsaid = None;
+        self.pending_disk_cut = None;
         Ok(())
     }
 
-    fn append(&mut self, head: &[u8; HEADER], payload: &[u8]) -> io::Result<()> {
+    fn append(&mut self, record_header: &[u8; HEADER], payload: &[u8]) -> io::Result<()> {
         let segment = match &mut self.segment {
-            Some(s) => s,
+            Some(segment) => segment,
             None => {
-                let start = self.unsaid.map_or(self.offset, |(from, _)| from);
+                let start = self.pending_disk_cut.map_or(self.offset, |(from, _)| from);
                 let path = segment_path(&self.dir, start);
                 let mut options = OpenOptions::new();
                 let file = options.append(true).create(true).mode(0o600).open(path)?;
                 self.segment.insert(ActiveSegment { file, start, len: 0 })
             }
         };
-        match write_all(&mut segment.file, head, payload) {
+
+        match write_all(&mut segment.file, record_header, payload) {
             Ok(()) => {
-                segment.len += (head.len() + payload.len()) as u64;
+                segment.len += (record_header.len() + payload.len()) as u64;
                 Ok(())
             }
             Err(error) => {
@@ -132,15 +134,17 @@ impl SpoolWriter {
         // A small tail uses small segments, so that each drop removes only part of it.
         let tail_segment = self.limits.segment_bytes.min((self.limits.tail_bytes / 4).max(4096));
         let size = if in_tail { tail_segment } else { self.limits.segment_bytes };
-        let Some(s) = &self.segment else { return };
-        let head_ends_here = in_tail && s.start < self.limits.head_bytes;
-        if s.len < size && !head_ends_here || s.start == self.offset {
+
+        let Some(segment) = &self.segment else { return };
+        let head_ends_here = in_tail && segment.start < self.limits.head_bytes;
+        if segment.len < size && !head_ends_here || segment.start == self.offset {
             return;
         }
-        let closed = (s.start, self.offset);
+
+        let start = segment.start;
         self.segment = None;
-        if closed.0 >= self.limits.head_bytes {
-            self.tail.push_back(closed);
+        if start >= self.limits.head_bytes {
+            self.tail.push_back((start, self.offset));
             self.drop_old_tail();
         }
     }
@@ -151,6 +155,7 @@ impl SpoolWriter {
             if self.offset - end < self.limits.tail_bytes {
                 return;
             }
+
             self.tail.pop_front();
             let path = segment_path(&self.dir, start);
             // A segment that the agent has already shipped and pruned does not count as dropped.
@@ -167,10 +172,12 @@ impl SpoolWriter {
     fn record_quota_cut(&mut self, start: u64, end: u64) {
         let from = self.quota_cut.map_or(start, |(from, _)| from);
         self.quota_cut = Some((from, end - from));
+
         let payload = (end - from).to_le_bytes();
         let kind = RecordKind::Cut(CutReason::Quota);
         let mut bytes = header(from, 0, OutputStream::Shim, kind, &payload).to_vec();
         bytes.extend_from_slice(&payload);
+
         let mut options = OpenOptions::new();
         let file = options.write(true).create(true).truncate(false).mode(0o600);
         if let Ok(file) = file.open(self.dir.join(CUT_FILE)) {
@@ -179,16 +186,16 @@ impl SpoolWriter {
     }
 }
 
-fn write_all(file: &mut File, head: &[u8], payload: &[u8]) -> io::Result<()> {
-    let mut slices = [IoSlice::new(head), IoSlice::new(payload)];
-    let mut left = &mut slices[..];
-    IoSlice::advance_slices(&mut left, 0);
-    while !left.is_empty() {
-        match file.write_vectored(left) {
+fn write_all(file: &mut File, record_header: &[u8], payload: &[u8]) -> io::Result<()> {
+    let mut slices = [IoSlice::new(record_header), IoSlice::new(payload)];
+    let mut remaining = &mut slices[..];
+    IoSlice::advance_slices(&mut remaining, 0);
+    while !remaining.is_empty() {
+        match file.write_vectored(remaining) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-            Ok(n) => IoSlice::advance_slices(&mut left, n),
-            Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(e) => return Err(e),
+            Ok(written) => IoSlice::advance_slices(&mut remaining, written),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(())

@@ -15,32 +15,34 @@ use crate::clock::boot_id;
 use crate::processes::{self, ProcessHandle};
 
 /// The file in the worker's directory that records why its shim was, or is about to be, killed.
-const NOTE: &str = "killed";
+const REASON_FILE: &str = "killed";
 
 impl WorkerDir {
     /// Kills a running worker's shim. The kernel or the keeper then kills the stage's processes,
-    /// and once they are gone the worker counts as lost. `why` is recorded for [`Self::killed`].
+    /// and once they are gone the worker counts as lost. `reason` is recorded for [`Self::killed`].
     ///
     /// Returns `false` without signalling anything if the worker is not running, or if its shim
     /// cannot be identified with certainty.
-    pub fn kill(&self, why: &str) -> Result<bool, WorkerError> {
+    pub fn kill(&self, reason: &str) -> Result<bool, WorkerError> {
         // A finished worker already has its result, and its shim is only cleaning up.
         if self.state()? != WorkerDirState::Running {
             return Ok(false);
         }
         let Some(shim) = self.shim()? else { return Ok(false) };
+
         // Record the reason first, because an observer reads it as soon as the shim is dead. A full
         // disk must not prevent the kill.
-        let note = self.path().join(NOTE);
-        if let Err(error) = fs::write(&note, why) {
+        let reason_file = self.path().join(REASON_FILE);
+        if let Err(error) = fs::write(&reason_file, reason) {
             tracing::warn!(%error, "failed to record reason for killing shim");
         }
+
         match shim.signal(Signal::SIGKILL) {
             Ok(()) => Ok(true),
             Err(error) => {
-                let _ = fs::remove_file(&note);
-                let gone = error.raw_os_error() == Some(Errno::ESRCH as i32);
-                if gone {
+                let _ = fs::remove_file(&reason_file);
+                let has_exited = error.raw_os_error() == Some(Errno::ESRCH as i32);
+                if has_exited {
                     Ok(false)
                 } else {
                     Err(io::Error::other(format!("failed to kill the shim: {error}")).into())
@@ -53,7 +55,7 @@ impl WorkerDir {
     /// [dying](Self::is_dying), because the caller may have crashed after recording the reason but
     /// before the kill.
     pub fn killed(&self) -> Option<String> {
-        std::fs::read_to_string(self.path().join(NOTE)).ok()
+        std::fs::read_to_string(self.path().join(REASON_FILE)).ok()
     }
 
     /// Returns whether the shim has been killed, by anything, but the worker is not yet lost
@@ -79,11 +81,12 @@ impl WorkerDir {
     /// Returns the shim's PID if it still belongs to the shim. The start time is compared to detect
     /// PID reuse (F30).
     pub(crate) fn verified_shim_pid(&self) -> Result<Option<i32>, WorkerError> {
-        let claim = self.claim()?.filter(|claim| claim.boot_id == boot_id());
-        Ok(claim.and_then(|claim| {
-            let pid = claim.pid.cast_signed();
-            let is_it = claim.began_ticks.is_some() && processes::began(pid) == claim.began_ticks;
-            is_it.then_some(pid)
+        let record = self.lock_record()?.filter(|record| record.boot_id == boot_id());
+        Ok(record.and_then(|record| {
+            let pid = record.pid.cast_signed();
+            let is_same_process =
+                record.started_ticks.is_some() && processes::began(pid) == record.started_ticks;
+            is_same_process.then_some(pid)
         }))
     }
 }

@@ -31,13 +31,13 @@ const FIRST_SEGMENT: &str = "00000000000000000000.seg";
 #[derive(Debug)]
 pub struct WorkerDirPool {
     root: PathBuf,
-    inner: Mutex<DirPoolState>,
+    state: Mutex<DirPoolState>,
 }
 
 #[derive(Debug, Default)]
 struct DirPoolState {
     free: Vec<PathBuf>,
-    named: u64,
+    last_spare_id: u64,
 }
 
 impl WorkerDirPool {
@@ -51,20 +51,22 @@ impl WorkerDirPool {
                 let _ = fs::remove_dir_all(entry.path());
             }
         }
-        Ok(Self { root: root.to_path_buf(), inner: Mutex::default() })
+        Ok(Self { root: root.to_path_buf(), state: Mutex::default() })
     }
 
     /// Like [`WorkerDir::create`], but reuses a pooled directory if there is one.
     pub fn create(&self, spec: &WorkerSpec) -> Result<WorkerDir, WorkerError> {
-        let refused = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
-        spec.check().map_err(refused)?;
+        let invalid_spec = |source| WorkerError::Spec { uid: spec.uid.clone(), source };
+        spec.check().map_err(invalid_spec)?;
+
         let Some(spare) = self.lock().free.pop() else {
             return WorkerDir::create(&self.root, spec);
         };
+
         let path = self.root.join(&spec.uid);
-        let filled = open_without_following_symlinks(&spare.join("spec"))
-            .and_then(|mut f| f.write_all(&spec.encode()));
-        match filled.and_then(|()| std::fs::rename(&spare, &path)) {
+        let written = open_without_following_symlinks(&spare.join("spec"))
+            .and_then(|mut file| file.write_all(&spec.encode()));
+        match written.and_then(|()| std::fs::rename(&spare, &path)) {
             Ok(()) => Ok(WorkerDir { path, uid: spec.uid.clone() }),
             Err(_) => {
                 let _ = fs::remove_dir_all(&spare);
@@ -79,18 +81,20 @@ impl WorkerDirPool {
         if self.lock().free.len() >= SPARES_MAX {
             return worker.remove();
         }
+
         // Holding the lock proves that no shim is alive, and the files show whether it ended
         // normally. A duplicate shim may be waiting for the lock. It cannot mistake the directory
         // for a new one while we hold the lock, and afterwards it finds the path gone.
-        let Some(lock) = hold(&worker.path().join("lock")) else { return worker.remove() };
+        let Some(lock) = try_lock(&worker.path().join("lock")) else { return worker.remove() };
         let spare = {
-            let mut inner = self.lock();
-            inner.named += 1;
-            self.root.join(format!(".spare-{}", inner.named))
+            let mut state = self.lock();
+            state.last_spare_id += 1;
+            self.root.join(format!(".spare-{}", state.last_spare_id))
         };
+
         // Rename first, so that a crash midway leaves nothing that looks like a worker.
         fs::rename(worker.path(), &spare)?;
-        if empty(&spare, &lock).unwrap_or(false) {
+        if reset_directory(&spare, &lock).unwrap_or(false) {
             drop(lock);
             self.lock().free.push(spare);
         } else {
@@ -102,41 +106,44 @@ impl WorkerDirPool {
 
     fn lock(&self) -> MutexGuard<'_, DirPoolState> {
         // Nothing panics while holding the lock.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn hold(lock: &Path) -> Option<Flock<File>> {
+fn try_lock(lock: &Path) -> Option<Flock<File>> {
     let file = open_without_following_symlinks(lock).ok()?;
     Flock::lock(file, FlockArg::LockExclusiveNonblock).ok()
 }
 
 /// Resets a worker's directory to its unstarted state. Returns `false` if it contains anything
 /// unexpected.
-fn empty(path: &Path, lock: &File) -> io::Result<bool> {
+fn reset_directory(path: &Path, lock: &File) -> io::Result<bool> {
     if names(path)? != ["lock", "spec", "spool", "status"] {
         return Ok(false);
     }
+
     let spool = path.join("spool");
     let segment = match names(&spool)?.as_slice() {
         [] => None,
-        [one] if one == FIRST_SEGMENT => Some(open_without_following_symlinks(&spool.join(one))?),
+        [name] if name == FIRST_SEGMENT => {
+            Some(open_without_following_symlinks(&spool.join(name))?)
+        }
         _ => return Ok(false),
     };
-    let (spec, status) = (
-        open_without_following_symlinks(&path.join("spec"))?,
-        open_without_following_symlinks(&path.join("status"))?,
-    );
+    let spec = open_without_following_symlinks(&path.join("spec"))?;
+    let status = open_without_following_symlinks(&path.join("status"))?;
     for file in [Some(lock), Some(&spec), Some(&status), segment.as_ref()].into_iter().flatten() {
-        if !is_plain(file)? {
+        if !is_reusable(file)? {
             return Ok(false);
         }
     }
+
     // Erase the output and the spec, which includes the environment, now rather than on reuse.
     if let Some(segment) = segment {
         segment.set_len(0)?;
     }
     spec.set_len(0)?;
+
     // Overwrite with spaces instead of truncating, because freeing and reallocating a block costs
     // more than keeping it.
     status.write_all_at(&[b' '; STATUS_RESERVE], 0)?;
@@ -148,8 +155,9 @@ fn empty(path: &Path, lock: &File) -> io::Result<bool> {
 }
 
 fn names(folder: &Path) -> io::Result<Vec<String>> {
-    let name =
-        |e: io::Result<std::fs::DirEntry>| e.map(|e| e.file_name().to_string_lossy().into_owned());
+    let name = |entry: io::Result<std::fs::DirEntry>| {
+        entry.map(|entry| entry.file_name().to_string_lossy().into_owned())
+    };
     let mut names = std::fs::read_dir(folder)?.map(name).collect::<io::Result<Vec<_>>>()?;
     names.sort_unstable();
     Ok(names)
@@ -163,9 +171,13 @@ fn open_without_following_symlinks(path: &Path) -> io::Result<File> {
 
 /// Returns whether a file is as a shim creates it: a small regular file that we own, that others
 /// cannot write, and that has no other hard links.
-fn is_plain(file: &File) -> io::Result<bool> {
+fn is_reusable(file: &File) -> io::Result<bool> {
     let meta = file.metadata()?;
-    let ours = meta.uid() == nix::unistd::Uid::effective().as_raw();
-    let open = meta.mode() & 0o077 & !0o044;
-    Ok(meta.is_file() && ours && open == 0 && meta.nlink() == 1 && meta.len() <= FILE_BYTES_MAX)
+    let is_ours = meta.uid() == nix::unistd::Uid::effective().as_raw();
+    let unsafe_permissions = meta.mode() & 0o077 & !0o044;
+    Ok(meta.is_file()
+        && is_ours
+        && unsafe_permissions == 0
+        && meta.nlink() == 1
+        && meta.len() <= FILE_BYTES_MAX)
 }

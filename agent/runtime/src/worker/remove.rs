@@ -14,10 +14,11 @@ impl WorkerDir {
         if matches!(state, WorkerDirState::Running | WorkerDirState::Finished) {
             return Err(WorkerError::Alive { uid: self.uid().to_string(), state });
         }
+
         // Rename first, so that a crash midway leaves nothing that looks like a worker.
-        let going = self.path().with_file_name(format!(".{}.old", self.uid()));
-        fs::rename(self.path(), &going)?;
-        fs::remove_dir_all(&going)?;
+        let renamed = self.path().with_file_name(format!(".{}.old", self.uid()));
+        fs::rename(self.path(), &renamed)?;
+        fs::remove_dir_all(&renamed)?;
         Ok(())
     }
 }
@@ -27,5 +28,5 @@ impl WorkerDir {
 pub fn sync_file_system(path: &Path) -> io::Result<()> {
     let file = fs::File::open(path)?;
     nix::unistd::syncfs(file.file())
-        .map_err(|e| io::Error::other(format!("syncfs failed for {}: {e}", path.display())))
+        .map_err(|errno| io::Error::other(format!("syncfs failed for {}: {errno}", path.display())))
 }

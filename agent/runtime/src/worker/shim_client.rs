@@ -55,7 +55,7 @@ impl WorkerDir {
     /// signalled.
     ///
     /// This bypasses the shim, which may be an older version and can only signal the process group.
-    /// A stage counts as containerized if its spec has `inner` variables.
+    /// A stage counts as containerized if its spec has variables for a container.
     pub fn notify(&self, signal: &str) -> Result<usize, WorkerError> {
         let signal: Signal = format!("SIG{signal}").parse().map_err(io::Error::from)?;
         if !self.spec()?.inner.is_empty() {
@@ -69,23 +69,24 @@ impl WorkerDir {
     pub fn ping(&self) -> Result<PingResponse, WorkerError> {
         let text = self.call("ping")?;
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
-        let number = |n: usize| words.get(n).and_then(|w| w.parse::<u64>().ok()).unwrap_or(0);
+        let number =
+            |index: usize| words.get(index).and_then(|word| word.parse::<u64>().ok()).unwrap_or(0);
         let pid = u32::try_from(number(0)).unwrap_or(0);
         Ok(PingResponse { pid, log_offset: number(1), ended: words.get(2) == Some(&"ended") })
     }
 
-    /// Blocks until the shim closes its socket, for at most `patience`. Returns `false` immediately
+    /// Blocks until the shim closes its socket, for at most `timeout`. Returns `false` immediately
     /// if the shim is not listening yet or any more.
-    pub(super) fn wait_for_shim_hangup(&self, patience: Duration) -> bool {
+    pub(super) fn wait_for_shim_hangup(&self, timeout: Duration) -> bool {
         let Ok(mut stream) = self.connect() else { return false };
-        let waited = stream.set_read_timeout(Some(patience.max(Duration::from_millis(1))));
+        let configured = stream.set_read_timeout(Some(timeout.max(Duration::from_millis(1))));
         // The shim never writes unprompted, so the read ends only on its exit or on timeout.
-        waited.is_ok() && !matches!(std::io::Read::read(&mut stream, &mut [0]), Ok(0))
+        configured.is_ok() && !matches!(std::io::Read::read(&mut stream, &mut [0]), Ok(0))
     }
 
     /// Sends one command line to the shim, and returns its response without the leading `ok`.
     fn call(&self, command: &str) -> Result<String, WorkerError> {
-        let line = self.exchange(command).map_err(|error| self.unheard(command, error))?;
+        let line = self.exchange(command).map_err(|error| self.classify_error(command, error))?;
         match line.strip_prefix("ok") {
             Some(rest) => Ok(rest.trim().to_string()),
             None => Err(WorkerError::Refused {
@@ -97,16 +98,17 @@ impl WorkerDir {
     }
 
     /// Classifies a failed request as either an unresponsive shim or a local I/O error.
-    fn unheard(&self, command: &str, error: io::Error) -> WorkerError {
+    fn classify_error(&self, command: &str, error: io::Error) -> WorkerError {
         use io::ErrorKind::{ConnectionRefused, NotFound, TimedOut, WouldBlock};
         // The socket is missing, nothing is listening on it, or the request timed out.
         if matches!(error.kind(), ConnectionRefused | NotFound | TimedOut | WouldBlock) {
             let (uid, command) = (self.uid().to_owned(), command.to_owned());
             return WorkerError::Silent { uid, command, source: error };
         }
+
         let socket = self.path().join("sock");
-        let said = format!("no response to `{command}` at {}: {error}", socket.display());
-        WorkerError::Io(io::Error::new(error.kind(), said))
+        let message = format!("no response to `{command}` at {}: {error}", socket.display());
+        WorkerError::Io(io::Error::new(error.kind(), message))
     }
 
     fn exchange(&self, command: &str) -> io::Result<String> {
@@ -114,6 +116,7 @@ impl WorkerDir {
         stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         stream.write_all(format!("{command}\n").as_bytes())?;
+
         let mut line = String::new();
         if BufReader::new(stream).read_line(&mut line)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -123,12 +126,14 @@ impl WorkerDir {
 
     /// Connects to the shim, waiting for the socket if the shim has only just started.
     fn connect_to_live_shim(&self) -> io::Result<UnixStream> {
-        let give_up = Instant::now() + BIND_TIMEOUT;
+        let deadline = Instant::now() + BIND_TIMEOUT;
         loop {
             match self.connect() {
-                Err(e) if e.kind() == io::ErrorKind::NotFound && Instant::now() < give_up => {
+                Err(error)
+                    if error.kind() == io::ErrorKind::NotFound && Instant::now() < deadline =>
+                {
                     if !self.is_alive().unwrap_or(false) {
-                        return Err(e);
+                        return Err(error);
                     }
                     std::thread::sleep(Duration::from_millis(2));
                 }
@@ -155,7 +160,7 @@ mod tests {
     fn local_io_errors_are_not_classified_as_unresponsive_shim() {
         let worker = WorkerDir { path: "/nowhere/w".into(), uid: "w".into() };
         let is_silent = |errno: Errno| {
-            let error = worker.unheard("stop 0", io::Error::from(errno));
+            let error = worker.classify_error("stop 0", io::Error::from(errno));
             matches!(error, WorkerError::Silent { .. })
         };
         for theirs in [Errno::EAGAIN, Errno::ECONNREFUSED, Errno::ENOENT, Errno::ETIMEDOUT] {

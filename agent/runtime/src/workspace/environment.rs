@@ -11,10 +11,10 @@ use super::Workspace;
 #[derive(Debug, thiserror::Error)]
 pub enum EnvError {
     /// Two names are equal after conversion to upper case with underscores.
-    #[error("the {what} `{first}` and `{second}` would both be ${variable}: rename one")]
+    #[error("the {kind} `{first}` and `{second}` would both be ${variable}: rename one")]
     Collision {
         /// The kind of name: parameters, inputs or matrix axes.
-        what: &'static str,
+        kind: &'static str,
         /// The first name.
         first: String,
         /// The second name.
@@ -87,56 +87,60 @@ pub struct StageEnv<'a> {
 
 impl Workspace {
     /// Returns the environment of a stage that runs in this workspace, sorted by name.
-    pub fn stage_env(&self, from: &StageEnv<'_>) -> Result<Vec<(OsString, OsString)>, EnvError> {
-        let mut env: BTreeMap<OsString, OsString> = from.host.iter().cloned().collect();
-        let mut set = |k: &str, v: OsString| env.insert(k.into(), v);
+    pub fn stage_env(&self, stage: &StageEnv<'_>) -> Result<Vec<(OsString, OsString)>, EnvError> {
+        let mut env: BTreeMap<OsString, OsString> = stage.host.iter().cloned().collect();
+        let mut set = |name: &str, value: OsString| env.insert(name.into(), value);
+
         set("CI", "true".into());
-        set("RUNYARD_RUN", from.run.into());
-        set("RUNYARD_STAGE", from.stage.into());
-        set("RUNYARD_TASK", from.task.into());
-        set("RUNYARD_ATTEMPT", from.attempt.into());
+        set("RUNYARD_RUN", stage.run.into());
+        set("RUNYARD_STAGE", stage.stage.into());
+        set("RUNYARD_TASK", stage.task.into());
+        set("RUNYARD_ATTEMPT", stage.attempt.into());
         set("RUNYARD_RESULTS", self.results().into());
         set("RUNYARD_METRICS", self.metrics().into());
         set("RUNYARD_OUTPUT", self.output().into());
         set("RUNYARD_SUMMARY", self.summary().into());
         set("RUNYARD_HEARTBEAT", self.heartbeat().into());
-        let checkpoint = from.checkpoint.clone().unwrap_or_else(|| self.checkpoint());
+        let checkpoint = stage.checkpoint.clone().unwrap_or_else(|| self.checkpoint());
         set("RUNYARD_CHECKPOINT_DIR", checkpoint.into());
-        set("CUDA_VISIBLE_DEVICES", from.devices.join(",").into());
-        if !from.private_tmp {
+        set("CUDA_VISIBLE_DEVICES", stage.devices.join(",").into());
+
+        if !stage.private_tmp {
             set("TMPDIR", self.tmp().into());
         }
-        if let Some(token) = from.fencing_token {
+        if let Some(token) = stage.fencing_token {
             set("RUNYARD_FENCING_TOKEN", token.to_string().into());
         }
-        for (k, v) in from.gang.iter().flat_map(GangEnv::variables) {
+        for (name, value) in stage.gang.iter().flat_map(GangEnv::variables) {
             // The operator knows the host's networks better.
-            if k != NCCL_INTERFACE || from.host.iter().all(|(name, _)| name != k) {
-                set(k, v.into());
+            if name != NCCL_INTERFACE || stage.host.iter().all(|(host_name, _)| host_name != name) {
+                set(name, value.into());
             }
         }
-        for (k, v) in named("parameters", "RUNYARD_PARAM_", &from.params)? {
-            set(&k, v.into());
+
+        for (name, value) in prefixed_variables("parameters", "RUNYARD_PARAM_", &stage.params)? {
+            set(&name, value.into());
         }
-        for (k, v) in named("matrix axes", "RUNYARD_MATRIX_", &from.matrix)? {
-            set(&k, v.into());
+        for (name, value) in prefixed_variables("matrix axes", "RUNYARD_MATRIX_", &stage.matrix)? {
+            set(&name, value.into());
         }
-        for (k, v) in named("inputs", "RUNYARD_INPUT_", &from.inputs)? {
-            set(&k, v.into());
+        for (name, value) in prefixed_variables("inputs", "RUNYARD_INPUT_", &stage.inputs)? {
+            set(&name, value.into());
         }
-        for (k, v) in &from.own {
-            if k.starts_with("RUNYARD_") {
-                return Err(EnvError::Reserved { variable: k.clone() });
+        for (name, value) in &stage.own {
+            if name.starts_with("RUNYARD_") {
+                return Err(EnvError::Reserved { variable: name.clone() });
             }
-            set(k, v.into());
+            set(name, value.into());
         }
-        if let Some(venv) = from.venv {
+
+        if let Some(venv) = stage.venv {
             let path = env.get(std::ffi::OsStr::new("PATH")).cloned();
             let path = path.unwrap_or_else(|| DEFAULT_PATH.into());
-            let mut with: OsString = venv.join("bin").into();
-            with.push(":");
-            with.push(path);
-            env.insert("PATH".into(), with);
+            let mut search_path: OsString = venv.join("bin").into();
+            search_path.push(":");
+            search_path.push(path);
+            env.insert("PATH".into(), search_path);
             env.insert("VIRTUAL_ENV".into(), venv.into());
         }
         env.entry("PATH".into()).or_insert_with(|| DEFAULT_PATH.into());
@@ -149,62 +153,64 @@ const NCCL_INTERFACE: &str = "NCCL_SOCKET_IFNAME";
 
 impl GangEnv {
     fn variables(&self) -> Vec<(&'static str, String)> {
-        let mut v = vec![
+        let mut variables = vec![
             ("NODE_RANK", self.node_rank.to_string()),
             ("NNODES", self.nodes.to_string()),
             ("MASTER_ADDR", self.master_addr.clone()),
             ("MASTER_PORT", self.master_port.to_string()),
             ("NPROC_PER_NODE", self.processes_per_node.to_string()),
         ];
-        if let Some(i) = &self.interface {
+
+        if let Some(interface) = &self.interface {
             // Without the `=`, NCCL takes the name as a prefix, and `eth1` also selects `eth10`.
-            v.push((NCCL_INTERFACE, format!("={i}")));
-            v.push(("GLOO_SOCKET_IFNAME", i.clone()));
+            variables.push((NCCL_INTERFACE, format!("={interface}")));
+            variables.push(("GLOO_SOCKET_IFNAME", interface.clone()));
         }
-        if let Some(local) = self.local_rank {
-            let rank = self.node_rank * self.processes_per_node + local;
-            v.push(("LOCAL_RANK", local.to_string()));
-            v.push(("RANK", rank.to_string()));
-            v.push(("WORLD_SIZE", (self.nodes * self.processes_per_node).to_string()));
+        if let Some(local_rank) = self.local_rank {
+            let rank = self.node_rank * self.processes_per_node + local_rank;
+            variables.push(("LOCAL_RANK", local_rank.to_string()));
+            variables.push(("RANK", rank.to_string()));
+            variables.push(("WORLD_SIZE", (self.nodes * self.processes_per_node).to_string()));
         }
-        v
+        variables
     }
 }
 
 /// Converts a name for use in a variable name: upper case, with `_` for anything but ASCII letters
 /// and digits.
 pub fn variable_name(name: &str) -> String {
-    let part = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
-    name.chars().map(part).collect()
+    let convert = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    name.chars().map(convert).collect()
 }
 
-fn named<V: Clone>(
-    what: &'static str,
+fn prefixed_variables<V: Clone>(
+    kind: &'static str,
     prefix: &str,
     pairs: &[(String, V)],
 ) -> Result<Vec<(String, V)>, EnvError> {
-    let mut taken: BTreeMap<String, &str> = BTreeMap::new();
-    let mut out = Vec::new();
+    let mut name_by_variable: BTreeMap<String, &str> = BTreeMap::new();
+    let mut variables = Vec::new();
     for (name, value) in pairs {
         let variable = format!("{prefix}{}", variable_name(name));
-        if let Some(first) = taken.insert(variable.clone(), name) {
+        if let Some(first) = name_by_variable.insert(variable.clone(), name) {
             let (first, second) = (first.to_string(), name.clone());
-            return Err(EnvError::Collision { what, first, second, variable });
+            return Err(EnvError::Collision { kind, first, second, variable });
         }
-        out.push((variable, value.clone()));
+        variables.push((variable, value.clone()));
     }
-    Ok(out)
+    Ok(variables)
 }
 
 /// Returns the agent's variables that stages inherit: paths and network settings, but nothing that
 /// may be a credential. Read once, because they never change.
 pub fn host_environment() -> &'static [(OsString, OsString)] {
-    static READ: LazyLock<Vec<(OsString, OsString)>> = LazyLock::new(read_host_environment);
-    &READ
+    static HOST_ENVIRONMENT: LazyLock<Vec<(OsString, OsString)>> =
+        LazyLock::new(read_host_environment);
+    &HOST_ENVIRONMENT
 }
 
 fn read_host_environment() -> Vec<(OsString, OsString)> {
-    const PASSED: [&str; 20] = [
+    const INHERITED: [&str; 20] = [
         "PATH",
         "HOME",
         "USER",
@@ -226,11 +232,13 @@ fn read_host_environment() -> Vec<(OsString, OsString)> {
         "NO_PROXY",
         "HF_HOME",
     ];
-    let named = PASSED.iter().filter_map(|k| Some((OsString::from(*k), std::env::var_os(k)?)));
+
+    let inherited =
+        INHERITED.iter().filter_map(|name| Some((OsString::from(*name), std::env::var_os(name)?)));
     // The host decides where packages come from, for a stage's own `pip` as well as for its
     // environment build.
-    let pip = std::env::vars_os().filter(|(k, _)| k.to_string_lossy().starts_with("PIP_"));
-    named.chain(pip).collect()
+    let pip = std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("PIP_"));
+    inherited.chain(pip).collect()
 }
 
 #[cfg(test)]
@@ -275,14 +283,16 @@ mod tests {
     fn collisions_and_reserved_names_are_refused() {
         let space = Workspace::open(Path::new("/w"));
         let params = vec![("a-b".to_string(), String::new()), ("a.b".to_string(), String::new())];
-        let said =
+        let error =
             space.stage_env(&StageEnv { params, ..StageEnv::default() }).expect_err("collide");
         assert!(
-            said.to_string().contains("`a-b` and `a.b` would both be $RUNYARD_PARAM_A_B"),
-            "{said}"
+            error.to_string().contains("`a-b` and `a.b` would both be $RUNYARD_PARAM_A_B"),
+            "{error}"
         );
-        let own = vec![("RUNYARD_RUN".to_string(), String::new())];
-        let said = space.stage_env(&StageEnv { own, ..StageEnv::default() }).expect_err("reserved");
-        assert!(said.to_string().contains("RUNYARD_RUN"), "{said}");
+        let declared = vec![("RUNYARD_RUN".to_string(), String::new())];
+        let error = space
+            .stage_env(&StageEnv { own: declared, ..StageEnv::default() })
+            .expect_err("reserved");
+        assert!(error.to_string().contains("RUNYARD_RUN"), "{error}");
     }
 }

@@ -9,7 +9,7 @@ use super::Workspace;
 
 /// Two changes within this interval may get the same timestamp, because the kernel's file clock may
 /// tick only 100 times a second.
-const TICK: Duration = Duration::from_millis(20);
+const TIMESTAMP_GRANULARITY: Duration = Duration::from_millis(20);
 
 /// A snapshot of the metadata of a workspace's directories and files.
 ///
@@ -35,7 +35,7 @@ impl Workspace {
     /// Takes a fingerprint of the workspace. Symlinks are not followed.
     pub fn marks(&self) -> io::Result<WorkspaceFingerprint> {
         let run = self.root.join("run");
-        let all = [
+        let paths = [
             self.root.clone(),
             self.work(),
             self.tmp(),
@@ -46,14 +46,16 @@ impl Workspace {
             self.output(),
             self.summary(),
         ];
-        let marks =
-            all.iter().map(|path| path.symlink_metadata().map(|meta| InodeFingerprint::of(&meta)));
-        marks.collect::<io::Result<_>>().map(WorkspaceFingerprint)
+
+        let inodes = paths
+            .iter()
+            .map(|path| path.symlink_metadata().map(|meta| InodeFingerprint::from_metadata(&meta)));
+        inodes.collect::<io::Result<_>>().map(WorkspaceFingerprint)
     }
 }
 
 impl InodeFingerprint {
-    fn of(meta: &std::fs::Metadata) -> Self {
+    fn from_metadata(meta: &std::fs::Metadata) -> Self {
         Self {
             inode: (meta.dev(), meta.ino()),
             mode: meta.mode(),
@@ -71,14 +73,14 @@ impl WorkspaceFingerprint {
     /// change is too old to share its timestamp.
     pub fn has_stable_timestamps(&self, now: SystemTime) -> bool {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.0.iter().all(|mark| {
-            let (seconds, nanos) = mark.changed;
+        self.0.iter().all(|fingerprint| {
+            let (seconds, nanos) = fingerprint.changed;
             let changed = Duration::new(
                 u64::try_from(seconds).unwrap_or(0),
                 u32::try_from(nanos).unwrap_or(0),
             );
             // If the clock was set back, this is false, because nothing can be concluded.
-            changed + TICK <= now
+            changed + TIMESTAMP_GRANULARITY <= now
         })
     }
 }

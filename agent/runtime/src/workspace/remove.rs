@@ -22,37 +22,41 @@ pub fn remove_all(folder: &Path) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         other => other,
     };
-    let is_denied = |done: &io::Result<()>| {
-        done.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    let is_denied = |result: &io::Result<()>| {
+        result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
     };
-    let mut done = remove();
-    if is_denied(&done) {
+
+    let mut result = remove();
+    if is_denied(&result) {
         restore_owner_permissions(folder);
-        done = remove();
+        result = remove();
     }
-    if is_denied(&done)
+    if is_denied(&result)
         && let Some(removed) = ContainerEngine::remove_folder(folder)
     {
-        done = removed.map_err(io::Error::other).and_then(|()| remove());
+        result = removed.map_err(io::Error::other).and_then(|()| remove());
     }
-    done
+    result
 }
 
 /// Restores the owner's permissions on all directories under `folder` that the current user owns.
 fn restore_owner_permissions(folder: &Path) {
     // Work through an open descriptor, so that anything swapped in at this path is not modified.
     let flags = libc::O_PATH | libc::O_DIRECTORY | libc::O_NOFOLLOW;
-    let held = std::fs::File::options().read(true).custom_flags(flags).open(folder);
-    let Ok(held) = held else { return };
-    let inside = format!("/proc/self/fd/{}", held.as_raw_fd());
-    if let Ok(meta) = held.metadata() {
+    let directory = std::fs::File::options().read(true).custom_flags(flags).open(folder);
+    let Ok(directory) = directory else { return };
+    let fd_path = format!("/proc/self/fd/{}", directory.as_raw_fd());
+
+    if let Ok(meta) = directory.metadata() {
         let mode = meta.permissions().mode() | 0o700;
         // This fails harmlessly for a directory of another user.
-        let _ = std::fs::set_permissions(&inside, std::fs::Permissions::from_mode(mode));
+        let _ = std::fs::set_permissions(&fd_path, std::fs::Permissions::from_mode(mode));
     }
-    let Ok(entries) = std::fs::read_dir(&inside) else { return };
-    let folders = entries.flatten().filter(|one| one.file_type().is_ok_and(|kind| kind.is_dir()));
-    folders.for_each(|one| restore_owner_permissions(&one.path()));
+
+    let Ok(entries) = std::fs::read_dir(&fd_path) else { return };
+    let folders =
+        entries.flatten().filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    folders.for_each(|entry| restore_owner_permissions(&entry.path()));
 }
 
 #[cfg(test)]
@@ -127,11 +131,11 @@ mod tests {
         host.arg(dir.path())
             .arg(std::env::current_exe().expect("this test"))
             .args(["--exact", TEST]);
-        let done = host.output().expect("it runs");
-        if matches!(done.status.code(), Some(126 | 127)) {
-            return runyard_testkit::skip(format!("nobody can't run this test here: {done:?}"));
+        let output = host.output().expect("it runs");
+        if matches!(output.status.code(), Some(126 | 127)) {
+            return runyard_testkit::skip(format!("nobody can't run this test here: {output:?}"));
         }
-        let said = String::from_utf8_lossy(&done.stdout);
-        assert!(done.status.success() && said.contains("1 passed"), "{done:?}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{output:?}");
     }
 }
